@@ -1,0 +1,25 @@
+//! Clusters of real `imprint serve` processes.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "these tests use real sockets and clocks"
+)]
+
+mod chaos;
+mod disk_faults;
+mod disk_full;
+mod fixtures;
+mod golden;
+mod group_members;
+mod groups;
+mod idempotence;
+mod lost_volume;
+mod main_job;
+mod mixed_versions;
+mod producing;
+mod reading;
+mod refusals;
+mod restored;
+mod retention;
+mod terms;
+mod tour;

@@ -1,0 +1,148 @@
+//! What the documentation shows, run as it stands there: the README's tour and programs, and the recipes.
+
+use std::path::Path;
+use std::process::{Command, Stdio};
+
+use imprint_cluster_tests::cluster::{Cluster, binary};
+
+/// The programs of the README, which are the client's examples.
+mod produce {
+    include!("../../../client/examples/produce.rs");
+
+    pub fn run() -> Result<(), Box<dyn std::error::Error>> {
+        main()
+    }
+}
+
+mod consume {
+    include!("../../../client/examples/consume.rs");
+
+    pub fn run() -> Result<(), Box<dyn std::error::Error>> {
+        main()
+    }
+}
+
+/// A file of the repository.
+fn document(path: &str) -> String {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(path);
+    std::fs::read_to_string(path).expect("it is in the repository")
+}
+
+/// The contents of all blocks with this fence, one after the other.
+fn blocks(document: &str, fence: &str) -> String {
+    let mut script = String::new();
+    let mut inside = false;
+    for line in document.lines() {
+        match (inside, line.trim_end()) {
+            (false, line) if line == fence => inside = true,
+            (true, "```") => inside = false,
+            (true, line) => {
+                script.push_str(line);
+                script.push('\n');
+            }
+            (false, _) => {}
+        }
+    }
+    script
+}
+
+/// Runs a script with `imprint` on its path; gives stdout and stderr. It must succeed.
+fn run(script: &str) -> (String, String) {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let path = std::env::var("PATH").expect("a PATH");
+    let bin_dir = tempfile::tempdir().expect("a temporary directory");
+    std::os::unix::fs::symlink(binary(), bin_dir.path().join("imprint")).expect("a link");
+    let bin_dir = bin_dir.path().display();
+    let output = Command::new("bash")
+        .args(["-euo", "pipefail", "-c", script])
+        .current_dir(dir.path())
+        .env("PATH", format!("{bin_dir}:{path}"))
+        .env_remove("IMPRINT_SERVER")
+        .stdin(Stdio::null())
+        .output()
+        .expect("bash runs");
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(
+        output.status.success(),
+        "{script}\n---\n{stdout}\n---\n{stderr}"
+    );
+    (stdout, stderr)
+}
+
+#[test]
+fn the_readme_tour_runs_as_it_stands() {
+    let script = blocks(&document("README.md"), "```sh tour");
+    assert!(script.contains("imprint dev"), "the README has no tour");
+    let _one_cluster_at_a_time = Cluster::lock();
+    let (stdout, _) = run(&script);
+    assert!(stdout.contains("apple\nbanana\ncherry\n"), "{stdout}");
+    assert!(stdout.contains("partition 0, offset 1: banana"), "{stdout}");
+    for line in [
+        r#""name": "notes""#,
+        r#""text": "hello""#,
+        r#""commitOffset": "1""#,
+        r#""status": "SERVING""#,
+    ] {
+        assert!(stdout.contains(line), "{line} is not in\n{stdout}");
+    }
+}
+
+#[test]
+fn the_recipes_run_as_they_stand() {
+    let script = blocks(&document("docs/recipes.md"), "```sh recipe");
+    assert!(script.contains("imprint dev"), "there are no recipes");
+    let _one_cluster_at_a_time = Cluster::lock();
+    let (stdout, stderr) = run(&script);
+    assert!(stdout.contains("order 1\norder 2\n"), "{stdout}");
+    assert!(stdout.contains("imprint.dead.offset=1"), "{stdout}");
+    assert!(stdout.ends_with("bedroom: wake up\n"), "{stdout}");
+    assert!(stderr.contains("given up after 3 deliveries"), "{stderr}");
+}
+
+#[test]
+fn the_readme_programs_run_as_they_stand() {
+    let readme = document("README.md");
+    for example in ["produce", "consume"] {
+        let program = document(&format!("client/examples/{example}.rs"));
+        assert!(
+            readme.contains(&program),
+            "README.md shows another {example}.rs"
+        );
+    }
+    let _one_cluster_at_a_time = Cluster::lock();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let imprint = |args: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args(args).current_dir(dir.path());
+        command.env_remove("IMPRINT_SERVER").stdin(Stdio::null());
+        command
+    };
+    let mut cluster = imprint(&["dev", "--data", "data"]);
+    let mut cluster = Ended(cluster.stderr(Stdio::null()).spawn().expect("it starts"));
+    let ready = imprint(&["cluster", "wait-ready"]).output();
+    assert!(ready.expect("it runs").status.success());
+    let created = imprint(&["topic", "create", "orders", "-p", "3"]).output();
+    assert!(created.expect("it runs").status.success());
+    produce::run().expect("the producer ends well");
+    consume::run().expect("the consumer ends well");
+    let described = imprint(&["group", "describe", "billing", "-o", "json"]).output();
+    let described = described.expect("it runs").stdout;
+    let described: serde_json::Value = serde_json::from_slice(&described).expect("JSON");
+    let partitions = described["partitions"].as_array().expect("partitions");
+    let read = partitions
+        .iter()
+        .filter_map(|one| one["next_offset"].as_u64());
+    assert_eq!(read.sum::<u64>(), 100, "{described:#}");
+    cluster.0.kill().expect("it runs still");
+}
+
+/// A process that does not outlive the test.
+struct Ended(std::process::Child);
+
+impl Drop for Ended {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}

@@ -1,0 +1,10 @@
+//! Nodes in this process, called over real sockets.
+
+#![allow(
+    clippy::disallowed_methods,
+    reason = "these tests use real sockets and clocks"
+)]
+
+mod cluster;
+mod names;
+mod streams;

@@ -1,0 +1,156 @@
+//! Nodes that know each other by names, as containers do: names that don't resolve yet, and names that point to somebody else.
+
+use async_trait::async_trait;
+use imprint_node::config::{HostPort, NodeConfig};
+use imprint_node::dev::{DevCluster, Ports, configs, ports};
+use imprint_node::node::{Node, RunningNode, Seams, open_sled};
+use imprint_proto::ids::NodeId;
+use imprint_raft::disk::{Io, RealDisk, RealOffload};
+use imprint_raft::seams::{BoxStream, Listener, Net, SystemClock, SystemEntropy, TcpNet};
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// The port that every node advertises; which one a name leads to is in [`Names`].
+const PORT: u16 = 7461;
+
+/// Name service and network: names lead to ports of this machine, or to nothing.
+#[derive(Debug, Clone, Default)]
+struct Names(Arc<Mutex<BTreeMap<String, u16>>>);
+
+impl Names {
+    fn point(&self, name: &str, port: u16) {
+        self.0.lock().insert(format!("{name}:{PORT}"), port);
+    }
+}
+
+#[async_trait]
+impl Net for Names {
+    async fn dial(&self, addr: &str) -> io::Result<BoxStream> {
+        let port = self.0.lock().get(addr).copied();
+        let port = port.ok_or_else(|| io::Error::other("the name does not resolve"))?;
+        TcpNet.dial(&format!("127.0.0.1:{port}")).await
+    }
+
+    async fn listen(&self, addr: &str) -> io::Result<Box<dyn Listener>> {
+        TcpNet.listen(addr).await
+    }
+}
+
+fn name(id: u64) -> String {
+    format!("node-{id}")
+}
+
+/// Configurations of nodes that call each other by name.
+fn named(data: &Path, ports: &[Ports]) -> Vec<NodeConfig> {
+    let mut configs = configs(data, ports);
+    let names = (1..=ports.len() as u64).map(|id| HostPort::new(name(id), PORT));
+    let seeds: Vec<HostPort> = names.collect();
+    for (config, own) in configs.iter_mut().zip(&seeds) {
+        config.peer.advertise = own.clone();
+        config.seeds.clone_from(&seeds);
+    }
+    configs
+}
+
+async fn start(config: NodeConfig, names: &Names) -> RunningNode {
+    let offload = RealOffload::new(tokio::runtime::Handle::current());
+    let seams = Seams {
+        io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
+        net: Arc::new(names.clone()),
+        entropy: Arc::new(SystemEntropy),
+        open_meta: open_sled,
+    };
+    Node::start(config, seams).await.expect("it starts")
+}
+
+async fn until(what: &str, limit: Duration, mut holds: impl AsyncFnMut() -> bool) {
+    let begun = Instant::now();
+    while !holds().await {
+        assert!(begun.elapsed() < limit, "not within {limit:?}: {what}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// The value of a line of a node's metrics page.
+async fn metric(node: &RunningNode, line: &str) -> f64 {
+    let http = node.addresses().http.to_string();
+    let mut stream = tokio::net::TcpStream::connect(http)
+        .await
+        .expect("it listens");
+    let request = b"GET /metrics HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n";
+    stream.write_all(request).await.expect("asked");
+    let mut page = String::new();
+    stream.read_to_string(&mut page).await.expect("answered");
+    let value = page.lines().find_map(|found| found.strip_prefix(line));
+    value.map_or(0.0, |value| value.trim().parse().expect("a number"))
+}
+
+/// Whether all three nodes see each other.
+fn whole(node: &RunningNode) -> bool {
+    let status = node.core().status("default");
+    status.ready && status.nodes.len() == 3 && status.nodes.iter().all(|node| node.alive)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_do_not_resolve_are_waited_for_and_a_stranger_at_an_old_address_is_refused() {
+    const PATIENCE: Duration = Duration::from_secs(60);
+    let data = tempfile::tempdir().expect("dir");
+    // The last one is for the third node's second life.
+    let ports = ports(4, true).expect("ports");
+    let (names, mut configs) = (Names::default(), named(data.path(), &ports[..3]));
+    let third = configs.pop().expect("three");
+    let mut nodes = Vec::new();
+    for config in configs {
+        names.point(&name(config.node_id.0), config.peer.listen.port);
+        nodes.push(start(config, &names).await);
+    }
+    let running = start(third.clone(), &names).await;
+    until("the missing seed is named", PATIENCE, async || {
+        let said = nodes[0].core().status("default").not_ready_reason;
+        said.contains("node-3:7461")
+    })
+    .await;
+    names.point("node-3", third.peer.listen.port);
+    until("the cluster forms", PATIENCE, async || {
+        nodes.iter().chain([&running]).all(whole)
+    })
+    .await;
+
+    // Its container goes, and one of another cluster gets its address, while the name still leads there.
+    running.shutdown().await;
+    let mut other = imprint_node::dev::configs(&data.path().join("other"), &ports[2..3]);
+    other[0].node_id = NodeId(3);
+    let stranger = DevCluster::start(other)
+        .await
+        .expect("a cluster of its own");
+    until("both sides refuse each other", PATIENCE, async || {
+        let failures = "imprint_rpc_connect_failures_total{peer=\"3\"}";
+        metric(&stranger.nodes[0], "imprint_rpc_strangers_total").await > 0.0
+            && metric(&nodes[0], failures).await > 0.0
+    })
+    .await;
+    assert!(!whole(&nodes[0]) && !whole(&nodes[1]));
+
+    // The node comes back at another address, and the name follows.
+    let mut moved = third;
+    moved.peer.listen.port = ports[3].peer;
+    moved.listeners[0].listen.port = ports[3].client;
+    moved.http.port = ports[3].http;
+    let running = start(moved, &names).await;
+    names.point("node-3", ports[3].peer);
+    until(
+        "all see each other again",
+        Duration::from_secs(10),
+        async || nodes.iter().chain([&running]).all(whole),
+    )
+    .await;
+    stranger.shutdown().await;
+    for node in nodes.into_iter().chain([running]) {
+        node.shutdown().await;
+    }
+}

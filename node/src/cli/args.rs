@@ -89,7 +89,7 @@ pub enum Command {
     /// Look at consumer groups, move them and forget them
     Group(GroupArgs),
     /// State of the cluster
-    Cluster(ClusterArgs),
+    Cluster(super::cluster::ClusterArgs),
     /// Let a node that lost its data directory come back
     Member(MemberArgs),
     /// Compare the replicas of a topic, or of all, byte for byte; exit status 5 if any differ
@@ -389,42 +389,6 @@ pub struct SeekArgs {
     /// Change nothing, say what would be
     #[arg(long)]
     pub dry_run: bool,
-}
-
-/// `imprint cluster`.
-#[derive(Debug, Args)]
-pub struct ClusterArgs {
-    #[command(subcommand)]
-    pub command: ClusterCommand,
-}
-
-/// What to ask about the cluster.
-#[derive(Debug, Clone, Subcommand)]
-pub enum ClusterCommand {
-    /// Nodes, leader and readiness, as the answering node sees them; works without a leader
-    Status,
-    /// Wait until the cluster is ready; exit status 4 if it is not in time
-    WaitReady,
-    /// The logical version, what each node can run, each feature's state, and what holds the next version up
-    Features {
-        #[command(subcommand)]
-        change: Option<FeatureChange>,
-    },
-}
-
-/// What to change about a feature.
-#[derive(Debug, Clone, Subcommand)]
-pub enum FeatureChange {
-    /// Switch a feature on
-    Enable {
-        /// Its name
-        name: String,
-    },
-    /// Switch a feature off
-    Disable {
-        /// Its name
-        name: String,
-    },
 }
 
 /// `imprint member`.

@@ -1,6 +1,6 @@
 //! `imprint cluster features`.
 
-use crate::cli::args::FeatureChange;
+use super::args::FeatureChange;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};

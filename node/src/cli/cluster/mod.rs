@@ -1,8 +1,11 @@
 //! `imprint cluster`.
 
+mod args;
 mod features;
 
-use crate::cli::args::{ClusterArgs, ClusterCommand};
+pub use args::ClusterArgs;
+
+use self::args::ClusterCommand;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};

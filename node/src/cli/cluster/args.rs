@@ -1,0 +1,39 @@
+//! Arguments of `imprint cluster`.
+
+use clap::{Args, Subcommand};
+
+/// `imprint cluster`.
+#[derive(Debug, Args)]
+pub struct ClusterArgs {
+    #[command(subcommand)]
+    pub command: ClusterCommand,
+}
+
+/// What to ask about the cluster.
+#[derive(Debug, Clone, Subcommand)]
+pub enum ClusterCommand {
+    /// Show nodes, controller and readiness as the answering node sees them; works without a leader
+    Status,
+    /// Wait until the cluster is ready; exit status 4 on timeout
+    WaitReady,
+    /// Show the logical version, each node's supported versions, the features, and what blocks an upgrade
+    Features {
+        #[command(subcommand)]
+        change: Option<FeatureChange>,
+    },
+}
+
+/// What to change about a feature.
+#[derive(Debug, Clone, Subcommand)]
+pub enum FeatureChange {
+    /// Enable a feature
+    Enable {
+        /// Feature name
+        name: String,
+    },
+    /// Disable a feature
+    Disable {
+        /// Feature name
+        name: String,
+    },
+}

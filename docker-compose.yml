@@ -1,6 +1,6 @@
 # Three nodes on one machine. Works with `docker compose` and with docker-compose 1.29.
 #
-#   docker compose up -d --wait          three nodes, ready when it returns (1.29 has no --wait)
+#   docker compose up -d --build --wait  three nodes, ready when it returns (1.29 has no --wait)
 #   imprint --server localhost:7460 cluster status
 #   docker compose down                  stops them; `down -v` deletes the data as well
 #
@@ -11,12 +11,13 @@
 
 x-node: &node
   image: imprint:dev
-  build: .
+  # imprint-1 builds the image for all three.
+  pull_policy: never
   restart: unless-stopped
   # SIGTERM hands leadership over and lets requests end; this is how long that may take before SIGKILL.
   stop_grace_period: 30s
   healthcheck:
-    test: ["CMD", "imprint", "cluster", "wait-ready", "--server", "127.0.0.1:7460", "--timeout", "3s"]
+    test: ["CMD", "imprint", "cluster", "wait-ready", "--local", "--server", "127.0.0.1:7460", "--timeout", "3s"]
     interval: 2s
     timeout: 4s
     start_period: 30s
@@ -32,6 +33,10 @@ x-environment: &environment
 services:
   imprint-1:
     <<: *node
+    build:
+      context: .
+      # Set these variables to build on other base images.
+      args: [RUST_IMAGE, RUNTIME_IMAGE]
     environment:
       <<: *environment
       IMPRINT_NODE_ID: "1"

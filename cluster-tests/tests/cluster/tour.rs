@@ -1,4 +1,4 @@
-//! What the documentation shows, run as it stands there: the README's tour and programs, and the recipes.
+//! What the documentation shows, run as it stands there: the tour, the example programs and the recipes.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -71,13 +71,22 @@ fn run(script: &str) -> (String, String) {
 }
 
 #[test]
-fn the_readme_tour_runs_as_it_stands() {
-    let script = blocks(&document("README.md"), "```sh tour");
-    assert!(script.contains("imprint dev"), "the README has no tour");
+fn the_tour_runs_as_it_stands() {
+    let script = blocks(&document("docs/tour.md"), "```sh tour");
+    assert!(script.contains("imprint dev"), "there is no tour");
     let _one_cluster_at_a_time = Cluster::lock();
     let (stdout, _) = run(&script);
     assert!(stdout.contains("apple\nbanana\ncherry\n"), "{stdout}");
     assert!(stdout.contains("partition 0, offset 1: banana"), "{stdout}");
+}
+
+#[test]
+#[ignore = "needs grpcurl"]
+fn the_tour_ends_with_grpcurl() {
+    let tour = document("docs/tour.md");
+    let script = blocks(&tour, "```sh tour") + &blocks(&tour, "```sh grpcurl");
+    let _one_cluster_at_a_time = Cluster::lock();
+    let (stdout, _) = run(&script);
     for line in [
         r#""name": "notes""#,
         r#""text": "hello""#,

@@ -15,7 +15,7 @@ set -euo pipefail
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 export COMPOSE_PROJECT_NAME=imprint-test
-IMPRINT=${1:-$TARGET/release/imprint}
+IMPRINT=$(realpath -m "${1:-$TARGET/release/imprint}")
 NODES=(1 2 3)
 TOPIC=compose-test
 LINES_PER_FILE=20000
@@ -27,16 +27,22 @@ passed=0 failed=0 produced=0
 work=''
 
 main() {
+  cd "$ROOT"
   trap finish EXIT
   trap 'exit 130' INT TERM
   [[ -x $IMPRINT ]] || die "no binary at $IMPRINT"
-  docker image inspect "$IMAGE" >/dev/null 2>&1 || die "no image $IMAGE; docker-local.sh or 'docker compose build' makes it"
+  docker image inspect "$IMAGE" >/dev/null 2>&1 || die "no image $IMAGE; '.ci/run release' builds it"
   work=$(mktemp -d)
   : >"$work/expected"
   compose down -v --remove-orphans >/dev/null 2>&1
 
-  check "three nodes come up" compose up -d
+  check "docker-compose 1.29 starts the cluster" legacy_compose up -d --build
   check "three nodes are healthy" all_healthy
+  check "docker-compose 1.29 removes it" legacy_compose down -v
+
+  check "the README's first commands deliver a message" quick_start
+  check "a text file comes out of each container unchanged" text_file
+  check "another container reaches the cluster" docker run --rm --network "$(network)" "$IMAGE" --server imprint-1:7460 topic list
   check "each node answers on its http port" each_node http_ready
   check "a topic is created" run_on 1 topic create "$TOPIC" -p 1 -r 3
   check "produce with all nodes up" produce_without 0
@@ -45,6 +51,7 @@ main() {
   for n in "${NODES[@]}"; do
     check "node $n is killed" docker kill --signal KILL "$(container "$n")"
     check "produce without node $n" produce_without "$n"
+    check "the other nodes pass their health check" healthy_without "$n"
     check "node $n is started again" docker start "$(container "$n")"
     check "three nodes are healthy" all_healthy
     compare
@@ -77,6 +84,39 @@ main() {
   check "replicas hold the same bytes" run_on 1 verify "$TOPIC"
   check "produce after all that" produce_without 0
   compare
+}
+
+compose() { docker compose "$@" </dev/null; }
+
+# Debian's and Ubuntu's package, with the classic builder.
+legacy_compose() {
+  [[ $(/usr/bin/docker-compose version --short) == 1.29.* ]] || { echo "/usr/bin/docker-compose is not 1.29"; return 1; }
+  DOCKER_BUILDKIT=0 /usr/bin/docker-compose "$@" </dev/null
+}
+
+quick_start() {
+  # shellcheck disable=SC2016 # Markdown fences
+  bash -euo pipefail -c "$(sed -n '/^```sh quickstart$/,/^```$/{/^```/!p}' README.md)" </dev/null >"$work/got" || return 1
+  tail -n 1 "$work/got" | grep -x hello
+}
+
+text_file() {
+  local n
+  compose exec imprint-1 imprint topic create text || return 1
+  docker compose exec -T imprint-1 imprint produce text <LICENSE || return 1
+  for n in "${NODES[@]}"; do
+    compose exec -T "imprint-$n" imprint consume text --at "$n" --exit-at-end | cmp - LICENSE || return 1
+  done
+}
+
+# Runs each container's own health command, since the engine's verdict lags by several intervals.
+healthy_without() {
+  local n command
+  for n in "${NODES[@]}"; do
+    [[ $n == "$1" ]] && continue
+    read -ra command < <(docker inspect -f '{{join .Config.Healthcheck.Test " "}}' "$(container "$n")")
+    docker exec "$(container "$n")" "${command[@]:1}" || return 1
+  done
 }
 
 # check LABEL COMMAND...: one line per check; the first failure ends the run.

@@ -1,10 +1,14 @@
 # shellcheck shell=bash disable=SC2034
-# What the scripts here share: places, talk on stderr, waiting by polling, and the containers' tools. Sourced, not run.
+# What the scripts here share: paths, messages, polling and the toolchain. Sourced, not run.
 
 ROOT=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
 TARGET=${CARGO_TARGET_DIR:-$ROOT/target}
-WORK=$TARGET/docker
+WORK=$TARGET/scripts
+# Tools and builds that outlive a clone.
+CACHE=${BUILD_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/imprint}
 IMAGE=imprint:dev
+# The last release, which programs and data must stay compatible with.
+RELEASED=48542ef
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }
@@ -23,13 +27,21 @@ until_true() {
 # Milliseconds since an arbitrary start.
 now_ms() { local t=${EPOCHREALTIME/[.,]/}; echo $((t / 1000)); }
 
-# `docker compose` where the plugin is there, else docker-compose. Without input, so that `exec` never waits for a terminal.
-compose() {
-  if docker compose version >/dev/null 2>&1; then
-    docker compose -f "$ROOT/docker-compose.yml" "$@" </dev/null
-  else
-    docker-compose -f "$ROOT/docker-compose.yml" "$@" </dev/null
-  fi
+install_packages() {
+  ((EUID == 0)) || die "needs root to install $*"
+  say "installing $*"
+  quietly apt-get update && DEBIAN_FRONTEND=noninteractive quietly apt-get install -y --no-install-recommends "$@"
+}
+
+# Runs a command and shows its output only if it fails.
+quietly() {
+  local output
+  output=$("$@" 2>&1 </dev/null) || { tail -n 40 <<<"$output" >&2; die "failed: $*"; }
+}
+
+# export_released DIR: the sources of the last release, from git history.
+export_released() {
+  rm -rf "$1" && mkdir -p "$1" && git -C "$ROOT" archive "$RELEASED" | tar -x -m -C "$1"
 }
 
 # rust-toolchain.toml names an exact version. Where that very compiler is installed under another name (`stable`, say) and rustup

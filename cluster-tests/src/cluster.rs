@@ -60,7 +60,7 @@ pub fn binary() -> PathBuf {
     beside.expect("build it first: cargo build -p imprint-node --bin imprint")
 }
 
-/// The binary that runs one logical version less: `CLUSTER_TESTS_PREVIOUS_BIN`, or the one that `.ci/run tests` puts beside this
+/// The binary that runs one logical version less: `CLUSTER_TESTS_PREVIOUS_BIN`, or the one that `.ci/run tool-tests` puts beside this
 /// test.
 pub fn previous_binary() -> PathBuf {
     if let Some(path) = std::env::var_os("CLUSTER_TESTS_PREVIOUS_BIN") {
@@ -150,7 +150,8 @@ impl Cluster {
         self.settings = settings.iter().map(owned).collect();
     }
 
-    async fn start_all(&mut self) {
+    /// Starts the three nodes and waits until the cluster is ready.
+    pub async fn start_all(&mut self) {
         for id in 1..=3 {
             self.start_node(id);
         }
@@ -162,7 +163,8 @@ impl Cluster {
         lock_machine()
     }
 
-    async fn prepare() -> Cluster {
+    /// Assigns ports and directories, and starts no node.
+    pub async fn prepare() -> Cluster {
         let lock = lock_machine();
         let dir = TempDir::new().expect("a temporary directory");
         let ports = free_ports(9);

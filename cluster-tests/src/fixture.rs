@@ -6,6 +6,8 @@ use std::path::{Path, PathBuf};
 
 use crate::ledger::Ledger;
 
+pub mod clients;
+
 /// The topic in every fixture.
 pub const TOPIC: &str = "kept";
 /// Who sent what was there before, in a ledger.

@@ -2,7 +2,8 @@
 //!
 //! `make-fixture DIR` makes `DIR/node-1` to `node-3` and `DIR/expected.json`, which has every message by
 //! offset. In them: several segments, control entries of several terms, changed settings, a trim and the
-//! snapshot that follows it. Node 3 was killed and lacks what came later, the others were stopped in good
+//! snapshot that follows it, a consumer group and an idempotent producer.
+//! Node 3 was killed and lacks what came later, the others were stopped in good
 //! order. Left out is what is made anew: the meta store, locks, the reserve, and zeros written ahead.
 
 #![allow(clippy::disallowed_methods, reason = "this lives in the real world")]
@@ -15,7 +16,7 @@ use std::process::ExitCode;
 use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
-use imprint_cluster_tests::fixture::{Expected, TOPIC};
+use imprint_cluster_tests::fixture::{Expected, TOPIC, clients};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::{copy_dir, set_len};
@@ -40,6 +41,7 @@ async fn main() -> ExitCode {
 async fn make(target: &Path) {
     let mut cluster = Cluster::start().await;
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
+    clients::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,
         pause: std::time::Duration::from_millis(100),
@@ -94,7 +96,7 @@ async fn make(target: &Path) {
     for node in &cluster.nodes {
         let to = target.join(format!("node-{}", node.id));
         copy_dir(&node.data_dir, &to);
-        slim(&to, group);
+        slim(&to);
     }
     expected.write(target);
     // It has to be sound before it becomes what later versions are held to.
@@ -103,10 +105,11 @@ async fn make(target: &Path) {
     }
     cluster.wait_ready().await;
     hold_audit(&cluster, &topic, &ledger).await;
+    clients::check(&cluster).await;
 }
 
 /// Takes out what is made anew.
-fn slim(data_dir: &Path, group: u64) {
+fn slim(data_dir: &Path) {
     for name in ["meta", "quarantine"] {
         let dir = data_dir.join(name);
         if dir.exists() {
@@ -116,7 +119,9 @@ fn slim(data_dir: &Path, group: u64) {
     for name in ["lock", "reserve"] {
         let _ = fs::remove_file(data_dir.join(name));
     }
-    for group in [0, group] {
+    for entry in fs::read_dir(data_dir.join("groups")).expect("a data directory") {
+        let name = entry.expect("a readable directory").file_name();
+        let group = name.to_string_lossy().parse().expect("a Raft group id");
         for segment in disk::segments(data_dir, group).expect("sound segments") {
             set_len(&segment.path, segment.end());
         }

@@ -1,7 +1,7 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{self, Expected, TOPIC};
+use imprint_cluster_tests::fixture::{self, Expected, TOPIC, clients};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
@@ -15,17 +15,22 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         eprintln!("{}", dir.display());
         let expected = Expected::read(&dir);
         assert!(!expected.messages.is_empty(), "{}", dir.display());
-        let copy = |cluster: &Cluster| {
-            for node in &cluster.nodes {
-                copy_dir(&dir.join(format!("node-{}", node.id)), &node.data_dir);
-            }
-        };
-        let cluster = Cluster::start_on(copy).await;
+        let mut cluster = Cluster::prepare().await;
+        // The fixtures are older than the default of seven days.
+        cluster.set(&[("IMPRINT_GROUPS_FORGET_AFTER", "3650d")]);
+        for node in &cluster.nodes {
+            copy_dir(&dir.join(format!("node-{}", node.id)), &node.data_dir);
+        }
+        cluster.start_all().await;
         let topic = cluster.client().admin().get_topic(TOPIC).await;
         let topic = topic.expect("the topic is known");
         let mut before = Ledger::default();
         expected.add_to(&mut before);
         hold_audit(&cluster, &topic, &before).await;
+        // Logical version 1 had no consumer groups and no idempotent producers.
+        if !dir.ends_with("data-v1") {
+            clients::check(&cluster).await;
+        }
 
         let load = Load::start(&cluster, TOPIC, 2);
         load.wait_for(50).await;

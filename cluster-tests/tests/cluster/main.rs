@@ -19,6 +19,7 @@ mod mixed_versions;
 mod producing;
 mod reading;
 mod refusals;
+mod released;
 mod restored;
 mod retention;
 mod terms;

@@ -10,14 +10,14 @@ use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_node::version::LATEST;
 
-const TOPIC: &str = "events";
+pub const TOPIC: &str = "events";
 const NODES: [u64; 3] = [1, 2, 3];
 /// The data directory can't be used; the cluster refuses the node: see docs/errors.md.
 const EXIT_DATA_DIR: i32 = 10;
 const EXIT_REFUSED: i32 = 12;
 
 /// Stops a node in good order and starts it with a binary, under load.
-async fn restart_with(cluster: &mut Cluster, load: &Load, id: u64, binary: PathBuf) {
+pub async fn restart_with(cluster: &mut Cluster, load: &Load, id: u64, binary: PathBuf) {
     let stopped = cluster.stop(id);
     assert_eq!(stopped, Some(0), "node {id}:\n{}", cluster.log_of(id));
     cluster.use_binary(id, binary);
@@ -60,7 +60,7 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 /// What a node's pages say of messages that it could not read, by rule.
-fn refused_envelopes(cluster: &Cluster, id: u64) -> Vec<String> {
+pub fn refused_envelopes(cluster: &Cluster, id: u64) -> Vec<String> {
     let page = cluster.metrics(id);
     assert!(page.contains("imprint_ready"), "{page}");
     page.lines()
@@ -71,6 +71,7 @@ fn refused_envelopes(cluster: &Cluster, id: u64) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous-version build"]
 async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_load() {
     let old = previous_binary();
     let mut cluster = Cluster::start_all_with(&old).await;
@@ -146,6 +147,7 @@ async fn failure_5_of_5_an_upgrade_stops_half_way_goes_back_and_succeeds_under_l
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous-version build"]
 async fn a_downgrade_below_the_version_in_force_writes_nothing_and_a_stranger_to_it_is_not_let_in()
 {
     let mut cluster = Cluster::start().await;
@@ -217,6 +219,7 @@ async fn one_node_holds_the_version_until_it_is_let_go() {
 
 /// The version that allows replacing a volume doesn't wait for the node that lost it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the previous-version build"]
 async fn a_node_that_loses_its_volume_in_the_midst_of_an_upgrade_comes_back() {
     let mut cluster = Cluster::start_all_with(&previous_binary()).await;
     let topic = cluster.create_topic(TOPIC, &[]).await;

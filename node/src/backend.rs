@@ -5,6 +5,7 @@
 //! tested with a fake; `replication` implements them over the Raft groups. An error here says
 //! whether anything can have come of the call, because that alone decides what may be tried again.
 
+pub use crate::controller::RollSettings;
 use crate::controller::Volumes;
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -28,15 +29,6 @@ pub struct LogOffsets {
     pub end: u64,
     /// First that isn't synced here.
     pub synced: u64,
-}
-
-/// Where a log's segments end. A function of the log, so that all replicas cut alike.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RollSettings {
-    /// A batch that would take a segment past this opens a new one.
-    pub segment_bytes: u64,
-    /// A batch stamped this many microseconds after its segment's first opens a new one.
-    pub segment_span_us: Option<u64>,
 }
 
 /// What a committed batch got.

@@ -9,7 +9,7 @@ use crate::controller::command::{self, Answer, Command};
 use crate::controller::records;
 use crate::failure::{Failure, Reason};
 use crate::forward::{ForwardReply, ForwardRequest, ops, wire};
-use crate::{formation, groups, room};
+use crate::{consumer_groups, disk_space, formation};
 use bytes::Bytes;
 use imprint_proto::envelope::{self, Decoder, Envelope, Kind, Shape, Specimens};
 use imprint_proto::ids::{GroupId, NodeId};
@@ -20,7 +20,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<formation::FormationRecord>(),
         Kind::of::<formation::FoundingMember>(),
         Kind::of::<formation::WhoIsReply>(),
-        Kind::of::<room::RoomNote>(),
+        Kind::of::<disk_space::RoomNote>(),
         Kind::of::<command::CreateTopic>(),
         Kind::of::<command::UpdateTopic>(),
         Kind::of::<command::ReplaceVolume>(),
@@ -43,25 +43,25 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<records::VersionsRecord>(),
         Kind::of::<records::ProducersRecord>(),
         Kind::of::<records::NamedProducerRecord>(),
-        Kind::of::<groups::TopicFacts>(),
-        Kind::of::<groups::JoinGroup>(),
-        Kind::of::<groups::LeaveGroup>(),
-        Kind::of::<groups::TopicSlots>(),
-        Kind::of::<groups::ReleasePartitions>(),
-        Kind::of::<groups::NewOffset>(),
-        Kind::of::<groups::TopicOffsets>(),
-        Kind::of::<groups::CommitOffsets>(),
-        Kind::of::<groups::DeleteGroup>(),
-        Kind::of::<groups::FollowTopics>(),
-        Kind::of::<groups::RefusalRecord>(),
-        Kind::of::<groups::GroupAnswerRecord>(),
-        Kind::of::<groups::AnswersRecord>(),
-        Kind::of::<groups::GroupsRecord>(),
-        Kind::of::<groups::GroupRecord>(),
-        Kind::of::<groups::MemberRecord>(),
-        Kind::of::<groups::GroupTopicRecord>(),
-        Kind::of::<groups::SlotRecord>(),
-        Kind::of::<groups::CommittedRecord>(),
+        Kind::of::<consumer_groups::TopicFacts>(),
+        Kind::of::<consumer_groups::JoinGroup>(),
+        Kind::of::<consumer_groups::LeaveGroup>(),
+        Kind::of::<consumer_groups::TopicSlots>(),
+        Kind::of::<consumer_groups::ReleasePartitions>(),
+        Kind::of::<consumer_groups::NewOffset>(),
+        Kind::of::<consumer_groups::TopicOffsets>(),
+        Kind::of::<consumer_groups::CommitOffsets>(),
+        Kind::of::<consumer_groups::DeleteGroup>(),
+        Kind::of::<consumer_groups::FollowTopics>(),
+        Kind::of::<consumer_groups::RefusalRecord>(),
+        Kind::of::<consumer_groups::GroupAnswerRecord>(),
+        Kind::of::<consumer_groups::AnswersRecord>(),
+        Kind::of::<consumer_groups::GroupsRecord>(),
+        Kind::of::<consumer_groups::GroupRecord>(),
+        Kind::of::<consumer_groups::MemberRecord>(),
+        Kind::of::<consumer_groups::GroupTopicRecord>(),
+        Kind::of::<consumer_groups::SlotRecord>(),
+        Kind::of::<consumer_groups::CommittedRecord>(),
         Kind::of::<ops::GroupCallRecord>(),
         Kind::of::<ops::PlaceQuery>(),
         Kind::of::<ops::ContentsQuery>(),
@@ -103,26 +103,30 @@ pub fn decoders() -> Vec<Decoder> {
         },
         Decoder {
             name: "a command about consumer groups",
-            read: |bytes| groups::Command::decode(bytes).is_ok(),
+            read: |bytes| consumer_groups::Command::decode(bytes).is_ok(),
             seeds: || {
                 group_commands()
                     .iter()
-                    .map(groups::Command::encode)
+                    .map(consumer_groups::Command::encode)
                     .collect()
             },
         },
         Decoder {
             name: "the answers to commands about consumer groups",
-            read: |bytes| groups::Answer::decode_all(bytes).is_ok(),
-            seeds: || vec![envelope::encode(&full::<groups::AnswersRecord>())],
+            read: |bytes| consumer_groups::Answer::decode_all(bytes).is_ok(),
+            seeds: || vec![envelope::encode(&full::<consumer_groups::AnswersRecord>())],
         },
         Decoder {
             name: "the state of consumer groups",
             read: |bytes| {
-                let shards = groups::Shards::default();
+                let shards = consumer_groups::Shards::default();
                 shards.machine(GroupId(1)).restore_state(bytes).is_ok()
             },
-            seeds: || vec![envelope::encode_checked(&full::<groups::GroupsRecord>())],
+            seeds: || {
+                vec![envelope::encode_checked(&full::<
+                    consumer_groups::GroupsRecord,
+                >())]
+            },
         },
         Decoder {
             name: "a forwarded call",
@@ -141,14 +145,14 @@ fn full<T: Envelope>() -> T {
     T::specimen(&mut Specimens::new(Shape::Full))
 }
 
-fn group_commands() -> [groups::Command; 6] {
+fn group_commands() -> [consumer_groups::Command; 6] {
     [
-        groups::Command::Join(full()),
-        groups::Command::Leave(full()),
-        groups::Command::Release(full()),
-        groups::Command::Commit(full()),
-        groups::Command::Delete(full()),
-        groups::Command::Follow(full()),
+        consumer_groups::Command::Join(full()),
+        consumer_groups::Command::Leave(full()),
+        consumer_groups::Command::Release(full()),
+        consumer_groups::Command::Commit(full()),
+        consumer_groups::Command::Delete(full()),
+        consumer_groups::Command::Follow(full()),
     ]
 }
 

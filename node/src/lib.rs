@@ -1,36 +1,41 @@
-//! The Imprint node: what stands between a client's call and the replicated log.
+//! The Imprint node: everything between a client's request and the replicated log.
 //!
-//! A call comes in on a named client listener (`services`), is checked at one gateway, and is then
-//! either served by a replica on this node or forwarded once to the node that can (`forward`).
-//! What exists (nodes, topics, partitions, replicas) is the applied state of the `controller`;
-//! the `reconciler` opens and drops the partition groups that the state gives to this node.
-//! `node::Node` ties these together and is the same in `serve`, in `dev` and in a simulation;
-//! nothing here is global.
+//! A request arrives at a [`listener`]. The [`core`] validates it and either serves it from a local replica or forwards it to the node
+//! that can ([`forward`]). The cluster's metadata (nodes, topics, partitions, replicas) is the applied state of the [`controller`].
+//! Background [`tasks`] open and remove replicas to match it, and apply retention. [`node::Node`] assembles these, in the same way
+//! for `serve`, `dev` and a simulation; nothing here is global.
 //!
-//! This crate knows no file format, no openraft type and no internal frame: those are behind
-//! `backend`.
+//! Request handling knows no file format, openraft type or internal frame: those are behind [`backend`].
 
 pub mod backend;
 pub mod cli;
 pub mod config;
+pub mod consumer_groups;
 pub mod controller;
 pub mod core;
 pub mod dev;
+pub mod disk_space;
 #[doc(hidden)]
 pub mod envelopes;
 pub mod failure;
 pub mod file_limit;
 pub mod formation;
 pub mod forward;
-pub mod groups;
-pub mod grpc;
-pub mod http;
+pub mod listener;
 mod logging;
 pub mod metrics;
 pub mod node;
 pub mod permits;
-pub mod reconciler;
+pub mod request;
 pub mod retention;
-pub mod room;
 pub mod serve;
+pub mod tasks;
 pub mod version;
+
+// Former paths.
+#[doc(hidden)]
+pub use self::{
+    consumer_groups as groups, disk_space as room,
+    listener::{grpc, http},
+    tasks::reconciler,
+};

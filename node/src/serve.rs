@@ -18,7 +18,7 @@ use crate::{
     formation::FormationError,
     logging,
     node::{Node, NodeError, RunningNode, Seams, StorageError},
-    room::monitor::StuckWatch,
+    tasks::disk_monitor::StuckWatch,
 };
 use imprint_raft::{
     causes::with_causes,

@@ -58,3 +58,14 @@ fn damaged_messages_neither_panic_nor_take_memory() {
         target::mutants_of_decoder(decoder, 20_000);
     }
 }
+
+#[test]
+fn each_type_of_the_previous_version_build_resolves_to_one_newer_type() {
+    let mut kinds = all();
+    kinds.extend(imprint_raft::envelopes::all());
+    for (name, previous) in imprint_proto::envelope::PREVIOUS_VERSIONS {
+        let named: Vec<_> = kinds.iter().filter(|kind| kind.name == *name).collect();
+        assert_eq!(named.len(), 1, "types named {name}");
+        assert!(named[0].version > *previous, "{name} has not grown");
+    }
+}

@@ -22,6 +22,7 @@ pub(crate) mod records;
 mod setting_values;
 pub mod settings;
 mod state;
+pub mod version_step;
 mod versions;
 mod volumes;
 
@@ -31,7 +32,10 @@ pub use command::{
 };
 pub use machine::ControllerMachine;
 pub use producers::Producers;
-pub use records::{NodeRecord, PartitionRecord, ReplicaRecord, TopicRecord, is_internal};
+pub use records::{
+    GROUPS_TOPIC, NodeRecord, PartitionRecord, ReplicaRecord, RollSettings, TopicRecord,
+    is_internal,
+};
 pub use state::ControllerState;
 pub use versions::Versions;
 pub use volumes::{Renewal, Volumes};

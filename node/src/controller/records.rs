@@ -1,8 +1,19 @@
 //! What the controller's state is made of, as it is written in snapshots and answers.
 
-use crate::backend::RollSettings;
 use imprint_proto::envelope;
 use std::collections::BTreeMap;
+
+/// The internal topic that holds the groups' state. No client can make one of that name.
+pub const GROUPS_TOPIC: &str = "@groups";
+
+/// Where a log's segments end. A function of the log, so that all replicas cut alike.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RollSettings {
+    /// A batch that would take a segment past this opens a new one.
+    pub segment_bytes: u64,
+    /// A batch stamped this many microseconds after its segment's first opens a new one.
+    pub segment_span_us: Option<u64>,
+}
 
 envelope! {
     /// A node as it registered itself.

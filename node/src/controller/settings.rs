@@ -7,8 +7,8 @@
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.
 
+use super::RollSettings;
 use super::setting_values::{self as values, ValueError};
-use crate::backend::RollSettings;
 use std::collections::BTreeMap;
 
 /// Bytes of a topic name: it becomes part of file and metric names.

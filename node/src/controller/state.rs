@@ -1,5 +1,6 @@
 //! The controller's state and the one function that changes it.
 
+use super::GROUPS_TOPIC;
 use super::{
     command::{Answer, Command, CreateTopic, ReplaceVolume, UpdateTopic, Verdict},
     place::Load,
@@ -9,7 +10,6 @@ use super::{
     versions::Versions,
     volumes::Volumes,
 };
-use crate::groups::GROUPS_TOPIC;
 use imprint_proto::ids::{GroupId, NodeId};
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -7,9 +7,9 @@ use super::{CONTROLLER, Core, CoreParts};
 use crate::{
     backend::*,
     config::NodeConfig,
+    consumer_groups::Shards,
     controller::{Command, ControllerMachine, NodeRecord, Volumes},
     forward::{CallContext, ForwardRequest},
-    groups::Shards,
     metrics::Metrics,
     reconciler,
     version::{FIRST, LATEST, NodeVersions, VersionBoard},

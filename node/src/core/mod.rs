@@ -1,9 +1,11 @@
-//! What a node does for its callers, apart from how they call: look up, route, append, poll,
-//! administer, compare.
+//! Request handling, independent of the protocol that a request arrived by.
 //!
-//! [`Core`] is shared by the gRPC services, by the handler of forwarded calls and by the HTTP pages.
-//! Requests and answers are the messages of the public contract; whatever reaches a method here has
-//! passed no check yet, and every method checks what it uses before it acts.
+//! ```text
+//! Core ─▶ produce, fetch, admin, coordinator ─▶ control ─▶ routing ─▶ local
+//! ```
+//!
+//! [`Core`] is the front that the listeners and the handler of forwarded requests share. Each part behind it is a type that uses only
+//! parts to its right. Requests and responses are the messages of the public API; every method validates what it uses.
 //!
 //! Invariants:
 //! * A write is repeated inside the node only after a failure that says that nothing was done.
@@ -11,32 +13,22 @@
 //! * Every call ends by its deadline.
 
 mod admin;
-mod append;
 mod control;
-mod describe;
-mod features;
-pub(crate) mod groups;
-mod handle;
-mod inspect;
-mod lookup;
-mod member;
-mod offset_for;
-mod poll;
-mod poll_stream;
-mod position;
-mod producers;
-mod room;
-mod route;
-mod send_stream;
+pub(crate) mod coordinator;
+mod disk_guard;
+mod fetch;
+mod forwarded;
+mod front;
+mod health;
+mod local;
+mod produce;
+mod routing;
 mod streams;
-mod subscribe;
-mod text;
-mod trim;
-mod verify;
 
-pub use poll::Polled;
-pub use poll_stream::PolledOne;
-pub use streams::{Items, StreamCaller};
+#[doc(hidden)]
+pub use crate::request::Caller as StreamCaller;
+pub use fetch::{poll::Polled, poll_stream::PolledOne};
+pub use streams::Items;
 
 #[cfg(test)]
 mod fake;
@@ -46,40 +38,35 @@ mod tests;
 use crate::{
     backend::{ClusterView, Peers, Replicas},
     config::{Limits, NodeConfig},
+    consumer_groups::Shards,
     controller::ControllerState,
-    groups::Shards,
+    disk_space::RoomBoard,
     metrics::Metrics,
-    permits::{AppendBudgets, Budget},
     retention::RetentionState,
-    room::RoomBoard,
     version::VersionBoard,
 };
+use admin::Admin;
+use control::Control;
+use coordinator::Coordinator;
+use disk_guard::DiskGuard;
+use fetch::Fetch;
+use health::Health;
 use imprint_proto::{
     ids::{GroupId, NodeId},
     limits::BatchLimits,
-    v1,
 };
 use imprint_raft::seams::{Clock, Entropy};
-use parking_lot::Mutex;
+use local::LocalNode;
+use produce::Produce;
+use routing::Router;
 use std::{
-    collections::HashMap,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    fmt::Write as _,
+    sync::{Arc, atomic::AtomicBool},
 };
-use streams::StreamPlaces;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 /// The group that holds the controller's state.
 pub const CONTROLLER: GroupId = GroupId(0);
-
-/// Forwarded calls in flight to one node. The receiver reads 256 calls of a connection before it
-/// stops to; the rest is for replication.
-const FORWARDS_PER_NODE: usize = 128;
-/// Long polls among them, over all nodes; further ones ask again and again without waiting there.
-const REMOTE_WAITS: usize = 64;
-const _: () = assert!(REMOTE_WAITS < FORWARDS_PER_NODE);
 
 /// What [`Core`] is made of.
 pub struct CoreParts {
@@ -107,114 +94,65 @@ pub struct CoreParts {
     pub ids_may_repeat: AtomicBool,
 }
 
-/// Everything that serving a call needs; one per node.
+/// The front of request handling; one per node.
 pub struct Core {
+    /// For the background tasks. Request handlers hold only the parts that they use.
     pub(crate) parts: CoreParts,
-    pub(crate) budgets: AppendBudgets,
-    pub(crate) retention: RetentionState,
-    read_budget: Arc<Budget>,
-    pub(crate) streams: StreamPlaces,
-    /// Leaders of partitions that are not hosted here, as last heard.
-    hints: Mutex<HashMap<GroupId, NodeId>>,
-    /// Forwarded calls in flight to each node: they share its connection with replication, which
-    /// must not wait behind them.
-    forwards: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
-    /// Long polls that wait on another node.
-    remote_waits: Semaphore,
-    /// Turns true once, when the node stops taking calls.
-    stopping: watch::Sender<bool>,
-    /// Turns true once, when every replica that belongs here was opened, or found to need a repair.
-    has_opened: AtomicBool,
-    /// One look at the controller's leader at a time.
-    refreshing: tokio::sync::Mutex<()>,
-    /// Whether this node has caught up with the controller since it started.
-    knows_topics: AtomicBool,
-    producer_ids: producers::ProducerIds,
+    pub(crate) retention: Arc<RetentionState>,
+    pub(crate) node: Arc<LocalNode>,
+    router: Arc<Router>,
+    pub(crate) control: Arc<Control>,
+    produce: Arc<Produce>,
+    fetch: Arc<Fetch>,
+    admin: Arc<Admin>,
+    pub(crate) health: Arc<Health>,
+    pub(crate) disks: Arc<DiskGuard>,
+    pub(crate) coordinator: Arc<Coordinator>,
 }
 
 impl Core {
     pub fn new(parts: CoreParts) -> Arc<Self> {
-        let limits = &parts.limits;
+        let node = LocalNode::new(&parts);
+        let router = Router::new(&parts, &node);
+        let control = Control::new(&parts, &node, &router);
+        let disks = DiskGuard::new(&parts, &node);
+        let retention = Arc::new(RetentionState::default());
         Arc::new(Self {
-            budgets: AppendBudgets::new(limits.node_bytes, limits.partition_bytes),
-            retention: RetentionState::default(),
-            read_budget: Budget::new(limits.read_bytes),
-            streams: StreamPlaces::new(limits),
-            hints: Mutex::new(HashMap::new()),
-            forwards: Mutex::new(HashMap::new()),
-            remote_waits: Semaphore::new(REMOTE_WAITS),
-            stopping: watch::Sender::new(false),
-            has_opened: AtomicBool::new(false),
-            refreshing: tokio::sync::Mutex::new(()),
-            knows_topics: AtomicBool::new(false),
-            producer_ids: producers::ProducerIds::new(0..0),
+            produce: Produce::new(&parts, &node, &router, &control, &disks),
+            fetch: Fetch::new(&parts, &node, &router),
+            admin: Admin::new(&parts, &node, &router, &control, &retention),
+            coordinator: Coordinator::new(&parts, &node, &router, &control, &retention),
+            health: Health::new(&parts, &node, &disks),
+            node,
+            router,
+            control,
+            disks,
+            retention,
             parts,
         })
     }
 
-    pub fn node_id(&self) -> NodeId {
-        self.parts.node_id
-    }
-
-    pub fn limits(&self) -> &Limits {
-        &self.parts.limits
-    }
-
-    pub fn metrics(&self) -> &Arc<Metrics> {
-        &self.parts.metrics
-    }
-
-    /// The newest applied state of the controller.
-    pub fn controller(&self) -> Arc<ControllerState> {
-        Arc::clone(&self.parts.controller.borrow())
-    }
-
-    /// From now on writes are refused and waiting polls answer at once.
-    pub fn stop_taking_calls(&self) {
-        self.stopping.send_replace(true);
-    }
-
     /// Turns true when the node stops.
     pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
-        self.stopping.subscribe()
+        self.node.stopping()
     }
 
     /// Drops what is remembered of a partition that is no more.
     pub(crate) fn forget(&self, group: GroupId) {
-        self.budgets.forget(group.0);
+        self.produce.budgets.forget(group.0);
         self.retention.forget(group);
-        self.hints.lock().remove(&group);
+        self.router.forget(group);
         self.parts.shards.forget(group);
-    }
-
-    /// The replicas that this node had before its start have been opened, as far as they can be.
-    pub(crate) fn note_opened(&self) {
-        self.has_opened.store(true, Ordering::Relaxed);
-    }
-
-    pub fn is_stopping(&self) -> bool {
-        *self.stopping.borrow()
     }
 
     /// Bytes of batches that are being appended through this node.
     pub fn append_bytes_in_flight(&self) -> u64 {
-        self.budgets.used()
+        self.produce.budgets.used()
     }
 
     /// Bytes of batches that are being read or on their way to clients.
     pub fn read_bytes_in_flight(&self) -> u64 {
-        self.read_budget.used()
-    }
-
-    /// A node as the caller is told of it.
-    fn node_ref(&self, node: NodeId, listener: &str) -> v1::NodeRef {
-        v1::NodeRef {
-            node_id: node.0,
-            address: self
-                .controller()
-                .client_address(node, listener)
-                .unwrap_or_default(),
-        }
+        self.fetch.read_budget.used()
     }
 }
 
@@ -229,4 +167,13 @@ pub fn batch_limits(limits: &Limits) -> BatchLimits {
 /// The settings that a node's configuration gives to [`CoreParts`].
 pub fn founders(config: &NodeConfig) -> usize {
     config.seeds.len()
+}
+
+/// Lower-case hex.
+pub(crate) fn hex(bytes: &[u8]) -> String {
+    bytes.iter().fold(String::new(), |mut text, byte| {
+        // Writing to a String can't fail.
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
 }

@@ -6,73 +6,18 @@
 //! What readers are sent is made one answer ahead: the next one while the one before is on its way to the client. So a slow client
 //! holds two answers at most, within the read budget. Who takes nothing for too long is let go where the answers are sent.
 
-use super::Core;
+use super::local::LocalNode;
 use crate::{
-    config::Limits,
     failure::{Failure, Reason},
-    forward::CallContext,
     metrics::{Metrics, StreamKind},
-    permits::Budget,
 };
 use futures_util::{StreamExt, stream::BoxStream};
-use std::{sync::Arc, time::Duration};
-use tokio::{
-    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
-    time::Instant,
-};
+use std::sync::Arc;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 /// What a stream gives its client; a failure is the last item.
 pub type Items<T> = BoxStream<'static, Result<T, Failure>>;
-
-/// How a stream arrived.
-#[derive(Debug, Clone)]
-pub struct StreamCaller {
-    /// Name of the listener that the client came in on.
-    pub listener: Arc<str>,
-    /// What the client's connection may have in flight.
-    pub connection: Option<Arc<Budget>>,
-    /// When the client wants it to end; a stream has no deadline of its own.
-    pub ends: Option<Instant>,
-}
-
-impl StreamCaller {
-    /// The context of one step of the stream.
-    pub(super) fn context(&self, timeout: Duration) -> CallContext {
-        let mut context = CallContext::new(Arc::clone(&self.listener), timeout);
-        context.connection.clone_from(&self.connection);
-        context.deadline = self
-            .ends
-            .map_or(context.deadline, |ends| ends.min(context.deadline));
-        context
-    }
-
-    /// Waits until the client's own deadline.
-    pub(super) async fn ended(&self) -> Failure {
-        match self.ends {
-            Some(ends) => tokio::time::sleep_until(ends).await,
-            None => std::future::pending().await,
-        }
-        let message = "the deadline that the client gave the stream has passed";
-        Failure::new(Reason::DeadlineExceeded, message)
-    }
-}
-
-/// Places for open streams.
-#[derive(Debug)]
-pub(crate) struct StreamPlaces {
-    sends: Arc<Semaphore>,
-    reads: Arc<Semaphore>,
-}
-
-impl StreamPlaces {
-    pub fn new(limits: &Limits) -> Self {
-        Self {
-            sends: Arc::new(Semaphore::new(limits.send_streams)),
-            reads: Arc::new(Semaphore::new(limits.read_streams)),
-        }
-    }
-}
 
 /// One open stream; gives its place back when dropped.
 pub(super) struct StreamPlace {
@@ -87,35 +32,36 @@ impl Drop for StreamPlace {
     }
 }
 
-impl Core {
+/// Bounds the open streams of writers, or of readers.
+pub(super) struct StreamLimit {
+    node: Arc<LocalNode>,
+    places: Arc<Semaphore>,
+}
+
+impl StreamLimit {
+    pub fn new(node: &Arc<LocalNode>, streams: usize) -> Self {
+        Self {
+            node: Arc::clone(node),
+            places: Arc::new(Semaphore::new(streams)),
+        }
+    }
+
     /// Takes a place for a stream, or refuses it.
     pub(super) fn open_stream(&self, kind: StreamKind) -> Result<StreamPlace, Failure> {
-        self.check_not_stopping()?;
-        self.check_formed()?;
-        let places = match kind {
-            StreamKind::Send => &self.streams.sends,
-            StreamKind::Subscribe | StreamKind::Poll => &self.streams.reads,
-        };
-        let Ok(place) = Arc::clone(places).try_acquire_owned() else {
-            self.metrics().refused("streams");
+        self.node.check_not_stopping()?;
+        self.node.check_formed()?;
+        let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
+            self.node.metrics().refused("streams");
             let message = "this node serves as many streams of this kind as it may at a time";
             return Err(Failure::new(Reason::OverloadedCalls, message));
         };
-        let metrics = Arc::clone(self.metrics());
+        let metrics = Arc::clone(self.node.metrics());
         metrics.stream_opened(kind);
         Ok(StreamPlace {
             kind,
             metrics,
             _place: place,
         })
-    }
-
-    /// Waits until the node stops.
-    pub(super) async fn stopped(&self) -> Failure {
-        let mut stopping = self.stopping();
-        // The sender is in this core.
-        let _ = stopping.wait_for(|stopping| *stopping).await;
-        self.shutting_down()
     }
 }
 
@@ -141,10 +87,10 @@ impl<T> Slot<'_, T> {
     }
 }
 
-impl Core {
+impl StreamLimit {
     /// Runs `feed` for as long as the client is there, and gives the client what it makes. Its failure is the last item.
     pub(super) fn serve_reader<T, F>(
-        self: &Arc<Self>,
+        &self,
         kind: StreamKind,
         feed: impl FnOnce(Arc<Answers<T>>) -> F,
     ) -> Result<Items<T>, Failure>

@@ -401,7 +401,7 @@ impl Formation {
             path: shown.clone(),
             source,
         };
-        crate::node::offloaded(&self.parts.io, write)
+        imprint_raft::disk::offloaded(&self.parts.io, write)
             .await
             .map_err(failed)?
             .map_err(failed)?;

@@ -4,13 +4,11 @@
 //! Counters are updated where the thing happens; gauges that mirror state (offsets, leaders, memory)
 //! are read when the page is asked for, by [`collect::NodeCollector`].
 
-mod collect;
 mod envelopes;
-mod lag;
-mod process;
 mod rpc;
 
-pub use collect::NodeCollector;
+#[doc(hidden)]
+pub use crate::tasks::collect::NodeCollector;
 pub use rpc::RpcCollector;
 
 use crate::forward::ops::Op;

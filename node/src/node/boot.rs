@@ -5,10 +5,10 @@ use super::{Addresses, NodeError, VERSION, replication::bootstrap_delay};
 use crate::{
     config::NodeConfig,
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
-    core::{CONTROLLER, Core, groups},
+    core::{CONTROLLER, Core, coordinator},
     formation::{Formation, FormationRecord, Formed},
     forward::{CallContext, ForwardReply, encode_request, ops::Op},
-    reconciler, retention, version,
+    tasks::{reconciler, retention, version},
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::causes::with_causes;
@@ -105,8 +105,11 @@ impl Boot {
         let reconcile = reconciler::run(Arc::clone(&self.core), segment_bytes);
         let every = self.config.storage.retention_check;
         let retain = retention::run(Arc::clone(&self.core), every);
-        let versions = version::driver::run(Arc::clone(&self.core));
-        let groups = groups::driver::run(Arc::clone(&self.core), self.config.forget_groups_after);
+        let versions = version::run(Arc::clone(&self.core));
+        let groups = coordinator::driver::run(
+            Arc::clone(&self.core.coordinator),
+            self.config.forget_groups_after,
+        );
         let (.., registered) = tokio::join!(reconcile, retain, versions, groups, self.register());
         registered
     }

@@ -17,12 +17,13 @@ mod storage;
 
 use crate::{
     config::{HostPort, NodeConfig},
+    consumer_groups::Shards,
     core::{Core, CoreParts},
+    disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
-    groups::Shards,
-    grpc, http,
-    metrics::{Metrics, NodeCollector, RpcCollector},
-    room::{RoomBoard, monitor::Monitor},
+    listener::{grpc, http},
+    metrics::{Metrics, RpcCollector},
+    tasks::{collect::NodeCollector, disk_monitor::Monitor},
     version::{self, VersionBoard},
 };
 pub(crate) use imprint_raft::disk::offloaded;

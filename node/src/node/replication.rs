@@ -5,9 +5,9 @@
 
 use crate::{
     backend::*,
+    consumer_groups::{GroupsMachine, Shards},
     controller::Volumes,
     formation::{Formation, FormationRecord},
-    groups::{GroupsMachine, Shards},
     version::{VersionBoard, mark},
 };
 use async_trait::async_trait;

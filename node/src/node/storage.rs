@@ -7,7 +7,8 @@
 
 use super::{OpenMeta, Seams};
 use crate::config::{HostPort, NodeConfig, StorageConfig};
-use crate::room::{Floors, FloorsError, monitor::keep_reserve};
+use crate::disk_space::{Floors, FloorsError};
+use crate::tasks::disk_monitor::keep_reserve;
 use crate::version::{
     EARLIEST, LATEST,
     mark::{self, StartError},

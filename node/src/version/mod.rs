@@ -23,9 +23,10 @@
 //! What a node can run is never part of the replicated state: binaries of two versions would keep different states.
 //! This module must not know topics.
 
-pub mod driver;
 pub mod mark;
-pub mod step;
+
+#[doc(hidden)]
+pub use crate::{controller::version_step as step, tasks::version as driver};
 
 use imprint_proto::ids::NodeId;
 use imprint_raft::version_mark::Mark;

@@ -73,6 +73,8 @@ pub use error::{EnvelopeError, Rule};
 pub use refused::refused;
 pub use scope::Scope;
 pub use specimen::{Shape, Specimens};
+#[doc(hidden)]
+pub use spoken::PREVIOUS_VERSIONS;
 pub use spoken::spoken;
 
 use crate::wire::wire_len;

@@ -7,23 +7,24 @@
 use super::Envelope;
 
 /// Types that have grown since the release before, and the version that they had.
-#[cfg(feature = "previous-version")]
-const BEFORE: &[(&str, u8)] = &[
-    ("imprint_node::controller::command::AnswerRecord", 0),
-    ("imprint_node::controller::records::StateRecord", 0),
-    ("imprint_node::formation::record::FormationRecord", 0),
-    ("imprint_node::formation::record::FoundingMember", 0),
-    ("imprint_node::formation::record::WhoIsReply", 0),
-    ("imprint_node::room::RoomNote", 0),
-    ("imprint_raft::consensus::codec::GroupStateReply", 1),
-    ("imprint_raft::consensus::snapshot::SnapshotBody", 0),
+/// They go by [`Envelope::NAME`], which stays the same when a type moves to another module.
+pub const PREVIOUS_VERSIONS: &[(&str, u8)] = &[
+    ("AnswerRecord", 0),
+    ("StateRecord", 0),
+    ("FormationRecord", 0),
+    ("FoundingMember", 0),
+    ("WhoIsReply", 0),
+    ("RoomNote", 0),
+    ("GroupStateReply", 1),
+    ("SnapshotBody", 0),
 ];
 
 /// The version that this build writes, and the newest that it understands.
 #[cfg(feature = "previous-version")]
 pub fn spoken<T: Envelope>() -> u8 {
-    let name = std::any::type_name::<T>();
-    let before = BEFORE.iter().find(|(grown, _)| *grown == name);
+    let before = PREVIOUS_VERSIONS
+        .iter()
+        .find(|(grown, _)| *grown == T::NAME);
     before.map_or(T::VERSION, |(_, version)| *version)
 }
 

@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::core::CONTROLLER;
+use crate::disk_space::NodeRoom;
 use crate::forward::{ForwardReply, ForwardRequest, encode_request, ops::Op};
-use crate::room::NodeRoom;
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::SpaceLevel;
 use std::collections::BTreeMap;

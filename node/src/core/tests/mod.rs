@@ -12,7 +12,7 @@ use super::fake::{FakeCluster, context};
 use crate::{
     backend::ProposeError,
     failure::{Failure, Reason},
-    forward::CallContext,
+    request::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{

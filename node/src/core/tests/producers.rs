@@ -84,7 +84,7 @@ async fn where_the_cluster_may_have_been_restored_ids_go_on_far_behind_those_kno
     let mut ids = Vec::new();
     for (node, maybe_restored) in [(1, false), (2, true), (3, false)] {
         let core = cluster.core(node);
-        let flag = &core.parts.ids_may_repeat;
+        let flag = &core.produce.ids_may_repeat;
         flag.store(maybe_restored, Ordering::Relaxed);
         let name = format!("of node {node}");
         let given = core.init_producer(named(&name), &context()).await;

@@ -1,14 +1,15 @@
 //! Streams: batches under way, subscriptions, many polls at once.
 
 use super::*;
-use crate::core::{Core, Items, Polled, StreamCaller};
+use crate::core::{Core, Items, Polled};
+use crate::request::Caller;
 use futures_util::StreamExt;
 use imprint_proto::v1::send_stream_response::Kind;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
-fn caller() -> StreamCaller {
-    StreamCaller {
+fn caller() -> Caller {
+    Caller {
         listener: "default".into(),
         connection: None,
         ends: None,

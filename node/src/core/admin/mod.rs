@@ -1,0 +1,45 @@
+//! Administration of topics: create, change, delete, describe, trim and verify.
+
+mod describe;
+mod topics;
+mod trim;
+mod verify;
+
+use super::{CoreParts, control::Control, local::LocalNode, routing::Router};
+use crate::{disk_space::RoomBoard, retention::RetentionState};
+use imprint_raft::seams::{Clock, Entropy};
+use std::sync::Arc;
+
+/// Serves administrative requests about topics.
+pub(crate) struct Admin {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    control: Arc<Control>,
+    retention: Arc<RetentionState>,
+    room: Arc<RoomBoard>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    /// For topics that do not set their own.
+    segment_bytes: u64,
+}
+
+impl Admin {
+    pub(super) fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        router: &Arc<Router>,
+        control: &Arc<Control>,
+        retention: &Arc<RetentionState>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            control: Arc::clone(control),
+            retention: Arc::clone(retention),
+            room: Arc::clone(&parts.room),
+            clock: Arc::clone(&parts.clock),
+            entropy: Arc::clone(&parts.entropy),
+            segment_bytes: parts.segment_bytes,
+        })
+    }
+}

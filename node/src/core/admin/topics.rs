@@ -1,0 +1,232 @@
+//! Topics: create, get, list, update, delete.
+
+use super::Admin;
+use crate::{
+    controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings},
+    core::{
+        batch_limits,
+        control::refusal,
+        routing::lookup::{all_partitions, check_not_internal},
+    },
+    failure::{Failure, Reason},
+    request::CallContext,
+};
+use imprint_proto::{limits::BatchLimits, v1};
+use std::{
+    ops::Bound,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// Topics on a page when the caller doesn't say, and at most.
+const PAGE_SIZE: usize = 1000;
+/// This node applies what it has just heard to be committed within a heartbeat or two.
+const UPDATE_SEEN_WITHIN: Duration = Duration::from_secs(1);
+
+impl Admin {
+    /// Creates a topic and answers once it is usable: each partition has a leader that this node
+    /// knows of.
+    pub async fn create_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::CreateTopicResponse, Failure> {
+        self.node.check_not_stopping()?;
+        let given = request.settings.into_iter().collect();
+        let mut settings = settings::check_name(&request.name)
+            .and_then(|()| settings::check_partitions(request.partitions))
+            .and_then(|()| settings::canonical("settings", &given))
+            .map_err(invalid)?;
+        self.check_batch_bytes("settings", &settings)?;
+        settings::write_out_roll(&mut settings, self.segment_bytes);
+        self.node.check_formed()?;
+        self.control.wait_all_registered(context).await?;
+        let mut token = [0; 16];
+        self.entropy.fill(&mut token);
+        let command = Command::CreateTopic(CreateTopic {
+            name: request.name,
+            partitions: request.partitions,
+            replication: request.replication,
+            settings,
+            token,
+        });
+        let answer = self.control.repeatable_command(&command, context).await?;
+        let topic = match (answer.verdict, answer.topic.clone()) {
+            (Verdict::Done, Some(topic)) => Arc::new(topic),
+            _ => return Err(refusal(answer)),
+        };
+        self.router.wait_usable(&topic, context).await?;
+        Ok(v1::CreateTopicResponse {
+            topic: Some(to_wire(&topic)),
+        })
+    }
+
+    fn check_batch_bytes(&self, field: &str, settings: &settings::Settings) -> Result<(), Failure> {
+        let node_bytes = batch_limits(self.node.limits()).batch_bytes();
+        settings::check_batch_bytes(field, settings, node_bytes).map_err(invalid)
+    }
+
+    /// One topic.
+    pub async fn get_topic(
+        &self,
+        request: v1::GetTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetTopicResponse, Failure> {
+        let topic = self.router.find_topic(&request.name, context).await?;
+        Ok(v1::GetTopicResponse {
+            topic: Some(to_wire(&topic)),
+        })
+    }
+
+    /// Topics by name, a page at a time; the token of the next page is the last name given.
+    pub async fn list_topics(
+        &self,
+        request: v1::ListTopicsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListTopicsResponse, Failure> {
+        self.node.check_formed()?;
+        // Without a leader, what this node has known is still worth telling. One that has just started may know nothing yet, which is
+        // no empty list.
+        let caught_up = self.router.catch_up_with_controller(context).await;
+        if !self.router.knows_topics.load(Ordering::Acquire) {
+            caught_up?;
+        }
+        let state = self.node.controller();
+        let size = match request.page_size as usize {
+            0 => PAGE_SIZE,
+            size => size.min(PAGE_SIZE),
+        };
+        let after = match request.page_token.as_str() {
+            "" => Bound::Unbounded,
+            token => Bound::Excluded(token),
+        };
+        let rest = state.topics.range::<str, _>((after, Bound::Unbounded));
+        let mut rest = rest.filter(|(_, topic)| request.include_internal || !topic.is_internal());
+        let topics: Vec<v1::Topic> = rest.by_ref().take(size).map(|(_, t)| to_wire(t)).collect();
+        let next_page_token = match (rest.next(), topics.last()) {
+            (Some(_), Some(last)) => last.name.clone(),
+            _ => String::new(),
+        };
+        Ok(v1::ListTopicsResponse {
+            topics,
+            next_page_token,
+        })
+    }
+
+    /// Changes a topic's settings, all or nothing.
+    pub async fn update_topic(
+        &self,
+        request: v1::UpdateTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateTopicResponse, Failure> {
+        self.node.check_not_stopping()?;
+        check_not_internal(&request.name)?;
+        let set = request.set.into_iter().collect();
+        let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
+        self.check_batch_bytes("set", &change.set)?;
+        let change = change.write_out_roll(self.segment_bytes);
+        let command = Command::UpdateTopic(UpdateTopic {
+            name: request.name,
+            set: change.set,
+            unset: change.unset,
+        });
+        let answer = self.control.repeatable_command(&command, context).await?;
+        let topic = match (answer.verdict, answer.topic.clone()) {
+            (Verdict::Done, Some(topic)) => topic,
+            _ => return Err(refusal(answer)),
+        };
+        self.wait_updated(&topic, context).await;
+        Ok(v1::UpdateTopicResponse {
+            topic: Some(to_wire(&topic)),
+        })
+    }
+
+    /// So that what this node answers next has the new settings; others follow by themselves.
+    async fn wait_updated(&self, topic: &TopicRecord, context: &CallContext) {
+        let mut states = self.node.controller.clone();
+        let updated = states.wait_for(|state| {
+            let known = state.topics.get(&topic.name);
+            known.is_none_or(|known| {
+                known.topic_id != topic.topic_id || known.settings == topic.settings
+            })
+        });
+        // Another change may have come right behind: then these settings are never seen here.
+        let until = context.deadline.min(Instant::now() + UPDATE_SEEN_WITHIN);
+        let _ = tokio::time::timeout_at(until, updated).await;
+    }
+
+    /// Deletes a topic with all its data.
+    pub async fn delete_topic(
+        &self,
+        request: v1::DeleteTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteTopicResponse, Failure> {
+        self.node.check_not_stopping()?;
+        check_not_internal(&request.name)?;
+        let name = request.name.clone();
+        let answer = self
+            .control
+            .command(&Command::DeleteTopic { name }, context)
+            .await?;
+        if answer.verdict != Verdict::Done {
+            return Err(refusal(answer));
+        }
+        // What this node answers from now on no longer knows the topic.
+        let mut states = self.node.controller.clone();
+        let deleted = answer.topic.map_or(0, |topic| topic.topic_id);
+        let gone = states.wait_for(|state| {
+            let known = state.topics.get(&request.name);
+            known.is_none_or(|known| known.topic_id != deleted)
+        });
+        let _ = tokio::time::timeout_at(context.deadline, gone).await;
+        Ok(v1::DeleteTopicResponse {})
+    }
+
+    /// What a client must stay within.
+    pub fn get_limits(&self) -> v1::GetLimitsResponse {
+        let limits = self.node.limits();
+        let batch: BatchLimits = batch_limits(limits);
+        let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        v1::GetLimitsResponse {
+            max_batch_bytes: batch.max_batch_bytes,
+            max_messages_per_batch: batch.max_messages,
+            max_user_headers_bytes: batch.max_user_headers_bytes,
+            max_header_field_bytes: batch.max_header_field_bytes,
+            max_poll_bytes: small(limits.max_poll_bytes),
+            max_wait_ms: u32::try_from(limits.max_wait.as_millis()).unwrap_or(u32::MAX),
+            max_topic_name_bytes: small(settings::MAX_TOPIC_NAME_BYTES as u64),
+            max_partitions_per_topic: settings::MAX_PARTITIONS_PER_TOPIC,
+        }
+    }
+}
+
+fn invalid(refusal: settings::Refusal) -> Failure {
+    Failure::field(Reason::InvalidArgument, &refusal.field, refusal.problem)
+}
+
+fn to_wire(topic: &TopicRecord) -> v1::Topic {
+    let partitions = all_partitions(&Arc::new(topic.clone()));
+    v1::Topic {
+        name: topic.name.clone(),
+        topic_id: topic.topic_id,
+        replication: topic.replication,
+        settings: topic.settings.clone().into_iter().collect(),
+        partitions: partitions
+            .iter()
+            .map(|found| v1::Partition {
+                index: found.index,
+                partition_id: found.group().0,
+                replicas: found
+                    .partition()
+                    .replicas
+                    .iter()
+                    .map(|replica| v1::Replica {
+                        replica_id: replica.replica_id,
+                        node_id: replica.node_id,
+                    })
+                    .collect(),
+            })
+            .collect(),
+    }
+}

@@ -1,0 +1,424 @@
+//! Are all replicas the same? Digests of every replica up to the lowest commit point, compared.
+//!
+//! The comparison is online: replicas go on appending above the point. With a replica that can't be asked now it is
+//! incomplete: neither equality nor a difference was shown.
+//!
+//! Replicas delete trimmed segments each in its own time. So what is compared begins at the highest
+//! start among them: the segments from there on must be the same, one by one.
+//!
+//! A log with a state is cut by each replica's own snapshots, so segments of one begin where another one's don't. There the
+//! batches from the highest start on are compared, wherever segments end.
+
+use super::Admin;
+use crate::{
+    backend::Replica,
+    core::{
+        hex,
+        routing::{
+            leader::{Effect, read_failure},
+            lookup::{Found, all_partitions},
+            query::{QUESTIONS_AT_A_TIME, replica_query},
+        },
+    },
+    failure::Failure,
+    forward::ops::{ContentsQuery, Op},
+    request::CallContext,
+};
+use futures_util::{StreamExt, stream};
+use imprint_proto::{envelope, ids::NodeId, v1};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use std::{ops::Range, time::Duration};
+use tokio::time::Instant;
+use tonic::Code;
+
+/// Partitions that are compared at a time: each reads whole logs on every replica.
+const PARTITIONS_AT_A_TIME: usize = QUESTIONS_AT_A_TIME / 16;
+
+/// Comparisons of a log with a state before what they find counts.
+const INTERNAL_TRIES: u32 = 3;
+/// Bytes of a log with a state that are read at a time.
+const PIECE_BYTES: u64 = 1 << 20;
+
+/// Between two looks whether this replica's disk has what is to be compared.
+const SYNC_LOOK: Duration = Duration::from_millis(5);
+
+impl Admin {
+    /// Compares the replicas of one topic, or of all.
+    pub async fn verify(
+        &self,
+        request: v1::VerifyRequest,
+        context: &CallContext,
+    ) -> Result<v1::VerifyResponse, Failure> {
+        self.node.check_formed()?;
+        let topics = match request.topic.as_str() {
+            "" => {
+                self.router.catch_up_with_controller(context).await?;
+                self.node.controller().topics.values().cloned().collect()
+            }
+            name => vec![self.router.find_topic(name, context).await?],
+        };
+        let wanted: Vec<Found> = topics.iter().flat_map(all_partitions).collect();
+        let checks: Vec<_> = wanted
+            .iter()
+            .map(|found| self.verify_partition(found, context))
+            .collect();
+        let partitions = stream::iter(checks)
+            .buffered(PARTITIONS_AT_A_TIME)
+            .collect()
+            .await;
+        Ok(v1::VerifyResponse { partitions })
+    }
+
+    async fn verify_partition(
+        &self,
+        found: &Found,
+        context: &CallContext,
+    ) -> v1::PartitionVerification {
+        let mut tries = 0;
+        loop {
+            let verified = self.compare_replicas(found, context).await;
+            tries += 1;
+            // Snapshots may have moved the start on meanwhile.
+            let again = !verified.equal && found.topic.is_internal() && tries < INTERNAL_TRIES;
+            if !again {
+                return verified;
+            }
+        }
+    }
+
+    async fn compare_replicas(
+        &self,
+        found: &Found,
+        context: &CallContext,
+    ) -> v1::PartitionVerification {
+        let nodes = found.nodes();
+        let asks = nodes
+            .iter()
+            .map(|node| self.router.state_at(found, *node, context));
+        let states = futures_util::future::join_all(asks).await;
+        let start = states.iter().flatten().map(|state| state.start).max();
+        let from = start.filter(|_| found.topic.is_internal());
+        let upto = states
+            .iter()
+            .flatten()
+            .map(|state| state.commit)
+            .min()
+            .unwrap_or(0);
+        let asks = nodes.iter().zip(&states).map(|(node, state)| async move {
+            match state {
+                Ok(_) => match from {
+                    Some(from) => self.contents_at(found, *node, from..upto, context).await,
+                    None => self.digest_at(found, *node, upto, context).await,
+                },
+                Err(failure) => Err(failure.clone()),
+            }
+        });
+        let digests = futures_util::future::join_all(asks).await;
+        let verdict = judge(&nodes, &digests);
+        let replicas = nodes.iter().zip(digests).map(|(node, digest)| {
+            digest.unwrap_or_else(|failure| v1::ReplicaDigest {
+                node_id: node.0,
+                error: failure.to_string(),
+                ..v1::ReplicaDigest::default()
+            })
+        });
+        v1::PartitionVerification {
+            topic: found.topic.name.clone(),
+            partition: found.index,
+            partition_id: found.group().0,
+            compared_to_offset: upto,
+            equal: verdict == Verdict::Equal,
+            incomplete: matches!(verdict, Verdict::Unknown(_)),
+            replicas: replicas.collect(),
+            problem: verdict.problem(),
+        }
+    }
+
+    async fn digest_at(
+        &self,
+        found: &Found,
+        node: NodeId,
+        upto: u64,
+        context: &CallContext,
+    ) -> Result<v1::ReplicaDigest, Failure> {
+        if node == self.node.node_id() {
+            let replica = self.node.open_replica(found.group())?;
+            return self
+                .digest_here(replica.as_ref(), upto, context.deadline)
+                .await;
+        }
+        let body = replica_query(found.group(), upto, false);
+        let answer = self
+            .router
+            .forward(node, Op::Digest, context, Effect::Reads, body)
+            .await?;
+        v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
+    }
+
+    async fn contents_at(
+        &self,
+        found: &Found,
+        node: NodeId,
+        offsets: Range<u64>,
+        context: &CallContext,
+    ) -> Result<v1::ReplicaDigest, Failure> {
+        if node == self.node.node_id() {
+            let replica = self.node.open_replica(found.group())?;
+            return self.contents_here(replica.as_ref(), offsets).await;
+        }
+        let body = envelope::encode(&ContentsQuery {
+            partition_id: found.group().0,
+            from: offsets.start,
+            upto: offsets.end,
+        });
+        let answer = self
+            .router
+            .forward(node, Op::Contents, context, Effect::Reads, body)
+            .await?;
+        v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
+    }
+
+    /// A digest of the batches between two offsets, whatever segments they are in.
+    pub(crate) async fn contents_here(
+        &self,
+        replica: &dyn Replica,
+        offsets: Range<u64>,
+    ) -> Result<v1::ReplicaDigest, Failure> {
+        let (mut hash, mut bytes, mut next) = (Sha256::new(), 0, offsets.start);
+        while next < offsets.end {
+            let read = replica.read(next, offsets.end, PIECE_BYTES).await;
+            let read = read.map_err(read_failure)?;
+            if read.next_offset <= next {
+                break;
+            }
+            next = read.next_offset;
+            for piece in &read.pieces {
+                bytes += piece.len() as u64;
+                hash.update(piece);
+            }
+        }
+        Ok(v1::ReplicaDigest {
+            node_id: self.node.node_id().0,
+            digest: hex(&hash.finalize()),
+            bytes,
+            start_offset: offsets.start,
+            ..v1::ReplicaDigest::default()
+        })
+    }
+
+    pub(crate) async fn digest_here(
+        &self,
+        replica: &dyn Replica,
+        upto: u64,
+        deadline: Instant,
+    ) -> Result<v1::ReplicaDigest, Failure> {
+        // What others have synced is committed here too, perhaps before this disk is done with it.
+        while replica.offsets().synced < upto && Instant::now() + SYNC_LOOK < deadline {
+            tokio::time::sleep(SYNC_LOOK).await;
+        }
+        let digest = replica.digest(upto).await.map_err(read_failure)?;
+        let segments = digest.segments.iter().map(|segment| v1::SegmentDigest {
+            base_offset: segment.base_offset,
+            end_offset: segment.end_offset,
+            bytes: segment.bytes,
+            digest: format!("{:016x}", segment.digest),
+            sealed: segment.sealed,
+        });
+        Ok(v1::ReplicaDigest {
+            node_id: self.node.node_id().0,
+            digest: format!("{:016x}", digest.digest),
+            bytes: digest.bytes,
+            start_offset: digest.start_offset,
+            error: String::new(),
+            segments: segments.collect(),
+        })
+    }
+}
+
+/// What came of a comparison.
+#[derive(Debug, PartialEq)]
+enum Verdict {
+    Equal,
+    /// Those that answered are the same; why not all did.
+    Unknown(String),
+    /// What differs or is damaged.
+    Fault(String),
+}
+
+impl Verdict {
+    fn problem(self) -> String {
+        match self {
+            Verdict::Equal => String::new(),
+            Verdict::Unknown(problem) | Verdict::Fault(problem) => problem,
+        }
+    }
+}
+
+/// A difference says more than a replica that can't be read, and that more than one that can't be asked now.
+fn judge(nodes: &[NodeId], digests: &[Result<v1::ReplicaDigest, Failure>]) -> Verdict {
+    let problem = compare(digests.iter().flatten());
+    if !problem.is_empty() {
+        return Verdict::Fault(problem);
+    }
+    let failed = nodes.iter().zip(digests);
+    let failed = failed.filter_map(|(node, digest)| Some((node, digest.as_ref().err()?)));
+    let is_away = |failure: &Failure| {
+        matches!(
+            failure.reason.code(),
+            Code::Unavailable | Code::DeadlineExceeded | Code::ResourceExhausted
+        )
+    };
+    let Some((node, failure)) = failed.min_by_key(|(_, failure)| is_away(failure)) else {
+        return Verdict::Equal;
+    };
+    let problem = format!("node {node} could not be compared: {failure}");
+    match is_away(failure) {
+        true => Verdict::Unknown(problem),
+        false => Verdict::Fault(problem),
+    }
+}
+
+/// What differs from what most replicas have, or nothing.
+fn compare<'a>(replicas: impl IntoIterator<Item = &'a v1::ReplicaDigest>) -> String {
+    let replicas: Vec<_> = replicas.into_iter().collect();
+    let starts = replicas.iter().map(|replica| replica.start_offset);
+    let from = starts.max().unwrap_or(0);
+    let problems = replicas.iter().map(|one| {
+        let others = replicas.iter();
+        let problems = others.filter_map(|other| compare_two(one, other, from));
+        problems.collect::<Vec<_>>()
+    });
+    let fewest = problems.min_by_key(Vec::len).unwrap_or_default();
+    fewest.into_iter().next().unwrap_or_default()
+}
+
+/// What of two replicas differs from an offset on, at which a segment of both begins.
+fn compare_two(a: &v1::ReplicaDigest, b: &v1::ReplicaDigest, from: u64) -> Option<String> {
+    if a.start_offset == b.start_offset {
+        let differ = a.digest != b.digest;
+        return differ.then(|| {
+            let (digest_a, digest_b) = (&a.digest, &b.digest);
+            let (a, b) = (a.node_id, b.node_id);
+            format!("node {b} has digest {digest_b}, not {digest_a} as node {a}")
+        });
+    }
+    let digests = |replica: &v1::ReplicaDigest| {
+        let kept = replica.segments.iter().filter(|s| s.end_offset > from);
+        let digests = kept.map(|s| (s.base_offset, s.end_offset, s.digest.clone()));
+        digests.collect::<Vec<_>>()
+    };
+    let (ours, theirs) = (digests(a), digests(b));
+    let differ = ours.iter().zip(&theirs).find(|(a, b)| a != b);
+    if let Some(((base, end, _), (other_base, other_end, _))) = differ {
+        return Some(format!(
+            "offsets {base}..{end} of node {} differ from offsets {other_base}..{other_end} of node {}",
+            a.node_id, b.node_id
+        ));
+    }
+    (ours.len() != theirs.len()).then(|| {
+        format!(
+            "from offset {from} on node {} has {} segments, node {} has {}",
+            a.node_id,
+            ours.len(),
+            b.node_id,
+            theirs.len()
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::failure::Reason;
+
+    /// A replica with segments of ten offsets from `start` up to `end`; `digest` tells the bytes.
+    pub(crate) fn replica(node_id: u64, start: u64, end: u64, digest: &str) -> v1::ReplicaDigest {
+        let bases = (start..end).step_by(10);
+        let segments = bases.map(|base| v1::SegmentDigest {
+            base_offset: base,
+            end_offset: (base + 10).min(end),
+            digest: format!("{digest}{base}"),
+            ..v1::SegmentDigest::default()
+        });
+        v1::ReplicaDigest {
+            node_id,
+            digest: format!("{digest}{start}"),
+            start_offset: start,
+            segments: segments.collect(),
+            ..v1::ReplicaDigest::default()
+        }
+    }
+
+    #[test]
+    fn who_is_away_is_no_difference() {
+        let nodes = [NodeId(1), NodeId(2), NodeId(3)];
+        let away = || Err(Failure::new(Reason::PeerUnreachable, "no route"));
+        let damaged = || Err(Failure::new(Reason::Corrupt, "a hole"));
+        let same = || Ok(replica(1, 0, 45, "x"));
+        let judged = |digests: [_; 3]| judge(&nodes, &digests);
+
+        assert_eq!(judged([same(), same(), same()]), Verdict::Equal);
+        let verdict = judged([same(), away(), same()]);
+        let is_told = |problem: &str| problem.contains("node 2") && problem.contains("no route");
+        assert!(
+            matches!(&verdict, Verdict::Unknown(p) if is_told(p)),
+            "{verdict:?}"
+        );
+        let verdict = judged([away(), damaged(), same()]);
+        assert!(
+            matches!(&verdict, Verdict::Fault(p) if p.contains("a hole")),
+            "{verdict:?}"
+        );
+        let verdict = judged([away(), same(), Ok(replica(3, 0, 45, "y"))]);
+        assert!(
+            matches!(&verdict, Verdict::Fault(p) if p.contains("digest")),
+            "{verdict:?}"
+        );
+        assert!(matches!(
+            judged([away(), away(), away()]),
+            Verdict::Unknown(_)
+        ));
+    }
+
+    #[test]
+    fn what_only_some_have_deleted_yet_is_not_compared() {
+        let all = [
+            replica(1, 0, 45, "x"),
+            replica(2, 20, 45, "x"),
+            replica(3, 10, 45, "x"),
+        ];
+        assert_eq!(compare(&all), "");
+        let all = [replica(1, 0, 40, "x"), replica(2, 40, 40, "x")];
+        assert_eq!(compare(&all), "");
+    }
+
+    #[test]
+    fn what_all_have_must_be_the_same() {
+        let all = [replica(1, 0, 45, "x"), replica(2, 20, 45, "y")];
+        assert!(
+            compare(&all).contains("offsets 20..30 of node 1"),
+            "{}",
+            compare(&all)
+        );
+        let all = [replica(1, 10, 45, "x"), replica(2, 10, 45, "y")];
+        assert!(compare(&all).contains("digest"));
+        // The odd one is named, wherever it stands.
+        let mut all = ["y", "x", "x"].map(|digest| replica(1, 0, 45, digest));
+        (all[1].node_id, all[2].node_id) = (2, 3);
+        assert!(
+            compare(&all).starts_with("node 1 has digest y"),
+            "{}",
+            compare(&all)
+        );
+        // Segments that end elsewhere.
+        let all = [replica(1, 0, 45, "x"), replica(2, 15, 45, "x")];
+        assert!(
+            compare(&all).contains("offsets 10..20 of node 1"),
+            "{}",
+            compare(&all)
+        );
+        let all = [replica(1, 0, 45, "x"), replica(2, 20, 25, "x")];
+        assert!(!compare(&all).is_empty());
+    }
+}

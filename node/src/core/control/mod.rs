@@ -1,0 +1,152 @@
+//! Commands to the controller, from any node.
+
+mod features;
+mod member;
+
+use super::{
+    CONTROLLER, CoreParts,
+    local::LocalNode,
+    routing::{
+        Router,
+        leader::{Effect, LeaderCall, linearize_failure, propose_failure},
+    },
+};
+use crate::{
+    backend::Replica,
+    controller::{Answer, Command, Verdict, batch_for},
+    failure::{Failure, Reason},
+    forward::ops::Op,
+    request::CallContext,
+    version::VersionBoard,
+};
+use bytes::Bytes;
+use imprint_raft::seams::Clock;
+use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// The pause before a command whose outcome is unknown is given once more.
+const AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+/// The client of the controller: proposes its commands and gates features.
+pub(crate) struct Control {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    clock: Arc<dyn Clock>,
+    versions: Arc<VersionBoard>,
+    founders: usize,
+}
+
+impl Control {
+    pub(super) fn new(parts: &CoreParts, node: &Arc<LocalNode>, router: &Arc<Router>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            clock: Arc::clone(&parts.clock),
+            versions: Arc::clone(&parts.versions),
+            founders: parts.founders,
+        })
+    }
+
+    /// Where replicas go depends on the nodes that are there, so the first topic waits for all.
+    pub(super) async fn wait_all_registered(&self, context: &CallContext) -> Result<(), Failure> {
+        let mut states = self.node.controller.clone();
+        let founders = self.founders;
+        let all = states.wait_for(|state| state.nodes.len() >= founders);
+        match tokio::time::timeout_at(context.deadline, all).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Failure::new(
+                Reason::NotReady,
+                format!("fewer than {founders} nodes have registered with the controller"),
+            )),
+        }
+    }
+
+    /// Has the controller carry out a command; a refusal is an `Ok` with its verdict.
+    pub async fn command(
+        &self,
+        command: &Command,
+        context: &CallContext,
+    ) -> Result<Answer, Failure> {
+        self.node.check_formed()?;
+        let nodes = self.node.cluster.controller_nodes();
+        let bytes = command.encode();
+        let call = LeaderCall {
+            group: CONTROLLER,
+            nodes: &nodes,
+            context,
+            op: Op::Control,
+            effect: Effect::Writes,
+            body: &|| bytes.clone(),
+        };
+        let local = |replica: Arc<dyn Replica>| {
+            let bytes = bytes.clone();
+            async move { self.command_here(replica, bytes, context).await }
+        };
+        let answer = self.router.at_leader(call, local, Ok).await?;
+        Answer::decode(answer).map_err(Failure::outcome_unknown)
+    }
+
+    /// As [`Control::command`], for commands that find their own first effect when they are given
+    /// twice: an unknown outcome is tried again until the deadline.
+    pub async fn repeatable_command(
+        &self,
+        command: &Command,
+        context: &CallContext,
+    ) -> Result<Answer, Failure> {
+        loop {
+            let result = self.command(command, context).await;
+            let unknown = matches!(
+                &result,
+                Err(failure) if matches!(
+                    failure.reason,
+                    Reason::OutcomeUnknown | Reason::OutcomeUnknownDeadline
+                )
+            );
+            if !unknown || Instant::now() + AGAIN_AFTER >= context.deadline {
+                return result;
+            }
+            tokio::time::sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// Proposes at this node's replica of the controller.
+    pub(super) async fn command_here(
+        &self,
+        replica: Arc<dyn Replica>,
+        command: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        if self.check_command(&command).is_err() {
+            // One that was only just elected may not have applied yet what was decided before.
+            let confirmed = replica.linearize(context.deadline).await;
+            confirmed.map_err(linearize_failure)?;
+            self.check_command(&command)?;
+        }
+        let batch = batch_for(command, self.clock.now_micros())
+            .map_err(|error| Failure::new(Reason::InvalidArgument, error.to_string()))?;
+        let proposed = replica
+            .propose(batch, None, context.deadline)
+            .await
+            .map_err(propose_failure)?;
+        Ok(proposed.reply)
+    }
+}
+
+/// The failure that a refusal is to the caller.
+pub(super) fn refusal(answer: Answer) -> Failure {
+    let reason = match answer.verdict {
+        Verdict::AlreadyExists => Reason::TopicExists,
+        Verdict::NotFound => Reason::TopicNotFound,
+        Verdict::NodeNotFound => Reason::NodeNotFound,
+        Verdict::FeatureNotFound => Reason::FeatureNotFound,
+        Verdict::FeatureInactive => Reason::FeatureInactive,
+        Verdict::Stale => Reason::Stale,
+        Verdict::Invalid => {
+            return Failure::field(Reason::InvalidArgument, &answer.field, answer.reason);
+        }
+        Verdict::NotEnoughNodes => Reason::NotEnoughNodes,
+        Verdict::Unknown => Reason::Unsupported,
+        Verdict::Done => Reason::Internal,
+    };
+    Failure::new(reason, answer.reason)
+}

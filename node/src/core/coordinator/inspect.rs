@@ -1,0 +1,187 @@
+//! What groups there are, and how each stands.
+
+use super::{Coordinator, members::named, no_group, offsets::at_offset, seat::Seat};
+use crate::{
+    consumer_groups::{Command, DeleteGroup, Group, Slot},
+    core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
+    failure::Failure,
+    forward::ops::PlaceState,
+    request::CallContext,
+};
+use futures_util::{StreamExt, stream};
+use imprint_proto::v1::{self, position::At};
+use std::{ops::Bound, sync::Arc};
+
+/// Groups on a page when the caller doesn't say, and at most.
+pub(super) const PAGE_SIZE: usize = 1000;
+
+/// What is still to be read, from a group's offset and where the log stands.
+pub(super) fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
+    commit.saturating_sub(next_offset.unwrap_or(start).max(start))
+}
+
+/// Age of a message with that stamp.
+pub(super) fn age_ms(stamp_us: Option<u64>, now_us: u64) -> u64 {
+    stamp_us.map_or(0, |stamp| now_us.saturating_sub(stamp) / 1000)
+}
+
+fn member_id(group: &Group, number: Option<u64>) -> String {
+    let member = number.and_then(|number| group.members.get(&number));
+    member.map(|member| member.id.clone()).unwrap_or_default()
+}
+
+fn partition(group: &Group, name: &str, partition: u32, slot: &Slot) -> v1::GroupPartition {
+    let committed = slot.committed.as_ref();
+    let changes_hands = slot.next != slot.owner;
+    v1::GroupPartition {
+        topic: name.to_owned(),
+        partition,
+        owner: member_id(group, slot.owner),
+        next_owner: member_id(group, slot.next.filter(|_| changes_hands)),
+        next_offset: committed.map(|committed| committed.next_offset),
+        metadata: committed
+            .map(|committed| committed.metadata.clone())
+            .unwrap_or_default(),
+        ..v1::GroupPartition::default()
+    }
+}
+
+impl Coordinator {
+    /// One part of the list: the groups of one log.
+    pub(super) async fn list_here(
+        &self,
+        seat: &Seat,
+        request: &v1::ListGroupsRequest,
+        _context: &CallContext,
+    ) -> Result<v1::ListGroupsResponse, Failure> {
+        let after = match request.page_token.as_str() {
+            "" => Bound::Unbounded,
+            token => Bound::Excluded(token),
+        };
+        let groups = seat.shard.read(|state| {
+            let groups = state.groups().range::<str, _>((after, Bound::Unbounded));
+            let groups = groups.take(request.page_size as usize);
+            let groups = groups.map(|(name, group)| {
+                let in_use = |slot: &Slot| slot.owner.is_some() || slot.committed.is_some();
+                let partitions = group.slots().filter(|(.., slot)| in_use(slot)).count();
+                v1::GroupSummary {
+                    group: name.clone(),
+                    members: u32::try_from(group.members.len()).unwrap_or(u32::MAX),
+                    partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
+                    generation: group.generation,
+                }
+            });
+            groups.collect()
+        });
+        Ok(v1::ListGroupsResponse {
+            groups,
+            next_page_token: String::new(),
+        })
+    }
+
+    pub(super) async fn describe_here(
+        &self,
+        seat: &Seat,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<v1::GroupDescription, Failure> {
+        let now_ms = self.shards.clock.now_ms();
+        let described = seat.shard.read(|state| {
+            let group = state.group(name)?;
+            let partitions = group
+                .slots()
+                .map(|(name, topic, at, slot)| (topic.topic_id, partition(group, name, at, slot)));
+            let partitions: Vec<_> = partitions.collect();
+            let members = group.members.iter().map(|(number, member)| {
+                // Also what it is to let go of: until then it is its own.
+                let owned = group.slots();
+                let owned = owned.filter(|(.., slot)| slot.owner == Some(*number));
+                let owned = owned.map(|(name, topic, at, _)| named(name, topic, at));
+                v1::GroupMember {
+                    member_id: member.id.clone(),
+                    static_name: member.static_name.clone(),
+                    client: member.client.clone(),
+                    session_timeout_ms: member.session_timeout_ms,
+                    last_heartbeat_ms: None,
+                    partitions: owned.collect(),
+                }
+            });
+            Some((group.generation, members.collect::<Vec<_>>(), partitions))
+        });
+        let (generation, mut members, partitions) = described.ok_or_else(|| no_group(name))?;
+        if let Some(sessions) = seat.shard.sessions.lock().as_ref() {
+            for member in &mut members {
+                member.last_heartbeat_ms = sessions.silence_ms(name, &member.member_id, now_ms);
+            }
+        }
+        let asks: Vec<_> = partitions
+            .into_iter()
+            .map(|(topic_id, partition)| self.with_lag(topic_id, partition, context))
+            .collect();
+        Ok(v1::GroupDescription {
+            group: name.to_owned(),
+            generation,
+            coordinator_node: self.node.node_id().0,
+            members,
+            partitions: stream::iter(asks)
+                .buffered(QUESTIONS_AT_A_TIME)
+                .collect()
+                .await,
+        })
+    }
+
+    /// Adds how the log stands; what can't be asked stays unset.
+    async fn with_lag(
+        &self,
+        topic_id: u64,
+        mut partition: v1::GroupPartition,
+        context: &CallContext,
+    ) -> v1::GroupPartition {
+        let state = self.node.controller();
+        let topic = state.topics.get(&partition.topic);
+        let topic = topic.filter(|topic| (partition.partition as usize) < topic.partitions.len());
+        let Some(topic) = topic else {
+            return partition;
+        };
+        if topic.topic_id != topic_id {
+            // Made anew, and the group has not followed yet: nothing of this one has been read.
+            partition.next_offset = None;
+            partition.metadata.clear();
+        }
+        let found = Found {
+            topic: Arc::clone(topic),
+            index: partition.partition,
+        };
+        let first = v1::Position {
+            at: Some(At::First(true)),
+        };
+        let from = partition.next_offset.map_or(first, at_offset);
+        if let Ok(place) = self.router.place_of(&found, from, false, context).await {
+            let PlaceState {
+                start,
+                commit,
+                stamp_us,
+                ..
+            } = place;
+            partition.start_offset = start;
+            partition.end_offset = commit;
+            partition.lag_messages = Some(lag(partition.next_offset, start, commit));
+            partition.lag_ms = Some(age_ms(stamp_us, self.clock.now_micros()));
+        }
+        partition
+    }
+
+    pub(super) async fn delete_here(
+        &self,
+        seat: &Seat,
+        request: v1::DeleteGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteGroupResponse, Failure> {
+        let command = Command::Delete(DeleteGroup {
+            group: request.group,
+            idle_since_us: None,
+        });
+        seat.propose(&command, context.deadline).await?;
+        Ok(v1::DeleteGroupResponse {})
+    }
+}

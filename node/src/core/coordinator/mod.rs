@@ -1,0 +1,435 @@
+//! Calls about consumer groups, from any node to the group's coordinator.
+//!
+//! ```text
+//! service ─▶ check ─▶ partition of the groups' topic ─▶ its leader, here or there ─▶ answer
+//! ```
+//!
+//! A call is checked where it comes in and carried out where the log is led that holds the group's state. There `seat` has
+//! what coordinating takes, `members`, `offsets` and `inspect` do it, and `driver` does what nobody asks for: fresh sessions
+//! after a change of leaders, expiry, and what became of topics.
+//!
+//! Every call but Delete may be carried out twice without harm, so one whose outcome is unknown is tried again until its
+//! deadline.
+
+mod calls;
+mod check;
+pub(crate) mod driver;
+mod inspect;
+mod members;
+mod offsets;
+mod seat;
+#[cfg(test)]
+mod tests;
+
+use super::{
+    CoreParts,
+    control::{Control, refusal},
+    local::LocalNode,
+    routing::{
+        Router,
+        leader::{Effect, LeaderCall},
+        lookup::{Found, all_partitions},
+    },
+};
+use crate::{
+    backend::Replica,
+    consumer_groups::{GROUPS_PARTITIONS, GROUPS_TOPIC, Shards, partition_of, unknown_member},
+    controller::{Command, CreateTopic, Verdict, settings},
+    failure::{Failure, Reason},
+    forward::ops::{GroupCallRecord, Op},
+    request::CallContext,
+    retention::RetentionState,
+    version::CONSUMER_GROUPS,
+};
+use bytes::Bytes;
+use calls::GroupCall;
+use imprint_proto::{envelope, v1};
+use imprint_raft::seams::Clock;
+use prost::Message;
+use seat::refused;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// Snapshots keep the groups' logs short, and only whole segments can go.
+const SEGMENT_BYTES: u64 = 8 << 20;
+/// The pause before a call whose outcome is unknown is made once more.
+const AGAIN_AFTER: Duration = Duration::from_millis(50);
+/// Between two questions of a heartbeat that may not wait on the other node.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
+
+/// Serves consumer group requests, as the group coordinator or by forwarding to it.
+pub(crate) struct Coordinator {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    control: Arc<Control>,
+    shards: Arc<Shards>,
+    clock: Arc<dyn Clock>,
+    retention: Arc<RetentionState>,
+}
+
+impl Coordinator {
+    pub(super) fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        router: &Arc<Router>,
+        control: &Arc<Control>,
+        retention: &Arc<RetentionState>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            control: Arc::clone(control),
+            shards: Arc::clone(&parts.shards),
+            clock: Arc::clone(&parts.clock),
+            retention: Arc::clone(retention),
+        })
+    }
+
+    /// Adds a member to a group, or takes a known one back.
+    pub async fn join_group(
+        &self,
+        request: v1::JoinGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::GroupAssignment, Failure> {
+        check::join(&request)?;
+        let place = self.group_place_or_make(&request.group, context).await?;
+        self.ask_group(&place, GroupCall::Join(request), context)
+            .await
+    }
+
+    /// A member's sign of life; waits for a change of its share if it may.
+    pub async fn group_heartbeat(
+        &self,
+        request: v1::GroupHeartbeatRequest,
+        context: &CallContext,
+    ) -> Result<v1::GroupAssignment, Failure> {
+        check::heartbeat(&request)?;
+        let Some(place) = self.group_place(&request.group, context).await? else {
+            return Err(refused(unknown_member(&request.member_id)));
+        };
+        let leads = self
+            .node
+            .replica(place.group())
+            .is_some_and(|replica| replica.is_leader());
+        if leads || request.max_wait_ms == 0 {
+            return self
+                .ask_group(&place, GroupCall::Heartbeat(request), context)
+                .await;
+        }
+        if let Ok(_waits_there) = self.router.remote_waits.try_acquire() {
+            return self
+                .ask_group(&place, GroupCall::Heartbeat(request), context)
+                .await;
+        }
+        self.heartbeat_in_steps(&place, request, context).await
+    }
+
+    /// Waits here instead of there: too many wait on other nodes already.
+    async fn heartbeat_in_steps(
+        &self,
+        place: &Found,
+        mut request: v1::GroupHeartbeatRequest,
+        context: &CallContext,
+    ) -> Result<v1::GroupAssignment, Failure> {
+        let wait = Duration::from_millis(u64::from(request.max_wait_ms));
+        let mut until = Instant::now() + wait.min(self.node.limits().max_wait);
+        request.max_wait_ms = 0;
+        loop {
+            let call = GroupCall::Heartbeat(request.clone());
+            let answer: v1::GroupAssignment = self.ask_group(place, call, context).await?;
+            let third = Duration::from_millis(u64::from(answer.session_timeout_ms / 3));
+            until = until.min(Instant::now() + third);
+            let changed = answer.generation != request.generation;
+            if changed || Instant::now() + ASK_AGAIN_AFTER >= until || self.node.is_stopping() {
+                return Ok(answer);
+            }
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
+    }
+
+    /// Takes a member out of its group. One that isn't there has left.
+    pub async fn leave_group(
+        &self,
+        request: v1::LeaveGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::LeaveGroupResponse, Failure> {
+        check::member(&request.group, &request.member_id)?;
+        match self.group_place(&request.group, context).await? {
+            Some(place) => {
+                self.ask_group(&place, GroupCall::Leave(request), context)
+                    .await
+            }
+            None => Ok(v1::LeaveGroupResponse {}),
+        }
+    }
+
+    /// Notes how far a group has read.
+    pub async fn commit_offsets(
+        &self,
+        request: v1::CommitOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::CommitOffsetsResponse, Failure> {
+        check::commit(&request)?;
+        let place = match request.member_id.is_empty() {
+            true => self.group_place_or_make(&request.group, context).await?,
+            false => self
+                .group_place(&request.group, context)
+                .await?
+                .ok_or_else(|| refused(unknown_member(&request.member_id)))?,
+        };
+        self.ask_group(&place, GroupCall::Commit(request), context)
+            .await
+    }
+
+    /// What a group has committed.
+    pub async fn fetch_offsets(
+        &self,
+        request: v1::FetchOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FetchOffsetsResponse, Failure> {
+        check::fetch(&request)?;
+        let place = self.known_group_place(&request.group, context).await?;
+        self.ask_group(&place, GroupCall::Fetch(request), context)
+            .await
+    }
+
+    /// Everything about a group.
+    pub async fn describe_group(
+        &self,
+        request: v1::DescribeGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::GroupDescription, Failure> {
+        check::group(&request.group)?;
+        let place = self.known_group_place(&request.group, context).await?;
+        self.ask_group(&place, GroupCall::Describe(request), context)
+            .await
+    }
+
+    /// Puts committed offsets elsewhere.
+    pub async fn seek_group(
+        &self,
+        request: v1::SeekGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::SeekGroupResponse, Failure> {
+        check::seek(&request)?;
+        let place = self.known_group_place(&request.group, context).await?;
+        self.ask_group(&place, GroupCall::Seek(request), context)
+            .await
+    }
+
+    /// Forgets a group and its offsets.
+    pub async fn delete_group(
+        &self,
+        request: v1::DeleteGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteGroupResponse, Failure> {
+        check::group(&request.group)?;
+        let place = self.known_group_place(&request.group, context).await?;
+        self.ask_group(&place, GroupCall::Delete(request), context)
+            .await
+    }
+
+    /// Groups by name, a page at a time; the token of the next page is the last name given.
+    pub async fn list_groups(
+        &self,
+        mut request: v1::ListGroupsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListGroupsResponse, Failure> {
+        let size = match request.page_size as usize {
+            0 => inspect::PAGE_SIZE,
+            size => size.min(inspect::PAGE_SIZE),
+        };
+        let Some(topic) = self.groups_topic(context).await? else {
+            return Ok(v1::ListGroupsResponse::default());
+        };
+        // Any of them may have them all.
+        request.page_size = u32::try_from(size + 1).unwrap_or(u32::MAX);
+        let places = all_partitions(&topic);
+        let asks = places.iter().map(|place| {
+            let call = GroupCall::List(request.clone());
+            self.ask_group::<v1::ListGroupsResponse>(place, call, context)
+        });
+        let mut groups = Vec::new();
+        for answer in futures_util::future::join_all(asks).await {
+            groups.extend(answer?.groups);
+        }
+        groups.sort_by(|a, b| a.group.cmp(&b.group));
+        let more = groups.len() > size;
+        groups.truncate(size);
+        let last = groups.last().filter(|_| more);
+        Ok(v1::ListGroupsResponse {
+            next_page_token: last.map(|last| last.group.clone()).unwrap_or_default(),
+            groups,
+        })
+    }
+
+    /// The groups' topic, if any group was ever used.
+    async fn groups_topic(
+        &self,
+        context: &CallContext,
+    ) -> Result<Option<Arc<crate::controller::TopicRecord>>, Failure> {
+        self.node.check_not_stopping()?;
+        self.node.check_formed()?;
+        if !self.node.controller().topics.contains_key(GROUPS_TOPIC) {
+            self.control.need_feature(CONSUMER_GROUPS, context).await?;
+        }
+        match self.router.find_topic(GROUPS_TOPIC, context).await {
+            Ok(topic) => Ok(Some(topic)),
+            Err(failure) if failure.reason == Reason::TopicNotFound => Ok(None),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Where a group's state lies; `None` if no group was ever used.
+    async fn group_place(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<Option<Found>, Failure> {
+        let topic = self.groups_topic(context).await?;
+        Ok(topic.and_then(|topic| {
+            let at = partition_of(group, topic.partitions.len());
+            all_partitions(&topic).into_iter().nth(at)
+        }))
+    }
+
+    async fn known_group_place(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        let place = self.group_place(group, context).await?;
+        place.ok_or_else(|| no_group(group))
+    }
+
+    /// As [`Coordinator::group_place`]; makes the groups' topic if this is the first use of a group.
+    async fn group_place_or_make(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        if let Some(place) = self.group_place(group, context).await? {
+            return Ok(place);
+        }
+        self.control.wait_all_registered(context).await?;
+        let mut settings = BTreeMap::new();
+        settings::write_out_roll(&mut settings, SEGMENT_BYTES);
+        let command = Command::CreateGroupsTopic(CreateTopic {
+            name: GROUPS_TOPIC.to_owned(),
+            partitions: GROUPS_PARTITIONS,
+            replication: 0,
+            settings,
+            token: [0; 16],
+        });
+        let answer = self.control.repeatable_command(&command, context).await?;
+        let topic = match (answer.verdict, answer.topic.clone()) {
+            (Verdict::Done, Some(topic)) => Arc::new(topic),
+            _ => return Err(refusal(answer)),
+        };
+        self.router.wait_usable(&topic, context).await?;
+        let place = self.group_place(group, context).await?;
+        place.ok_or_else(|| Failure::internal("the topic of consumer groups is gone again"))
+    }
+
+    /// Has the coordinator carry a call out.
+    async fn ask_group<A: Message + Default>(
+        &self,
+        place: &Found,
+        call: GroupCall,
+        context: &CallContext,
+    ) -> Result<A, Failure> {
+        let until = Instant::now() + call.wait().min(self.node.limits().max_wait);
+        let nodes = place.nodes();
+        let body = || {
+            let call = call.until(until);
+            envelope::encode(&GroupCallRecord {
+                partition: place.index,
+                method: call.method(),
+                request: call.request(),
+            })
+        };
+        let may_repeat = !matches!(call, GroupCall::Delete(_));
+        let ask = LeaderCall {
+            group: place.group(),
+            nodes: &nodes,
+            context,
+            op: Op::Group,
+            effect: match may_repeat {
+                true => Effect::Repeats,
+                false => Effect::Writes,
+            },
+            body: &body,
+        };
+        loop {
+            let local = |replica: Arc<dyn Replica>| {
+                let call = call.until(until);
+                async move { self.carry_out_call(place, replica, call, context).await }
+            };
+            let result = self.router.at_leader(ask, local, Ok).await;
+            let failure = match result {
+                Ok(answer) => return A::decode(answer).map_err(Failure::internal),
+                Err(failure) => failure,
+            };
+            let unknown = matches!(
+                failure.reason,
+                Reason::OutcomeUnknown | Reason::OutcomeUnknownDeadline
+            );
+            if !unknown || !may_repeat || Instant::now() + AGAIN_AFTER >= context.deadline {
+                return Err(failure);
+            }
+            tokio::time::sleep(AGAIN_AFTER).await;
+        }
+    }
+
+    /// A call that another node has passed on.
+    pub(super) async fn group_call_here(
+        &self,
+        call: GroupCallRecord,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let place = self
+            .router
+            .find(GROUPS_TOPIC, call.partition, context)
+            .await?;
+        let replica = self.node.open_replica(place.group())?;
+        let call = GroupCall::decode(call.method, call.request)?;
+        self.carry_out_call(&place, replica, call, context).await
+    }
+
+    async fn carry_out_call(
+        &self,
+        place: &Found,
+        replica: Arc<dyn Replica>,
+        call: GroupCall,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let seat = self.seat(place.group(), replica);
+        seat.take(context.deadline).await?;
+        match call {
+            GroupCall::Join(request) => encode(self.join_here(&seat, request, context).await),
+            GroupCall::Heartbeat(request) => {
+                encode(self.heartbeat_here(&seat, request, context).await)
+            }
+            GroupCall::Leave(request) => encode(self.leave_here(&seat, request, context).await),
+            GroupCall::Commit(request) => encode(self.commit_here(&seat, request, context).await),
+            GroupCall::Fetch(request) => encode(self.fetch_here(&seat, &request, context).await),
+            GroupCall::Describe(request) => {
+                encode(self.describe_here(&seat, &request.group, context).await)
+            }
+            GroupCall::Seek(request) => encode(self.seek_here(&seat, request, context).await),
+            GroupCall::Delete(request) => encode(self.delete_here(&seat, request, context).await),
+            GroupCall::List(request) => encode(self.list_here(&seat, &request, context).await),
+        }
+    }
+}
+
+fn encode(answer: Result<impl Message, Failure>) -> Result<Bytes, Failure> {
+    answer.map(|answer| answer.encode_to_vec().into())
+}
+
+fn no_group(group: &str) -> Failure {
+    Failure::new(
+        Reason::GroupNotFound,
+        format!("there is no group {group:?}"),
+    )
+}

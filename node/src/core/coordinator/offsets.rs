@@ -1,0 +1,397 @@
+//! How far groups have read: commit, fetch, seek.
+
+use super::{Coordinator, members::facts, no_group, seat::Seat};
+use crate::{
+    consumer_groups::{Command, CommitOffsets, NewOffset, Refusal, TopicOffsets},
+    controller::ControllerState,
+    core::routing::{
+        leader::linearize_failure,
+        lookup::{Found, all_partitions, partition_in},
+        query::{QUESTIONS_AT_A_TIME, questions},
+    },
+    failure::{Failure, Reason},
+    forward::ops::{Op, PlaceState},
+    request::CallContext,
+};
+use futures_util::{StreamExt, stream};
+use imprint_proto::v1::{self, position::At};
+use std::collections::BTreeMap;
+
+/// Offsets in one command: with the longest metadata it stays well below a batch's limit.
+const OFFSETS_PER_COMMAND: usize = 250;
+
+/// A partition whose offset is to be noted, with its place in the request.
+struct Wanted {
+    at: usize,
+    found: Found,
+    offset: NewOffset,
+}
+
+impl Coordinator {
+    pub(super) async fn commit_here(
+        &self,
+        seat: &Seat,
+        request: v1::CommitOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::CommitOffsetsResponse, Failure> {
+        let names = request
+            .offsets
+            .iter()
+            .map(|offset| (offset.topic.as_str(), offset.partition));
+        let found = self.find_all(names, context).await?;
+        let asks = request
+            .offsets
+            .iter()
+            .zip(found)
+            .map(|(offset, found)| async move {
+                let found = found?;
+                self.check_committable(&found, offset.next_offset, context)
+                    .await?;
+                Ok(found)
+            });
+        let asks: Vec<_> = asks.collect();
+        let checked: Vec<Result<Found, Failure>> = stream::iter(asks)
+            .buffered(QUESTIONS_AT_A_TIME)
+            .collect()
+            .await;
+        let mut results = vec![Ok(()); checked.len()];
+        let mut wanted = Vec::new();
+        for (at, (found, offset)) in checked.into_iter().zip(&request.offsets).enumerate() {
+            match found {
+                Ok(found) => wanted.push(Wanted {
+                    at,
+                    found,
+                    offset: NewOffset {
+                        partition: offset.partition,
+                        next_offset: offset.next_offset,
+                        metadata: offset.metadata.clone(),
+                    },
+                }),
+                Err(failure) => results[at] = Err(failure),
+            }
+        }
+        let to = CommitOffsets {
+            group: request.group.clone(),
+            member_id: request.member_id.clone(),
+            generation: request.generation,
+            seek: false,
+            topics: Vec::new(),
+        };
+        self.note_offsets(seat, &to, wanted, &mut results, context)
+            .await?;
+        if !request.member_id.is_empty() {
+            let now = self.shards.clock.now_ms();
+            seat.hear(&request.group, &request.member_id, now);
+        }
+        let results = request.offsets.into_iter().zip(results).enumerate();
+        Ok(v1::CommitOffsetsResponse {
+            results: results
+                .map(|(at, (offset, result))| commit_result(at, offset, result))
+                .collect(),
+        })
+    }
+
+    /// Partitions by name, each with its own failure. The controller is asked once at most, however many are unknown here.
+    async fn find_all<'a>(
+        &self,
+        names: impl Iterator<Item = (&'a str, u32)>,
+        context: &CallContext,
+    ) -> Result<Vec<Result<Found, Failure>>, Failure> {
+        let names: Vec<_> = names.collect();
+        let find = |state: &ControllerState| -> Vec<_> {
+            let found = names.iter().map(|(name, partition)| {
+                let found = partition_in(state, name, *partition)?;
+                match found.topic.is_internal() {
+                    true => Err(Failure::topic_not_found(name)),
+                    false => Ok(found),
+                }
+            });
+            found.collect()
+        };
+        let found = find(&self.node.controller());
+        if found.iter().all(Result::is_ok) {
+            return Ok(found);
+        }
+        self.router
+            .catch_up_with_controller(&questions(context))
+            .await?;
+        Ok(find(&self.node.controller()))
+    }
+
+    /// What is committed was read, so it is committed in the partition too. This node's replica may only be behind: then the
+    /// leader is asked.
+    async fn check_committable(
+        &self,
+        found: &Found,
+        next_offset: u64,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let local = self.node.replica(found.group());
+        if local.is_some_and(|replica| replica.offsets().commit >= next_offset) {
+            return Ok(());
+        }
+        let nodes = found.nodes();
+        let context = questions(context);
+        let leader = self
+            .router
+            .describe_at_leader(found.group(), &nodes, &context, Op::ReadIndex)
+            .await?;
+        if next_offset <= leader.commit {
+            return Ok(());
+        }
+        let message = format!(
+            "next_offset: {next_offset} is above {}, the first offset that isn't committed in {}/{}",
+            leader.commit, found.topic.name, found.index
+        );
+        Err(Failure::new(Reason::CommitOutOfRange, message).with_range(leader.start, leader.commit))
+    }
+
+    /// Has offsets committed, and notes in `results` what came of each.
+    async fn note_offsets(
+        &self,
+        seat: &Seat,
+        to: &CommitOffsets,
+        wanted: Vec<Wanted>,
+        results: &mut [Result<(), Failure>],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let mut rest = wanted.into_iter().peekable();
+        let mut commits = Vec::new();
+        while rest.peek().is_some() {
+            let chunk: Vec<Wanted> = rest.by_ref().take(OFFSETS_PER_COMMAND).collect();
+            let mut topics: BTreeMap<u64, (TopicOffsets, Vec<usize>)> = BTreeMap::new();
+            for Wanted { at, found, offset } in chunk {
+                let topic = topics.entry(found.topic.topic_id).or_insert_with(|| {
+                    let topic = TopicOffsets {
+                        topic: facts(&found.topic),
+                        offsets: Vec::new(),
+                    };
+                    (topic, Vec::new())
+                });
+                topic.0.offsets.push(offset);
+                topic.1.push(at);
+            }
+            let (topics, places): (Vec<_>, Vec<_>) = topics.into_values().unzip();
+            let command = Command::Commit(CommitOffsets {
+                topics,
+                ..to.clone()
+            });
+            commits.push(async move {
+                let answer = seat.propose(&command, context.deadline).await?;
+                Ok::<_, Failure>((places.concat(), answer.offsets))
+            });
+        }
+        for committed in futures_util::future::join_all(commits).await {
+            let (places, answers) = committed?;
+            for (at, answer) in places.into_iter().zip(answers) {
+                results[at] = answer.map_err(|Refusal { reason, text }| Failure::new(reason, text));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn fetch_here(
+        &self,
+        seat: &Seat,
+        request: &v1::FetchOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FetchOffsetsResponse, Failure> {
+        // Whatever was acknowledged before is in the answer, whoever acknowledged it.
+        let confirmed = seat.log.replica.linearize(context.deadline).await;
+        confirmed.map_err(linearize_failure)?;
+        let offsets = seat.shard.read(|state| {
+            let group = state.group(&request.group)?;
+            let committed = |(topic, partition): (&str, u32)| {
+                let topic_of = group.topics.get(topic)?;
+                let slot = topic_of.slots.get(usize::try_from(partition).ok()?)?;
+                let committed = slot.committed.as_ref()?;
+                Some(v1::CommittedOffset {
+                    topic: topic.to_owned(),
+                    partition,
+                    next_offset: committed.next_offset,
+                    metadata: committed.metadata.clone(),
+                    committed_at_us: committed.at_us,
+                })
+            };
+            let asked = request.partitions.iter();
+            Some(match request.partitions.is_empty() {
+                true => group
+                    .slots()
+                    .filter_map(|(name, _, at, _)| committed((name, at)))
+                    .collect(),
+                false => asked
+                    .filter_map(|asked| committed((&asked.topic, asked.partition)))
+                    .collect(),
+            })
+        });
+        let offsets = offsets.ok_or_else(|| no_group(&request.group))?;
+        Ok(v1::FetchOffsetsResponse { offsets })
+    }
+
+    pub(super) async fn seek_here(
+        &self,
+        seat: &Seat,
+        request: v1::SeekGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::SeekGroupResponse, Failure> {
+        if seat
+            .shard
+            .read(|state| state.group(&request.group).is_none())
+        {
+            return Err(no_group(&request.group));
+        }
+        let partitions = self.to_seek(&request, context).await?;
+        let position = request.to.unwrap_or_default();
+        let asks: Vec<_> = partitions
+            .into_iter()
+            .map(|(topic, partition, found)| async move {
+                let place = match found {
+                    Ok(found) => {
+                        let place = self.seek_place(&found, position, context).await;
+                        place.map(|place| (found, place))
+                    }
+                    Err(failure) => Err(failure),
+                };
+                (topic, partition, place)
+            })
+            .collect();
+        let places: Vec<_> = stream::iter(asks)
+            .buffered(QUESTIONS_AT_A_TIME)
+            .collect()
+            .await;
+        let mut results = vec![Ok(()); places.len()];
+        let mut answers = Vec::with_capacity(places.len());
+        let mut wanted = Vec::new();
+        for (at, (topic, partition, place)) in places.into_iter().enumerate() {
+            let (owned, previous_offset) = seat.shard.read(|state| {
+                let topic = state
+                    .group(&request.group)
+                    .and_then(|group| group.topics.get(&topic));
+                let slot = topic.and_then(|t| t.slots.get(usize::try_from(partition).ok()?));
+                let committed = slot.and_then(|slot| slot.committed.as_ref());
+                let owned = slot.is_some_and(|slot| slot.owner.is_some());
+                (owned, committed.map(|committed| committed.next_offset))
+            });
+            let mut next_offset = previous_offset.unwrap_or_default();
+            match place {
+                Ok((found, place)) => {
+                    next_offset = place.offset;
+                    wanted.push(Wanted {
+                        at,
+                        found,
+                        offset: NewOffset {
+                            partition,
+                            next_offset,
+                            metadata: String::new(),
+                        },
+                    });
+                    if owned {
+                        let message = format!(
+                            "a member owns {topic}/{partition}: stop the group's members first"
+                        );
+                        results[at] = Err(Failure::new(Reason::PartitionOwned, message));
+                    }
+                }
+                Err(failure) => results[at] = Err(failure),
+            }
+            answers.push(v1::SeekResult {
+                topic,
+                partition,
+                previous_offset,
+                next_offset,
+                ..v1::SeekResult::default()
+            });
+        }
+        if !request.dry_run {
+            let to = CommitOffsets {
+                group: request.group,
+                member_id: String::new(),
+                generation: 0,
+                seek: true,
+                topics: Vec::new(),
+            };
+            self.note_offsets(seat, &to, wanted, &mut results, context)
+                .await?;
+        }
+        for (answer, result) in answers.iter_mut().zip(results) {
+            if let Err(failure) = result {
+                answer.reason = failure.reason.name().to_owned();
+                answer.error = failure.message;
+            }
+        }
+        Ok(v1::SeekGroupResponse { results: answers })
+    }
+
+    async fn to_seek(
+        &self,
+        request: &v1::SeekGroupRequest,
+        context: &CallContext,
+    ) -> Result<Vec<(String, u32, Result<Found, Failure>)>, Failure> {
+        if !request.partitions.is_empty() {
+            let names = request.partitions.iter();
+            let names = names.map(|wanted| (wanted.topic.as_str(), wanted.partition));
+            let found = self.find_all(names, context).await?;
+            let wanted = request.partitions.iter().zip(found);
+            return Ok(wanted
+                .map(|(wanted, found)| (wanted.topic.clone(), wanted.partition, found))
+                .collect());
+        }
+        let topic = self
+            .router
+            .find_topic(&request.topic, &questions(context))
+            .await?;
+        let all = all_partitions(&topic).into_iter();
+        Ok(all
+            .map(|found| (topic.name.clone(), found.index, Ok(found)))
+            .collect())
+    }
+
+    /// Where a position lies, if that is within the log.
+    async fn seek_place(
+        &self,
+        found: &Found,
+        position: v1::Position,
+        context: &CallContext,
+    ) -> Result<PlaceState, Failure> {
+        let place = self.router.place_of(found, position, true, context).await?;
+        if (place.start..=place.commit).contains(&place.offset) {
+            return Ok(place);
+        }
+        let PlaceState {
+            start,
+            commit,
+            offset,
+            ..
+        } = place;
+        let message = format!(
+            "to.offset: {offset} is outside of {}/{}, which has {start} to {commit}",
+            found.topic.name, found.index
+        );
+        Err(Failure::new(Reason::OffsetOutOfRange, message).with_range(start, commit))
+    }
+}
+
+/// The position of a message.
+pub(super) fn at_offset(offset: u64) -> v1::Position {
+    v1::Position {
+        at: Some(At::Offset(offset)),
+    }
+}
+
+fn commit_result(
+    at: usize,
+    offset: v1::OffsetCommit,
+    result: Result<(), Failure>,
+) -> v1::CommitResult {
+    let mut answer = v1::CommitResult {
+        topic: offset.topic,
+        partition: offset.partition,
+        ..v1::CommitResult::default()
+    };
+    if let Err(failure) = result {
+        answer.reason = failure.reason.name().to_owned();
+        answer.error = format!("offsets[{at}]: {}", failure.message);
+        (answer.start_offset, answer.end_offset) = failure.range.unwrap_or_default();
+    }
+    answer
+}

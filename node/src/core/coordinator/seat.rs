@@ -1,0 +1,123 @@
+//! The coordinator's seat: a log of groups, and what this node does with it while it leads.
+
+use super::Coordinator;
+use crate::{
+    backend::Replica,
+    consumer_groups::{Answer, CONFIRM_EVERY, Command, Log, NotProposed, Refusal, Sessions, Shard},
+    core::routing::leader::{linearize_failure, propose_failure, unknown_outcome},
+    failure::{Failure, Reason},
+};
+use imprint_proto::ids::{GroupId, NodeId};
+use std::sync::Arc;
+use tokio::time::Instant;
+
+/// One log of groups on this node.
+pub(super) struct Seat {
+    pub log: Log,
+    pub shard: Arc<Shard>,
+    pub node: NodeId,
+}
+
+impl Coordinator {
+    pub(super) fn seat(&self, log: GroupId, replica: Arc<dyn Replica>) -> Seat {
+        Seat {
+            shard: self.shards.of(log),
+            node: self.node.node_id(),
+            log: Log {
+                id: log,
+                replica,
+                clock: Arc::clone(&self.clock),
+            },
+        }
+    }
+}
+
+impl Seat {
+    /// Makes sure that this node leads, by a word of a majority that isn't older than [`CONFIRM_EVERY`]. With the first one of a
+    /// term everything that was committed before is visible here, and every member's session begins anew.
+    pub async fn take(&self, deadline: Instant) -> Result<(), Failure> {
+        if self.is_taken(CONFIRM_EVERY) {
+            return Ok(());
+        }
+        let _one_at_a_time = self.shard.confirming.lock().await;
+        if self.is_taken(CONFIRM_EVERY) {
+            return Ok(());
+        }
+        self.confirm(deadline).await
+    }
+
+    /// Whether this node leads, and has heard so within that time.
+    fn is_taken(&self, within: std::time::Duration) -> bool {
+        let replica = &self.log.replica;
+        let sessions = self.shard.sessions.lock();
+        sessions.as_ref().is_some_and(|sessions| {
+            replica.is_leader()
+                && sessions.epoch == replica.epoch()
+                && sessions.confirmed.elapsed() < within
+        })
+    }
+
+    /// Whether this node has coordinated in this term.
+    pub fn is_warm(&self) -> bool {
+        self.is_taken(std::time::Duration::MAX)
+    }
+
+    /// Asks a majority whether this node leads.
+    pub async fn confirm(&self, deadline: Instant) -> Result<(), Failure> {
+        let replica = &self.log.replica;
+        if !replica.is_leader() {
+            self.shard.retire();
+            let message = format!("node {} does not coordinate this group", self.node);
+            return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
+        }
+        let (asked, epoch) = (Instant::now(), replica.epoch());
+        replica
+            .linearize(deadline)
+            .await
+            .map_err(linearize_failure)?;
+        if epoch != replica.epoch() {
+            let message = "the leader has changed while it was asked for";
+            return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
+        }
+        let mut sessions = self.shard.sessions.lock();
+        match sessions.as_mut().filter(|known| known.epoch == epoch) {
+            Some(known) => known.confirmed = known.confirmed.max(asked),
+            None => *sessions = Some(Sessions::new(epoch, asked)),
+        }
+        Ok(())
+    }
+
+    /// Notes a sign of life.
+    pub fn hear(&self, group: &str, member: &str, now_ms: u64) {
+        if let Some(sessions) = self.shard.sessions.lock().as_mut() {
+            sessions.hear(group, member, now_ms);
+        }
+    }
+
+    /// Has a command committed; a refusal of the whole is a failure.
+    pub async fn propose(&self, command: &Command, deadline: Instant) -> Result<Answer, Failure> {
+        let answer = self.shard.proposals.propose(&self.log, command);
+        let answer = match tokio::time::timeout_at(deadline, answer).await {
+            Ok(Ok(answer)) => answer.map_err(not_proposed)?,
+            Ok(Err(_)) => return Err(Failure::outcome_unknown("the node is stopping")),
+            Err(_) => {
+                return Err(unknown_outcome("the deadline passed".into(), true));
+            }
+        };
+        match answer.done.clone() {
+            Ok(()) => Ok(answer),
+            Err(refusal) => Err(refused(refusal)),
+        }
+    }
+}
+
+pub(super) fn refused(refusal: Refusal) -> Failure {
+    Failure::new(refusal.reason, refusal.text)
+}
+
+fn not_proposed(error: NotProposed) -> Failure {
+    match error {
+        NotProposed::Log(error) => propose_failure(error),
+        NotProposed::Overloaded => Failure::new(Reason::OverloadedBytes, error.to_string()),
+    }
+}

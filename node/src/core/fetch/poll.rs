@@ -1,0 +1,552 @@
+//! Reading committed batches, at once or when there are some.
+//!
+//! Any replica serves, only below its own commit point. The answer holds whole batches as they are
+//! stored, from the one that has the asked offset; nothing is cut or encoded again. What is damaged
+//! here is served by another replica, unless this one was asked for by name.
+//!
+//! | asked offset | on the leader | on another replica |
+//! |---|---|---|
+//! | below start | OUT_OF_RANGE | OUT_OF_RANGE |
+//! | start ..= commit | read, or wait | read, or wait |
+//! | above commit, ..= end | wait | wait |
+//! | above end | OUT_OF_RANGE | the leader is asked: OUT_OF_RANGE, or wait for this replica |
+//!
+//! A poll that waits costs a task and a few hundred bytes; it takes its share of the read budget when there is something to read.
+
+use super::Fetch;
+use crate::{
+    backend::{ReadBatches, ReadError, Replica},
+    core::routing::{
+        leader::{Effect, linearize_failure, read_failure},
+        lookup::Found,
+        position,
+    },
+    failure::{Failure, Reason},
+    forward::ops::Op,
+    permits::Permit,
+    request::CallContext,
+};
+use bytes::{Bytes, BytesMut};
+use imprint_proto::{ids::NodeId, v1};
+use prost::Message;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The pause before another replica is tried when one did not answer.
+const PAUSE: Duration = Duration::from_millis(20);
+/// Between two questions of a poll that may not wait on the other node.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// Kept from the deadline, so that an empty answer arrives before it.
+const ANSWER_MARGIN: Duration = Duration::from_millis(50);
+
+/// How long replicas that can't be asked are waited for where all others are damaged.
+const DAMAGED_PATIENCE: Duration = Duration::from_secs(3);
+
+/// Which replicas have damage at the place that is read.
+#[derive(Default)]
+struct Damage {
+    at: Vec<NodeId>,
+    found: Option<Failure>,
+}
+
+impl Damage {
+    fn note(&mut self, node: Option<NodeId>, failure: Failure) {
+        self.at.extend(node);
+        self.found = Some(failure);
+    }
+
+    /// The others in turn: a hole here is no hole elsewhere.
+    fn next(&self, found: &Found, tries: usize) -> Option<NodeId> {
+        let mut others = found.nodes();
+        others.retain(|node| !self.at.contains(node));
+        others.get(tries % others.len().max(1)).copied()
+    }
+
+    /// What the caller hears: damage, where all that could be asked have it.
+    fn answer(self, last: Option<Failure>) -> Failure {
+        match (self.found, last) {
+            (Some(damage), Some(last)) if is_silence(&last) => Failure {
+                message: format!("{}; {}", damage.message, last.message),
+                ..damage
+            },
+            (_, Some(last)) => last,
+            (Some(damage), None) => damage,
+            (None, None) => Failure::internal("no replica was asked"),
+        }
+    }
+}
+
+/// Whether a replica could not be asked.
+fn is_silence(failure: &Failure) -> bool {
+    matches!(
+        failure.reason,
+        Reason::PeerUnreachable
+            | Reason::ReplicaNotOpen
+            | Reason::NoLeader
+            | Reason::DeadlineExceeded
+    )
+}
+
+/// What a poll answers.
+#[derive(Debug)]
+pub struct Polled {
+    /// Everything but the batches.
+    pub head: v1::PollResponse,
+    /// The bytes of the batches, back to back, as they were read.
+    pub batches: Vec<Bytes>,
+    /// Their share of the read budget, to be kept for as long as they are.
+    pub held: Permit,
+}
+
+impl Polled {
+    /// In one piece, for callers that need it so.
+    pub fn into_response(self) -> v1::PollResponse {
+        v1::PollResponse {
+            batches: concat(&self.batches),
+            ..self.head
+        }
+    }
+}
+
+impl Fetch {
+    /// Reads batches; waits for some if the request says so.
+    pub async fn poll(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<v1::PollResponse, Failure> {
+        Ok(self.poll_in_pieces(request, context).await?.into_response())
+    }
+
+    /// As [`Fetch::poll`], without putting the pieces together.
+    pub async fn poll_in_pieces(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        self.node.check_formed()?;
+        let found = self
+            .router
+            .find(&request.topic, request.partition, context)
+            .await?;
+        if let Some(node) = request.at_node {
+            return self.poll_at(NodeId(node), &found, request, context).await;
+        }
+        let (found, request) = (&found, &request);
+        self.read_anywhere(found, context, |node| async move {
+            if node == self.node.node_id() {
+                self.poll_here(found, request, context).await
+            } else {
+                self.poll_there(node, request, context).await
+            }
+        })
+        .await
+    }
+
+    /// Has this node's replica read if there is one, else another. What is damaged at one is read at the next.
+    pub(super) async fn read_anywhere<T, F>(
+        &self,
+        found: &Found,
+        context: &CallContext,
+        read: impl Fn(NodeId) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let mut tries = 0;
+        let mut damage = Damage::default();
+        let mut until = context.deadline;
+        let mut target = self.router.read_target(found, tries);
+        loop {
+            let result = match target {
+                Some(node) => read(node).await,
+                None => Err(Failure::no_leader(format!("partition {}", found.group()))),
+            };
+            let failure = match result {
+                Ok(answer) => return Ok(answer),
+                Err(failure) => failure,
+            };
+            tries += 1;
+            if failure.reason == Reason::Corrupt {
+                if damage.found.is_none() {
+                    until = until.min(Instant::now() + DAMAGED_PATIENCE);
+                }
+                damage.note(target, failure);
+                target = damage.next(found, 0);
+                if target.is_none() {
+                    return Err(damage.answer(None));
+                }
+                continue;
+            }
+            let elsewhere = matches!(
+                failure.reason,
+                Reason::PeerUnreachable | Reason::ReplicaNotOpen | Reason::NoLeader
+            );
+            if !elsewhere || Instant::now() + PAUSE >= until {
+                return Err(damage.answer(Some(failure)));
+            }
+            tokio::time::sleep(PAUSE).await;
+            target = match damage.found {
+                Some(_) => damage.next(found, tries),
+                None => self.router.read_target(found, tries),
+            };
+        }
+    }
+
+    async fn poll_at(
+        &self,
+        node: NodeId,
+        found: &Found,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        found.check_replica_at(node)?;
+        if node == self.node.node_id() {
+            return self.poll_here(found, &request, context).await;
+        }
+        self.poll_there(node, &request, context).await
+    }
+
+    async fn poll_there(
+        &self,
+        node: NodeId,
+        request: &v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        let mut head = self.wait_there(node, request, context).await?;
+        let batches = std::mem::take(&mut head.batches);
+        // They are here already: what else is read waits for them.
+        let held = self.read_budget.take_anyway(batches.len() as u64);
+        Ok(Polled {
+            head,
+            batches: vec![batches],
+            held,
+        })
+    }
+
+    async fn wait_there(
+        &self,
+        node: NodeId,
+        request: &v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<v1::PollResponse, Failure> {
+        let mut request = v1::PollRequest {
+            at_node: Some(node.0),
+            ..request.clone()
+        };
+        if request.max_wait_ms == 0 {
+            return self.ask_poll(node, &request, context).await;
+        }
+        if let Ok(_waits_there) = self.router.remote_waits.try_acquire() {
+            return self.ask_poll(node, &request, context).await;
+        }
+        let until = self.wanted(&request, context).until;
+        request.max_wait_ms = 0;
+        loop {
+            let answer = self.ask_poll(node, &request, context).await?;
+            let enough =
+                !answer.batches.is_empty() && answer.batches.len() >= request.min_bytes as usize;
+            if enough || Instant::now() + ASK_AGAIN_AFTER >= until || self.node.is_stopping() {
+                return Ok(answer);
+            }
+            // From where the first answer pointed to: "the end" must not move while waiting.
+            request.position = Some(v1::Position {
+                at: Some(v1::position::At::Offset(answer.position_offset)),
+            });
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
+    }
+
+    async fn ask_poll(
+        &self,
+        node: NodeId,
+        request: &v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<v1::PollResponse, Failure> {
+        let body = request.encode_to_vec().into();
+        let answer = self
+            .router
+            .forward(node, Op::Poll, context, Effect::Reads, body)
+            .await?;
+        v1::PollResponse::decode(answer)
+            .map_err(|error| Failure::internal(format!("node {node} answered {error}")))
+    }
+
+    /// Serves a poll from this node's replica.
+    async fn poll_here(
+        &self,
+        found: &Found,
+        request: &v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        let replica = self.node.open_replica(found.group())?;
+        if request.linearizable {
+            self.confirm(found, replica.as_ref(), context).await?;
+        }
+        let want = self.wanted(request, context);
+        let (offset, (read, held)) = loop {
+            let offset = position::resolve(request.position.as_ref(), replica.as_ref()).await?;
+            // What comes next may still be from before the time that was asked for.
+            let is_guess =
+                position::is_time(request.position.as_ref()) && offset >= replica.offsets().commit;
+            let read = self
+                .read_within(found, replica.as_ref(), offset, &want, context)
+                .await;
+            match read {
+                // A trim came between: only an offset that the caller named can be out of range.
+                Err(failure)
+                    if failure.reason == Reason::OffsetOutOfRange
+                        && !position::is_named(request.position.as_ref())
+                        && offset < replica.offsets().start => {}
+                Ok((read, _))
+                    if is_guess
+                        && !read.pieces.is_empty()
+                        && position::resolve(request.position.as_ref(), replica.as_ref())
+                            .await?
+                            > offset => {}
+                read => break (offset, read?),
+            }
+        };
+        self.node.metrics().polled(byte_count(&read));
+        let log = replica.offsets();
+        let staleness = replica.staleness().map(|age| age.as_millis());
+        let head = v1::PollResponse {
+            batches: Bytes::new(),
+            start_offset: log.start,
+            commit_offset: log.commit,
+            end_offset: log.end,
+            next_offset: read.next_offset,
+            position_offset: offset,
+            epochs: epochs(&read),
+            served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
+            staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),
+        };
+        Ok(Polled {
+            head,
+            batches: read.pieces,
+            held,
+        })
+    }
+
+    async fn read_within(
+        &self,
+        found: &Found,
+        replica: &dyn Replica,
+        offset: u64,
+        want: &Wanted,
+        context: &CallContext,
+    ) -> Result<(ReadBatches, Permit), Failure> {
+        self.check_within(found, replica, offset, context).await?;
+        self.read_when_there(found, replica, offset, want).await
+    }
+
+    /// After this, the replica shows everything that was acknowledged before the call.
+    async fn confirm(
+        &self,
+        found: &Found,
+        replica: &dyn Replica,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        if replica.is_leader() {
+            match replica.linearize(context.deadline).await {
+                Ok(()) => return Ok(()),
+                Err(error) => {
+                    let failure = linearize_failure(error);
+                    if failure.reason != Reason::NotLeader {
+                        return Err(failure);
+                    }
+                }
+            }
+        }
+        let leader = self
+            .router
+            .describe_at_leader(found.group(), &found.nodes(), context, Op::ReadIndex)
+            .await?;
+        let mut commit = replica.watch_commit();
+        let caught_up = commit.wait_for(|commit| *commit >= leader.commit);
+        match tokio::time::timeout_at(context.deadline, caught_up).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Failure::new(
+                Reason::NotConfirmed,
+                format!(
+                    "this replica has not reached the leader's commit point {} in time",
+                    leader.commit
+                ),
+            )),
+        }
+    }
+
+    async fn check_within(
+        &self,
+        found: &Found,
+        replica: &dyn Replica,
+        offset: u64,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let log = replica.offsets();
+        let outside = |start, end| out_of_range(offset, start, end);
+        if offset < log.start {
+            return Err(outside(log.start, log.end));
+        }
+        if offset <= log.end {
+            return Ok(());
+        }
+        if replica.is_leader() {
+            return Err(outside(log.start, log.end));
+        }
+        // This replica may only be behind: the leader knows. If it can't be asked, waiting is the
+        // honest answer, since nothing shows that the position is wrong.
+        let asked = self
+            .router
+            .describe_at_leader(found.group(), &found.nodes(), context, Op::Describe)
+            .await;
+        match asked {
+            Ok(leader) if offset > leader.end => Err(outside(leader.start, leader.end)),
+            _ => Ok(()),
+        }
+    }
+
+    fn wanted(&self, request: &v1::PollRequest, context: &CallContext) -> Wanted {
+        let limits = self.node.limits();
+        let max_bytes = match u64::from(request.max_bytes) {
+            0 => limits.default_poll_bytes,
+            given => given.min(limits.max_poll_bytes),
+        };
+        let wait = Duration::from_millis(u64::from(request.max_wait_ms)).min(limits.max_wait);
+        let latest = context
+            .deadline
+            .checked_sub(ANSWER_MARGIN)
+            .unwrap_or(context.deadline);
+        Wanted {
+            max_bytes,
+            min_bytes: u64::from(request.min_bytes).min(max_bytes),
+            until: (Instant::now() + wait).min(latest),
+            latest,
+        }
+    }
+
+    /// Reads what is below the commit point; while that is too little, waits for more until the
+    /// time is up, the topic is deleted or the node stops.
+    async fn read_when_there(
+        &self,
+        found: &Found,
+        replica: &dyn Replica,
+        offset: u64,
+        want: &Wanted,
+    ) -> Result<(ReadBatches, Permit), Failure> {
+        let mut commit = replica.watch_commit();
+        let mut stopping = self.node.stopping();
+        let mut read = nothing(offset);
+        let mut held = self.read_budget.take_anyway(0);
+        loop {
+            let below = *commit.borrow_and_update();
+            if below > offset && below > read.next_offset {
+                // What was too little is read again, with what came.
+                drop((read, held));
+                held = self.read_share(want).await?;
+                read = read_below(replica, offset, below, want.max_bytes).await?;
+                held.settle(byte_count(&read));
+            }
+            let bytes = byte_count(&read);
+            let full = read.next_offset < below;
+            if bytes > 0 && (bytes >= want.min_bytes || full) {
+                return Ok((read, held));
+            }
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => return Ok((read, held)),
+                () = self.router.deleted(found) => return Err(Failure::topic_not_found(&found.topic.name)),
+                changed = tokio::time::timeout_at(want.until, commit.changed()) => match changed {
+                    Ok(Ok(())) => {}
+                    Ok(Err(_)) => return Err(self.closed_meanwhile(found)),
+                    Err(_) => return Ok((read, held)),
+                }
+            }
+        }
+    }
+
+    /// Waits for room to read into.
+    async fn read_share(&self, want: &Wanted) -> Result<Permit, Failure> {
+        let free = self.read_budget.take_when_free(want.max_bytes);
+        match tokio::time::timeout_at(want.latest, free).await {
+            Ok(permit) => Ok(permit),
+            Err(_) => {
+                let message = "too many bytes of poll answers are on their way from this node";
+                Err(Failure::new(Reason::OverloadedBytes, message))
+            }
+        }
+    }
+
+    fn closed_meanwhile(&self, found: &Found) -> Failure {
+        let (node, group) = (self.node.node_id(), found.group());
+        let message = format!("node {node}'s replica of group {group} was closed");
+        Failure::new(Reason::ReplicaNotOpen, message)
+    }
+}
+
+fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
+    let message = format!("offset {offset} is outside of the log, {start} to {end}");
+    Failure::new(Reason::OffsetOutOfRange, message).with_range(start, end)
+}
+
+/// What a poll asks for, within the limits.
+struct Wanted {
+    max_bytes: u64,
+    min_bytes: u64,
+    /// Waiting for more to read ends here.
+    until: Instant,
+    /// Waiting for room to read it into ends here.
+    latest: Instant,
+}
+
+async fn read_below(
+    replica: &dyn Replica,
+    offset: u64,
+    below: u64,
+    max_bytes: u64,
+) -> Result<ReadBatches, Failure> {
+    let read = replica.read(offset, below, max_bytes).await;
+    read.map_err(|error| match error {
+        ReadError::BelowStart { offset, start } => {
+            out_of_range(offset, start, replica.offsets().end)
+        }
+        error => read_failure(error),
+    })
+}
+
+fn byte_count(read: &ReadBatches) -> u64 {
+    read.pieces.iter().map(|piece| piece.len() as u64).sum()
+}
+
+fn nothing(offset: u64) -> ReadBatches {
+    ReadBatches {
+        pieces: Vec::new(),
+        next_offset: offset,
+        epochs: Vec::new(),
+    }
+}
+
+/// One piece is passed on without a copy.
+fn concat(pieces: &[Bytes]) -> Bytes {
+    match pieces {
+        [] => Bytes::new(),
+        [one] => one.clone(),
+        many => {
+            let mut all = BytesMut::with_capacity(many.iter().map(Bytes::len).sum());
+            for piece in many {
+                all.extend_from_slice(piece);
+            }
+            all.freeze()
+        }
+    }
+}
+
+fn epochs(read: &ReadBatches) -> Vec<v1::EpochRange> {
+    read.epochs
+        .iter()
+        .map(|(epoch, start_offset)| v1::EpochRange {
+            epoch: *epoch,
+            start_offset: *start_offset,
+        })
+        .collect()
+}

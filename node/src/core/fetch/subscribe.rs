@@ -1,0 +1,70 @@
+//! Reading one partition on and on: polls that follow each other, each where the one before ended.
+//!
+//! So a subscription can do what a poll can: it is served by this node's replica, by another where the bytes here are damaged or
+//! there are none, and it waits at the end for what comes.
+
+use super::{Fetch, poll::Polled};
+use crate::{
+    core::streams::{Answers, Items},
+    failure::Failure,
+    metrics::StreamKind,
+    request::Caller,
+};
+use imprint_proto::v1::{self, position::At};
+use std::{sync::Arc, time::Duration};
+
+/// Between two answers without batches, when the client doesn't say.
+const DEFAULT_IDLE: Duration = Duration::from_secs(5);
+/// The least that a client may ask for.
+const MIN_IDLE: Duration = Duration::from_millis(10);
+
+impl Fetch {
+    /// Reads from a position on until the client has enough, or to the first failure, which is the last item.
+    pub fn subscribe(
+        self: &Arc<Self>,
+        request: v1::SubscribeRequest,
+        caller: Caller,
+    ) -> Result<Items<Polled>, Failure> {
+        let fetch = Arc::clone(self);
+        self.streams
+            .serve_reader(StreamKind::Subscribe, |answers| async move {
+                tokio::select! {
+                    biased;
+                    failure = caller.ended() => Err(failure),
+                    ended = fetch.read_on(request, &caller, &answers) => ended,
+                }
+            })
+    }
+
+    async fn read_on(
+        &self,
+        request: v1::SubscribeRequest,
+        caller: &Caller,
+        answers: &Answers<Polled>,
+    ) -> Result<(), Failure> {
+        let idle = match request.idle_ms {
+            0 => DEFAULT_IDLE,
+            given => Duration::from_millis(u64::from(given)).max(MIN_IDLE),
+        };
+        let idle = idle.min(self.node.limits().max_wait);
+        let mut poll = v1::PollRequest {
+            topic: request.topic,
+            partition: request.partition,
+            position: request.position,
+            max_bytes: request.max_bytes,
+            min_bytes: 0,
+            max_wait_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX),
+            linearizable: false,
+            at_node: request.at_node,
+        };
+        loop {
+            let slot = answers.slot().await?;
+            let context = caller.context(idle + self.node.limits().default_deadline);
+            let polled = self.poll_in_pieces(poll.clone(), &context).await?;
+            let next = At::Offset(polled.head.next_offset);
+            poll.position = Some(v1::Position { at: Some(next) });
+            slot.give(polled);
+            self.node.check_not_stopping()?;
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! `PollText`: returns messages as text, for gRPC command line tools.
+
+use super::Fetch;
+use crate::{
+    failure::{Failure, Reason},
+    request::CallContext,
+};
+use imprint_proto::{
+    batch::{
+        FrameView, PRODUCER_HEADER_KEY, StampedBatch, split_batches, user_headers::HeaderValue,
+    },
+    v1,
+};
+use std::collections::HashMap;
+
+/// Messages in an answer when the caller doesn't say.
+const DEFAULT_MAX_MESSAGES: u32 = 100;
+
+impl Fetch {
+    /// Reads messages as text.
+    pub async fn poll_text(
+        &self,
+        request: v1::PollTextRequest,
+        context: &CallContext,
+    ) -> Result<v1::PollTextResponse, Failure> {
+        let poll = v1::PollRequest {
+            topic: request.topic,
+            partition: request.partition,
+            position: request.position,
+            max_wait_ms: request.max_wait_ms,
+            ..v1::PollRequest::default()
+        };
+        let answer = self.poll(poll, context).await?;
+        let wanted = match request.max_messages {
+            0 => DEFAULT_MAX_MESSAGES,
+            given => given,
+        };
+        let mut records = Vec::new();
+        let mut next_offset = answer.next_offset;
+        for batch in split_batches(answer.batches) {
+            let corrupt = |error: &dyn std::fmt::Display| {
+                Failure::new(
+                    Reason::Corrupt,
+                    format!("a stored batch can't be read: {error}"),
+                )
+            };
+            let batch = batch.map_err(|e| corrupt(&e))?;
+            let batch = StampedBatch::from_contiguous(batch).map_err(|e| corrupt(&e))?;
+            for frame in batch.frames() {
+                let offset = frame.offset(batch.base_offset());
+                if offset < answer.position_offset {
+                    continue;
+                }
+                if records.len() >= wanted as usize {
+                    next_offset = next_offset.min(offset);
+                    break;
+                }
+                records.push(record(&frame, offset, batch.base_timestamp()));
+            }
+        }
+        Ok(v1::PollTextResponse {
+            records,
+            next_offset,
+        })
+    }
+}
+
+fn record(frame: &FrameView<'_>, offset: u64, timestamp_us: u64) -> v1::TextRecord {
+    let text = String::from_utf8_lossy(frame.payload);
+    v1::TextRecord {
+        offset,
+        timestamp_us,
+        binary: matches!(text, std::borrow::Cow::Owned(_)),
+        text: text.into_owned(),
+        headers: headers(frame),
+    }
+}
+
+/// Headers as text; values that are not text are shown as they would be written in a program.
+fn headers(frame: &FrameView<'_>) -> HashMap<String, String> {
+    frame
+        .headers()
+        .filter_map(Result::ok)
+        .map(|header| header.decoded())
+        // The client's own, which says nothing to people.
+        .filter(|header| header.key != HeaderValue::String(PRODUCER_HEADER_KEY))
+        .map(|header| (show(header.key), show(header.value)))
+        .collect()
+}
+
+fn show(value: HeaderValue<'_>) -> String {
+    match value {
+        HeaderValue::String(text) => text.to_string(),
+        HeaderValue::Raw(bytes) | HeaderValue::Other(_, bytes) => {
+            String::from_utf8_lossy(bytes).into_owned()
+        }
+        HeaderValue::Bool(value) => value.to_string(),
+        HeaderValue::Int8(value) => value.to_string(),
+        HeaderValue::Int16(value) => value.to_string(),
+        HeaderValue::Int32(value) => value.to_string(),
+        HeaderValue::Int64(value) => value.to_string(),
+        HeaderValue::Int128(value) => value.to_string(),
+        HeaderValue::Uint8(value) => value.to_string(),
+        HeaderValue::Uint16(value) => value.to_string(),
+        HeaderValue::Uint32(value) => value.to_string(),
+        HeaderValue::Uint64(value) => value.to_string(),
+        HeaderValue::Uint128(value) => value.to_string(),
+        HeaderValue::Float32(value) => value.to_string(),
+        HeaderValue::Float64(value) => value.to_string(),
+    }
+}

@@ -1,0 +1,143 @@
+//! The receiving side of forwarded calls: the same methods, on the node that was asked.
+
+use super::{Core, routing::query::state_of};
+use crate::{
+    failure::{Failure, Reason},
+    forward::{
+        ForwardReply, ForwardRequest,
+        ops::{ContentsQuery, Op, PlaceQuery, ReplicaQuery},
+    },
+    request::CallContext,
+};
+use bytes::Bytes;
+use imprint_proto::{envelope, ids::GroupId, v1};
+use prost::Message;
+use std::sync::Arc;
+
+impl Core {
+    /// Carries out what another node passed on; the parts are the bytes of the answer.
+    pub async fn handle_forwarded(self: Arc<Self>, request: ForwardRequest) -> Vec<Bytes> {
+        let result = match request {
+            ForwardRequest {
+                op: Some(op),
+                context,
+                ..
+            } if context.left().is_zero() => Err(Failure::new(
+                Reason::DeadlineExceeded,
+                format!(
+                    "the deadline passed before node {} looked at a forwarded {}",
+                    self.node.node_id(),
+                    op.label()
+                ),
+            )),
+            ForwardRequest {
+                op: Some(op),
+                context,
+                body,
+            } => self.carry_out(op, body, &context).await,
+            ForwardRequest { op: None, .. } => Err(Failure::new(
+                Reason::Unsupported,
+                format!("node {} doesn't know this operation", self.node.node_id()),
+            )),
+        };
+        ForwardReply(result).encode()
+    }
+
+    async fn carry_out(
+        &self,
+        op: Op,
+        body: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let unreadable = |error: &dyn std::fmt::Display| {
+            Failure::internal(format!("a forwarded {} can't be read: {error}", op.label()))
+        };
+        match op {
+            Op::Send => {
+                let request = v1::SendRequest::decode(body).map_err(|e| unreadable(&e))?;
+                let answer = self.produce.send(request, context).await?;
+                Ok(answer.encode_to_vec().into())
+            }
+            Op::Poll => {
+                let request = v1::PollRequest::decode(body).map_err(|e| unreadable(&e))?;
+                let answer = self.fetch.poll(request, context).await?;
+                Ok(answer.encode_to_vec().into())
+            }
+            Op::Trim => {
+                let request = v1::TrimPartitionRequest::decode(body).map_err(|e| unreadable(&e))?;
+                let answer = self.admin.trim_partition(request, context).await?;
+                Ok(answer.encode_to_vec().into())
+            }
+            Op::OffsetForEpoch => {
+                let request =
+                    v1::OffsetForEpochRequest::decode(body).map_err(|e| unreadable(&e))?;
+                let answer = self.fetch.offset_for_epoch(request, context).await?;
+                Ok(answer.encode_to_vec().into())
+            }
+            Op::OffsetForTime => {
+                let request = v1::OffsetForTimeRequest::decode(body).map_err(|e| unreadable(&e))?;
+                let answer = self.fetch.offset_for_time_here(request, context).await?;
+                Ok(answer.encode_to_vec().into())
+            }
+            Op::Control => self.control_here(body, context).await,
+            Op::Group => {
+                let call = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                self.coordinator.group_call_here(call, context).await
+            }
+            Op::Contents => {
+                let query: ContentsQuery = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                let replica = self.node.open_replica(GroupId(query.partition_id))?;
+                let offsets = query.from..query.upto;
+                let digest = self.admin.contents_here(replica.as_ref(), offsets).await?;
+                Ok(digest.encode_to_vec().into())
+            }
+            Op::Place => {
+                let query: PlaceQuery = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                let replica = self.node.open_replica(GroupId(query.partition_id))?;
+                let place = self.router.place_here(replica, &query, context).await?;
+                Ok(envelope::encode(&place))
+            }
+            Op::Describe | Op::ReadIndex | Op::Digest => {
+                let query: ReplicaQuery = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                self.answer_query(op, &query, context).await
+            }
+        }
+    }
+
+    async fn control_here(&self, command: Bytes, context: &CallContext) -> Result<Bytes, Failure> {
+        self.node.check_formed()?;
+        let replica = self.node.open_replica(super::CONTROLLER)?;
+        self.control.command_here(replica, command, context).await
+    }
+
+    async fn answer_query(
+        &self,
+        op: Op,
+        query: &ReplicaQuery,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let replica = self.node.open_replica(GroupId(query.partition_id))?;
+        match op {
+            Op::Digest => {
+                let digest = self
+                    .admin
+                    .digest_here(replica.as_ref(), query.upto, context.deadline)
+                    .await?;
+                Ok(digest.encode_to_vec().into())
+            }
+            _ if op == Op::ReadIndex || query.leader_only => {
+                let state = self
+                    .router
+                    .leader_state(replica, op, context.deadline)
+                    .await?;
+                Ok(envelope::encode(&state))
+            }
+            _ if query.details => {
+                let group = GroupId(query.partition_id);
+                let state = self.admin.detailed_state(group, replica.as_ref()).await;
+                Ok(envelope::encode(&state))
+            }
+            _ => Ok(envelope::encode(&state_of(replica.as_ref()))),
+        }
+    }
+}

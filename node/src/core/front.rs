@@ -1,0 +1,203 @@
+//! The public methods of [`Core`]. Each delegates to the part that serves it.
+
+use super::{
+    Core,
+    fetch::{poll::Polled, poll_stream::PolledOne},
+    streams::Items,
+};
+use crate::{
+    config::Limits,
+    controller::{Answer, Command, ControllerState},
+    failure::Failure,
+    metrics::Metrics,
+    request::{CallContext, Caller},
+};
+use futures_util::Stream;
+use imprint_proto::{ids::NodeId, v1};
+use std::sync::Arc;
+
+macro_rules! unary {
+    ($($(#[$doc:meta])* $part:ident.$name:ident($request:ty) -> $response:ty;)*) => {
+        impl Core {$(
+            $(#[$doc])*
+            pub async fn $name(&self, request: $request, context: &CallContext) -> Result<$response, Failure> {
+                self.$part.$name(request, context).await
+            }
+        )*}
+    };
+}
+
+unary! {
+    /// The version and every feature, as this node sees them.
+    control.get_features(v1::GetFeaturesRequest) -> v1::FeaturesStatus;
+    /// Switches a feature on or off that can be.
+    control.set_feature(v1::SetFeatureRequest) -> v1::FeaturesStatus;
+    /// Retires the volume of a node that is down, or says what would come of it.
+    control.replace_volume(v1::ReplaceVolumeRequest) -> v1::ReplaceVolumeResponse;
+
+    /// Appends one batch and answers when it is committed.
+    produce.send(v1::SendRequest) -> v1::SendResponse;
+    /// Appends messages given as text, as one batch.
+    produce.send_text(v1::SendTextRequest) -> v1::SendResponse;
+    /// Gives an identity that nobody has had, or the next epoch of a name's.
+    produce.init_producer(v1::InitProducerRequest) -> v1::InitProducerResponse;
+
+    /// Reads batches; waits for some if the request says so.
+    fetch.poll(v1::PollRequest) -> v1::PollResponse;
+    /// As [`Core::poll`], without putting the pieces together.
+    fetch.poll_in_pieces(v1::PollRequest) -> Polled;
+    /// Reads messages as text.
+    fetch.poll_text(v1::PollTextRequest) -> v1::PollTextResponse;
+    /// Where an epoch ended, as the leader knows, once it is confirmed that it leads: a deposed one could take for the end what
+    /// the others have long left behind.
+    fetch.offset_for_epoch(v1::OffsetForEpochRequest) -> v1::OffsetForEpochResponse;
+    /// The first offsets stamped at or after a time, from any replica that has them. Where one has nothing as late, the leader is
+    /// asked: a replica that lags would take its own end for the log's.
+    fetch.offset_for_time(v1::OffsetForTimeRequest) -> v1::OffsetForTimeResponse;
+    /// Start, commit point and end of partitions.
+    fetch.get_offsets(v1::GetOffsetsRequest) -> v1::GetOffsetsResponse;
+
+    /// Moves the start of one partition up.
+    admin.trim_partition(v1::TrimPartitionRequest) -> v1::TrimPartitionResponse;
+    /// Moves the start of several partitions up, or of all; each by itself.
+    admin.trim_topic(v1::TrimTopicRequest) -> v1::TrimTopicResponse;
+    /// Compares the replicas of one topic, or of all.
+    admin.verify(v1::VerifyRequest) -> v1::VerifyResponse;
+    /// Every replica of a topic's partitions.
+    admin.describe_partitions(v1::DescribePartitionsRequest) -> v1::DescribePartitionsResponse;
+    /// Creates a topic and answers once it is usable: each partition has a leader that this node
+    /// knows of.
+    admin.create_topic(v1::CreateTopicRequest) -> v1::CreateTopicResponse;
+    /// One topic.
+    admin.get_topic(v1::GetTopicRequest) -> v1::GetTopicResponse;
+    /// Topics by name, a page at a time; the token of the next page is the last name given.
+    admin.list_topics(v1::ListTopicsRequest) -> v1::ListTopicsResponse;
+    /// Changes a topic's settings, all or nothing.
+    admin.update_topic(v1::UpdateTopicRequest) -> v1::UpdateTopicResponse;
+    /// Deletes a topic with all its data.
+    admin.delete_topic(v1::DeleteTopicRequest) -> v1::DeleteTopicResponse;
+
+    /// Adds a member to a group, or takes a known one back.
+    coordinator.join_group(v1::JoinGroupRequest) -> v1::GroupAssignment;
+    /// A member's sign of life; waits for a change of its share if it may.
+    coordinator.group_heartbeat(v1::GroupHeartbeatRequest) -> v1::GroupAssignment;
+    /// Takes a member out of its group. One that isn't there has left.
+    coordinator.leave_group(v1::LeaveGroupRequest) -> v1::LeaveGroupResponse;
+    /// Notes how far a group has read.
+    coordinator.commit_offsets(v1::CommitOffsetsRequest) -> v1::CommitOffsetsResponse;
+    /// What a group has committed.
+    coordinator.fetch_offsets(v1::FetchOffsetsRequest) -> v1::FetchOffsetsResponse;
+    /// Everything about a group.
+    coordinator.describe_group(v1::DescribeGroupRequest) -> v1::GroupDescription;
+    /// Puts committed offsets elsewhere.
+    coordinator.seek_group(v1::SeekGroupRequest) -> v1::SeekGroupResponse;
+    /// Forgets a group and its offsets.
+    coordinator.delete_group(v1::DeleteGroupRequest) -> v1::DeleteGroupResponse;
+    /// Groups by name, a page at a time; the token of the next page is the last name given.
+    coordinator.list_groups(v1::ListGroupsRequest) -> v1::ListGroupsResponse;
+}
+
+impl Core {
+    pub fn node_id(&self) -> NodeId {
+        self.node.node_id()
+    }
+
+    pub fn limits(&self) -> &Limits {
+        self.node.limits()
+    }
+
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        self.node.metrics()
+    }
+
+    /// The newest applied state of the controller.
+    pub fn controller(&self) -> Arc<ControllerState> {
+        self.node.controller()
+    }
+
+    /// From now on writes are refused and waiting polls answer at once.
+    pub fn stop_taking_calls(&self) {
+        self.node.stop_taking_calls()
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.node.is_stopping()
+    }
+
+    /// For what needs a feature. Where that is about to become active, as in a cluster that has only just formed, it is waited
+    /// for.
+    ///
+    /// # Errors
+    /// The feature is switched off or its version is held up: that is for good. Or the deadline comes while it may still
+    /// become active, or while this node can't tell: then trying again helps.
+    pub async fn need_feature(&self, name: &str, context: &CallContext) -> Result<(), Failure> {
+        self.control.need_feature(name, context).await
+    }
+
+    /// Has the controller carry out a command; a refusal is an `Ok` with its verdict.
+    pub async fn command(
+        &self,
+        command: &Command,
+        context: &CallContext,
+    ) -> Result<Answer, Failure> {
+        self.control.command(command, context).await
+    }
+
+    /// As [`Core::command`], for commands that find their own first effect when they are given
+    /// twice: an unknown outcome is tried again until the deadline.
+    pub async fn repeatable_command(
+        &self,
+        command: &Command,
+        context: &CallContext,
+    ) -> Result<Answer, Failure> {
+        self.control.repeatable_command(command, context).await
+    }
+
+    /// Appends the batches that arrive, and answers each in its turn. The first failure is the last answer.
+    pub fn send_stream<R>(
+        self: &Arc<Self>,
+        requests: R,
+        caller: Caller,
+    ) -> Result<Items<v1::SendStreamResponse>, Failure>
+    where
+        R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin + 'static,
+    {
+        self.produce.send_stream(requests, caller)
+    }
+
+    /// Answers the polls that arrive, each under its id. A poll that fails is answered with its failure; the stream goes on.
+    pub fn poll_stream<R>(
+        self: &Arc<Self>,
+        requests: R,
+        caller: Caller,
+    ) -> Result<Items<PolledOne>, Failure>
+    where
+        R: Stream<Item = Result<v1::PollStreamRequest, Failure>> + Send + Unpin + 'static,
+    {
+        self.fetch.poll_stream(requests, caller)
+    }
+
+    /// Reads from a position on until the client has enough, or to the first failure, which is the last item.
+    pub fn subscribe(
+        self: &Arc<Self>,
+        request: v1::SubscribeRequest,
+        caller: Caller,
+    ) -> Result<Items<Polled>, Failure> {
+        self.fetch.subscribe(request, caller)
+    }
+
+    /// What a client must stay within.
+    pub fn get_limits(&self) -> v1::GetLimitsResponse {
+        self.admin.get_limits()
+    }
+
+    /// How the cluster stands, as this node sees it. Works without a leader and before formation.
+    pub fn status(&self, listener: &str) -> v1::GetStatusResponse {
+        self.health.status(listener)
+    }
+
+    /// Whether a write through this node would work now, else why not.
+    pub fn readiness(&self) -> Result<(), String> {
+        self.health.readiness()
+    }
+}

@@ -1,0 +1,281 @@
+//! Readiness of this node, and the cluster status as this node sees it.
+
+use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, hex, local::LocalNode};
+use crate::{
+    backend::{DamagedRange, Replica},
+    controller::PartitionRecord,
+};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1,
+};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// Problems that one answer lists.
+const MAX_PROBLEMS: usize = 100;
+
+fn join(ranges: &[DamagedRange]) -> String {
+    let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
+    ranges.join("; ")
+}
+
+/// Reports readiness and status.
+pub(crate) struct Health {
+    node: Arc<LocalNode>,
+    disks: Arc<DiskGuard>,
+    founders: usize,
+    /// Set once, when every local replica was opened or found to need repair.
+    has_opened: AtomicBool,
+}
+
+impl Health {
+    pub(super) fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        disks: &Arc<DiskGuard>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            disks: Arc::clone(disks),
+            founders: parts.founders,
+            has_opened: AtomicBool::new(false),
+        })
+    }
+
+    /// The replicas that this node had before its start have been opened, as far as they can be.
+    pub(crate) fn note_opened(&self) {
+        self.has_opened.store(true, Ordering::Relaxed);
+    }
+
+    /// How the cluster stands, as this node sees it. Works without a leader and before formation.
+    pub fn status(&self, listener: &str) -> v1::GetStatusResponse {
+        let state = self.node.controller();
+        let without_leader = self.partitions_without_leader();
+        let leaderless = || match without_leader {
+            0 => None,
+            1 => Some("a partition of this node has no leader".to_owned()),
+            more => Some(format!("{more} partitions of this node have no leader")),
+        };
+        let not_ready = self
+            .readiness()
+            .err()
+            .or_else(|| self.dead_nodes())
+            .or_else(leaderless)
+            .or_else(|| self.closed_here())
+            .or_else(|| self.disks.disk_trouble());
+        let controller = self.node.replica(CONTROLLER);
+        let own_topics = || state.topics.values().filter(|topic| !topic.is_internal());
+        v1::GetStatusResponse {
+            cluster_id: self
+                .node
+                .cluster
+                .cluster_id()
+                .map(|id| hex(&id))
+                .unwrap_or_default(),
+            answered_by: self.node.node_id().0,
+            controller_leader: controller
+                .and_then(|replica| replica.leader())
+                .map_or(0, |node| node.0),
+            nodes: state
+                .nodes
+                .values()
+                .map(|node| v1::NodeStatus {
+                    node_id: node.node_id,
+                    client_address: state
+                        .client_address(NodeId(node.node_id), listener)
+                        .unwrap_or_default(),
+                    peer_address: node.peer_address.clone(),
+                    alive: self.node.is_alive(NodeId(node.node_id)),
+                    version: node.version.clone(),
+                    disk: Some(self.disks.disk_status(NodeId(node.node_id))),
+                })
+                .collect(),
+            topics: own_topics().count() as u64,
+            partitions: own_topics()
+                .map(|topic| topic.partitions.len() as u64)
+                .sum(),
+            partitions_without_leader: without_leader,
+            ready: not_ready.is_none(),
+            not_ready_reason: not_ready.unwrap_or_default(),
+            problems: self.problems(),
+        }
+    }
+
+    /// Partitions with a replica here that nobody leads, as far as this node knows. One that leads without a majority doesn't: no
+    /// write goes through it.
+    fn partitions_without_leader(&self) -> u64 {
+        let state = self.node.controller();
+        let is_led = |partition: &PartitionRecord, replica: &dyn Replica| {
+            let nodes = partition.replicas.iter().map(|r| NodeId(r.node_id));
+            let alive = nodes.filter(|node| self.node.is_alive(*node)).count();
+            let leader = replica.leader();
+            leader.is_some_and(|leader| self.node.is_alive(leader))
+                && alive > partition.replicas.len() / 2
+        };
+        let without = state.partitions().filter(|(_, partition)| {
+            let replica = self.node.replica(GroupId(partition.partition_id));
+            replica.is_some_and(|replica| !is_led(partition, replica.as_ref()))
+        });
+        without.count() as u64
+    }
+
+    /// What an operator should know of this node though the cluster works.
+    fn problems(&self) -> Vec<String> {
+        let replicas = &self.node.replicas;
+        let down = replicas.down();
+        let mut problems: Vec<String> = down
+            .iter()
+            .map(|down| {
+                let mut why = join(&down.damage);
+                if !why.is_empty() {
+                    why.push_str("; ");
+                }
+                format!("{} is closed: {why}{}", self.named(down.group), down.state)
+            })
+            .collect();
+        let state = self.node.controller();
+        let renewals = state.volumes.renewals().keys();
+        let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
+        problems.extend(awaited.map(|node| {
+            format!("node {node}'s volume was retired: it is waited for on an empty data directory")
+        }));
+        let mut open = replicas.open_groups();
+        open.push(CONTROLLER);
+        for group in open {
+            let Some(replica) = self.node.replica(group) else {
+                continue;
+            };
+            if replica.has_stopped() {
+                problems.push(format!(
+                    "{} has stopped: see the node's log",
+                    self.named(group)
+                ));
+            }
+            if let Some(base) = replica.disputed().first() {
+                problems.push(format!(
+                    "{} holds other bytes than the others from offset {base} on, and no majority agrees: run imprint verify",
+                    self.named(group)
+                ));
+            }
+            let (damage, unrepaired) = (replica.damage(), replica.unrepaired());
+            if damage.is_empty() {
+                if !unrepaired.is_empty() {
+                    let replica = self.named(group);
+                    problems.push(format!("{replica} can't be brought on: {unrepaired}"));
+                }
+                continue;
+            }
+            let state = match unrepaired {
+                none if none.is_empty() => "being repaired".to_owned(),
+                reason => format!("not repaired yet: {reason}"),
+            };
+            let (replica, ranges) = (self.named(group), join(&damage));
+            problems.push(format!("{replica} is damaged: {ranges}; {state}"));
+        }
+        problems.truncate(MAX_PROBLEMS);
+        problems
+    }
+
+    /// Damaged ranges of open replicas, and replicas that are closed because of damage or have stopped.
+    pub(crate) fn damage_for_metrics(&self) -> (u64, u64) {
+        let replicas = &self.node.replicas;
+        let mut open = replicas.open_groups();
+        open.push(CONTROLLER);
+        let open = open
+            .into_iter()
+            .filter_map(|group| self.node.replica(group));
+        let open: Vec<_> = open.collect();
+        let ranges: usize = open.iter().map(|replica| replica.damage().len()).sum();
+        let stopped = open.iter().filter(|replica| replica.has_stopped()).count();
+        (ranges as u64, (replicas.down().len() + stopped) as u64)
+    }
+
+    fn named(&self, group: GroupId) -> String {
+        format!(
+            "node {}'s replica of {}",
+            self.node.node_id(),
+            self.node.label(group)
+        )
+    }
+
+    /// Replicas of this node that wait for their repair: nobody can tell here whether others serve their partitions.
+    fn closed_here(&self) -> Option<String> {
+        match self.node.replicas.down().as_slice() {
+            [] => None,
+            [one] => Some(format!("{} is closed", self.named(one.group))),
+            more => Some(format!("{} replicas of this node are closed", more.len())),
+        }
+    }
+
+    fn dead_nodes(&self) -> Option<String> {
+        let state = self.node.controller();
+        let dead: Vec<String> = state
+            .nodes
+            .keys()
+            .filter(|node| !self.node.is_alive(**node))
+            .map(ToString::to_string)
+            .collect();
+        (!dead.is_empty()).then(|| format!("no sign of life from node {}", dead.join(", ")))
+    }
+
+    /// Whether a write through this node would work now, else why not.
+    pub fn readiness(&self) -> Result<(), String> {
+        if self.node.is_stopping() {
+            return Err("the node is shutting down".into());
+        }
+        self.node
+            .check_formed()
+            .map_err(|failure| failure.message)?;
+        let controller = self
+            .node
+            .replica(CONTROLLER)
+            .ok_or("the controller's replica isn't open yet")?;
+        let nodes = self.node.cluster.controller_nodes();
+        let alive = nodes
+            .iter()
+            .filter(|node| self.node.is_alive(**node))
+            .count();
+        if alive <= nodes.len() / 2 {
+            let all = nodes.len();
+            return Err(format!(
+                "no majority: {alive} of {all} nodes give a sign of life"
+            ));
+        }
+        match controller.leader() {
+            None => return Err("the controller has no leader".into()),
+            Some(leader) if !self.node.is_alive(leader) => {
+                return Err(format!(
+                    "the controller's leader, node {leader}, gives no sign of life"
+                ));
+            }
+            Some(_) => {}
+        }
+        let state = self.node.controller();
+        if !state.nodes.contains_key(&self.node.node_id()) {
+            return Err("this node hasn't registered with the controller yet".into());
+        }
+        if state.nodes.len() < self.founders {
+            let (known, all) = (state.nodes.len(), self.founders);
+            return Err(format!("{known} of {all} nodes have registered"));
+        }
+        let groups = self.node.replicas.open_groups();
+        if !self.has_opened.load(Ordering::Relaxed) {
+            let own =
+                |(_, p): &(_, &PartitionRecord)| p.replica_on(self.node.node_id().0).is_some();
+            let (open, all) = (groups.len(), state.partitions().filter(own).count());
+            return Err(format!("{open} of {all} replicas are open yet"));
+        }
+        let led = |group: &_| {
+            self.node
+                .replica(*group)
+                .is_some_and(|r| r.leader().is_some())
+        };
+        if !groups.is_empty() && !groups.iter().any(led) {
+            return Err("no partition of this node has a leader".into());
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,153 @@
+//! The local node: its identity, limits and replicas, and its view of the cluster. Nothing here calls another node.
+
+use super::{CONTROLLER, CoreParts};
+use crate::{
+    backend::{ClusterView, Peers, Replica, Replicas},
+    config::Limits,
+    controller::ControllerState,
+    failure::{Failure, Reason},
+    metrics::Metrics,
+};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1,
+};
+use std::sync::Arc;
+use tokio::sync::watch;
+
+/// What every part of the core knows about the node that it runs on.
+pub(crate) struct LocalNode {
+    node_id: NodeId,
+    limits: Limits,
+    metrics: Arc<Metrics>,
+    pub(super) replicas: Arc<dyn Replicas>,
+    pub(super) cluster: Arc<dyn ClusterView>,
+    peers: Arc<dyn Peers>,
+    pub(super) controller: watch::Receiver<Arc<ControllerState>>,
+    /// Set once, when the node stops accepting requests.
+    stopping: watch::Sender<bool>,
+}
+
+impl LocalNode {
+    pub(super) fn new(parts: &CoreParts) -> Arc<Self> {
+        Arc::new(Self {
+            node_id: parts.node_id,
+            limits: parts.limits.clone(),
+            metrics: Arc::clone(&parts.metrics),
+            replicas: Arc::clone(&parts.replicas),
+            cluster: Arc::clone(&parts.cluster),
+            peers: Arc::clone(&parts.peers),
+            controller: parts.controller.clone(),
+            stopping: watch::Sender::new(false),
+        })
+    }
+
+    pub fn node_id(&self) -> NodeId {
+        self.node_id
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.limits
+    }
+
+    pub fn metrics(&self) -> &Arc<Metrics> {
+        &self.metrics
+    }
+
+    /// The newest applied state of the controller.
+    pub fn controller(&self) -> Arc<ControllerState> {
+        Arc::clone(&self.controller.borrow())
+    }
+
+    /// From now on writes are refused and waiting polls answer at once.
+    pub fn stop_taking_calls(&self) {
+        self.stopping.send_replace(true);
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        *self.stopping.borrow()
+    }
+
+    /// Turns true when the node stops.
+    pub(crate) fn stopping(&self) -> watch::Receiver<bool> {
+        self.stopping.subscribe()
+    }
+
+    /// A node as the caller is told of it.
+    pub(crate) fn node_ref(&self, node: NodeId, listener: &str) -> v1::NodeRef {
+        v1::NodeRef {
+            node_id: node.0,
+            address: self
+                .controller()
+                .client_address(node, listener)
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Waits until the node stops.
+    pub(super) async fn stopped(&self) -> Failure {
+        let mut stopping = self.stopping();
+        // The sender is in this core.
+        let _ = stopping.wait_for(|stopping| *stopping).await;
+        self.shutting_down()
+    }
+
+    pub(super) fn check_formed(&self) -> Result<(), Failure> {
+        if self.cluster.cluster_id().is_some() {
+            return Ok(());
+        }
+        let waiting = self.cluster.waiting_for();
+        let message = format!("the cluster isn't formed yet: {waiting}");
+        Err(Failure::new(Reason::NotReady, message))
+    }
+
+    pub(super) fn check_not_stopping(&self) -> Result<(), Failure> {
+        if self.is_stopping() {
+            return Err(self.shutting_down());
+        }
+        Ok(())
+    }
+
+    fn shutting_down(&self) -> Failure {
+        let message = format!("node {} is shutting down", self.node_id());
+        Failure::new(Reason::ShuttingDown, message)
+    }
+
+    /// The replica of a partition on this node, if it is open.
+    pub(crate) fn replica(&self, group: GroupId) -> Option<Arc<dyn Replica>> {
+        self.replicas.get(group)
+    }
+
+    pub(super) fn open_replica(&self, group: GroupId) -> Result<Arc<dyn Replica>, Failure> {
+        self.replica(group).ok_or_else(|| {
+            let node = self.node_id();
+            let down = self.replicas.down();
+            let message = match down.iter().find(|down| down.group == group) {
+                Some(down) => format!(
+                    "node {node}'s replica of group {group} is closed: {}",
+                    down.state
+                ),
+                None => format!("node {node} has no open replica of group {group}"),
+            };
+            Failure::new(Reason::ReplicaNotOpen, message)
+        })
+    }
+
+    /// A group as people know it.
+    pub(super) fn label(&self, group: GroupId) -> String {
+        if group == CONTROLLER {
+            return "the controller".to_owned();
+        }
+        let state = self.controller();
+        let found = state.topics.values().find_map(|topic| {
+            let mut partitions = topic.partitions.iter();
+            let index = partitions.position(|partition| partition.partition_id == group.0)?;
+            Some(format!("{}/{index}", topic.name))
+        });
+        found.unwrap_or_else(|| format!("partition {group}"))
+    }
+
+    pub(crate) fn is_alive(&self, node: NodeId) -> bool {
+        node == self.node_id() || self.peers.is_alive(node)
+    }
+}

@@ -1,0 +1,165 @@
+//! The checks that every batch passes, unary or streamed, and the accounting of its outcome.
+//!
+//! Any node checks the size and the disk space (`find_for`). Only the leader reads the batch (`admit`).
+
+use super::Produce;
+use crate::{
+    backend::{ProducerRefusal, ProposeError, Proposed, Replica},
+    controller::{ControllerState, settings},
+    core::{
+        batch_limits,
+        routing::{
+            leader::propose_failure,
+            lookup::{Found, partition_in},
+        },
+    },
+    failure::{Failure, Reason},
+    request::CallContext,
+    version::IDEMPOTENT_PRODUCERS,
+};
+use bytes::Bytes;
+use imprint_proto::{
+    batch::{AdmissionError, AdmittedBatch},
+    limits::BatchLimits,
+    v1,
+};
+
+impl Produce {
+    /// The partition that a batch is for, if it accepts that size and its replicas have disk space.
+    pub(super) async fn find_for(
+        &self,
+        batch: &Bytes,
+        topic: &str,
+        partition: u32,
+        context: &CallContext,
+    ) -> Result<(Found, BatchLimits), Failure> {
+        check_size(batch, &batch_limits(self.node.limits()))?;
+        let look = |state: &ControllerState| {
+            let found = partition_in(state, topic, partition)?;
+            let limits = self.limits_of(&found);
+            check_size(batch, &limits)?;
+            Ok((found, limits))
+        };
+        let (found, limits) = self.router.look_up(context, look).await?;
+        self.disks.check_room_of(&found.nodes())?;
+        Ok((found, limits))
+    }
+
+    /// A topic may allow less than the node, never more.
+    fn limits_of(&self, found: &Found) -> BatchLimits {
+        let mut limits = batch_limits(self.node.limits());
+        if let Some(bytes) = settings::number(&found.topic.settings, "max_batch_bytes") {
+            limits.max_batch_bytes = limits.max_batch_bytes.min(bytes);
+        }
+        limits
+    }
+
+    /// The leader's checks: disk space, layout and checksums, and producer fencing.
+    pub(super) async fn admit(
+        &self,
+        batch: &Bytes,
+        replica: &dyn Replica,
+        partition_id: u64,
+        limits: &BatchLimits,
+        context: &CallContext,
+    ) -> Result<AdmittedBatch, Failure> {
+        self.disks.check_room(replica)?;
+        let batch = AdmittedBatch::admit(batch.clone(), partition_id, limits)
+            .map_err(|(error, _)| admission_failure(&error))?;
+        self.check_producer(&batch, replica, context).await?;
+        Ok(batch)
+    }
+
+    /// A batch that names its producer is for a cluster in which every node knows what that means. If another one has taken the
+    /// producer's name over, it may ask for batches of old, but stores nothing new: the log itself knows that only where its
+    /// successor has written.
+    async fn check_producer(
+        &self,
+        batch: &AdmittedBatch,
+        replica: &dyn Replica,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let Some(stamp) = batch.producer() else {
+            return Ok(());
+        };
+        self.control
+            .need_feature(IDEMPOTENT_PRODUCERS, context)
+            .await?;
+        let producers = &self.node.controller().producers;
+        match producers.successor(stamp.producer_id, stamp.epoch) {
+            Some(epoch) if !replica.has_judged(batch) => {
+                let refusal = ProducerRefusal::Fenced { epoch };
+                Err(self.append_failure(ProposeError::Producer(refusal)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Counts what came of a proposal.
+    pub(super) fn record_outcome(
+        &self,
+        result: Result<Proposed, ProposeError>,
+        bytes: u64,
+        messages: u32,
+    ) -> Result<Proposed, Failure> {
+        match &result {
+            Ok(proposed) if proposed.duplicate => self.node.metrics().repeated(),
+            Ok(_) => self.node.metrics().appended(bytes, messages),
+            Err(_) => {}
+        }
+        result.map_err(|error| self.append_failure(error))
+    }
+
+    pub(super) fn append_failure(&self, error: ProposeError) -> Failure {
+        let of_producer = matches!(error, ProposeError::Producer(_));
+        let failure = propose_failure(error);
+        if of_producer {
+            self.node.metrics().refused_producer(failure.reason.name());
+        }
+        failure
+    }
+}
+
+/// What the client hears of a batch that is stored.
+pub(super) fn acknowledgement(proposed: &Proposed, served_by: v1::NodeRef) -> v1::SendResponse {
+    v1::SendResponse {
+        base_offset: proposed.base_offset,
+        last_offset: proposed.last_offset,
+        base_timestamp_us: proposed.timestamp_us,
+        leader_epoch: proposed.epoch,
+        durability: v1::Durability::MajoritySynced as i32,
+        served_by: Some(served_by),
+        duplicate: proposed.duplicate,
+    }
+}
+
+fn check_size(batch: &Bytes, limits: &BatchLimits) -> Result<(), Failure> {
+    let (length, limit) = (batch.len() as u64, limits.max_batch_bytes);
+    if length <= limit {
+        return Ok(());
+    }
+    let problem = format!("{length} bytes, the limit is {limit}");
+    let failure = Failure::field(Reason::BatchTooLarge, "batch", problem);
+    Err(failure
+        .with_fact("limit", limit)
+        .with_fact("length", length))
+}
+
+/// What a broken rule of the batch layout means for the caller.
+fn admission_failure(error: &AdmissionError) -> Failure {
+    let reason = match error {
+        AdmissionError::TooLarge { .. } | AdmissionError::TooManyMessages { .. } => {
+            Reason::BatchTooLarge
+        }
+        AdmissionError::FrameChecksum { .. } | AdmissionError::BatchChecksum { .. } => {
+            Reason::BatchChecksum
+        }
+        AdmissionError::AlreadyStamped { .. } => Reason::BatchStamped,
+        _ => Reason::BatchMalformed,
+    };
+    let problem = match std::error::Error::source(error) {
+        Some(source) => format!("{error}: {source}"),
+        None => error.to_string(),
+    };
+    Failure::field(reason, "batch", problem).with_fact("rule", error.rule())
+}

@@ -1,0 +1,57 @@
+//! The write path. A batch arrives by `unary` or `stream`, passes the same `admission`, and is proposed to the Raft log.
+
+mod admission;
+mod producers;
+mod stream;
+mod text;
+mod unary;
+
+use super::{
+    CoreParts, control::Control, disk_guard::DiskGuard, local::LocalNode, routing::Router,
+    streams::StreamLimit,
+};
+use crate::permits::AppendBudgets;
+use imprint_raft::seams::{Clock, Entropy};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+/// Serves writes.
+pub(crate) struct Produce {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    control: Arc<Control>,
+    disks: Arc<DiskGuard>,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    /// Bounds the bytes of batches in flight.
+    pub(super) budgets: AppendBudgets,
+    streams: StreamLimit,
+    producer_ids: producers::ProducerIds,
+    /// Starts as [`CoreParts::ids_may_repeat`], and is cleared once those ids were skipped.
+    pub(super) ids_may_repeat: AtomicBool,
+}
+
+impl Produce {
+    pub(super) fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        router: &Arc<Router>,
+        control: &Arc<Control>,
+        disks: &Arc<DiskGuard>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            control: Arc::clone(control),
+            disks: Arc::clone(disks),
+            clock: Arc::clone(&parts.clock),
+            entropy: Arc::clone(&parts.entropy),
+            budgets: AppendBudgets::new(parts.limits.node_bytes, parts.limits.partition_bytes),
+            streams: StreamLimit::new(node, parts.limits.send_streams),
+            producer_ids: producers::ProducerIds::new(0..0),
+            ids_may_repeat: parts.ids_may_repeat.load(Ordering::Acquire).into(),
+        })
+    }
+}

@@ -1,0 +1,380 @@
+//! Batches of one producer to one partition, many of them under way, stored in the order sent.
+//!
+//! ```text
+//! requests ─▶ Reader: window, permits, admission, lane ─▶ under way, in order ─▶ answer_in_order ─▶ client
+//! ```
+//!
+//! Both halves run in one task that outlives the client: what was proposed is finished, and only then its permits are given back.
+//! The reader goes on while less than the window is under way, so the client is slowed down by HTTP/2's flow control.
+//!
+//! While another node leads, each batch is passed on when the one before is stored. Leadership may come and go between batches;
+//! the stream ends only with a batch that failed. What was read behind that one is dropped, and what was proposed behind it is
+//! not stored: see [`Lane`].
+//!
+//! Admission, which hashes the batch, runs in the stream's task: it takes less time than copying the batch out of the connection
+//! did just before, and order needs no care that way.
+
+use super::{Produce, admission::acknowledgement};
+use crate::{
+    backend::{Lane, Outcome, ProposeError, Replica},
+    core::{
+        routing::lookup::{Found, check_not_internal},
+        streams::Items,
+    },
+    failure::{Failure, Reason},
+    metrics::StreamKind,
+    permits::{AppendPermit, Budget, Permit, Wanted},
+    request::{CallContext, Caller},
+};
+use futures_util::{Stream, StreamExt};
+use imprint_proto::v1::{self, send_stream_response::Kind};
+use std::{sync::Arc, time::Duration};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::Instant,
+};
+use tokio_stream::wrappers::UnboundedReceiverStream;
+use tokio_util::sync::CancellationToken;
+
+/// Batches of one stream whose answers the client hasn't taken yet: bounds what small batches cost beside their bytes.
+const MAX_UNANSWERED: usize = 4096;
+/// How long a batch waits for somebody who leads, some elections: a client that hears nothing for a while leaves the stream, and would
+/// never hear why.
+const LOOKS_FOR_LEADER: Duration = Duration::from_secs(2);
+
+/// What the client is to hear, in order.
+enum InFlight {
+    Opened(v1::SendStreamOpened),
+    Proposed(Box<Submitted>, Place),
+    Stored(v1::SendResponse, Place),
+    Failed(Failure),
+}
+
+type Place = OwnedSemaphorePermit;
+
+/// A batch that is on its way into the log.
+struct Submitted {
+    outcome: Outcome,
+    bytes: u64,
+    messages: u32,
+    _permit: AppendPermit,
+    _window: Permit,
+}
+
+/// One message to the client; its place is free when the client takes it.
+struct Answer {
+    message: Result<v1::SendStreamResponse, Failure>,
+    _place: Option<Place>,
+}
+
+impl Produce {
+    /// Appends the batches that arrive, and answers each in its turn. The first failure is the last answer.
+    pub fn send_stream<R>(
+        self: &Arc<Self>,
+        requests: R,
+        caller: Caller,
+    ) -> Result<Items<v1::SendStreamResponse>, Failure>
+    where
+        R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin + 'static,
+    {
+        let place = self.streams.open_stream(StreamKind::Send)?;
+        let (answers, taken) = mpsc::unbounded_channel();
+        let (in_flight, in_order) = mpsc::unbounded_channel();
+        let over = CancellationToken::new();
+        let served_by = self.node.node_ref(self.node.node_id(), &caller.listener);
+        let reader = Reader {
+            window: Budget::new(self.node.limits().stream_window),
+            unanswered: Arc::new(Semaphore::new(MAX_UNANSWERED)),
+            produce: Arc::clone(self),
+            caller,
+            in_flight,
+            lane: None,
+        };
+        let answerer = Answerer {
+            produce: Arc::clone(self),
+            served_by,
+            over: over.clone(),
+        };
+        tokio::spawn(async move {
+            tokio::join!(
+                reader.run(requests, over),
+                answerer.answer_in_order(in_order, answers)
+            );
+            drop(place);
+        });
+        let taken = UnboundedReceiverStream::new(taken);
+        Ok(taken.map(|answer: Answer| answer.message).boxed())
+    }
+}
+
+/// The half that reads requests and proposes.
+struct Reader {
+    produce: Arc<Produce>,
+    caller: Caller,
+    in_flight: mpsc::UnboundedSender<InFlight>,
+    window: Arc<Budget>,
+    unanswered: Arc<Semaphore>,
+    lane: Option<Box<dyn Lane>>,
+}
+
+impl Reader {
+    async fn run<R>(mut self, mut requests: R, over: CancellationToken)
+    where
+        R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin,
+    {
+        let result = tokio::select! {
+            biased;
+            // An earlier batch failed: nothing more is proposed, wherever the reading stands.
+            () = over.cancelled() => return,
+            result = self.read(&mut requests) => result,
+        };
+        if let Err(failure) = result {
+            self.tell(InFlight::Failed(failure));
+        }
+    }
+
+    async fn read<R>(&mut self, requests: &mut R) -> Result<(), Failure>
+    where
+        R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin,
+    {
+        let Some(first) = self.next(requests).await? else {
+            return Ok(());
+        };
+        let context = self.context();
+        check_not_internal(&first.topic)?;
+        let found = self
+            .produce
+            .router
+            .find(&first.topic, first.partition, &context)
+            .await?;
+        self.open(&found);
+        if !first.batch.is_empty() {
+            self.take(&found, first).await?;
+        }
+        while let Some(request) = self.next(requests).await? {
+            check_same_partition(&found, &request)?;
+            self.take(&found, request).await?;
+        }
+        Ok(())
+    }
+
+    /// The next request, once there is room for it; `None` when the client has no more.
+    async fn next<R>(&self, requests: &mut R) -> Result<Option<v1::SendStreamRequest>, Failure>
+    where
+        R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin,
+    {
+        self.window.wait_below_limit().await;
+        tokio::select! {
+            biased;
+            failure = self.produce.node.stopped() => Err(failure),
+            failure = self.caller.ended() => Err(failure),
+            request = requests.next() => request.transpose(),
+        }
+    }
+
+    fn context(&self) -> CallContext {
+        let mut context = self
+            .caller
+            .context(self.produce.node.limits().default_deadline);
+        context.patience = Some(Instant::now() + LOOKS_FOR_LEADER);
+        context
+    }
+
+    fn tell(&self, what: InFlight) {
+        // The other half ends only after this one, or after it has stopped this one.
+        let _ = self.in_flight.send(what);
+    }
+
+    fn open(&self, found: &Found) {
+        let leader = self
+            .produce
+            .router
+            .leader_guess(found.group(), &found.nodes(), 0);
+        let leader = leader.map(|node| self.produce.node.node_ref(node, &self.caller.listener));
+        self.tell(InFlight::Opened(v1::SendStreamOpened {
+            window_bytes: self.window.limit(),
+            leader,
+        }));
+    }
+
+    /// Proposes one batch, here or elsewhere.
+    async fn take(
+        &mut self,
+        opened: &Found,
+        request: v1::SendStreamRequest,
+    ) -> Result<(), Failure> {
+        // Never closed.
+        let place = Arc::clone(&self.unanswered).acquire_owned().await;
+        let place = place.map_err(Failure::internal)?;
+        let context = self.context();
+        let name = &opened.topic.name;
+        let (found, limits) = self
+            .produce
+            .find_for(&request.batch, name, opened.index, &context)
+            .await?;
+        if found.group() != opened.group() {
+            let message = format!("topic {name:?} was made anew: another stream leads there");
+            return Err(Failure::new(Reason::NotReady, message));
+        }
+        let leads = |replica: &Arc<dyn Replica>| replica.is_leader();
+        let Some(replica) = self.produce.node.replica(found.group()).filter(leads) else {
+            return self.send_to_leader(&found, request, place, context).await;
+        };
+        if !self.lane.as_ref().is_some_and(|lane| lane.is_open()) {
+            self.drain().await;
+            self.lane = replica.lane().ok();
+        }
+        let Some(lane) = &mut self.lane else {
+            return self.send_to_leader(&found, request, place, context).await;
+        };
+        let partition_id = found.partition().partition_id;
+        let wanted = Wanted {
+            partition_id,
+            bytes: request.batch.len() as u64,
+            connection: context.connection.as_ref(),
+        };
+        let permit = self
+            .produce
+            .budgets
+            .take_when_free(wanted, context.deadline);
+        let permit = permit.await?;
+        let batch = self
+            .produce
+            .admit(
+                &request.batch,
+                replica.as_ref(),
+                partition_id,
+                &limits,
+                &context,
+            )
+            .await?;
+        let (bytes, messages) = (batch.batch_length(), batch.message_count());
+        let submitted = lane
+            .submit(batch, request.expected_offset, context.deadline)
+            .await;
+        match submitted {
+            Ok(outcome) => {
+                let submitted = Submitted {
+                    outcome,
+                    bytes,
+                    messages,
+                    _permit: permit,
+                    _window: self.window.take_anyway(bytes),
+                };
+                self.tell(InFlight::Proposed(Box::new(submitted), place));
+                Ok(())
+            }
+            Err(ProposeError::NotLeader { .. }) => {
+                drop(permit);
+                self.lane = None;
+                self.send_to_leader(&found, request, place, context).await
+            }
+            Err(error) => Err(self.produce.append_failure(error)),
+        }
+    }
+
+    /// Waits until everything proposed so far is stored. If something isn't, this never returns: the reading is stopped.
+    async fn drain(&self) {
+        self.window.wait_unused().await;
+    }
+
+    /// Has the leader store a batch, wherever it is, when all before it are stored.
+    async fn send_to_leader(
+        &self,
+        found: &Found,
+        request: v1::SendStreamRequest,
+        place: Place,
+        context: CallContext,
+    ) -> Result<(), Failure> {
+        self.drain().await;
+        let request = v1::SendRequest {
+            topic: found.topic.name.clone(),
+            partition: found.index,
+            batch: request.batch,
+            expected_offset: request.expected_offset,
+        };
+        let stored = self.produce.send(request, &context).await?;
+        self.tell(InFlight::Stored(stored, place));
+        Ok(())
+    }
+}
+
+/// The half that waits for outcomes and answers.
+struct Answerer {
+    produce: Arc<Produce>,
+    served_by: v1::NodeRef,
+    /// Stops the other half.
+    over: CancellationToken,
+}
+
+impl Answerer {
+    async fn answer_in_order(
+        self,
+        mut in_order: mpsc::UnboundedReceiver<InFlight>,
+        answers: mpsc::UnboundedSender<Answer>,
+    ) {
+        while let Some(next) = in_order.recv().await {
+            let answer = self.answer(next).await;
+            let failed = answer.message.is_err();
+            // A client that is gone needs no answer.
+            let _ = answers.send(answer);
+            if failed {
+                break;
+            }
+        }
+        drop(answers);
+        while let Some(next) = in_order.recv().await {
+            if let InFlight::Proposed(submitted, _) = next {
+                let _ = submitted.outcome.await;
+            }
+        }
+    }
+
+    async fn answer(&self, next: InFlight) -> Answer {
+        let stored = |response| v1::SendStreamResponse {
+            kind: Some(Kind::Stored(response)),
+        };
+        let (message, place) = match next {
+            InFlight::Opened(opened) => {
+                let kind = Some(Kind::Opened(opened));
+                (Ok(v1::SendStreamResponse { kind }), None)
+            }
+            InFlight::Proposed(submitted, place) => {
+                (self.outcome_of(*submitted).await.map(stored), Some(place))
+            }
+            InFlight::Stored(response, place) => (Ok(stored(response)), Some(place)),
+            InFlight::Failed(failure) => (Err(failure), None),
+        };
+        Answer {
+            message,
+            _place: place,
+        }
+    }
+
+    async fn outcome_of(&self, submitted: Submitted) -> Result<v1::SendResponse, Failure> {
+        let outcome = submitted.outcome.await;
+        let settled = self
+            .produce
+            .record_outcome(outcome, submitted.bytes, submitted.messages);
+        match settled {
+            Ok(proposed) => Ok(acknowledgement(&proposed, self.served_by.clone())),
+            Err(failure) => {
+                // Before the permits are free, which the other half may wait for.
+                self.over.cancel();
+                Err(failure)
+            }
+        }
+    }
+}
+
+fn check_same_partition(opened: &Found, request: &v1::SendStreamRequest) -> Result<(), Failure> {
+    let (topic, partition) = (&opened.topic.name, opened.index);
+    if request.topic.is_empty() || (request.topic == *topic && request.partition == partition) {
+        return Ok(());
+    }
+    let problem = format!(
+        "partition {} of {:?}, but this stream is for partition {partition} of {topic:?}",
+        request.partition, request.topic
+    );
+    Err(Failure::field(Reason::InvalidArgument, "topic", problem))
+}

@@ -1,0 +1,207 @@
+//! From names to groups and nodes.
+
+use super::Router;
+use crate::{
+    controller::{ControllerState, PartitionRecord, TopicRecord, is_internal},
+    core::CONTROLLER,
+    failure::{Failure, Reason},
+    forward::ops::Op,
+    request::CallContext,
+};
+use imprint_proto::ids::{GroupId, NodeId};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// A partition that exists, with its topic.
+#[derive(Debug, Clone)]
+pub(crate) struct Found {
+    pub topic: Arc<TopicRecord>,
+    pub index: u32,
+}
+
+impl Found {
+    pub fn partition(&self) -> &PartitionRecord {
+        // `find` and `all_partitions` only make indices that are there.
+        &self.topic.partitions[self.index as usize]
+    }
+
+    pub fn group(&self) -> GroupId {
+        GroupId(self.partition().partition_id)
+    }
+
+    /// The nodes that have a replica, the preferred leader first.
+    pub fn nodes(&self) -> Vec<NodeId> {
+        let replicas = self.partition().replicas.iter();
+        replicas.map(|replica| NodeId(replica.node_id)).collect()
+    }
+
+    /// Refuses a node that has no replica.
+    pub fn check_replica_at(&self, node: NodeId) -> Result<(), Failure> {
+        let nodes = self.nodes();
+        if nodes.contains(&node) {
+            return Ok(());
+        }
+        let there: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        let message = format!(
+            "node {node} has no replica of {}/{}; there is one on nodes {}",
+            self.topic.name,
+            self.index,
+            there.join(", ")
+        );
+        Err(Failure::new(Reason::NotAReplica, message))
+    }
+}
+
+/// The partitions of a topic, in order.
+pub(crate) fn all_partitions(topic: &Arc<TopicRecord>) -> Vec<Found> {
+    let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    (0..count)
+        .map(|index| Found {
+            topic: Arc::clone(topic),
+            index,
+        })
+        .collect()
+}
+
+fn topic_in(state: &ControllerState, name: &str) -> Result<Arc<TopicRecord>, Failure> {
+    let topic = state.topics.get(name).cloned();
+    topic.ok_or_else(|| Failure::topic_not_found(name))
+}
+
+/// A partition by name, in a state of the controller's.
+pub(crate) fn partition_in(
+    state: &ControllerState,
+    topic: &str,
+    partition: u32,
+) -> Result<Found, Failure> {
+    let topic = topic_in(state, topic)?;
+    let partitions = topic.partitions.len();
+    if partition as usize >= partitions {
+        let name = &topic.name;
+        return Err(Failure::partition_not_found(name, partition, partitions));
+    }
+    Ok(Found {
+        topic,
+        index: partition,
+    })
+}
+
+/// A look at the controller's leader may take this long before an unknown name is called unknown.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Router {
+    /// What `look` makes of the controller's state. A refusal only counts once this node has caught up with the
+    /// controller: one that has just started, or lags, doesn't know what was decided long ago.
+    pub(crate) async fn look_up<T>(
+        &self,
+        context: &CallContext,
+        look: impl Fn(&ControllerState) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        if let Ok(found) = look(&self.node.controller()) {
+            return Ok(found);
+        }
+        self.node.check_formed()?;
+        self.catch_up_with_controller(context).await?;
+        look(&self.node.controller())
+    }
+
+    pub(crate) async fn find_topic(
+        &self,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        self.look_up(context, |state| topic_in(state, name)).await
+    }
+
+    pub(crate) async fn find(
+        &self,
+        topic: &str,
+        partition: u32,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        self.look_up(context, |state| partition_in(state, topic, partition))
+            .await
+    }
+
+    /// Waits until the topic is deleted, as this node knows. Safe to cancel.
+    pub(crate) async fn deleted(&self, found: &Found) {
+        let (name, id) = (&found.topic.name, found.topic.topic_id);
+        let mut controller = self.node.controller.clone();
+        let gone = controller.wait_for(|state| {
+            let now = state.topics.get(name);
+            now.is_none_or(|topic| topic.topic_id != id)
+        });
+        if gone.await.is_err() {
+            // The controller's replica is closed: nothing more is heard of topics.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until this node has applied what the controller's leader had committed when asked.
+    pub(crate) async fn catch_up_with_controller(
+        &self,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let _one_at_a_time = self.refreshing.lock().await;
+        let deadline = context.deadline.min(Instant::now() + REFRESH_TIMEOUT);
+        let context = CallContext {
+            deadline,
+            ..context.clone()
+        };
+        let nodes = self.node.cluster.controller_nodes();
+        let state = self
+            .describe_at_leader(CONTROLLER, &nodes, &context, Op::ReadIndex)
+            .await?;
+        let local = self.node.open_replica(CONTROLLER)?;
+        let mut commit = local.watch_commit();
+        let caught_up = commit.wait_for(|commit| *commit >= state.commit);
+        match tokio::time::timeout_at(deadline, caught_up).await {
+            Ok(Ok(_)) => {
+                self.knows_topics.store(true, Ordering::Release);
+                Ok(())
+            }
+            _ => Err(Failure::new(
+                Reason::NotReady,
+                format!(
+                    "node {} has not caught up with the controller yet",
+                    self.node.node_id()
+                ),
+            )),
+        }
+    }
+
+    /// The partitions of a topic that were named, or all of them.
+    pub(crate) async fn chosen_partitions(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+        context: &CallContext,
+    ) -> Result<Vec<Found>, Failure> {
+        self.node.check_formed()?;
+        let topic = self.find_topic(topic, context).await?;
+        let mut wanted = all_partitions(&topic);
+        if partitions.is_empty() {
+            return Ok(wanted);
+        }
+        let count = topic.partitions.len();
+        let missing = partitions.iter().find(|index| **index as usize >= count);
+        if let Some(index) = missing {
+            return Err(Failure::partition_not_found(&topic.name, *index, count));
+        }
+        wanted.retain(|found| partitions.contains(&found.index));
+        Ok(wanted)
+    }
+}
+
+/// Clients read the cluster's own topics at most.
+pub(crate) fn check_not_internal(topic: &str) -> Result<(), Failure> {
+    if !is_internal(topic) {
+        return Ok(());
+    }
+    let message =
+        format!("topic {topic:?} is the cluster's own: clients can't make, change or write it");
+    Err(Failure::new(Reason::InternalTopic, message).with_fact("topic", topic))
+}

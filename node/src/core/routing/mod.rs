@@ -1,0 +1,61 @@
+//! Routing: from a topic and partition to a Raft group (`lookup`), and from there to its leader on any node (`leader`).
+//! `query` asks a replica for its state; `position` resolves a client's position to an offset.
+
+pub(super) mod leader;
+pub(super) mod lookup;
+pub(super) mod position;
+pub(super) mod query;
+
+use super::{CoreParts, local::LocalNode};
+use crate::backend::Peers;
+use imprint_proto::ids::{GroupId, NodeId};
+use parking_lot::Mutex;
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicBool},
+};
+use tokio::sync::Semaphore;
+
+/// Forwarded calls in flight to one node. The receiver reads 256 calls of a connection before it
+/// stops to; the rest is for replication.
+const FORWARDS_PER_NODE: usize = 128;
+
+/// Long polls among them, over all nodes; further ones ask again and again without waiting there.
+const REMOTE_WAITS: usize = 64;
+
+const _: () = assert!(REMOTE_WAITS < FORWARDS_PER_NODE);
+
+/// Finds partitions and their leaders, and forwards requests.
+pub(crate) struct Router {
+    node: Arc<LocalNode>,
+    peers: Arc<dyn Peers>,
+    /// The last known leaders of partitions without a local replica.
+    hints: Mutex<HashMap<GroupId, NodeId>>,
+    /// Bounds the requests in flight to each node: they share a connection with replication.
+    forwards: Mutex<HashMap<NodeId, Arc<Semaphore>>>,
+    /// Bounds the long polls that wait on another node.
+    pub(super) remote_waits: Semaphore,
+    /// Allows one metadata refresh at a time.
+    refreshing: tokio::sync::Mutex<()>,
+    /// Whether this node has caught up with the controller since it started.
+    pub(super) knows_topics: AtomicBool,
+}
+
+impl Router {
+    pub(super) fn new(parts: &CoreParts, node: &Arc<LocalNode>) -> Arc<Self> {
+        Arc::new(Self {
+            node: Arc::clone(node),
+            peers: Arc::clone(&parts.peers),
+            hints: Mutex::default(),
+            forwards: Mutex::default(),
+            remote_waits: Semaphore::new(REMOTE_WAITS),
+            refreshing: tokio::sync::Mutex::default(),
+            knows_topics: AtomicBool::new(false),
+        })
+    }
+
+    /// Drops the leader hint of a deleted partition.
+    pub(super) fn forget(&self, group: GroupId) {
+        self.hints.lock().remove(&group);
+    }
+}

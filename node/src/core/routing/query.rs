@@ -1,0 +1,267 @@
+//! Queries about one replica, local or remote: its offsets, its leader, and the offset of a position.
+
+use super::{
+    Router,
+    leader::{Effect, LeaderCall, linearize_failure, read_failure},
+    lookup::{Found, all_partitions},
+    position,
+};
+use crate::{
+    backend::{DamagedRange, Replica},
+    controller::TopicRecord,
+    failure::{Failure, Reason},
+    forward::ops::{DamageWire, Op, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
+    request::{CallContext, MAX_HOPS},
+};
+use bytes::Bytes;
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+    v1,
+};
+use prost::Message;
+use std::{sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// Questions to other nodes on behalf of one call, at a time.
+pub(crate) const QUESTIONS_AT_A_TIME: usize = 32;
+
+/// Between two questions after a leader on another node.
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+
+/// An answer about leadership from another node may take this long before the next one is asked.
+const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+
+impl Router {
+    /// How a group's leader stands; with [`Op::ReadIndex`], after it has confirmed that it leads.
+    pub(crate) async fn describe_at_leader(
+        &self,
+        group: GroupId,
+        nodes: &[NodeId],
+        context: &CallContext,
+        op: Op,
+    ) -> Result<ReplicaState, Failure> {
+        let call = LeaderCall {
+            group,
+            nodes,
+            context,
+            op,
+            effect: Effect::Reads,
+            body: &|| replica_query(group, 0, true),
+        };
+        let local = |replica: Arc<dyn Replica>| self.leader_state(replica, op, context.deadline);
+        self.at_leader(call, local, decode_state).await
+    }
+
+    /// The leader's state, from the leader; with [`Op::ReadIndex`] only once it is confirmed.
+    pub(crate) async fn leader_state(
+        &self,
+        replica: Arc<dyn Replica>,
+        op: Op,
+        deadline: Instant,
+    ) -> Result<ReplicaState, Failure> {
+        if !replica.is_leader() {
+            let message = format!("node {} does not lead the group", self.node.node_id());
+            return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
+        }
+        if op == Op::ReadIndex {
+            replica
+                .linearize(deadline)
+                .await
+                .map_err(linearize_failure)?;
+        }
+        Ok(state_of(replica.as_ref()))
+    }
+
+    /// The state of the replica on that node, whether it leads or not.
+    pub(crate) async fn state_at(
+        &self,
+        found: &Found,
+        node: NodeId,
+        context: &CallContext,
+    ) -> Result<ReplicaState, Failure> {
+        if node == self.node.node_id() {
+            return Ok(state_of(self.node.open_replica(found.group())?.as_ref()));
+        }
+        let body = replica_query(found.group(), 0, false);
+        // The question is about that node's replica, so it isn't passed on from there.
+        let context = CallContext {
+            hops_left: 1,
+            ..context.clone()
+        };
+        let answer = self
+            .forward(node, Op::Describe, &context, Effect::Reads, body)
+            .await?;
+        decode_state(answer)
+    }
+
+    /// Asks a partition's leader where a position lies.
+    pub(crate) async fn place_of(
+        &self,
+        found: &Found,
+        position: v1::Position,
+        confirm: bool,
+        context: &CallContext,
+    ) -> Result<PlaceState, Failure> {
+        let query = PlaceQuery {
+            partition_id: found.group().0,
+            position: position.encode_to_vec().into(),
+            confirm,
+        };
+        let (nodes, context) = (found.nodes(), questions(context));
+        let call = LeaderCall {
+            group: found.group(),
+            nodes: &nodes,
+            context: &context,
+            op: Op::Place,
+            effect: Effect::Reads,
+            body: &|| envelope::encode(&query),
+        };
+        let local = |replica: Arc<dyn Replica>| self.place_here(replica, &query, &context);
+        let decode = |bytes| envelope::decode(bytes).map_err(Failure::internal);
+        self.at_leader(call, local, decode).await
+    }
+
+    /// Where a position lies in the log that this node leads.
+    pub(crate) async fn place_here(
+        &self,
+        replica: Arc<dyn Replica>,
+        query: &PlaceQuery,
+        context: &CallContext,
+    ) -> Result<PlaceState, Failure> {
+        if !replica.is_leader() {
+            let message = format!(
+                "node {} does not lead partition {}",
+                self.node.node_id(),
+                query.partition_id
+            );
+            return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
+        }
+        if query.confirm {
+            let confirmed = replica.linearize(context.deadline).await;
+            confirmed.map_err(linearize_failure)?;
+        }
+        let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
+        let offset = position::resolve(Some(&position), replica.as_ref()).await?;
+        let log = replica.offsets();
+        let first = offset.max(log.start);
+        let stamp_us = match first < log.commit {
+            true => replica.stamp_at(first).await.map_err(read_failure)?,
+            false => None,
+        };
+        Ok(PlaceState {
+            start: log.start,
+            commit: log.commit,
+            offset,
+            stamp_us,
+        })
+    }
+
+    pub(crate) async fn wait_usable(
+        &self,
+        topic: &Arc<TopicRecord>,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let mut states = self.node.controller.clone();
+        let known = states.wait_for(|state| {
+            let known = state.topics.get(&topic.name);
+            known.is_some_and(|known| known.topic_id >= topic.topic_id)
+        });
+        let not_yet = |what: String| {
+            let message = format!(
+                "topic {:?} is created but not usable yet: {what}",
+                topic.name
+            );
+            Failure::new(Reason::NotUsableYet, message)
+        };
+        match tokio::time::timeout_at(context.deadline, known).await {
+            Ok(Ok(_)) => {}
+            _ => return Err(not_yet("this node has not heard of it".into())),
+        }
+        let partitions = all_partitions(topic);
+        let waits = partitions.iter().map(|found| self.wait_led(found, context));
+        let led = futures_util::future::join_all(waits).await;
+        match led.iter().position(|led| !led) {
+            None => Ok(()),
+            Some(index) => Err(not_yet(format!("partition {index} has no leader"))),
+        }
+    }
+
+    async fn wait_led(&self, found: &Found, context: &CallContext) -> bool {
+        let nodes = found.nodes();
+        let hosted = nodes.contains(&self.node.node_id());
+        let mut tries = 0;
+        loop {
+            let replica = self.node.replica(found.group());
+            if let Some(replica) = replica {
+                return replica.wait_leader(context.deadline).await.is_some();
+            }
+            if !hosted && let Some(node) = nodes.get(tries % nodes.len().max(1)) {
+                let context = CallContext {
+                    deadline: context.deadline.min(Instant::now() + ASK_TIMEOUT),
+                    ..context.clone()
+                };
+                if let Ok(state) = self.state_at(found, *node, &context).await
+                    && state.leader != 0
+                {
+                    self.remember_leader(found.group(), NodeId(state.leader));
+                    return true;
+                }
+            }
+            tries += 1;
+            if Instant::now() + ASK_AGAIN_AFTER >= context.deadline {
+                return false;
+            }
+            tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        }
+    }
+}
+
+/// The body of a question about one replica.
+pub(crate) fn replica_query(group: GroupId, upto: u64, leader_only: bool) -> Bytes {
+    imprint_proto::envelope::encode(&ReplicaQuery {
+        partition_id: group.0,
+        upto,
+        leader_only,
+        details: false,
+    })
+}
+
+/// For questions that a call leads to: they have all hops, wherever the call came from.
+pub(crate) fn questions(context: &CallContext) -> CallContext {
+    CallContext {
+        hops_left: MAX_HOPS,
+        ..context.clone()
+    }
+}
+
+pub(crate) fn decode_state(bytes: Bytes) -> Result<ReplicaState, Failure> {
+    envelope::decode(bytes).map_err(Failure::internal)
+}
+
+/// How a replica on this node stands.
+pub(crate) fn state_of(replica: &dyn Replica) -> ReplicaState {
+    let log = replica.offsets();
+    let (bytes, segments) = replica.size();
+    ReplicaState {
+        replica_id: replica.replica_id().0,
+        leader: replica.leader().map_or(0, |node| node.0),
+        epoch: replica.epoch(),
+        start: log.start,
+        commit: log.commit,
+        end: log.end,
+        synced: log.synced,
+        bytes,
+        segments,
+        details: None,
+        damaged: replica.damage().into_iter().map(damage_wire).collect(),
+    }
+}
+
+fn damage_wire(range: DamagedRange) -> DamageWire {
+    DamageWire {
+        from_offset: range.from_offset,
+        to_offset: range.to_offset,
+        found: range.found,
+    }
+}

@@ -1,0 +1,7 @@
+//! The client-facing servers, one module per protocol. `accept` admits their connections.
+//!
+//! A listener decodes a request, describes its [`crate::request::Caller`], calls [`crate::core::Core`] and encodes the result.
+
+mod accept;
+pub mod grpc;
+pub mod http;

@@ -1,0 +1,38 @@
+//! How far consumer groups are behind: shown by the node that coordinates a group, and by no other.
+
+use crate::core::Core;
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::gauge::ConstGauge,
+};
+use std::fmt;
+
+/// As of the coordinators' last look.
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    let logs = core.parts.shards.lags();
+    let lags = || logs.iter().flat_map(|lags| lags.iter());
+    let kind = ConstGauge::new(0i64).metric_type();
+    let help =
+        "Messages between what a consumer group has committed and the partition's commit point";
+    let mut metric = encoder.encode_descriptor("group_lag_messages", help, None, kind)?;
+    for lag in lags() {
+        let messages = i64::try_from(lag.messages).unwrap_or(i64::MAX);
+        ConstGauge::new(messages).encode(metric.encode_family(&labels(lag))?)?;
+    }
+    let kind = ConstGauge::new(0f64).metric_type();
+    let help = "Age of the oldest message that a consumer group has not read; 0 if there is none";
+    let mut metric = encoder.encode_descriptor("group_lag_seconds", help, None, kind)?;
+    for lag in lags() {
+        let seconds = lag.age_ms as f64 / 1000.0;
+        ConstGauge::new(seconds).encode(metric.encode_family(&labels(lag))?)?;
+    }
+    Ok(())
+}
+
+fn labels(lag: &crate::consumer_groups::Lag) -> [(&'static str, String); 3] {
+    [
+        ("group", lag.group.to_string()),
+        ("topic", lag.topic.to_string()),
+        ("partition", lag.partition.to_string()),
+    ]
+}

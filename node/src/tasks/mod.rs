@@ -1,0 +1,9 @@
+//! Work that no client requests: the background loops, and the collection of gauges.
+//!
+//! Tasks use [`crate::core`]; the core never uses a task.
+
+pub(crate) mod collect;
+pub(crate) mod disk_monitor;
+pub mod reconciler;
+pub mod retention;
+pub mod version;

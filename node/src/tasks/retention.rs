@@ -1,0 +1,180 @@
+//! The retention loop: applies [`crate::retention`] to every partition that this node leads.
+
+use crate::{
+    backend::{ProposeError, Replica},
+    controller::{ControllerState, TopicRecord, settings},
+    core::Core,
+    metrics::TrimCause,
+    retention::{Decision, Retention},
+};
+use futures_util::{StreamExt, stream};
+use imprint_proto::ids::GroupId;
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// Partitions that are looked at together: each may read from a disk and wait for a commit.
+const PARTITIONS_AT_A_TIME: usize = 8;
+
+/// A proposal that isn't committed by then is left to the next look.
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Logs that have begun a segment since they were looked at are looked at again this soon: whatever gathers until then is deleted at
+/// once, and where gigabytes are, other writes to the disk have to wait.
+const BEGUN_EVERY: Duration = Duration::from_secs(1);
+
+/// Looks at every partition that this node leads, again and again, until the node stops taking
+/// calls; at those of a topic also right after its settings changed, at those that grow more often.
+pub async fn run(core: Arc<Core>, every: Duration) {
+    let mut states = core.parts.controller.clone();
+    let mut stopping = core.stopping();
+    let mut seen = Arc::clone(&states.borrow_and_update());
+    let mut next = Instant::now();
+    loop {
+        let changed = tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+            () = tokio::time::sleep_until(next.min(Instant::now() + BEGUN_EVERY)) => false,
+            changed = states.changed() => match changed {
+                Ok(()) => true,
+                Err(_) => return,
+            },
+        };
+        // Also where no topic asks for the time, so that a jump doesn't pass unseen.
+        core.retention.now(core.parts.clock.as_ref());
+        let state = Arc::clone(&states.borrow_and_update());
+        let changed_topics = changed.then(|| changed_topics(&seen, &state));
+        seen = state;
+        match changed_topics {
+            Some(topics) => {
+                let has_changed = |visit: &Visit<'_>| topics.contains(&visit.topic.topic_id);
+                pass(&core, &seen, has_changed).await;
+            }
+            None if Instant::now() < next => {
+                pass(&core, &seen, |visit| visit.has_begun_segment()).await
+            }
+            None => {
+                pass(&core, &seen, |_| true).await;
+                next = Instant::now() + every;
+            }
+        }
+    }
+}
+
+/// Topics whose settings are others than before. New ones have nothing to delete yet.
+fn changed_topics(before: &ControllerState, after: &ControllerState) -> BTreeSet<u64> {
+    let changed = after.topics.iter().filter(|(name, topic)| {
+        let known = before.topics.get(*name);
+        known.is_some_and(|known| !Arc::ptr_eq(known, topic) && known.settings != topic.settings)
+    });
+    changed.map(|(_, topic)| topic.topic_id).collect()
+}
+
+async fn pass(core: &Core, state: &ControllerState, wanted: impl Fn(&Visit<'_>) -> bool) {
+    let led: Vec<_> = state
+        .partitions()
+        // What the cluster keeps for itself goes with its snapshots.
+        .filter(|(topic, _)| !topic.is_internal())
+        .filter_map(|(topic, partition)| {
+            let group = GroupId(partition.partition_id);
+            let replica = core.parts.replicas.get(group)?;
+            let visit = Visit {
+                core,
+                topic: Arc::clone(topic),
+                group,
+                replica,
+            };
+            let is_due = visit.replica.is_leader() && wanted(&visit);
+            is_due.then(|| visit.run())
+        })
+        .collect();
+    stream::iter(led)
+        .buffer_unordered(PARTITIONS_AT_A_TIME)
+        .collect::<()>()
+        .await;
+}
+
+/// One look at one partition.
+struct Visit<'a> {
+    core: &'a Core,
+    topic: Arc<TopicRecord>,
+    group: GroupId,
+    replica: Arc<dyn Replica>,
+}
+
+impl Visit<'_> {
+    fn has_begun_segment(&self) -> bool {
+        let looked_at = self.core.retention.active.lock().get(&self.group).copied();
+        looked_at != Some(self.replica.active_segment())
+    }
+
+    async fn run(self) {
+        let active = self.replica.active_segment();
+        let retention = &self.core.retention;
+        retention.active.lock().insert(self.group, active);
+        if let Err(error) = self.keep_roll().await {
+            self.report("where segments end could not be changed", &error);
+        }
+        let retention = Retention::of(&self.topic.settings);
+        if retention.is_off() {
+            return;
+        }
+        let now = self.core.retention.now(self.core.parts.clock.as_ref());
+        let replica = self.replica.as_ref();
+        let look = self
+            .core
+            .retention
+            .look(self.group, replica, retention, now);
+        match look.await {
+            Ok(decision) => {
+                if let Err(error) = self.trim(&decision).await {
+                    self.report("retention could not trim", &error);
+                }
+            }
+            Err(error) => {
+                let (topic, group) = (&self.topic.name, self.group.0);
+                tracing::warn!(topic, group, %error, "retention can't look at a partition");
+            }
+        }
+    }
+
+    /// Has the log's segments end as the topic says, if they don't.
+    async fn keep_roll(&self) -> Result<(), ProposeError> {
+        let wanted = settings::roll(&self.topic.settings);
+        let Some(wanted) = wanted.filter(|wanted| *wanted != self.replica.roll_settings()) else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        self.replica.change_roll(wanted, deadline).await?;
+        tracing::info!(
+            topic = self.topic.name,
+            group = self.group.0,
+            segment_bytes = wanted.segment_bytes,
+            segment_span_us = wanted.segment_span_us,
+            "segments end by other settings from here on"
+        );
+        Ok(())
+    }
+
+    async fn trim(&self, decision: &Decision) -> Result<(), ProposeError> {
+        let Some(upto) = decision.trim_upto.filter(|_| self.replica.is_leader()) else {
+            return Ok(());
+        };
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        self.replica.trim(upto, deadline).await?;
+        let (segments, bytes) = (decision.segments, decision.next.bytes);
+        let metrics = self.core.metrics();
+        metrics.trimmed(TrimCause::Retention, segments, bytes);
+        let (topic, group) = (&self.topic.name, self.group.0);
+        tracing::info!(topic, group, upto, segments, bytes, "retention trimmed");
+        Ok(())
+    }
+
+    fn report(&self, what: &str, error: &ProposeError) {
+        // Another node leads now, and looks by itself.
+        if matches!(error, ProposeError::NotLeader { .. }) {
+            return;
+        }
+        let (topic, group) = (&self.topic.name, self.group.0);
+        tracing::warn!(topic, group, %error, "{what}; the next look tries again");
+    }
+}

@@ -1,0 +1,86 @@
+//! Moves the version on: wanted and put in force by the node that leads the controller, noted by each.
+
+use crate::{
+    config::DEFAULT_LISTENER,
+    controller::{
+        Verdict,
+        version_step::{self, MemberVersions},
+    },
+    core::{CONTROLLER, Core},
+    forward::CallContext,
+    version::FIRST,
+};
+use imprint_proto::ids::NodeId;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// Between two looks; the state's changes, and what other nodes say anew, are looked at at once.
+const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// One try to give a command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Until the node stops.
+pub async fn run(core: Arc<Core>) {
+    let mut states = core.parts.controller.clone();
+    let mut stopping = core.stopping();
+    loop {
+        states.borrow_and_update();
+        look(&core).await;
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => return,
+            changed = states.changed() => if changed.is_err() { return },
+            () = core.parts.versions.news.notified() => {}
+            () = tokio::time::sleep(LOOK_EVERY) => {}
+        }
+    }
+}
+
+async fn look(core: &Core) {
+    let board = &core.parts.versions;
+    let controller = core.parts.replicas.get(CONTROLLER);
+    let (state, members) = (core.controller(), members(core));
+    let leads = controller
+        .as_ref()
+        .is_some_and(|replica| replica.is_leader());
+    let wanted = version_step::wanted(&state, &members).filter(|_| leads);
+    board.want(wanted.unwrap_or(FIRST));
+    let leader = controller.and_then(|replica| replica.leader());
+    if let Some(leader) = leader {
+        note(core, board.wanted_by(core.node_id(), leader)).await;
+    }
+    let command = version_step::next(&state, &members).filter(|_| leads);
+    let Some(command) = command else {
+        return;
+    };
+    let context = CallContext::new(DEFAULT_LISTENER, COMMAND_TIMEOUT);
+    match core.command(&command, &context).await {
+        Ok(answer) if answer.verdict == Verdict::Done => {
+            tracing::info!(?command, "the cluster's logical version moves");
+        }
+        // Somebody else was faster, or the leader changed: the next look sees.
+        Ok(answer) => tracing::debug!(reason = %answer.reason, "the version did not move"),
+        Err(failure) => tracing::debug!(%failure, "the version did not move"),
+    }
+}
+
+/// Notes what the controller's leader wants, if this node runs it.
+async fn note(core: &Core, wanted: u32) {
+    let board = &core.parts.versions;
+    let own = board.own();
+    if wanted <= own.noted || wanted > own.latest {
+        return;
+    }
+    let noted = core
+        .parts
+        .cluster
+        .note_versions(board.active(), wanted)
+        .await;
+    if let Err(error) = noted {
+        tracing::warn!(%error, "the logical version could not be noted");
+    }
+}
+
+/// Every member as this node sees it: the founders and all registered nodes.
+pub fn members(core: &Core) -> BTreeMap<NodeId, MemberVersions> {
+    core.control.members()
+}

@@ -1,9 +1,8 @@
-//! What the node needs from replication, as traits: the replicas on this node and the way to the
-//! other nodes.
+//! The interface to replication, as traits: the local replicas and the other nodes.
 //!
-//! The services, the reconciler and the forwarding are written against these, so that they can be
-//! tested with a fake; `replication` implements them over the Raft groups. An error here says
-//! whether anything can have come of the call, because that alone decides what may be tried again.
+//! The core and the tasks are written against these, so that they can be tested with a fake; `node::replication`
+//! implements them over the Raft groups. Each error says whether the request may have taken effect, which alone decides
+//! whether it can be retried.
 
 pub use crate::controller::RollSettings;
 use crate::controller::Volumes;
@@ -50,7 +49,7 @@ pub struct Proposed {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was appended.
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the leader")]
     NotLeader { leader: Option<NodeId> },
     /// Nothing was appended.
     #[error("expected the next offset to be {expected}, it is {next}")]
@@ -62,7 +61,7 @@ pub enum ProposeError {
     #[error("the append refused the batch: {0}")]
     Refused(String),
     /// Nothing was appended: this node's disk has no room for data.
-    #[error("this node's disk has no room for data")]
+    #[error("this node is out of disk space")]
     NoRoom,
     /// It may or may not be in the log; `deadline` when the deadline came first.
     #[error("{detail}")]
@@ -72,7 +71,7 @@ pub enum ProposeError {
 /// Why leadership could not be confirmed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LinearizeError {
-    #[error("this replica does not lead the group")]
+    #[error("this replica is not the leader")]
     NotLeader { leader: Option<NodeId> },
     #[error("{0}")]
     NotConfirmed(String),
@@ -81,9 +80,9 @@ pub enum LinearizeError {
 /// Why stored batches could not be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    #[error("offset {offset} is below the first kept offset {start}")]
+    #[error("offset {offset} is below the log start offset {start}")]
     BelowStart { offset: u64, start: u64 },
-    #[error("stored bytes don't check: {0}")]
+    #[error("stored data is corrupt: {0}")]
     Corrupt(String),
     #[error("the log can't be read: {0}")]
     Io(String),

@@ -1,7 +1,6 @@
 //! `imprint dev`: a whole cluster on loopback in one process.
 //!
-//! The addresses go to standard output as one line, ready to paste; everything else is talk and goes
-//! to standard error.
+//! The addresses go to standard output as one line, ready to paste; all other output goes to standard error.
 
 use crate::{
     config::{HostPort, LogConfig, LogFormat, NodeConfig},
@@ -156,7 +155,7 @@ pub fn run(args: DevArgs) -> ExitCode {
     file_limit::raise();
     let data = match DataDir::make(args.data.clone()) {
         Ok(data) => data,
-        Err(error) => return complain(&format!("no directory for the data: {error}")),
+        Err(error) => return complain(&format!("can't create the data directory: {error}")),
     };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -180,7 +179,7 @@ async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
     let started = Instant::now();
     let mut stop = match StopSignals::listen() {
         Ok(stop) => stop,
-        Err(error) => return complain(&format!("signals can't be listened to: {error}")),
+        Err(error) => return complain(&format!("can't install signal handlers: {error}")),
     };
     let ports = match ports(args.nodes, args.ephemeral) {
         Ok(ports) => ports,
@@ -205,7 +204,7 @@ fn announce(cluster: &DevCluster, data: &DataDir, started: Instant) {
     let servers = cluster.servers();
     println!("{servers}");
     let kept = if data.temporary {
-        "removed at the end"
+        "removed on exit"
     } else {
         "kept"
     };
@@ -252,7 +251,10 @@ impl Drop for DataDir {
         if self.temporary
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            eprintln!("imprint dev: {} is left: {error}", self.path.display());
+            eprintln!(
+                "imprint dev: could not remove {}: {error}",
+                self.path.display()
+            );
         }
     }
 }

@@ -1,8 +1,7 @@
-//! Every type of this crate that travels between nodes, or rests on a disk, in an envelope; and every
-//! reader of such bytes that does more than to read one envelope.
+//! The registry of this crate's envelope types, sent or stored, and of the decoders that read more than one envelope.
 //!
-//! For the corpus and the fuzzers. A test compares [`all`] with what the source declares, so nothing
-//! can be left off; a reader of a peer's bytes is put on [`decoders`] by whoever writes it.
+//! The corpus and the fuzzers use it. A test compares [`all`] with the source, so no type can be missed. Add each new
+//! decoder of a peer's bytes to [`decoders`] by hand.
 
 use crate::controller::ControllerMachine;
 use crate::controller::command::{self, Answer, Command};

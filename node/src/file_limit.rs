@@ -1,8 +1,8 @@
-//! The limit of open files: raised as far as this process may, and held against what the node needs before it touches its data.
+//! The open-file limit: raised to the hard limit, and compared with what the node needs before it touches its data.
 //!
-//! A node keeps one file open per replica, the segment that it appends to, and a fixed number of sealed segments that were read
-//! lately; the rest are connections. Running out of them in the middle of work fails appends, so a node that could not even open
-//! what it has refuses to start, and one that could run out under full load says so.
+//! A node keeps each replica's active segment open, and a fixed number of recently read sealed segments; the other
+//! descriptors are connections. Running out fails appends, so a node that could not open all its replicas refuses to
+//! start, and one that could run out under full load logs a warning.
 
 use std::path::Path;
 
@@ -69,7 +69,7 @@ pub fn raise() -> Option<u64> {
     match setrlimit(Resource::Nofile, wanted) {
         Ok(()) => found.maximum,
         Err(error) => {
-            tracing::warn!(%error, "the limit of open files can't be raised");
+            tracing::warn!(%error, "can't raise the open-file limit");
             found.current
         }
     }
@@ -94,7 +94,7 @@ pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
             needed_under_full_load = full,
             replicas = need.replicas,
             connections = need.connections,
-            "few files may be open: raise the limit (`ulimit -n`, LimitNOFILE=, `ulimits`)"
+            "the open-file limit is low: raise it (`ulimit -n`, LimitNOFILE=, `ulimits`)"
         );
     }
     Ok(())

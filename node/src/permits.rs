@@ -1,10 +1,9 @@
-//! Bytes in flight, bounded before anything is queued.
+//! Byte budgets, which bound the data in flight before anything is queued.
 //!
-//! A permit is taken for the size of a batch before it is proposed and given back when the answer
-//! is there, nested: the connection's and the partition's share within the node's. A single call never
-//! waits for it: what doesn't fit is refused, so that overload shows at once and at the edge. A stream
-//! waits, since that is how it slows its client down. A permit lives as long as the bytes it pays for,
-//! also when the caller has gone.
+//! A permit for a batch's size is acquired before the proposal and released with its outcome, even if the caller has
+//! disconnected. Budgets nest: the connection's and the partition's within the node's. A unary request that does not
+//! fit is rejected, so overload shows at once and at the edge. A stream waits, which applies backpressure to its
+//! client.
 
 use crate::failure::{Failure, Reason};
 use parking_lot::Mutex;

@@ -41,7 +41,7 @@ impl Caller {
             Some(ends) => tokio::time::sleep_until(ends).await,
             None => std::future::pending().await,
         }
-        let message = "the deadline that the client gave the stream has passed";
+        let message = "the stream's deadline has passed";
         Failure::new(Reason::DeadlineExceeded, message)
     }
 }

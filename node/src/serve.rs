@@ -95,7 +95,7 @@ fn watch_for_stuck_disk(io: Io, limit: Duration) -> io::Result<()> {
         loop {
             std::thread::sleep(StuckWatch::EVERY);
             if let Some(reason) = stuck.look() {
-                tracing::error!(%reason, "the node ends");
+                tracing::error!(%reason, "the node is exiting");
                 std::process::exit(EXIT_STUCK);
             }
         }
@@ -108,7 +108,7 @@ async fn serve(config: NodeConfig) -> ExitCode {
     let mut stop = match StopSignals::listen() {
         Ok(stop) => stop,
         Err(error) => {
-            tracing::error!(%error, "signals can't be listened to");
+            tracing::error!(%error, "can't install signal handlers");
             return ExitCode::from(EXIT_FAILED);
         }
     };
@@ -122,11 +122,11 @@ async fn serve(config: NodeConfig) -> ExitCode {
     let connections = config.limits.max_connections + RpcConfig::default().max_connections;
     let need = Need::of(seams.io.disk.as_ref(), &config.data_dir, connections);
     if let Err(error) = file_limit::check(file_limit::raise(), need) {
-        tracing::error!(%error, "the node ends");
+        tracing::error!(%error, "the node is exiting");
         return ExitCode::from(EXIT_CONFIG);
     }
     if let Err(error) = watch_for_stuck_disk(seams.io.clone(), config.storage.stuck_sync) {
-        tracing::error!(%error, "the disk can't be watched");
+        tracing::error!(%error, "can't start the disk watchdog");
         return ExitCode::from(EXIT_FAILED);
     }
     let node = match Node::start(config, seams).await {
@@ -155,11 +155,11 @@ fn announce(node: &RunningNode) {
         tracing::info!(%listener, %address, "clients");
     }
     let (peer, http) = (&addresses.peer, &addresses.http);
-    tracing::info!(%peer, %http, "nodes and pages");
+    tracing::info!(%peer, %http, "peer and HTTP listeners");
 }
 
 fn failed(error: &NodeError) -> ExitCode {
-    tracing::error!(error = %with_causes(error), "the node ends");
+    tracing::error!(error = %with_causes(error), "the node is exiting");
     ExitCode::from(match error {
         NodeError::Storage(StorageError::Floors(_)) => EXIT_CONFIG,
         NodeError::Storage(_)

@@ -148,7 +148,7 @@ impl Member {
                 answered(self.seen.lock().expect("sound"));
                 self.hear(answer.into_inner()).await;
             }
-            Err(status) if status.message().contains("has to join") => return false,
+            Err(status) if status.message().contains("must rejoin") => return false,
             Err(_) => self.groups.next += 1,
         }
         true

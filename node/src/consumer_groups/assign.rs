@@ -1,12 +1,12 @@
-//! Who gets which partition: balanced, and with as few moves as that takes.
+//! Sticky, balanced partition assignment.
 //!
-//! Every partition goes to a member that reads its topic. What is where it may be stays there; what nobody has goes to the
-//! member with the least; then one partition at a time moves from a member with more to one with at least two less, until none
-//! can. So members that read the same topics end up with shares that differ by one at most, and among members that all read the
-//! same, no assignment with that property moves fewer partitions.
+//! Every partition goes to a member that subscribes to its topic. Valid assignments stay; unassigned partitions go to
+//! the least loaded member; then partitions move one at a time to a member with at least two fewer, until none can.
+//! Members with the same subscriptions end up at most one partition apart. If all subscriptions are equal, no balanced
+//! assignment moves fewer partitions.
 //!
-//! A plain function: members and topics are numbers here. Its result is part of the replicated state, so a change of it needs a
-//! feature of its own.
+//! This is a pure function over member and topic numbers. Its result is replicated state, so changing it requires a new
+//! feature.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! What changes the state of groups, and what comes of it, as bytes.
+//! Commands to the consumer group state machine, their results, and their encoding.
 //!
-//! A command is an envelope with a kind and a body, as the controller's are; the kinds are pinned numbers. A batch holds one or
-//! more, a frame each, and is answered with as many answers. A command that can't be read is refused by every node alike.
+//! Like a controller command, each is an envelope with a pinned kind number and a body. A batch holds one command per
+//! frame and yields one result for each. Every node rejects an undecodable command in the same way.
 
 use crate::{
     controller::command::{CommandError, CommandRecord},

@@ -1,7 +1,7 @@
-//! One group: its members, what they read, and what is committed.
+//! One consumer group: its members, subscriptions and committed offsets.
 //!
-//! Every change ends in [`Group::settle`], which shares partitions out, hands over what is free, and gives each member whose
-//! share has changed the next generation. See the module above for how a partition changes hands.
+//! Every change ends in a rebalance ([`Group::settle`]), which computes the assignment, hands over unowned partitions,
+//! and advances the generation of each member whose assignment changed. The parent module describes the handover.
 
 use super::{
     assign::{Piece, share_out},
@@ -284,7 +284,7 @@ impl Group {
         let (number, member) = self.member(id)?;
         if member.generation != generation {
             let text = format!(
-                "the share of member {id:?} has changed in generation {}, it speaks of {generation}",
+                "the assignment of member {id:?} changed in generation {}; the request has generation {generation}",
                 member.generation
             );
             return Err(Refusal::new(Reason::StaleGeneration, text));
@@ -360,9 +360,7 @@ impl Group {
             .as_ref()
             .is_some_and(|topic| topic.topic_id > facts.topic_id)
         {
-            let text = format!(
-                "the topic {name:?} that was read was deleted; there is another one of that name"
-            );
+            let text = format!("topic {name:?} was deleted and re-created since it was read");
             return Err(Refusal::new(Reason::TopicNotFound, text));
         }
         let topic = topic.filter(|topic| topic.topic_id == facts.topic_id);
@@ -375,7 +373,7 @@ impl Group {
             && by != By::Seeker
         {
             let text = format!(
-                "next_offset: {} is behind {}, which is committed; only a seek goes back",
+                "next_offset: {} is below the committed offset {}; use a seek to rewind",
                 offset.next_offset, before.next_offset
             );
             return Err(Refusal::new(Reason::CommitBehind, text));
@@ -493,7 +491,7 @@ fn check_right(by: By, slot: &Slot, topic: &str, partition: u32) -> Result<(), R
         (By::Member(_, generation), Some(_)) if generation < slot.since => (
             Reason::StaleGeneration,
             format!(
-                "partition {topic}/{partition} has its owner since generation {}, the commit is of {generation}",
+                "partition {topic}/{partition} was assigned in generation {}; the commit has generation {generation}",
                 slot.since
             ),
         ),
@@ -506,7 +504,9 @@ fn check_right(by: By, slot: &Slot, topic: &str, partition: u32) -> Result<(), R
         ),
         (By::Outsider, Some(_)) => (
             Reason::PartitionOwned,
-            format!("partition {topic}/{partition} has an owner, who alone may commit"),
+            format!(
+                "partition {topic}/{partition} is assigned to a member; only that member may commit"
+            ),
         ),
         _ => return Ok(()),
     };
@@ -514,17 +514,17 @@ fn check_right(by: By, slot: &Slot, topic: &str, partition: u32) -> Result<(), R
 }
 
 fn not_owner(topic: &str, partition: u32) -> Refusal {
-    let text = format!("partition {topic}/{partition} isn't this member's");
+    let text = format!("partition {topic}/{partition} is not assigned to this member");
     Refusal::new(Reason::NotOwner, text)
 }
 
 /// What somebody hears who isn't a member.
 pub fn unknown_member(id: &str) -> Refusal {
-    let text = format!("there is no member {id:?} in the group (any more): it has to join");
+    let text = format!("member {id:?} is not in the consumer group: it must rejoin");
     Refusal::new(Reason::UnknownMember, text)
 }
 
 pub(super) fn full() -> Refusal {
-    let text = "the log that holds this group's state keeps as much as it may: delete groups, or commit shorter metadata";
+    let text = "the @groups partition that stores this consumer group is full: delete consumer groups, or commit shorter metadata";
     Refusal::new(Reason::GroupLimit, text)
 }

@@ -1,4 +1,4 @@
-//! The state of groups as a Raft state machine, and what the node that leads its log keeps beside it.
+//! The Raft state machine of consumer groups, and the coordinator's in-memory state.
 
 use super::{
     Answer, Command, GroupsState, Refusal,

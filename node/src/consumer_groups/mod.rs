@@ -1,34 +1,34 @@
-//! Consumer groups: who reads which partition, and how far each group has got.
+//! Consumer groups: membership, partition assignment and committed offsets.
 //!
 //! ```text
 //! any node ─▶ coordinator (leads the log that the group's name hashes to) ─▶ that log ─▶ state, on every replica
 //! ```
 //!
-//! The state of all groups lies in the partitions of one internal topic ([`GROUPS_TOPIC`]). Each is an ordinary Raft group
-//! whose state machine is [`GroupsState`]: a plain function of state, command and the batch's stamp. So what a group has
-//! committed survives whatever messages survive. The topic is made when a group is used for the first time.
+//! The state of all consumer groups is stored in one internal topic ([`GROUPS_TOPIC`]), created on first use. Each of
+//! its partitions is an ordinary Raft group whose state machine is [`GroupsState`], a pure function of state, command
+//! and batch timestamp. Committed offsets are therefore as durable as messages.
 //!
-//! The node that leads such a log coordinates its groups ([`Shard`]). In memory alone it keeps when each member was last
-//! heard; a new coordinator gives every member a fresh session.
+//! The leader of such a partition is the coordinator of its consumer groups ([`Shard`]). Heartbeat times are kept in
+//! memory only; a new coordinator gives every member a fresh session.
 //!
-//! # How does a partition change hands?
+//! # How is a partition reassigned?
 //!
-//! In two steps, so that it never has two owners. Each partition has an *owner*, who may read it and commit, and a *next*
-//! owner, whom balance gives it to. Where they differ, the partition is out of its owner's share: the owner hears so, and once
-//! its heartbeat says that it has let go, or it has left or fallen silent, the next one becomes the owner.
+//! In two steps, so that it never has two owners. Each partition has an *owner*, who may read and commit, and a *next*
+//! owner, chosen by the rebalance. Where they differ, the partition is revoked from the owner's assignment. The next
+//! owner takes over once the owner's heartbeat confirms the revocation, or the owner leaves or times out.
 //!
-//! # Why can't an old coordinator keep somebody reading?
+//! # Why can't a deposed coordinator keep a member reading?
 //!
-//! A member may read until its session has passed since it *sent* the last heartbeat that was answered. A coordinator answers
-//! only if a majority has confirmed within [`CONFIRM_EVERY`] that it leads, and a member falls silent only that much after
-//! its session. So whoever leads next expires nobody who may still be reading.
+//! A member may read for one session timeout after it *sent* its last acknowledged heartbeat. A coordinator responds
+//! only if a quorum confirmed its leadership within [`CONFIRM_EVERY`], and a member expires that much later than its
+//! session timeout. So the next coordinator never expires a member that may still be reading.
 //!
 //! Invariants:
-//! * A partition has one owner; the generation in which it became one stands beside it, and no commit from before it counts.
-//! * A committed offset never falls, except by a seek.
-//! * Everything here has a bound: see [`BOUNDS`].
+//! * A partition has one owner. Commits from a generation before its assignment are rejected.
+//! * A committed offset never decreases, except by a seek.
+//! * All state is bounded: see [`BOUNDS`].
 //!
-//! This module must not know gRPC, and how a call gets to the coordinator: that is `core::coordinator`.
+//! This module knows neither gRPC nor how a request reaches the coordinator: that is `core::coordinator`.
 
 mod assign;
 mod command;

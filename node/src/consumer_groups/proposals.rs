@@ -1,7 +1,6 @@
-//! Commands on their way into a log: those that arrive while others are being committed share the next batch.
+//! Batches commands: those that arrive while a batch is in flight share the next one.
 //!
-//! One batch is on its way at a time. So a thousand members that commit at once cost a few entries, and a single one waits for
-//! nobody.
+//! A thousand members that commit at once cost a few log entries, and a single commit is not delayed.
 
 use super::{Answer, Command};
 use crate::{
@@ -27,7 +26,7 @@ const COMMIT_WITHIN: Duration = Duration::from_secs(10);
 /// Why a command has no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotProposed {
-    #[error("too many changes of consumer groups wait to be written")]
+    #[error("too many consumer group updates are queued")]
     Overloaded,
     #[error("{0}")]
     Log(#[from] ProposeError),

@@ -1,4 +1,4 @@
-//! The state of groups as it stands in a snapshot.
+//! The snapshot format of consumer group state.
 
 use super::group::{Committed, Group, Member, Slot, Topic};
 use imprint_proto::envelope;

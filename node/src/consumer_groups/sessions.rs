@@ -1,8 +1,7 @@
-//! When members were last heard, as the coordinator knows it.
+//! Member sessions: the time of each member's last heartbeat at the coordinator.
 //!
-//! Time is counted by a clock of its own that moves in small steps: no step of the wall clock reaches it, and a process that
-//! stood still (paused, starved, a machine that slept) finds that hardly any time has passed, so that it doesn't take everybody
-//! for dead.
+//! Sessions use their own clock, which advances in small ticks. It ignores wall clock jumps, and barely advances while
+//! the process is paused, starved or suspended, so a stall does not expire every member.
 
 use super::{CONFIRM_EVERY, Group, GroupsState};
 use parking_lot::Mutex;

@@ -1,4 +1,4 @@
-//! The state of all groups of one log, and the one function that changes it.
+//! The state of the consumer groups in one partition of `@groups`, and the function that applies commands to it.
 
 use super::{
     BOUNDS, Bounds,
@@ -131,7 +131,7 @@ impl GroupsState {
         let group = self.groups.get(&join.group);
         if group.is_none() && self.groups.len() >= bounds.groups {
             return Err(too_many(
-                "groups in the log that this one falls into",
+                "consumer groups per partition of @groups",
                 bounds.groups,
             ));
         }
@@ -139,14 +139,14 @@ impl GroupsState {
         let is_new = group.member(&join.member_id).is_err();
         let (topics, partitions) = group.added_by(&join.topics);
         if is_new && group.members.len() >= bounds.members {
-            return Err(too_many("members of a group", bounds.members));
+            return Err(too_many("members per consumer group", bounds.members));
         }
         if group.subscriptions() + join.topics.len() > bounds.subscriptions {
-            let what = "topics read by all members of a group, each counted for each member";
+            let what = "subscriptions per consumer group, summed over its members";
             return Err(too_many(what, bounds.subscriptions));
         }
         if group.partitions() + partitions > bounds.partitions {
-            let what = "partitions of the topics that a group reads";
+            let what = "subscribed partitions per consumer group";
             return Err(too_many(what, bounds.partitions));
         }
         // Generously: the names once for the member and once for the topics.
@@ -226,14 +226,14 @@ impl GroupsState {
         let group = self.groups.get(&commit.group);
         if group.is_none() && self.groups.len() >= self.bounds.groups {
             return Err(too_many(
-                "groups in the log that this one falls into",
+                "consumer groups per partition of @groups",
                 self.bounds.groups,
             ));
         }
         let group = group.unwrap_or(&none);
         let (new, partitions) = group.added_by(topics);
         if group.partitions() + partitions > self.bounds.partitions {
-            let what = "partitions of the topics that a group has offsets of";
+            let what = "partitions in the topics for which a consumer group has committed offsets";
             return Err(too_many(what, self.bounds.partitions));
         }
         let names: usize = topics.iter().map(|topic| topic.name.len()).sum();
@@ -247,19 +247,21 @@ impl GroupsState {
     fn delete(&mut self, delete: &DeleteGroup) -> Result<(), Refusal> {
         let name = &delete.group;
         let Some(group) = self.groups.get(name) else {
-            let text = format!("there is no group {name:?}");
+            let text = format!("there is no consumer group {name:?}");
             return Err(Refusal::new(Reason::GroupNotFound, text));
         };
         if !group.members.is_empty() {
             let members = group.members.len();
-            let text = format!("group {name:?} has {members} members; only an empty one can go");
+            let text = format!(
+                "consumer group {name:?} has {members} members; only an empty one can be deleted"
+            );
             return Err(Refusal::new(Reason::GroupHasMembers, text));
         }
         if delete
             .idle_since_us
             .is_some_and(|since| since != group.active_us)
         {
-            let text = format!("group {name:?} is in use again");
+            let text = format!("consumer group {name:?} is in use again");
             return Err(Refusal::new(Reason::Stale, text));
         }
         self.forget(name);

@@ -1,18 +1,18 @@
-//! What exists in the cluster: nodes, topics, partitions and their replica sets.
+//! Cluster metadata: nodes, topics, partitions and their replica sets.
 //!
-//! This is the state machine of Raft group 0. A command is a checksummed envelope in one frame of a
-//! batch; applying it is a plain function of state and command ([`ControllerState::apply`]), equal
-//! on every node whatever its clock or its version of the same command. Its answer travels back to
-//! the proposer as an envelope too.
+//! This is the state machine of Raft group 0. A command is a checksummed envelope in one frame of a batch. Applying it
+//! is a pure function of state and command ([`ControllerState::apply`]), with the same result on every node, whatever
+//! its clock or its version of the command. The result returns to the proposer as an envelope too.
 //!
 //! Invariants:
-//! * A partition id and a replica id are given out once, from counters that only rise. So a group
-//!   whose id is below the partition counter and in no topic was deleted, for good: that is what the
-//!   reconciler may rely on, also while a restarted node is still replaying.
-//! * A node id belongs to one storage id, until an operator retires that volume; a retired one never speaks for it again.
-//! * A refused command changes nothing.
+//! * Partition ids and replica ids come from monotonic counters and are never reused. A Raft group whose id is below
+//!   the counter and in no topic is permanently deleted; the reconciler relies on that, even while a restarted node
+//!   replays its log.
+//! * A node id is bound to one storage id until an operator retires that volume. A retired volume is never accepted
+//!   again.
+//! * A rejected command changes nothing.
 //!
-//! This module knows no file, no socket and no openraft; it never reads a clock or a random number.
+//! This module knows no file, socket or openraft type, and never reads a clock or a random number.
 
 pub(crate) mod command;
 mod machine;

@@ -1,5 +1,4 @@
-//! Where new replicas go: to the nodes with the fewest, so that every node ends up with the same
-//! share, and with the preferred leadership going round in the same way.
+//! Replica placement: new replicas go to the nodes with the fewest, and preferred leaders are spread in the same way.
 
 use std::collections::BTreeMap;
 

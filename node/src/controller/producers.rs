@@ -1,9 +1,10 @@
-//! Identities of idempotent producers.
+//! Ids and epochs of idempotent producers.
 //!
-//! Ids come from a counter that only rises. A node takes a block of them and hands them out one by one; what is left of it when
-//! the node stops is nobody's. Behind a name stands one id, and whoever asks for the name again gets the next epoch of it, so
-//! that the one before is refused: wherever its successor has written by the log, elsewhere by the leader's node, which knows the
-//! epochs a moment after they were given out. A name that was asked for lately is never dropped: its next holder could not fence the last.
+//! Ids come from a monotonic counter. A node allocates a block and issues ids from it; the rest of the block is
+//! discarded when the node stops. A producer name maps to one id, and each initialization increments its epoch, which
+//! fences the previous producer. The log enforces that in partitions that the successor has written to; elsewhere the
+//! leader's node does, once it has applied the new epoch. A recently used name is never evicted, because its next
+//! holder could not fence the previous one.
 
 use super::{
     command::{Answer, NameProducer, ProducerGrant, Verdict},
@@ -108,7 +109,9 @@ impl Producers {
         if known.is_none() && self.names.len() >= MAX_PRODUCER_NAMES && !self.drop_oldest(&ask) {
             return Answer::invalid(Refusal {
                 field: "name".to_owned(),
-                problem: format!("{MAX_PRODUCER_NAMES} names are kept at most, and all are in use"),
+                problem: format!(
+                    "the limit of {MAX_PRODUCER_NAMES} producer names is reached, and all are in use"
+                ),
             });
         }
         let (producer_id, epoch) = match next_epoch {
@@ -150,5 +153,5 @@ impl Producers {
 }
 
 fn out_of_ids() -> Answer {
-    Answer::refused(Verdict::Invalid, "all ids of producers have been given out")
+    Answer::refused(Verdict::Invalid, "producer ids are exhausted")
 }

@@ -1,4 +1,4 @@
-//! What the controller's state is made of, as it is written in snapshots and answers.
+//! The records of the controller's state, as encoded in snapshots and responses.
 
 use imprint_proto::envelope;
 use std::collections::BTreeMap;

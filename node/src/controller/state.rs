@@ -107,7 +107,7 @@ impl ControllerState {
             return Answer::done();
         }
         if known.storage_id != replace.storage_id {
-            let reason = format!("node {id} has another volume by now");
+            let reason = format!("the volume of node {id} has changed");
             return Answer::refused(Verdict::AlreadyExists, reason);
         }
         let below = self.next_partition_id;
@@ -120,7 +120,7 @@ impl ControllerState {
             if topic.token == create.token {
                 return Answer::topic(topic.as_ref().clone());
             }
-            let reason = format!("topic {:?} is there already", create.name);
+            let reason = format!("topic {:?} already exists", create.name);
             return Answer::refused(Verdict::AlreadyExists, reason);
         }
         match settings::check_name(&create.name) {
@@ -154,13 +154,13 @@ impl ControllerState {
         };
         if replication == 0 || replication > self.nodes.len() {
             let reason = format!(
-                "replication {replication} is asked for, {} nodes are registered",
+                "replication factor {replication} exceeds the {} registered nodes",
                 self.nodes.len()
             );
             return Answer::refused(Verdict::NotEnoughNodes, reason);
         }
         if !self.has_ids_for(create.partitions, replication) {
-            let reason = "the ids that are left don't suffice for so many partitions and replicas";
+            let reason = "not enough partition and replica ids are left";
             return Answer::invalid(settings::Refusal {
                 field: "partitions".to_owned(),
                 problem: reason.to_owned(),

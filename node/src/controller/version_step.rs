@@ -1,4 +1,4 @@
-//! What the controller's leader does next about the version, as a plain function, and what holds it up.
+//! Pure functions that decide the next step of a logical version upgrade, and what blocks it.
 
 use crate::controller::{Command, ControllerState, MoveVersion};
 use crate::version::{EARLIEST, FEATURES, Feature, LATEST, NodeVersions};
@@ -45,13 +45,13 @@ impl FeatureState {
 /// Something that holds a version up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Blocker {
-    #[error("this node's binary runs {EARLIEST} to {LATEST}")]
+    #[error("this node's binary supports logical versions {EARLIEST} to {LATEST}")]
     Binary,
     #[error("node {0} has not registered")]
     Unregistered(NodeId),
     #[error("node {0} is down")]
     Down(NodeId),
-    #[error("node {0} has not said what it runs")]
+    #[error("node {0} has not reported its supported versions")]
     Silent(NodeId),
     #[error("node {node} runs at most {latest}")]
     Old { node: NodeId, latest: u32 },
@@ -193,7 +193,7 @@ mod tests {
         for (odd, reason) in [
             (old, "node 2 runs at most 1"),
             (down, "node 2 is down"),
-            (silent, "node 2 has not said"),
+            (silent, "node 2 has not reported"),
             (unknown, "node 2 has not registered"),
         ] {
             let members = members([new, odd, new]);

@@ -61,7 +61,8 @@ impl Versions {
                 Answer::refused(Verdict::FeatureNotFound, reason)
             }
             Some(feature) if feature.always => {
-                let reason = format!("feature {name} comes with its version and can't be switched");
+                let reason =
+                    format!("feature {name} is part of its logical version and can't be switched");
                 Answer::refused(Verdict::FeatureInactive, reason)
             }
             Some(feature) if feature.since > self.active => Answer::refused(

@@ -1,8 +1,8 @@
-//! Which volume may speak for a node, where it isn't the one that the node came with.
+//! Replacement of a node's volume.
 //!
-//! An operator retires a volume that is lost. From then on that volume is refused for ever, and the first empty one that
-//! registers under the node's id takes its place; no other may. Partitions made before the retirement may have had a replica
-//! on the lost volume, so their number is kept: see `imprint_raft::consensus` on what the new volume does about them.
+//! An operator retires a lost volume, which is then rejected permanently. Only the first empty volume that registers
+//! under the node's id replaces it. Partitions created before the retirement may have had a replica on the lost volume,
+//! so their count is recorded: `imprint_raft::consensus` describes how the new volume rejoins them.
 
 use super::records::{RenewalRecord, VolumesRecord};
 use imprint_proto::ids::{GroupId, NodeId};

@@ -1,4 +1,4 @@
-//! Whether there is room for a write on the disks that it would reach.
+//! Checks that a write's replicas have enough disk space.
 
 use super::{CoreParts, local::LocalNode};
 use crate::{

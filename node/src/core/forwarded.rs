@@ -25,7 +25,7 @@ impl Core {
             } if context.left().is_zero() => Err(Failure::new(
                 Reason::DeadlineExceeded,
                 format!(
-                    "the deadline passed before node {} looked at a forwarded {}",
+                    "the deadline passed before node {} handled a forwarded {}",
                     self.node.node_id(),
                     op.label()
                 ),
@@ -37,7 +37,10 @@ impl Core {
             } => self.carry_out(op, body, &context).await,
             ForwardRequest { op: None, .. } => Err(Failure::new(
                 Reason::Unsupported,
-                format!("node {} doesn't know this operation", self.node.node_id()),
+                format!(
+                    "node {} does not support this operation",
+                    self.node.node_id()
+                ),
             )),
         };
         ForwardReply(result).encode()

@@ -140,7 +140,7 @@ impl Health {
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {
-            format!("node {node}'s volume was retired: it is waited for on an empty data directory")
+            format!("node {node}'s volume was retired: waiting for it to start on an empty data directory")
         }));
         let mut open = replicas.open_groups();
         open.push(CONTROLLER);
@@ -156,7 +156,7 @@ impl Health {
             }
             if let Some(base) = replica.disputed().first() {
                 problems.push(format!(
-                    "{} holds other bytes than the others from offset {base} on, and no majority agrees: run imprint verify",
+                    "{} differs from the other replicas from offset {base} on, and no majority agrees: run imprint verify",
                     self.named(group)
                 ));
             }
@@ -164,7 +164,7 @@ impl Health {
             if damage.is_empty() {
                 if !unrepaired.is_empty() {
                     let replica = self.named(group);
-                    problems.push(format!("{replica} can't be brought on: {unrepaired}"));
+                    problems.push(format!("{replica} can't catch up: {unrepaired}"));
                 }
                 continue;
             }
@@ -218,7 +218,7 @@ impl Health {
             .filter(|node| !self.node.is_alive(**node))
             .map(ToString::to_string)
             .collect();
-        (!dead.is_empty()).then(|| format!("no sign of life from node {}", dead.join(", ")))
+        (!dead.is_empty()).then(|| format!("no heartbeat from node {}", dead.join(", ")))
     }
 
     /// Whether a write through this node would work now, else why not.
@@ -240,15 +240,13 @@ impl Health {
             .count();
         if alive <= nodes.len() / 2 {
             let all = nodes.len();
-            return Err(format!(
-                "no majority: {alive} of {all} nodes give a sign of life"
-            ));
+            return Err(format!("no majority: {alive} of {all} nodes are reachable"));
         }
         match controller.leader() {
             None => return Err("the controller has no leader".into()),
             Some(leader) if !self.node.is_alive(leader) => {
                 return Err(format!(
-                    "the controller's leader, node {leader}, gives no sign of life"
+                    "the controller's leader, node {leader}, is unreachable"
                 ));
             }
             Some(_) => {}
@@ -266,7 +264,7 @@ impl Health {
             let own =
                 |(_, p): &(_, &PartitionRecord)| p.replica_on(self.node.node_id().0).is_some();
             let (open, all) = (groups.len(), state.partitions().filter(own).count());
-            return Err(format!("{open} of {all} replicas are open yet"));
+            return Err(format!("only {open} of {all} replicas are open"));
         }
         let led = |group: &_| {
             self.node

@@ -124,10 +124,10 @@ impl LocalNode {
             let down = self.replicas.down();
             let message = match down.iter().find(|down| down.group == group) {
                 Some(down) => format!(
-                    "node {node}'s replica of group {group} is closed: {}",
+                    "node {node}'s replica of Raft group {group} is closed: {}",
                     down.state
                 ),
-                None => format!("node {node} has no open replica of group {group}"),
+                None => format!("node {node} has no open replica of Raft group {group}"),
             };
             Failure::new(Reason::ReplicaNotOpen, message)
         })

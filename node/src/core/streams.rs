@@ -1,10 +1,10 @@
-//! What all streams have in common: how one arrived, and the places that they take.
+//! Limits and buffering that all streams share.
 //!
-//! Streams live as long as their clients want, so they have bounds of their own, apart from those of single calls and apart for
-//! those who write and those who read: readers that wait can't keep a producer out.
+//! Streams are long-lived, so their limits are separate from those of unary requests, and separate for writers and
+//! readers: idle readers cannot lock out a producer.
 //!
-//! What readers are sent is made one answer ahead: the next one while the one before is on its way to the client. So a slow client
-//! holds two answers at most, within the read budget. Who takes nothing for too long is let go where the answers are sent.
+//! A reader's next response is prepared while the previous one is sent, so a slow client holds at most two, within the
+//! read budget. The listener disconnects a client that stops reading.
 
 use super::local::LocalNode;
 use crate::{
@@ -52,7 +52,7 @@ impl StreamLimit {
         self.node.check_formed()?;
         let Ok(place) = Arc::clone(&self.places).try_acquire_owned() else {
             self.node.metrics().refused("streams");
-            let message = "this node serves as many streams of this kind as it may at a time";
+            let message = "this node has reached its limit of open streams of this kind";
             return Err(Failure::new(Reason::OverloadedCalls, message));
         };
         let metrics = Arc::clone(self.node.metrics());
@@ -74,7 +74,7 @@ impl<T> Answers<T> {
         let slot = self.0.reserve().await;
         // Nobody hears this.
         slot.map(Slot)
-            .map_err(|_| Failure::internal("the client is gone"))
+            .map_err(|_| Failure::internal("the client disconnected"))
     }
 }
 

@@ -1,16 +1,16 @@
-//! Room on the disks: what this node has, what the others say they have, and what follows for writes.
+//! Free disk space on this node and its peers, and its effect on writes.
 //!
-//! | level | below | this node, as a leader | this node, as a follower |
+//! | level | below | as a leader | as a follower |
 //! |---|---|---|---|
-//! | enough | | takes writes unless too few of the replicas have room | appends |
-//! | low | the soft floor | hands over, and refuses until it has; if too few replicas have room, every leader refuses | appends |
-//! | full | the hard floor, or a write found no space | the same | refuses data; control entries, reads and trims go on |
+//! | enough | | accepts writes | appends |
+//! | low | the soft floor | transfers leadership, and refuses writes until then | appends |
+//! | full | the hard floor, or a write ran out of space | the same | refuses data; control entries, reads and trims continue |
 //!
-//! "Too few" is when the replicas with room are no majority. A level is left only a tenth above its floor, so that nothing
-//! flutters. Nodes tell each other with their pings. The controller's own group is never held up: it is small, and deleting
-//! topics makes room.
+//! Any leader refuses writes unless a majority of the replicas has enough space. A level is left only 10% above its
+//! floor, to avoid flapping. Nodes report their level in pings. The controller's Raft group is exempt: it is small, and
+//! deleting topics frees space.
 //!
-//! Decisions are plain functions here; [`monitor`] looks at the disk and carries them out. Nothing here knows files.
+//! The decisions here are pure functions; `tasks::disk_monitor` measures the disk and acts on them.
 
 use crate::config::{StorageConfig, format_size};
 use crate::version::{NodeVersions, VersionBoard};
@@ -45,7 +45,7 @@ pub struct Floors {
 
 /// Why the floors can't be used on this disk.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{key} is {}, the disk has {} in all", format_size(*.value), format_size(*.total))]
+#[error("{key} is {}, but the disk's size is {}", format_size(*.value), format_size(*.total))]
 pub struct FloorsError {
     pub key: &'static str,
     pub value: u64,

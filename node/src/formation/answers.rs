@@ -1,4 +1,4 @@
-//! What seeds say when they are asked who they are, and when their refusals count.
+//! The seeds' responses to identity requests, and when their rejections become final.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,32 +1,30 @@
-//! How nodes become a cluster, exactly once, and find each other again afterwards.
+//! Cluster bootstrap, exactly once, and peer discovery after a restart.
 //!
-//! Every seed lists the same seeds. A node without a cluster asks each seed who it is; when all
-//! have answered, none has a cluster and all list the same seeds, the one with the lowest node id
-//! founds: it draws a cluster id and writes the *formation record* (who the first members are, with
-//! the storage id of each) to its own disk. The others never receive anything: they ask again, see
-//! that a seed has a record, check that it names them, and write it down themselves.
+//! All seeds have the same seed list. A node without a cluster requests each seed's identity. When all have responded,
+//! none has a cluster and their lists agree, the node with the lowest id bootstraps: it generates a cluster id and
+//! persists the *formation record* (the founding members and their storage ids). The others keep polling, find the
+//! record at a seed, check that it names them, and persist it too.
 //!
-//! Why exactly once? Only one node may found, it founds only after every seed has said that it has
-//! no cluster, and its record is on its disk before anybody can see it. A founder that dies before
-//! that has founded nothing; one that dies after it comes back with the record.
+//! Why exactly once? Only one node may bootstrap, only after every seed has reported that it has no cluster, and its
+//! record is durable before it is visible. A crash before that leaves no cluster; after it, the node restarts with the
+//! record.
 //!
-//! | what a node finds | what it does |
+//! | finding | action |
 //! |---|---|
-//! | own record on disk | goes on with it; seeds are only asked for their current addresses |
-//! | no record, a seed's record names this node and this storage id | adopts it |
-//! | own record damaged or gone, the identity names a cluster | sets it aside, adopts that cluster's record from a seed; never founds |
-//! | that, and every seed has answered without a record | refuses: names the file |
-//! | no record, a seed's record names this node id with another storage id | refuses: this disk is not that node's |
-//! | no record, a seed's record awaits a new volume of this node | has the controller take this one, then adopts the record |
-//! | the volume was retired, or most seeds turn the running node away for some seconds | ends: another one took its place |
-//! | no record, most seeds turn this node away, for some seconds | refuses, with their reason: it is another disk than the one they know |
-//! | no record, a seed's record does not name this node | refuses: not one of the first members |
-//! | a seed with another list of seeds | waits and says so: the configurations contradict |
-//! | two seeds with one node id | waits and says so |
-//! | a seed that doesn't answer or resolve | waits; formation needs every seed once |
+//! | own record on disk | uses it; asks the seeds only for their current addresses |
+//! | no record; a seed's record names this node and storage id | adopts it |
+//! | own record damaged or missing; the identity names a cluster | quarantines it and adopts that cluster's record from a seed; never bootstraps |
+//! | the same, and no seed has a record | fails, naming the file |
+//! | no record; a seed's record names this node with another storage id | fails: wrong volume |
+//! | no record; a seed's record awaits a new volume for this node | registers the volume with the controller, then adopts the record |
+//! | the volume was retired, or most seeds reject the running node for some seconds | exits: it was replaced |
+//! | no record; most seeds reject this node for some seconds | fails with their reason: they know another volume |
+//! | no record; a seed's record does not name this node | fails: not a founding member |
+//! | a seed has another seed list, or two seeds have one node id | waits and reports the conflict |
+//! | a seed is unreachable or does not resolve | waits: bootstrap needs every seed once |
 //!
-//! Which volumes the members have is the only thing in the record that changes, as the controller says: see [`volumes`].
-//! This module must not know topics, nor anything else of the controller's state.
+//! Only the members' volumes change in the record, as the controller decides: see [`volumes`]. This module knows
+//! nothing else of the controller's state.
 
 mod answers;
 mod processes;
@@ -82,15 +80,13 @@ pub enum FormationError {
         own: String,
     },
     #[error(
-        "the volume of node {node} (storage id {storage}) was retired by an operator: another one takes its place, and \
-         this one may never speak for the node again. Start the node on an empty data directory"
+        "the volume of node {node} (storage id {storage}) was retired by an operator and can never be used again. Start the \
+             node on an empty data directory"
     )]
     Retired { node: u64, storage: String },
     #[error("most seeds refuse this node; {seed} says: {reason}")]
     Refused { seed: String, reason: String },
-    #[error(
-        "cluster {cluster} was formed without node {node}: it is not one of the seeds' first members"
-    )]
+    #[error("cluster {cluster} was formed without node {node}: it is not a founding member")]
     NotAMember { node: u64, cluster: String },
     #[error("the data directory belongs to cluster {own}, the seed {seed} to cluster {found}")]
     OtherCluster {
@@ -155,7 +151,7 @@ impl Formation {
             record: watch::Sender::new(record),
             settled: AtomicU64::new(revision),
             retired: watch::Sender::new(false),
-            waiting_for: Mutex::new("the seeds have not been asked yet".to_string()),
+            waiting_for: Mutex::new("the seeds have not been contacted yet".to_string()),
             processes: Processes::default(),
             parts,
         }))
@@ -220,14 +216,16 @@ impl Formation {
                 Step::Write(record) => {
                     match self.write_record(record).await.map(|()| self.settle()) {
                         Err(FormationError::Write { source, path }) if is_no_space(&source) => {
-                            self.note_waiting(format!("there is no room on the disk for {path}"));
+                            self.note_waiting(format!("no disk space for {path}"));
                             tokio::time::sleep(ROUND_WAIT_MAX).await;
                         }
                         written => written?,
                     }
                 }
                 Step::Claim => {
-                    self.note_waiting("the controller has to take this node's new volume".into());
+                    self.note_waiting(
+                        "the controller has yet to accept this node's new volume".into(),
+                    );
                     return Ok(Formed::Awaited);
                 }
                 Step::Refuse(refused) if is_refused && !is_final => {
@@ -359,7 +357,7 @@ impl Formation {
         let (key, address) = (address_key(node), address.to_owned());
         self.parts.io.offload.run(Box::new(move || {
             if let Err(error) = meta.put(&key, address.as_bytes()) {
-                tracing::warn!(node, %error, "the member's address is not remembered");
+                tracing::warn!(node, %error, "could not persist the member's address");
             }
         }));
     }
@@ -450,7 +448,7 @@ impl Formation {
             }
             if let Some((other, _)) = by_node.insert(answer.node_id, (seed, answer)) {
                 return Step::Wait(format!(
-                    "seeds {other} and {seed} both say that they are node {}",
+                    "seeds {other} and {seed} both have node id {}",
                     answer.node_id
                 ));
             }
@@ -458,7 +456,9 @@ impl Formation {
         let own = self.parts.identity.node_id.0;
         match by_node.keys().next() {
             Some(lowest) if *lowest == own => Step::Write(self.found(&by_node)),
-            _ => Step::Wait("the node with the lowest id founds the cluster".into()),
+            _ => Step::Wait(
+                "waiting for the node with the lowest id to bootstrap the cluster".into(),
+            ),
         }
     }
 
@@ -469,11 +469,11 @@ impl Formation {
         }
         let path = record_path(&self.parts).display().to_string();
         if answers.values().all(Result::is_ok) {
-            let nobody = "the record of the cluster is lost here and on every seed";
+            let nobody = "the formation record is lost here and on every seed";
             let source = std::io::Error::new(std::io::ErrorKind::NotFound, nobody);
             return Step::Refuse(FormationError::Damaged { path, source });
         }
-        Step::Wait(format!("{path} is lost; a seed that has it is waited for"))
+        Step::Wait(format!("{path} is lost; waiting for a seed that has it"))
     }
 
     fn decide_adoption(&self, record: FormationRecord) -> Step {
@@ -547,12 +547,12 @@ impl Formation {
         match record.standing(node, hello.storage_id) {
             Standing::Named => self.check_process(hello),
             Standing::Stranger if hello.cluster_id.is_some() => {
-                Err(format!("node {node} is no member of this cluster"))
+                Err(format!("node {node} is not a member of this cluster"))
             }
             // One without a cluster finds out by asking: see `Access::Asking`.
             Standing::Awaited | Standing::Stranger => Ok(()),
             Standing::Retired => Err(format!(
-                "the volume {storage} of node {node} was retired: another one takes its place"
+                "the volume {storage} of node {node} was retired and can never be used again"
             )),
             Standing::Other { known } => Err(format!(
                 "node {node} is known here with storage id {}, not {storage}: this is another disk. If the old one is \

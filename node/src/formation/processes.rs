@@ -1,12 +1,12 @@
-//! Which process of a member is the current one.
+//! Detects a member that runs on a copy of its data directory.
 //!
-//! Every start of a node raises the incarnation in its directory, and leaves a random mark there. So one whose directory has not lived
-//! through the start that was seen last runs on a copy from before: it has forgotten votes and entries that it answered for. And one
-//! that comes while the process before still answers runs on a copy beside it. Both are refused.
+//! Every start increments the directory's incarnation and records a random marker. A node that lacks the marker of its
+//! last known start runs on an older copy, and has lost votes and entries that it acknowledged. A node that connects
+//! while its previous process still responds runs on a second copy. Both are rejected.
 //!
-//! A copy that was refused stays so, however often somebody starts it again: the mark of its last try is remembered too.
+//! A rejected copy stays rejected across restarts, because the marker of its last attempt is recorded too.
 //!
-//! What was seen is kept in the meta store. Without it the next hello counts as the first one.
+//! This history is kept in the meta store. Without it, the next handshake counts as the first.
 
 use super::{Formation, hex};
 use imprint_raft::{meta::MetaStore, rpc::Hello};
@@ -138,7 +138,7 @@ impl Formation {
         let meta: Arc<dyn MetaStore> = Arc::clone(&self.parts.meta);
         self.parts.io.offload.run(Box::new(move || {
             if let Err(error) = meta.put(&key(node), &seen.encode()) {
-                tracing::warn!(%node, %error, "the member's process is not remembered");
+                tracing::warn!(%node, %error, "could not persist the member's incarnation");
             }
         }));
     }

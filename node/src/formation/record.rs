@@ -73,7 +73,7 @@ pub(super) fn read_record(
     let joined = parts.identity.cluster_id.is_some();
     let Some(bytes) = read_if_file(disk, &path).map_err(damaged)? else {
         if joined {
-            tracing::warn!(path = %path.display(), "the formation record is gone: a seed is asked for it");
+            tracing::warn!(path = %path.display(), "the formation record is missing; fetching it from a seed");
         }
         return Ok(None);
     };
@@ -83,7 +83,7 @@ pub(super) fn read_record(
             let aside = set_aside(disk, parts, &path).map_err(damaged)?;
             tracing::warn!(
                 path = %path.display(), %error, aside = %aside.display(),
-                "the formation record is damaged and was set aside: a seed is asked for it"
+                "the formation record is damaged and was quarantined; fetching it from a seed"
             );
             Ok(None)
         }

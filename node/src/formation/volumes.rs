@@ -1,11 +1,11 @@
-//! Which volume speaks for a member.
+//! Tracks each member's current volume.
 //!
-//! The record names one volume a member. When an operator retires it, the controller says so to every node, and each of them
-//! writes it into its record before it opens any group that was made afterwards. From then on the retired volume is refused
-//! for ever. A volume that the controller has taken in its place is named in the record like any other.
+//! The formation record names one volume per member. When an operator retires it, every node learns that from the
+//! controller and persists it before opening any Raft group created later. The retired volume is rejected permanently,
+//! and its replacement is recorded like any other.
 //!
-//! Raft messages are for volumes that the record names, and only once every connection to a volume of the record before has
-//! ended: what a node says of its votes to a new volume, it says when the lost one can't vote for it any more.
+//! Raft messages are exchanged only with recorded volumes, and only after all connections to the previous volume have
+//! closed. So a node reports its votes to a new volume only when the lost one can no longer vote for it.
 
 use super::{Formation, FormationError, FormationRecord, FoundingMember, hex};
 use crate::controller::Volumes;
@@ -107,7 +107,7 @@ impl Formation {
         let changed = next.changed_since(&record);
         self.write_record(next).await?;
         for node in changed {
-            tracing::warn!(%node, "another volume speaks for this node from now on");
+            tracing::warn!(%node, "the node's volume was replaced");
             self.parts.peers.reconnect(node);
         }
         self.settle();

@@ -1,17 +1,16 @@
-//! One call between nodes for everything that a node doesn't own: `forward`.
+//! Request forwarding: one internal RPC for every request that another node must serve.
 //!
 //! ```text
 //! caller ─▶ service ─▶ route ─┬─▶ local handler
 //!                             └─▶ ForwardRequest ─ peer ─▶ the same handler there
 //! ```
 //!
-//! The envelope names an operation, carries its body (a protobuf message of the public contract or
-//! an envelope of [`ops`]), the caller's listener name, the time left, and how many hops it may
-//! still take. A node that can't serve says so with `NOT_LEADER` and a hint rather than forwarding
-//! again, except once: hops are bounded by [`MAX_HOPS`].
+//! The envelope carries the operation, its body (a protobuf message of the public API or an envelope of [`ops`]), the
+//! caller's listener name, the remaining time and the remaining hops. After [`MAX_HOPS`], a node that cannot serve
+//! returns `NOT_LEADER` with a leader hint.
 //!
-//! Whether a failed forward may be repeated is decided by [`crate::failure::Failure`]: a call that
-//! surely never left this node may, one without an answer may not, unless it only reads.
+//! [`crate::failure::Failure`] decides whether a failed request may be retried: one that was never sent may; one
+//! without a response may only if it is a read.
 
 pub mod ops;
 pub(crate) mod wire;

@@ -1,4 +1,4 @@
-//! The operations that a node may ask of another, by pinned number, and their private messages.
+//! The operations that can be forwarded, by pinned number, and their internal messages.
 
 use bytes::Bytes;
 use imprint_proto::envelope;

@@ -50,9 +50,9 @@ envelope! {
 /// A forwarded call that can't be read.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum WireError {
-    #[error("the message ends within its head")]
+    #[error("the message header is truncated")]
     Short,
-    #[error("the head can't be read: {0}")]
+    #[error("the message header can't be decoded: {0}")]
     Head(#[from] imprint_proto::envelope::EnvelopeError),
 }
 

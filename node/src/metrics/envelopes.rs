@@ -1,4 +1,4 @@
-//! Envelopes that were refused, by the rule that they broke: from peers, from disks, from anywhere.
+//! Counts rejected envelopes from any source, by violated rule.
 
 use imprint_proto::envelope::refused;
 use prometheus_client::{
@@ -15,7 +15,7 @@ pub struct RefusedEnvelopes;
 impl Collector for RefusedEnvelopes {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let kind = ConstCounter::new(0_u64).metric_type();
-        let help = "Envelopes refused, by the rule that they broke";
+        let help = "Envelopes rejected, by violated rule";
         let mut metric = encoder.encode_descriptor("envelopes_refused", help, None, kind)?;
         for (rule, count) in refused() {
             let counter = ConstCounter::new(count);

@@ -1,8 +1,7 @@
-//! What the node counts, per node: no registry is global, so that several nodes in one process
-//! each have their own. What is the process's own (memory, files, refused envelopes) is read from it.
+//! Prometheus metrics. Each node has its own registry, so several can share a process; only memory, open files and
+//! rejected envelopes are process-wide.
 //!
-//! Counters are updated where the thing happens; gauges that mirror state (offsets, leaders, memory)
-//! are read when the page is asked for, by [`collect::NodeCollector`].
+//! Counters are updated where the event happens. Gauges that mirror state are read at scrape time by `tasks::collect`.
 
 mod envelopes;
 mod rpc;
@@ -161,25 +160,29 @@ impl Metrics {
                 "Batches appended by this node as leader",
                 &self.appends,
             ),
-            ("append_bytes", "Bytes of those batches", &self.append_bytes),
+            (
+                "append_bytes",
+                "Bytes appended by this node as leader",
+                &self.append_bytes,
+            ),
             (
                 "append_messages",
-                "Messages in those batches",
+                "Messages appended by this node as leader",
                 &self.append_messages,
             ),
             (
                 "repeated_batches",
-                "Batches that their producers sent again and that were answered as the first time",
+                "Duplicate batches of idempotent producers, acknowledged without being appended again",
                 &self.repeated_batches,
             ),
             (
                 "polls",
-                "Polls answered from a replica of this node",
+                "Polls served by a replica on this node",
                 &self.polls,
             ),
             (
                 "poll_bytes",
-                "Bytes of batches in those answers",
+                "Bytes of batches in poll responses",
                 &self.poll_bytes,
             ),
         ];
@@ -188,38 +191,38 @@ impl Metrics {
         }
         registry.register(
             "call_duration_seconds",
-            "Time from a gRPC call's head to its answer, by method and code",
+            "Latency of gRPC requests, by method and code",
             self.latencies.clone(),
         );
         registry.register(
             "forwarded_calls",
-            "Calls passed on to another node, by operation",
+            "Requests forwarded to another node, by operation",
             self.forwarded.clone(),
         );
         registry.register(
             "refused",
-            "Connections and calls refused before they did anything, by reason",
+            "Connections and requests rejected before processing, by reason",
             self.refused.clone(),
         );
         registry.register(
             "refused_producer_batches",
-            "Batches refused for what their producers sent before, by reason",
+            "Batches rejected for their producer's sequence or epoch, by reason",
             self.refused_producers.clone(),
         );
         let trims = [
             (
                 "trims",
-                "Times that this node as leader moved a partition's start up, by cause",
+                "Times this node as leader advanced a log start offset, by cause",
                 &self.trims,
             ),
             (
                 "trimmed_segments",
-                "Segments that those left behind, on each replica",
+                "Segments deleted by trims, per replica",
                 &self.trimmed_segments,
             ),
             (
                 "trimmed_bytes",
-                "Bytes of batches in those segments",
+                "Bytes deleted by trims, per replica",
                 &self.trimmed_bytes,
             ),
         ];
@@ -228,7 +231,7 @@ impl Metrics {
         }
         registry.register(
             "calls_in_flight",
-            "gRPC calls being served",
+            "gRPC requests in flight",
             self.calls_in_flight.clone(),
         );
         registry.register(
@@ -238,17 +241,17 @@ impl Metrics {
         );
         registry.register(
             "slow_readers",
-            "Streams ended because their client took nothing for too long",
+            "Streams closed because the client stopped reading",
             self.slow_readers.clone(),
         );
         registry.register(
             "sync_seconds",
-            "Time that a sync of a file or directory took",
+            "Latency of file and directory syncs",
             self.syncs.clone(),
         );
         registry.register(
             "slow_disk_episodes",
-            "Times that leadership was handed over because a write or sync took too long",
+            "Leadership transfers caused by a slow write or sync",
             self.slow_disk.clone(),
         );
         registry.register(

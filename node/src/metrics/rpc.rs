@@ -1,7 +1,6 @@
-//! The transport between nodes: every counter, wait and bound of it, by peer and method.
+//! Metrics of the internal RPC transport, by peer and method, read at scrape time.
 //!
-//! A row is shown for the methods that were used, so that a page doesn't grow by peers times methods times phases from the
-//! start. All of it is read when the page is asked for; the transport itself only counts.
+//! Only methods that were used have series, which keeps cardinality below peers times methods times phases.
 
 use imprint_raft::rpc::stats::{MethodStats, PeerStats, ServedStats, ServerStats};
 use imprint_raft::rpc::{Class, PeerTable, Phase, RpcPeer};
@@ -85,7 +84,7 @@ fn gauges(
 const PEER: [Read<PeerStats>; 8] = [
     (
         "rpc_connects",
-        "Connections made to this peer, hello included",
+        "Connections established to this peer, handshake included",
         |p| p.connects.get(),
     ),
     (
@@ -100,22 +99,22 @@ const PEER: [Read<PeerStats>; 8] = [
     ),
     (
         "rpc_silent_connections",
-        "Connections to this peer taken for dead because nothing came back, not even the answer to a ping",
+        "Connections to this peer closed after a ping timeout",
         |p| p.silent.get(),
     ),
     (
         "rpc_overloaded",
-        "Calls to this peer refused at once for want of room",
+        "Requests to this peer rejected because the queue was full",
         |p| p.overloaded.get(),
     ),
     (
         "rpc_unknown_replies",
-        "Replies of this peer that nobody waited for any more",
+        "Replies from this peer that arrived after a timeout or cancellation",
         |p| p.unknown_replies.get(),
     ),
     (
         "rpc_dropped_replies",
-        "Replies of this peer skipped because callers held too many that they had not taken",
+        "Replies from this peer dropped because too many were unconsumed",
         |p| p.dropped_replies.get(),
     ),
     (
@@ -128,12 +127,10 @@ const PEER: [Read<PeerStats>; 8] = [
 /// Counters of one method to one peer.
 const CALLS: [Read<MethodStats>; 5] = [
     ("rpc_calls", "Calls begun", |m| m.calls.get()),
-    ("rpc_call_errors", "Calls that failed in any way", |m| {
-        m.errors.get()
-    }),
+    ("rpc_call_errors", "Failed requests", |m| m.errors.get()),
     (
         "rpc_calls_cancelled",
-        "Calls given up by their caller",
+        "Requests cancelled by their caller",
         |m| m.cancelled.get(),
     ),
     (
@@ -152,9 +149,7 @@ const CALLS: [Read<MethodStats>; 5] = [
 type ReadLane = (&'static str, &'static str, fn(&RpcPeer, Class) -> usize);
 
 const LANES: [ReadLane; 5] = [
-    ("rpc_in_flight", "Calls sent and not answered", |p, c| {
-        p.in_flight(c)
-    }),
+    ("rpc_in_flight", "Requests in flight", |p, c| p.in_flight(c)),
     (
         "rpc_pool_bytes",
         "Bytes of requests queued or being written",
@@ -162,17 +157,17 @@ const LANES: [ReadLane; 5] = [
     ),
     (
         "rpc_waiting_calls",
-        "Calls that wait for bytes of the pool",
+        "Requests waiting for pool memory",
         |p, c| p.waiting(c).0,
     ),
     (
         "rpc_waiting_bytes",
-        "Bytes of the calls that wait for the pool",
+        "Bytes of requests waiting for pool memory",
         |p, c| p.waiting(c).1,
     ),
     (
         "rpc_untaken_reply_bytes",
-        "Bytes of large replies that callers have not taken",
+        "Bytes of large replies not yet consumed",
         |p, c| p.reply_bytes(c),
     ),
 ];
@@ -186,22 +181,22 @@ const SERVER: [Read<ServerStats>; 11] = [
     ),
     (
         "rpc_over_limit",
-        "Connections turned away because there were too many",
+        "Connections rejected at the connection limit",
         |s| s.over_limit.get(),
     ),
     (
         "rpc_pushed_out",
-        "Connections without a hello that made room for later ones",
+        "Connections evicted before their handshake to admit newer ones",
         |s| s.pushed_out.get(),
     ),
     (
         "rpc_strangers",
-        "Connections whose hello was refused or never came",
+        "Connections whose handshake was rejected or timed out",
         |s| s.strangers.get(),
     ),
     (
         "rpc_bad_frames",
-        "Connections closed because of bytes that can't be trusted",
+        "Connections closed because of corrupt or invalid frames",
         |s| s.bad_frames.get(),
     ),
     (
@@ -209,35 +204,39 @@ const SERVER: [Read<ServerStats>; 11] = [
         "Connections closed because they made no progress",
         |s| s.stalled.get(),
     ),
-    ("rpc_requests", "Requests of other nodes", |s| {
+    ("rpc_requests", "Requests received from other nodes", |s| {
         s.requests.get()
     }),
-    ("rpc_error_replies", "Those answered with an error", |s| {
-        s.error_replies.get()
-    }),
+    (
+        "rpc_error_replies",
+        "Requests from other nodes that returned an error",
+        |s| s.error_replies.get(),
+    ),
     (
         "rpc_refused_replies",
-        "Replies that found no room and became a status 503",
+        "Replies replaced by status 503 because the reply queue was full",
         |s| s.refused_replies.get(),
     ),
     (
         "rpc_bytes_received",
-        "Payload bytes of those requests as on the wire",
+        "Payload bytes of requests received, as on the wire",
         |s| s.bytes_received.get(),
     ),
     (
         "rpc_bytes_sent",
-        "Payload bytes of the replies as on the wire",
+        "Payload bytes of replies sent, as on the wire",
         |s| s.bytes_sent.get(),
     ),
 ];
 
 /// Gauges of the receiving side.
 const SERVER_NOW: [Read<ServerStats>; 4] = [
-    ("rpc_connections", "Open connections of other nodes", |s| {
-        s.connections.get()
-    }),
-    ("rpc_serving", "Requests read and not answered", |s| {
+    (
+        "rpc_connections",
+        "Open connections from other nodes",
+        |s| s.connections.get(),
+    ),
+    ("rpc_serving", "Requests from other nodes in flight", |s| {
         s.in_flight.get()
     }),
     (
@@ -247,19 +246,21 @@ const SERVER_NOW: [Read<ServerStats>; 4] = [
     ),
     (
         "rpc_reply_bytes",
-        "Bytes of replies that the peers have not taken",
+        "Bytes of replies queued for peers",
         |s| s.reply_bytes.get(),
     ),
 ];
 
 /// Counters of one method as it is served.
 const SERVED: [Read<ServedStats>; 2] = [
-    ("rpc_served", "Requests of this method", |m| {
+    ("rpc_served", "Requests served, by method", |m| {
         m.requests.get()
     }),
-    ("rpc_served_errors", "Those answered with an error", |m| {
-        m.errors.get()
-    }),
+    (
+        "rpc_served_errors",
+        "Requests from other nodes that returned an error",
+        |m| m.errors.get(),
+    ),
 ];
 
 fn peers(encoder: &mut DescriptorEncoder<'_>, of: &[(String, Arc<PeerStats>)]) -> fmt::Result {
@@ -272,7 +273,7 @@ fn peers(encoder: &mut DescriptorEncoder<'_>, of: &[(String, Arc<PeerStats>)]) -
     let pings = of
         .iter()
         .map(|(peer, stats)| (vec![("peer", peer.clone())], seconds(stats.ping_us.get())));
-    let help = "The last ping's round trip";
+    let help = "Round-trip time of the last ping";
     gauges(encoder, ("rpc_ping_seconds", help), pings.collect())
 }
 
@@ -301,10 +302,10 @@ fn calls(encoder: &mut DescriptorEncoder<'_>, of: &[(String, Arc<PeerStats>)]) -
         });
         rows.collect()
     };
-    let help = "Calls that timed out, by the phase in which they did";
+    let help = "Requests that timed out, by phase";
     let timeouts = by_phase(|method, phase| method.timeouts[phase].get());
     counters(encoder, ("rpc_call_timeouts", help), timeouts)?;
-    let help = "Time that calls spent in each phase of their way, however they ended";
+    let help = "Time that requests spent in each phase, whatever their outcome";
     let waits = by_phase(|method, phase| method.waits_us[phase].get());
     times(encoder, ("rpc_call_seconds", help), waits)
 }
@@ -341,7 +342,7 @@ fn server(encoder: &mut DescriptorEncoder<'_>, stats: &ServerStats) -> fmt::Resu
             vec![(Vec::new(), read(stats) as f64)],
         )?;
     }
-    let help = "Time that sockets went unread for want of memory";
+    let help = "Time that socket reads were paused for lack of memory";
     let waited = vec![(Vec::new(), stats.memory_wait_us.get())];
     times(encoder, ("rpc_memory_wait_seconds", help), waited)?;
     let rows = |read: fn(&ServedStats) -> u64| -> Rows<u64> {
@@ -354,7 +355,7 @@ fn server(encoder: &mut DescriptorEncoder<'_>, stats: &ServerStats) -> fmt::Resu
     for (name, help, read) in SERVED {
         counters(encoder, (name, help), rows(read))?;
     }
-    let help = "Time from a request's last byte to its answer";
+    let help = "Time from a request's last byte to its reply";
     let handling = rows(|method| method.handling_us.get());
     times(encoder, ("rpc_served_seconds", help), handling)
 }

@@ -1,5 +1,5 @@
-//! From a node that listens to a member of the cluster: form or find it, open the controller's
-//! replica, register, and from then on keep what the controller gives to this node.
+//! Startup after the listeners are bound: form or join the cluster, open the controller's replica, register, and run
+//! the tasks.
 
 use super::{Addresses, NodeError, VERSION, replication::bootstrap_delay};
 use crate::{

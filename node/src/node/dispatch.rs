@@ -1,4 +1,4 @@
-//! Calls of other nodes, to whom they concern: Raft, formation, forwarded calls.
+//! Dispatches internal RPCs to Raft, formation or the handler of forwarded requests.
 
 use crate::forward::{ForwardRequest, WireError};
 use crate::{
@@ -51,10 +51,10 @@ fn allowed(access: Access, method: u32) -> Result<(), &'static str> {
         | (Access::NoRaft, methods::FORM | methods::FORWARD)
         | (Access::Asking, methods::FORM) => Ok(()),
         (Access::NoRaft, _) => {
-            Err("the cluster has to know this node's volume before it takes part in Raft")
+            Err("this node's volume must be registered before it takes part in Raft")
         }
-        (Access::Asking, _) => Err("the caller is no member of this cluster"),
-        (Access::Nothing, _) => Err("another volume speaks for this node now; say hello again"),
+        (Access::Asking, _) => Err("the caller is not a member of this cluster"),
+        (Access::Nothing, _) => Err("this node's volume was replaced; reconnect"),
     }
 }
 

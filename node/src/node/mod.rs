@@ -7,7 +7,7 @@
 //!
 //! Listening comes first and never waits for the cluster: a node that isn't part of one yet answers
 //! every call with NOT_READY and the reason. Everything that a node has is in [`RunningNode`];
-//! dropping it ends the node like a crash, [`RunningNode::shutdown`] ends it in good order.
+//! dropping it ends the node like a crash, [`RunningNode::shutdown`] stops it gracefully.
 
 mod boot;
 mod dispatch;
@@ -76,7 +76,7 @@ async fn look_after_quarantine(io: Io, data: PathBuf) {
         let (look_io, look_data) = (io.clone(), data.clone());
         let looked = offloaded(&io, move || quarantine::look_after(&look_io, &look_data)).await;
         if let Err(error) = looked {
-            tracing::warn!(%error, "could not look through the quarantine");
+            tracing::warn!(%error, "could not scan the quarantine");
         }
         tokio::time::sleep(QUARANTINE_EVERY).await;
     }
@@ -258,7 +258,7 @@ impl Node {
         };
         background.spawn(async move {
             if let Err(error) = boot.run(machine).await {
-                tracing::error!(%error, "this node can't be part of the cluster");
+                tracing::error!(%error, "this node can't join the cluster");
                 failed_tx.send_replace(Some(Arc::new(error)));
             }
             // Kept open, so that nobody takes the end of booting for a failure.
@@ -465,7 +465,7 @@ fn serve_clients(
                 let _ = closed.wait_for(|closed| *closed).await;
             };
             if let Err(error) = grpc::serve(parts, &name, listener, stop).await {
-                tracing::error!(listener = %name, %error, "the gRPC server ended");
+                tracing::error!(listener = %name, %error, "the gRPC server stopped");
             }
         });
     }

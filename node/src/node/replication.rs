@@ -573,7 +573,7 @@ pub(super) fn disk_counts(io: &Io) -> Vec<(&'static str, &'static str, u64)> {
         ("disk_syncs", "Syncs of files and directories", counts.syncs),
         (
             "disk_failures",
-            "Changes on the disk that failed, for want of room or otherwise",
+            "Failed disk modifications, including those out of space",
             counts.failures,
         ),
         (
@@ -588,7 +588,7 @@ pub(super) fn disk_counts(io: &Io) -> Vec<(&'static str, &'static str, u64)> {
         ),
         (
             "disk_no_space",
-            "Writes that found no space",
+            "Writes that failed for lack of disk space",
             io.space.hits(),
         ),
     ]
@@ -608,14 +608,10 @@ pub(super) fn repair_counts(groups: &Groups) -> Vec<(&'static str, &'static str,
             "Bytes fetched from other replicas for repairs",
             counts.bytes_fetched,
         ),
-        (
-            "repair_failures",
-            "Repairs that did not succeed and are tried again",
-            counts.failures,
-        ),
+        ("repair_failures", "Failed repair attempts", counts.failures),
         (
             "segments_scrubbed",
-            "Sealed segments that were read again and checked",
+            "Sealed segments verified by the scrub",
             counts.segments_scrubbed,
         ),
         (

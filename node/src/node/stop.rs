@@ -1,12 +1,12 @@
-//! The end of a node in good order.
+//! Graceful shutdown.
 //!
-//! 1. No new writes; waiting polls answer.
-//! 2. What is being appended ends.
-//! 3. Leaders move to other nodes, so that nobody waits for an election.
-//! 4. The servers stop accepting and finish the calls in flight.
-//! 5. Replicas close and leave the mark of a clean stop.
+//! 1. New writes are refused; long polls return.
+//! 2. Appends in flight complete.
+//! 3. Leadership is transferred, so that no client waits for an election.
+//! 4. The servers stop accepting and finish the requests in flight.
+//! 5. Replicas close and record a clean shutdown.
 //!
-//! Each step has a bound; what isn't done by then is cut off as by a crash, which is always safe.
+//! Each step has a timeout. Unfinished work is then aborted as in a crash, which is always safe.
 
 use super::RunningNode;
 use crate::backend::Replica;
@@ -32,7 +32,7 @@ impl RunningNode {
         let servers = std::mem::take(&mut self.servers).join_all();
         let in_time = tokio::time::timeout(self.config.shutdown_grace, servers).await;
         if in_time.is_err() {
-            tracing::warn!("calls in flight were cut off");
+            tracing::warn!("requests in flight were aborted");
         }
         self.background.abort_all();
         // Nobody watches the disk any more: what waits for room gives up.

@@ -56,7 +56,7 @@ pub enum StorageError {
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
     #[error(
-        "{}: the disk is full to the last byte, and a start needs a few KiB: make room beside the data, or make the disk larger",
+        "{}: the disk is full, and startup needs a few KiB: free space outside the data directory, or enlarge the disk",
         .0.display()
     )]
     NoRoom(PathBuf),
@@ -214,7 +214,7 @@ fn meta_store(
         let free_bytes = space.free_bytes;
         tracing::warn!(
             free_bytes,
-            "no room for the meta store: what it would keep is forgotten at the next stop"
+            "no disk space for the meta store: its contents are kept in memory until the next stop"
         );
         return Ok(Arc::new(MemMeta::default()));
     }

@@ -1,4 +1,4 @@
-//! Amounts as people say them: rounded, with a unit.
+//! Human-readable sizes and durations: rounded, with a unit.
 
 /// `12 MiB`, `1.5 GiB`, `900 bytes`.
 pub(crate) fn size(bytes: u64) -> String {

@@ -1,11 +1,11 @@
-//! Watches this node's disk: how much room there is, and whether syncs return in time.
+//! Monitors this node's free disk space and sync latency.
 //!
-//! Each second, and at once after a write has found no space: the level, the reserve file, and another try for logs that
-//! wait for room. A node whose disk is short hands leadership to replicas with room; one whose sync has been under way for
-//! too long does so once, until the disk has been quick again.
+//! Every second, and right after a write runs out of space, it updates the level and the reserve file and retries logs
+//! that wait for space. A node that is low on space transfers leadership to replicas that have enough. A node with a
+//! slow sync does so once, until the disk has recovered.
 //!
-//! A disk that holds all threads holds this too. That is no harm for the room (nothing is written then), nor for leadership
-//! (heartbeats stop); the time after which the process gives up is watched by a thread of its own, in `serve`.
+//! A disk that blocks all threads blocks this task too. That is harmless: nothing is written, and heartbeats stop. The
+//! timeout after which the process exits has its own thread, in `serve`.
 
 use crate::{
     backend::Replica,
@@ -39,7 +39,7 @@ pub(crate) fn keep_reserve(io: &Io, dir: &Path, floors: &Floors) {
         Ok(true) => io.space.set_reserve(path),
         Ok(false) => {}
         Err(error) => {
-            tracing::warn!(path = %path.display(), %error, "the reserve could not be made");
+            tracing::warn!(path = %path.display(), %error, "could not create the reserve file");
             // What there is of it only takes up room.
             let _ = io.disk.remove_file(&path);
         }
@@ -90,7 +90,7 @@ impl Monitor {
     async fn watch_room(&self) {
         loop {
             if let Err(error) = self.look().await {
-                tracing::warn!(%error, "the room on the disk can't be asked for");
+                tracing::warn!(%error, "could not query free disk space");
             }
             tokio::select! {
                 () = tokio::time::sleep(LOOK_EVERY) => {}
@@ -131,9 +131,9 @@ impl Monitor {
         let hard = format_size(self.floors.hard_bytes);
         match level {
             SpaceLevel::Enough => {
-                tracing::info!(before, now, free_bytes, %soft, %hard, "room on the disk again");
+                tracing::info!(before, now, free_bytes, %soft, %hard, "disk space has recovered");
             }
-            _ => tracing::warn!(before, now, free_bytes, %soft, %hard, "the disk is short of room"),
+            _ => tracing::warn!(before, now, free_bytes, %soft, %hard, "disk space is low"),
         }
     }
 
@@ -182,7 +182,7 @@ impl Monitor {
                     slow = true;
                     let (path, what) = (late.path.display().to_string(), late.what);
                     let limit = format_duration(self.slow_sync);
-                    tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow: leadership is handed over");
+                    tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow: transferring leadership");
                     self.board().set_slow(true);
                     self.core.metrics().slow_disk();
                     for replica in self.led_here() {
@@ -193,7 +193,7 @@ impl Monitor {
                 None if slow => {
                     slow = false;
                     self.board().set_slow(false);
-                    tracing::info!("the disk answers in time again");
+                    tracing::info!("disk latency has recovered");
                 }
                 _ => {}
             }

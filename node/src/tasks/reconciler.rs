@@ -1,12 +1,11 @@
-//! Makes this node hold what the controller's state gives to it: opens the replicas of partitions
-//! that are placed here, removes those of topics that were deleted.
+//! Reconciles local replicas with the controller's state: opens those assigned to this node and removes those of
+//! deleted topics.
 //!
-//! Why is removing safe while a restarted node still replays an old state? Because a group is
-//! removed only where the state says that its id was given out and is in no topic any more; ids are
-//! never reused, so that can't become untrue later. A group that the state doesn't know at all is
+//! Why is removal safe while a restarted node replays an old state? A Raft group is removed only if its id was
+//! allocated and is in no topic. Ids are never reused, so that stays true. A Raft group that the state does not know is
 //! left alone.
 //!
-//! What to do is a plain function ([`plan`]); doing it is repeated until it has worked.
+//! [`plan`] is a pure function; its actions are retried until they succeed.
 
 use crate::{
     backend::{LogState, OpenReplica, Replicas},
@@ -146,12 +145,12 @@ async fn wait_replayed(core: &Core) {
 async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64) -> bool {
     // First of all: a replica that is opened below must not hear a volume that was retired before it was made.
     if let Err(error) = core.parts.cluster.follow_volumes(&state.volumes).await {
-        tracing::error!(%error, "which volumes the nodes have could not be noted");
+        tracing::error!(%error, "could not persist the nodes' volumes");
         return false;
     }
     let active = state.versions.active();
     if let Err(error) = core.parts.cluster.note_versions(active, active).await {
-        tracing::error!(%error, "the logical version could not be noted");
+        tracing::error!(%error, "could not persist the logical version");
         return false;
     }
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
@@ -187,7 +186,7 @@ async fn open(replicas: &dyn Replicas, replica: OpenReplica) -> bool {
     match replicas.open(replica).await {
         Ok(()) => true,
         Err(error) => {
-            tracing::error!(group = group.0, %error, "a partition's replica did not open");
+            tracing::error!(group = group.0, %error, "could not open a partition's replica");
             false
         }
     }
@@ -201,7 +200,7 @@ async fn remove(core: &Core, group: GroupId) -> bool {
             true
         }
         Err(error) => {
-            tracing::warn!(group = group.0, %error, "a deleted partition's replica did not go");
+            tracing::warn!(group = group.0, %error, "could not remove a deleted partition's replica");
             false
         }
     }

@@ -112,7 +112,7 @@ impl Visit<'_> {
         let retention = &self.core.retention;
         retention.active.lock().insert(self.group, active);
         if let Err(error) = self.keep_roll().await {
-            self.report("where segments end could not be changed", &error);
+            self.report("could not change the segment roll settings", &error);
         }
         let retention = Retention::of(&self.topic.settings);
         if retention.is_off() {
@@ -132,7 +132,7 @@ impl Visit<'_> {
             }
             Err(error) => {
                 let (topic, group) = (&self.topic.name, self.group.0);
-                tracing::warn!(topic, group, %error, "retention can't look at a partition");
+                tracing::warn!(topic, group, %error, "retention can't inspect a partition");
             }
         }
     }
@@ -150,7 +150,7 @@ impl Visit<'_> {
             group = self.group.0,
             segment_bytes = wanted.segment_bytes,
             segment_span_us = wanted.segment_span_us,
-            "segments end by other settings from here on"
+            "segment roll settings changed"
         );
         Ok(())
     }
@@ -175,6 +175,6 @@ impl Visit<'_> {
             return;
         }
         let (topic, group) = (&self.topic.name, self.group.0);
-        tracing::warn!(topic, group, %error, "{what}; the next look tries again");
+        tracing::warn!(topic, group, %error, "{what}; retrying at the next check");
     }
 }

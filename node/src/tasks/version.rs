@@ -1,4 +1,5 @@
-//! Moves the version on: wanted and put in force by the node that leads the controller, noted by each.
+//! Drives logical version upgrades: the controller's leader proposes and activates a version, and every node persists
+//! it.
 
 use crate::{
     config::DEFAULT_LISTENER,
@@ -55,11 +56,13 @@ async fn look(core: &Core) {
     let context = CallContext::new(DEFAULT_LISTENER, COMMAND_TIMEOUT);
     match core.command(&command, &context).await {
         Ok(answer) if answer.verdict == Verdict::Done => {
-            tracing::info!(?command, "the cluster's logical version moves");
+            tracing::info!(?command, "activated a new logical version");
         }
         // Somebody else was faster, or the leader changed: the next look sees.
-        Ok(answer) => tracing::debug!(reason = %answer.reason, "the version did not move"),
-        Err(failure) => tracing::debug!(%failure, "the version did not move"),
+        Ok(answer) => {
+            tracing::debug!(reason = %answer.reason, "the logical version was not activated")
+        }
+        Err(failure) => tracing::debug!(%failure, "the logical version was not activated"),
     }
 }
 
@@ -76,7 +79,7 @@ async fn note(core: &Core, wanted: u32) {
         .note_versions(board.active(), wanted)
         .await;
     if let Err(error) = noted {
-        tracing::warn!(%error, "the logical version could not be noted");
+        tracing::warn!(%error, "could not persist the logical version");
     }
 }
 

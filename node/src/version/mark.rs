@@ -1,5 +1,4 @@
-//! The mark of a data directory, as a node uses it: whether it may start there, asked before anything is written, and how the mark
-//! rises.
+//! The data directory's version marker: checked at startup before anything is written, and raised during an upgrade.
 
 use super::{EARLIEST, VersionBoard};
 use imprint_raft::disk::{Io, offloaded};
@@ -84,7 +83,7 @@ pub async fn note(
     let written = written.and_then(|written| written);
     written.map_err(|error| format!("{FILE_NAME}: {error}"))?;
     let Mark { active, noted } = next;
-    tracing::info!(active, noted, "the disk is marked with the logical version");
+    tracing::info!(active, noted, "persisted the logical version");
     board.noted(next);
     Ok(())
 }

@@ -1,27 +1,26 @@
-//! Which logical version the cluster runs, and what that allows.
+//! The cluster's logical version and the features that it enables.
 //!
-//! A logical version is a number in the controller's state. A binary runs clusters of the versions [`EARLIEST`] to [`LATEST`];
-//! a newer one brings features, and what an older binary could not read (a command, a record, a field that changes a meaning)
-//! is written only once its feature is active. So any two binaries whose ranges overlap may share a cluster, and a roll-back to
-//! the older one is possible until the version moves.
+//! The logical version is a number in the controller's state. A binary supports [`EARLIEST`] to [`LATEST`]. Anything
+//! that an older binary could not read (a command, a record, a field that changes a meaning) is written only once its
+//! feature is active. So binaries whose ranges overlap can share a cluster, and a rollback is possible until the
+//! version advances.
 //!
-//! How it moves ([`step`], carried out by [`driver`] on the controller's leader):
+//! An upgrade is decided by [`crate::controller::version_step`] and driven by [`crate::tasks::version`]:
 //!
-//! 1. Every member is known, lives, and says with its pings that it can run the next version: the leader says with its own that
-//!    it wants that version noted.
-//! 2. Every node notes it on its disk ([`mark`]), before anything of that version can reach it; from then on an older binary
-//!    refuses to start there. It says so with its pings.
-//! 3. When all have: one replicated command puts the version in force, with the features that it brings.
+//! 1. Every member is registered, alive, and reports in its pings that it supports the next version. The controller's
+//!    leader then requests that version in its own pings.
+//! 2. Every node persists it ([`mark`]) before any data of that version can arrive, and reports that. From then on an
+//!    older binary refuses to start there.
+//! 3. When all have, one replicated command activates the version and its features.
 //!
-//! An empty directory that joins notes the version in force before it hears anything of the cluster's logs.
+//! A node that joins with an empty directory persists the active version before it receives any log entry.
 //!
-//! A node that lost its volume in the midst of an upgrade would hold the version up that lets it come back. So the version moves
-//! without it once an operator asks for the replacement, and what comes back on an empty directory is marked as above.
+//! A node that lost its volume during an upgrade would block the version that lets it rejoin. So once an operator
+//! requests the replacement, the version advances without it. A node with a lower `cluster.max_version` blocks the
+//! upgrade for all.
 //!
-//! A node that is configured to stay below a version (`cluster.max_version`) holds it up for all.
-//!
-//! What a node can run is never part of the replicated state: binaries of two versions would keep different states.
-//! This module must not know topics.
+//! Supported versions are never part of the replicated state, since different binaries would then diverge. This module
+//! knows no topics.
 
 pub mod mark;
 
@@ -83,13 +82,13 @@ pub const FEATURES: &[Feature] = &[
         name: REPLICATION_COMPRESSION,
         since: 2,
         always: false,
-        about: "batches are compressed on their way between nodes, where that makes them smaller",
+        about: "batches are compressed for replication, where that makes them smaller",
     },
     Feature {
         name: CONSUMER_GROUPS,
         since: 2,
         always: true,
-        about: "members share a topic's partitions, and what they have read is kept in the cluster",
+        about: "consumer groups: partition assignment and committed offsets",
     },
     Feature {
         name: IDEMPOTENT_PRODUCERS,

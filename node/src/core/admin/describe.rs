@@ -87,7 +87,7 @@ impl Admin {
             let lags = replica.reachable && replica.end_offset < end;
             let is_well = replica.error.is_empty() && replica.damaged.is_empty();
             if is_well && lags && room.level == SpaceLevel::Full {
-                replica.error = "its disk has no room".to_owned();
+                replica.error = "out of disk space".to_owned();
             }
         }
     }
@@ -154,7 +154,7 @@ impl Admin {
         let look = self.retention.look(group, replica, retention, now).await;
         let next = look.map_or_else(
             |error| NextDeletion {
-                why_not: format!("the log can't be looked at: {error}"),
+                why_not: format!("the log can't be inspected: {error}"),
                 ..NextDeletion::default()
             },
             |decision| decision.next,

@@ -1,8 +1,8 @@
-//! Moving the start of partitions up on request.
+//! Advances the log start offset of partitions on request.
 //!
-//! The leader decides, because only it knows the commit point: a start above it could pass messages
-//! that are still being acknowledged. What is asked for by time or count becomes an offset there.
-//! Carrying a trim out twice changes nothing more, so an answer that got lost is asked for again.
+//! The leader decides, because only it knows the commit offset: a start above it could skip messages that are still
+//! being acknowledged. It also resolves a time or a count to an offset. A trim is idempotent, so it is retried when the
+//! response is lost.
 
 use super::Admin;
 use crate::{
@@ -163,7 +163,7 @@ fn check_given(before: Option<&v1::Position>) -> Result<(), Failure> {
     if before.is_some_and(|before| before.at.is_some()) {
         return Ok(());
     }
-    let problem = "has to be given";
+    let problem = "is required";
     Err(Failure::field(Reason::InvalidArgument, "before", problem))
 }
 

@@ -1,13 +1,10 @@
-//! Are all replicas the same? Digests of every replica up to the lowest commit point, compared.
+//! Compares the digests of all replicas up to their lowest commit offset.
 //!
-//! The comparison is online: replicas go on appending above the point. With a replica that can't be asked now it is
-//! incomplete: neither equality nor a difference was shown.
+//! The comparison is online: appends continue above that offset. If a replica is unreachable, the result is incomplete.
 //!
-//! Replicas delete trimmed segments each in its own time. So what is compared begins at the highest
-//! start among them: the segments from there on must be the same, one by one.
-//!
-//! A log with a state is cut by each replica's own snapshots, so segments of one begin where another one's don't. There the
-//! batches from the highest start on are compared, wherever segments end.
+//! Replicas delete trimmed segments independently, so segments are compared one by one from the highest log start
+//! offset. Internal topics are truncated by each replica's own snapshots and have different segment boundaries; there
+//! the batches are compared.
 
 use super::Admin;
 use crate::{

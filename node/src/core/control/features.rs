@@ -1,4 +1,4 @@
-//! What the cluster's logical version is, what each feature's state is, and what holds them up.
+//! The cluster's logical version, the state of each feature, and what blocks an upgrade.
 
 use super::{Control, refusal};
 use crate::{
@@ -106,7 +106,7 @@ impl Control {
         let status = self.features_status();
         let blocked = match status.blocked_by.is_empty() {
             true => String::new(),
-            false => format!("; held up: {}", status.blocked_by.join(", ")),
+            false => format!("; blocked by: {}", status.blocked_by.join(", ")),
         };
         let message = format!(
             "feature {name} is not active, the cluster runs logical version {}{blocked}: see `imprint cluster features`",

@@ -1,8 +1,8 @@
-//! Replacing the volume of a node that lost it.
+//! Replaces a node's lost volume.
 //!
-//! A node that answers has lost nothing, so both the node that is asked and the controller's leader refuse while it lives. What
-//! happens to its replicas is told before anything is done: where they were the only ones their data is lost, and the others
-//! come back once every other voter can say how it voted.
+//! Both the node that receives the request and the controller's leader refuse while that node is alive. The response
+//! lists the consequences first: partitions with no other replica lose their data, and the rest recover once every
+//! other voter can report its vote.
 
 use super::{Control, features::LOOK_EVERY, refusal};
 use crate::{
@@ -127,8 +127,8 @@ impl Control {
             return Ok(());
         }
         let message = format!(
-            "node {node} answers node {}: only a node that is down can have lost its volume. Stop it first; a node that was \
-             just killed counts as alive for some seconds",
+            "node {node} is reachable from node {}: only the volume of a node that is down can be replaced. Stop it first; a \
+             node that was just killed counts as alive for a few seconds",
             self.node.node_id()
         );
         Err(Failure::new(Reason::NodeAlive, message))

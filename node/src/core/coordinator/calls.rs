@@ -1,4 +1,4 @@
-//! The calls about groups, as they are passed on.
+//! The encoding of forwarded consumer group requests.
 
 use crate::failure::{Failure, Reason};
 use bytes::Bytes;
@@ -23,12 +23,12 @@ macro_rules! calls {
             }
 
             pub fn decode(method: u32, request: Bytes) -> Result<Self, Failure> {
-                let unreadable = |error| Failure::internal(format!("a call about a group can't be read: {error}"));
+                let unreadable = |error| Failure::internal(format!("a consumer group request can't be decoded: {error}"));
                 match method {
                     $($number => <$request>::decode(request).map(Self::$name).map_err(unreadable),)*
                     other => Err(Failure::new(
                         Reason::Unsupported,
-                        format!("call {other} about groups is not known to this node"),
+                        format!("this node does not support consumer group method {other}"),
                     )),
                 }
             }

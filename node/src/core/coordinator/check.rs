@@ -1,4 +1,4 @@
-//! What requests about groups may hold. Everything behind this may rely on it.
+//! Validates consumer group requests. Later stages rely on these checks.
 
 use crate::{
     controller::settings,
@@ -32,7 +32,7 @@ fn within(
     let (least, most) = allowed.into_inner();
     Err(invalid(
         field,
-        format!("{length} bytes long; allowed: {least}..={most}"),
+        format!("{length} bytes long; allowed: {least} to {most}"),
     ))
 }
 
@@ -42,7 +42,7 @@ fn count(field: &str, count: usize, least: usize, most: usize) -> Result<(), Fai
     }
     Err(invalid(
         field,
-        format!("{count} entries; allowed: {least}..={most}"),
+        format!("{count} entries; allowed: {least} to {most}"),
     ))
 }
 
@@ -67,7 +67,8 @@ pub(super) fn join(request: &v1::JoinGroupRequest) -> Result<(), Failure> {
     let session = session_ms(request);
     if !SESSION_MS.contains(&session) {
         let (least, most) = SESSION_MS.into_inner();
-        let problem = format!("{session} is not in {least}..={most}, nor 0");
+        let problem =
+            format!("{session} is out of range; allowed: {least} to {most}, or 0 for the default");
         return Err(invalid("session_timeout_ms", problem));
     }
     Ok(())
@@ -90,7 +91,8 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
     group(&request.group)?;
     within("member_id", request.member_id.len(), 0..=MAX_ID_BYTES)?;
     if request.member_id.is_empty() && request.generation != 0 {
-        let problem = "has to be given with a generation; without both, the commit is from outside of the group";
+        let problem =
+            "is required with a generation; omit both to commit from outside the consumer group";
         return Err(invalid("member_id", problem));
     }
     count("offsets", request.offsets.len(), 1, MAX_PARTITIONS)?;
@@ -100,7 +102,7 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
         within(&field, offset.metadata.len(), 0..=MAX_METADATA_BYTES)?;
         if !seen.insert((&offset.topic, offset.partition)) {
             let field = format!("offsets[{at}]");
-            let problem = format!("{}/{} is there twice", offset.topic, offset.partition);
+            let problem = format!("{}/{} is listed twice", offset.topic, offset.partition);
             return Err(invalid(&field, problem));
         }
     }
@@ -116,11 +118,11 @@ pub(super) fn seek(request: &v1::SeekGroupRequest) -> Result<(), Failure> {
     group(&request.group)?;
     count("partitions", request.partitions.len(), 0, MAX_PARTITIONS)?;
     if request.partitions.is_empty() && request.topic.is_empty() {
-        let problem = "has to be given where no partitions are";
+        let problem = "is required when no partitions are listed";
         return Err(invalid("topic", problem));
     }
     if request.to.is_none_or(|to| to.at.is_none()) {
-        return Err(invalid("to", "has to be given"));
+        return Err(invalid("to", "is required"));
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! What the coordinators of this node do unasked: take over, let silent members go, follow the topics, forget dead groups,
-//! look how far groups are behind.
+//! The coordinator's periodic work: take over after an election, expire members and idle consumer groups, track topic
+//! changes, and measure lag.
 //!
-//! Nothing runs until a group is used for the first time in the cluster.
+//! Nothing runs until the cluster's first consumer group is used.
 
 use super::{
     Coordinator,
@@ -144,7 +144,7 @@ impl Turn<'_> {
         results.iter().all(|result| match result {
             Ok(_) => true,
             Err(failure) => {
-                tracing::debug!(%failure, "a change of a consumer group was not made");
+                tracing::debug!(%failure, "a consumer group update failed");
                 false
             }
         })
@@ -165,7 +165,7 @@ impl Turn<'_> {
             tracing::info!(
                 group,
                 ?member_ids,
-                "members fell silent and lose their partitions"
+                "consumer group members timed out; rebalancing"
             );
             Command::Leave(LeaveGroup { group, member_ids })
         });
@@ -204,10 +204,7 @@ impl Turn<'_> {
                 group.members.is_empty() && is_expired(group.active_us, after_us, now)
             });
             let delete = dead.map(|(name, group)| {
-                tracing::info!(
-                    group = name,
-                    "nobody has used a group for long: it is forgotten"
-                );
+                tracing::info!(group = name, "deleting an expired consumer group");
                 Command::Delete(DeleteGroup {
                     group: name.clone(),
                     idle_since_us: Some(group.active_us),

@@ -1,4 +1,4 @@
-//! What groups there are, and how each stands.
+//! Lists, describes and deletes consumer groups.
 
 use super::{Coordinator, members::named, no_group, offsets::at_offset, seat::Seat};
 use crate::{

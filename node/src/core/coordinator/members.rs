@@ -1,4 +1,4 @@
-//! Members come, stay and go.
+//! Consumer group membership: join, heartbeat and leave.
 
 use super::{
     Coordinator, check,
@@ -53,7 +53,7 @@ impl Coordinator {
         for name in &request.topics {
             let topic = self.router.find_topic(name, &questions(context)).await?;
             if topic.is_internal() {
-                let message = format!("topic {name:?} is the cluster's own");
+                let message = format!("topic {name:?} is internal");
                 return Err(Failure::new(Reason::InternalTopic, message));
             }
             topics.insert(name.clone(), facts(&topic));

@@ -1,15 +1,14 @@
-//! Calls about consumer groups, from any node to the group's coordinator.
+//! Consumer group requests, from any node to the group coordinator.
 //!
 //! ```text
 //! service ─▶ check ─▶ partition of the groups' topic ─▶ its leader, here or there ─▶ answer
 //! ```
 //!
-//! A call is checked where it comes in and carried out where the log is led that holds the group's state. There `seat` has
-//! what coordinating takes, `members`, `offsets` and `inspect` do it, and `driver` does what nobody asks for: fresh sessions
-//! after a change of leaders, expiry, and what became of topics.
+//! A request is validated where it arrives and served by the leader of the `@groups` partition that stores the consumer
+//! group. `seat` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
+//! work.
 //!
-//! Every call but Delete may be carried out twice without harm, so one whose outcome is unknown is tried again until its
-//! deadline.
+//! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
 
 mod calls;
 mod check;
@@ -328,7 +327,7 @@ impl Coordinator {
         };
         self.router.wait_usable(&topic, context).await?;
         let place = self.group_place(group, context).await?;
-        place.ok_or_else(|| Failure::internal("the topic of consumer groups is gone again"))
+        place.ok_or_else(|| Failure::internal("the @groups topic is missing after its creation"))
     }
 
     /// Has the coordinator carry a call out.
@@ -430,6 +429,6 @@ fn encode(answer: Result<impl Message, Failure>) -> Result<Bytes, Failure> {
 fn no_group(group: &str) -> Failure {
     Failure::new(
         Reason::GroupNotFound,
-        format!("there is no group {group:?}"),
+        format!("there is no consumer group {group:?}"),
     )
 }

@@ -1,4 +1,4 @@
-//! How far groups have read: commit, fetch, seek.
+//! Committed offsets: commit, fetch and seek.
 
 use super::{Coordinator, members::facts, no_group, seat::Seat};
 use crate::{

@@ -1,4 +1,4 @@
-//! The coordinator's seat: a log of groups, and what this node does with it while it leads.
+//! The coordinator's handle on one partition of `@groups`: confirms leadership and proposes commands.
 
 use super::Coordinator;
 use crate::{
@@ -67,7 +67,10 @@ impl Seat {
         let replica = &self.log.replica;
         if !replica.is_leader() {
             self.shard.retire();
-            let message = format!("node {} does not coordinate this group", self.node);
+            let message = format!(
+                "node {} is not the coordinator of this consumer group",
+                self.node
+            );
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
         let (asked, epoch) = (Instant::now(), replica.epoch());
@@ -76,7 +79,7 @@ impl Seat {
             .await
             .map_err(linearize_failure)?;
         if epoch != replica.epoch() {
-            let message = "the leader has changed while it was asked for";
+            let message = "the leader changed during the leadership check";
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
         let mut sessions = self.shard.sessions.lock();

@@ -1,4 +1,4 @@
-//! Finding offsets: where an epoch ended, and what was stamped when.
+//! Offset lookups: the bounds of a log, the end of a leader epoch, and the offset for a timestamp.
 
 use super::Fetch;
 use crate::{
@@ -134,7 +134,7 @@ impl Fetch {
             .forward(node, Op::OffsetForTime, context, Effect::Reads, body)
             .await?;
         let answer = v1::OffsetForTimeResponse::decode(answer).map_err(Failure::internal)?;
-        let missing = || Failure::new(Reason::Internal, format!("node {node} left it out"));
+        let missing = || Failure::new(Reason::Internal, format!("node {node} returned no offset"));
         answer.offsets.into_iter().next().ok_or_else(missing)
     }
 

@@ -1,4 +1,4 @@
-//! Reading committed batches, at once or when there are some.
+//! `Poll`: reads committed batches, with optional long polling.
 //!
 //! Any replica serves, only below its own commit point. The answer holds whole batches as they are
 //! stored, from the one that has the asked offset; nothing is cut or encoded again. What is damaged
@@ -11,7 +11,7 @@
 //! | above commit, ..= end | wait | wait |
 //! | above end | OUT_OF_RANGE | the leader is asked: OUT_OF_RANGE, or wait for this replica |
 //!
-//! A poll that waits costs a task and a few hundred bytes; it takes its share of the read budget when there is something to read.
+//! A long poll costs a task and a few hundred bytes; it draws on the read budget only when there is something to read.
 
 use super::Fetch;
 use crate::{
@@ -369,7 +369,7 @@ impl Fetch {
             _ => Err(Failure::new(
                 Reason::NotConfirmed,
                 format!(
-                    "this replica has not reached the leader's commit point {} in time",
+                    "this replica did not catch up to the leader's commit offset {} in time",
                     leader.commit
                 ),
             )),
@@ -471,7 +471,7 @@ impl Fetch {
         match tokio::time::timeout_at(want.latest, free).await {
             Ok(permit) => Ok(permit),
             Err(_) => {
-                let message = "too many bytes of poll answers are on their way from this node";
+                let message = "too many bytes of poll responses are in flight on this node";
                 Err(Failure::new(Reason::OverloadedBytes, message))
             }
         }
@@ -479,7 +479,7 @@ impl Fetch {
 
     fn closed_meanwhile(&self, found: &Found) -> Failure {
         let (node, group) = (self.node.node_id(), found.group());
-        let message = format!("node {node}'s replica of group {group} was closed");
+        let message = format!("node {node}'s replica of Raft group {group} was closed");
         Failure::new(Reason::ReplicaNotOpen, message)
     }
 }

@@ -1,7 +1,6 @@
-//! Reading one partition on and on: polls that follow each other, each where the one before ended.
+//! A subscription to one partition: consecutive long polls, each from where the last ended.
 //!
-//! So a subscription can do what a poll can: it is served by this node's replica, by another where the bytes here are damaged or
-//! there are none, and it waits at the end for what comes.
+//! Like a poll, it is served by the local replica, or by another if the local one is missing or damaged.
 
 use super::{Fetch, poll::Polled};
 use crate::{

@@ -1,4 +1,4 @@
-//! Identities for producers whose batches are stored once.
+//! Issues ids and epochs to idempotent producers.
 
 use super::Produce;
 use crate::{
@@ -84,7 +84,7 @@ impl Produce {
     async fn fresh_producer_id(&self, context: &CallContext) -> Result<u64, Failure> {
         let ids = tokio::time::timeout_at(context.deadline, self.producer_ids.lock()).await;
         let Ok(mut ids) = ids else {
-            let message = "the deadline passed before the controller had given out ids";
+            let message = "the deadline passed before the controller allocated producer ids";
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         };
         if ids.is_empty() {
@@ -108,7 +108,7 @@ impl Produce {
         if answer.verdict != Verdict::Done {
             return Err(refusal(answer));
         }
-        let missing = || Failure::internal("the controller's answer names no producer");
+        let missing = || Failure::internal("the controller's response has no producer id");
         answer.producer.ok_or_else(missing)
     }
 }

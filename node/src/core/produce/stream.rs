@@ -1,18 +1,17 @@
-//! Batches of one producer to one partition, many of them under way, stored in the order sent.
+//! `SendStream`: pipelined batches from one producer to one partition, appended in order.
 //!
 //! ```text
-//! requests ─▶ Reader: window, permits, admission, lane ─▶ under way, in order ─▶ answer_in_order ─▶ client
+//! requests ─▶ Reader: window, permits, admission, lane ─▶ in flight, in order ─▶ answer_in_order ─▶ client
 //! ```
 //!
-//! Both halves run in one task that outlives the client: what was proposed is finished, and only then its permits are given back.
-//! The reader goes on while less than the window is under way, so the client is slowed down by HTTP/2's flow control.
+//! Both halves run in one task that outlives the client, so proposals complete before their permits are released. The
+//! reader pauses while a full window is in flight, and HTTP/2 flow control passes that backpressure to the client.
 //!
-//! While another node leads, each batch is passed on when the one before is stored. Leadership may come and go between batches;
-//! the stream ends only with a batch that failed. What was read behind that one is dropped, and what was proposed behind it is
-//! not stored: see [`Lane`].
+//! While another node leads, batches are forwarded one at a time. Leadership may change between batches; only a failed
+//! batch ends the stream. Batches after it are dropped, and not stored even if already proposed: see [`Lane`].
 //!
-//! Admission, which hashes the batch, runs in the stream's task: it takes less time than copying the batch out of the connection
-//! did just before, and order needs no care that way.
+//! Admission hashes the batch in the stream's task: that costs less than the copy out of the connection, and preserves
+//! order.
 
 use super::{Produce, admission::acknowledgement};
 use crate::{
@@ -213,7 +212,7 @@ impl Reader {
             .find_for(&request.batch, name, opened.index, &context)
             .await?;
         if found.group() != opened.group() {
-            let message = format!("topic {name:?} was made anew: another stream leads there");
+            let message = format!("topic {name:?} was re-created: open a new stream");
             return Err(Failure::new(Reason::NotReady, message));
         }
         let leads = |replica: &Arc<dyn Replica>| replica.is_leader();

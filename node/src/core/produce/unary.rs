@@ -1,10 +1,10 @@
-//! One batch from a client to the log.
+//! `Send`: appends one batch.
 //!
 //! ```text
 //! SendRequest ─▶ find partition ─▶ size and permits ─▶ at the leader: admission ─▶ propose
 //! ```
 //!
-//! The batch is checked once, on the leader's node; a node that passes it on looks at its size only.
+//! The batch is validated once, on the leader's node; a node that forwards it checks only its size.
 
 use super::{Produce, admission::acknowledgement};
 use crate::{

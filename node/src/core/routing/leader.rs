@@ -1,8 +1,7 @@
-//! To the leader, wherever it is, until the deadline.
+//! Runs a request at the leader, local or remote, with retries until the deadline.
 //!
-//! A try ends in an answer, in a failure that nothing came of (then another try, at the node that
-//! the failure points to, or after a pause at the next one), or in any other failure (then that is
-//! the answer). Which failures are which is `Reason::is_safe_to_retry`, decided where they arise.
+//! An attempt that failed without effect is retried at the hinted leader, or at the next replica after a backoff. Any
+//! other failure is returned. `Reason::is_safe_to_retry` tells them apart.
 
 use super::{FORWARDS_PER_NODE, Router, lookup::Found};
 use crate::{
@@ -73,7 +72,7 @@ impl Router {
                     }
                 }
                 Some(node) => self.pass_on(node, &call).await.and_then(&decode),
-                None => Err(Failure::no_leader(format!("group {}", call.group))),
+                None => Err(Failure::no_leader(self.node.label(call.group))),
             };
             let failure = match result {
                 Ok(answer) => {
@@ -151,7 +150,7 @@ impl Router {
     async fn pass_on(&self, node: NodeId, call: &LeaderCall<'_>) -> Result<Bytes, Failure> {
         if call.context.hops_left == 0 {
             let message = format!(
-                "node {} does not lead group {}",
+                "node {} does not lead Raft group {}",
                 self.node.node_id(),
                 call.group
             );
@@ -172,7 +171,7 @@ impl Router {
     ) -> Result<Bytes, Failure> {
         let left = context.left();
         if left.is_zero() {
-            let message = "the deadline passed before the call was passed on";
+            let message = "the deadline passed before the request was forwarded";
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         }
         let _place = self.forward_place(node, context).await?;
@@ -214,7 +213,7 @@ impl Router {
             Ok(Ok(place)) => Ok(place),
             _ => Err(Failure::new(
                 Reason::OverloadedCalls,
-                format!("too many calls are being passed on to node {node}"),
+                format!("too many forwarded requests are in flight to node {node}"),
             )),
         }
     }
@@ -234,7 +233,7 @@ impl Router {
             Reason::NotLeader | Reason::PeerUnreachable => Failure {
                 reason: Reason::NoLeader,
                 message: format!(
-                    "no leader of {} took the call: {}",
+                    "{} has no leader: {}",
                     self.node.label(group),
                     failure.message
                 ),

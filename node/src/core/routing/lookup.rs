@@ -1,4 +1,4 @@
-//! From names to groups and nodes.
+//! Resolves topics and partitions to Raft groups and nodes.
 
 use super::Router;
 use crate::{
@@ -202,6 +202,6 @@ pub(crate) fn check_not_internal(topic: &str) -> Result<(), Failure> {
         return Ok(());
     }
     let message =
-        format!("topic {topic:?} is the cluster's own: clients can't make, change or write it");
+        format!("topic {topic:?} is internal: clients can't create, change or write to it");
     Err(Failure::new(Reason::InternalTopic, message).with_fact("topic", topic))
 }

@@ -1,4 +1,4 @@
-//! From what a caller calls a position to an offset.
+//! Resolves a client's position to an offset.
 
 use super::leader::read_failure;
 use crate::{

@@ -61,7 +61,7 @@ impl Router {
         deadline: Instant,
     ) -> Result<ReplicaState, Failure> {
         if !replica.is_leader() {
-            let message = format!("node {} does not lead the group", self.node.node_id());
+            let message = format!("node {} is not the leader", self.node.node_id());
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
         if op == Op::ReadIndex {
@@ -176,7 +176,7 @@ impl Router {
         };
         match tokio::time::timeout_at(context.deadline, known).await {
             Ok(Ok(_)) => {}
-            _ => return Err(not_yet("this node has not heard of it".into())),
+            _ => return Err(not_yet("it is not in this node's metadata yet".into())),
         }
         let partitions = all_partitions(topic);
         let waits = partitions.iter().map(|found| self.wait_led(found, context));

@@ -134,7 +134,7 @@ async fn replicas_are_described_and_compared() {
     assert_eq!(replicas.iter().filter(|r| r.reachable).count(), 2);
     let status = cluster.core(1).status("default");
     assert!(!status.ready);
-    assert_eq!(status.not_ready_reason, "no sign of life from node 2");
+    assert_eq!(status.not_ready_reason, "no heartbeat from node 2");
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! How far consumer groups are behind: shown by the node that coordinates a group, and by no other.
+//! Consumer group lag, exported only by the group's coordinator.
 
 use crate::core::Core;
 use prometheus_client::{
@@ -12,8 +12,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     let logs = core.parts.shards.lags();
     let lags = || logs.iter().flat_map(|lags| lags.iter());
     let kind = ConstGauge::new(0i64).metric_type();
-    let help =
-        "Messages between what a consumer group has committed and the partition's commit point";
+    let help = "Consumer group lag in messages; counted from the log start offset where no offset is committed";
     let mut metric = encoder.encode_descriptor("group_lag_messages", help, None, kind)?;
     for lag in lags() {
         let messages = i64::try_from(lag.messages).unwrap_or(i64::MAX);

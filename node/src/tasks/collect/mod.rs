@@ -1,4 +1,4 @@
-//! Gauges that mirror the node's state, read when the page is asked for.
+//! Gauges that mirror the node's state, read at scrape time.
 
 mod lag;
 mod process;
@@ -110,17 +110,17 @@ impl NodeCollector {
         let gauges: [(&str, &str, Read); 7] = [
             (
                 "partition_start_offset",
-                "First kept offset of this node's replica",
+                "Log start offset of this node's replica",
                 |r| r.start,
             ),
             (
                 "partition_commit_offset",
-                "First offset not committed, as this node's replica knows",
+                "High watermark (first uncommitted offset) of this node's replica",
                 |r| r.commit,
             ),
             (
                 "partition_end_offset",
-                "First unwritten offset of this node's replica",
+                "Log end offset of this node's replica",
                 |r| r.end,
             ),
             ("partition_bytes", "Bytes of this node's replica", |r| {
@@ -133,7 +133,7 @@ impl NodeCollector {
             ),
             (
                 "partition_producers",
-                "Idempotent producers that this node's replica remembers",
+                "Idempotent producers tracked by this node's replica",
                 |r| r.producers,
             ),
             (
@@ -188,17 +188,17 @@ impl Collector for NodeCollector {
             ),
             (
                 "disk_total_bytes",
-                "Bytes of that disk in all",
+                "Size of the disk of the data directory, bytes",
                 disk.total_bytes,
             ),
             (
                 "disk_state",
-                "0 room enough, 1 below the soft floor, 2 below the hard floor or a write found no space",
+                "0 enough disk space, 1 below the soft floor, 2 below the hard floor or out of space",
                 disk.level as u64,
             ),
             (
                 "disk_soft_floor_bytes",
-                "Free bytes below which this node gives leadership away and refuses writes",
+                "Free bytes below which this node transfers leadership and refuses writes",
                 disk.soft_bytes,
             ),
             (
@@ -208,25 +208,25 @@ impl Collector for NodeCollector {
             ),
             (
                 "disk_waiting",
-                "Logs and files of this node that wait for room on the disk",
+                "Logs and files of this node waiting for disk space",
                 core.parts.room.waiting(),
             ),
             (
                 "disk_slow",
-                "1 while a write or sync has been under way for too long",
+                "1 while a write or sync has been in flight for too long",
                 u64::from(disk.slow),
             ),
             (
                 "damaged_ranges",
-                "Ranges of offsets that are damaged here and wait for their repair",
+                "Damaged offset ranges on this node awaiting repair",
                 damaged,
             ),
             (
                 "replicas_down",
-                "Replicas that are closed because of damage until they were repaired",
+                "Replicas that have stopped, or are closed until their damage is repaired",
                 down,
             ),
-            ("peers_alive", "Other nodes that give a sign of life", alive),
+            ("peers_alive", "Other nodes that are reachable", alive),
             (
                 "controller_leader",
                 "1 on the node that leads the controller",
@@ -239,7 +239,7 @@ impl Collector for NodeCollector {
             ),
             (
                 "logical_version",
-                "The cluster's logical version, as this node has noted it",
+                "The cluster's logical version, as persisted on this node",
                 u64::from(core.parts.versions.active()),
             ),
             (
@@ -249,7 +249,7 @@ impl Collector for NodeCollector {
             ),
             (
                 "read_bytes_in_flight",
-                "Bytes of batches being read or on their way to clients",
+                "Bytes of batches being read or sent to clients",
                 core.read_bytes_in_flight(),
             ),
         ];

@@ -1,4 +1,4 @@
-//! Memory and open files of this process, as the kernel tells; nothing where it doesn't.
+//! Memory and open files of this process, where the kernel reports them.
 
 /// Bytes of memory that the process holds.
 pub fn resident_bytes() -> Option<u64> {

@@ -3,19 +3,13 @@
 //!
 //! Nothing runs until the cluster's first consumer group is used.
 
-use super::{
-    Coordinator,
-    inspect::{age_ms, lag},
-    members::facts,
-    offsets::at_offset,
-    seat::Seat,
-};
+use super::{Coordinator, members::facts, seat::Seat};
 use crate::{
     config::DEFAULT_LISTENER,
     consumer_groups::{
         Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, Lag, LeaveGroup, TICK,
     },
-    controller::{ControllerState, TopicRecord},
+    controller::ControllerState,
     core::routing::{
         lookup::{Found, all_partitions},
         query::QUESTIONS_AT_A_TIME,
@@ -24,6 +18,7 @@ use crate::{
     retention::is_expired,
 };
 use futures_util::{StreamExt, future::join_all, stream};
+use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -221,9 +216,12 @@ impl Turn<'_> {
             let groups = state.groups().iter();
             let slots = groups.flat_map(|(name, group)| {
                 let group_name: Arc<str> = name.as_str().into();
-                let slots = group.slots().filter_map(|(topic, of, partition, slot)| {
-                    let next_offset = slot.committed.as_ref()?.next_offset;
-                    Some((topic.to_owned(), of.topic_id, partition, next_offset))
+                let slots = group.slots().map(|(topic, of, partition, slot)| {
+                    let next_offset = slot
+                        .committed
+                        .as_ref()
+                        .map(|committed| committed.next_offset);
+                    (topic.to_owned(), of.topic_id, partition, next_offset)
                 });
                 slots.map(move |slot| (Arc::clone(&group_name), slot))
             });
@@ -244,55 +242,28 @@ impl Turn<'_> {
     async fn lag(
         &self,
         group: Arc<str>,
-        (topic, topic_id, partition, next_offset): (String, u64, u32, u64),
+        (topic, topic_id, partition, next_offset): (String, u64, u32, Option<u64>),
     ) -> Option<Lag> {
-        let state = self.coordinator.node.controller();
-        let of = state.topics.get(&topic)?;
-        if of.topic_id != topic_id || partition as usize >= of.partitions.len() {
-            return None;
-        }
-        let (messages, age_ms) = self.lag_of(of, partition, next_offset).await?;
+        let partition = v1::GroupPartition {
+            topic,
+            partition,
+            next_offset,
+            ..v1::GroupPartition::default()
+        };
+        let mut context = CallContext::new(DEFAULT_LISTENER, PATIENCE);
+        // A partition without a leader must not delay the figures of the others.
+        context.patience = Some(Instant::now());
+        let described = self
+            .coordinator
+            .with_lag(topic_id, partition, &context)
+            .await;
         Some(Lag {
             group,
-            topic: topic.into(),
-            partition,
-            messages,
-            age_ms,
+            topic: described.topic.into(),
+            partition: described.partition,
+            messages: described.lag_messages?,
+            age_ms: described.lag_ms?,
         })
-    }
-
-    async fn lag_of(
-        &self,
-        topic: &Arc<TopicRecord>,
-        partition: u32,
-        next_offset: u64,
-    ) -> Option<(u64, u64)> {
-        let found = Found {
-            topic: Arc::clone(topic),
-            index: partition,
-        };
-        let now_us = self.coordinator.clock.now_micros();
-        if let Some(replica) = self.coordinator.node.replica(found.group()) {
-            let log = replica.offsets();
-            let first = next_offset.max(log.start);
-            let stamp = match first < log.commit {
-                true => replica.stamp_at(first).await.ok()?,
-                false => None,
-            };
-            return Some((
-                lag(Some(next_offset), log.start, log.commit),
-                age_ms(stamp, now_us),
-            ));
-        }
-        let context = CallContext::new(DEFAULT_LISTENER, PATIENCE);
-        let place = self
-            .coordinator
-            .router
-            .place_of(&found, at_offset(next_offset), false, &context)
-            .await
-            .ok()?;
-        let messages = lag(Some(next_offset), place.start, place.commit);
-        Some((messages, age_ms(place.stamp_us, now_us)))
     }
 }
 

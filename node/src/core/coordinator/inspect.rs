@@ -16,12 +16,12 @@ use std::{ops::Bound, sync::Arc};
 pub(super) const PAGE_SIZE: usize = 1000;
 
 /// What is still to be read, from a group's offset and where the log stands.
-pub(super) fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
+fn lag(next_offset: Option<u64>, start: u64, commit: u64) -> u64 {
     commit.saturating_sub(next_offset.unwrap_or(start).max(start))
 }
 
 /// Age of a message with that stamp.
-pub(super) fn age_ms(stamp_us: Option<u64>, now_us: u64) -> u64 {
+fn age_ms(stamp_us: Option<u64>, now_us: u64) -> u64 {
     stamp_us.map_or(0, |stamp| now_us.saturating_sub(stamp) / 1000)
 }
 
@@ -130,8 +130,8 @@ impl Coordinator {
         })
     }
 
-    /// Adds how the log stands; what can't be asked stays unset.
-    async fn with_lag(
+    /// Adds the log's bounds and the lag, for `DescribeGroup` and the metrics alike. They stay unset if the leader is unreachable.
+    pub(super) async fn with_lag(
         &self,
         topic_id: u64,
         mut partition: v1::GroupPartition,

@@ -557,3 +557,37 @@ async fn seven_restarts_without_leaving_end_in_one_member_with_everything() {
     }
     assert_eq!(describe(&core).await.members.len(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_lag_metric_equals_describe_where_no_offset_is_committed() {
+    let cluster = cluster(3).await;
+    let core = cluster.core(1);
+    for partition in 0..3 {
+        let request = v1::SendRequest {
+            partition,
+            ..send(batch(10))
+        };
+        core.send(request, &context()).await.expect("sent");
+    }
+    assert_eq!(committed(&core, commit("", 0, 0, 4)).await, "");
+    tokio::time::sleep(Duration::from_secs(11)).await;
+
+    let shards = (1..=3).flat_map(|node| cluster.core(node).parts.shards.lags());
+    let mut exported: Vec<_> = shards
+        .flat_map(|lags| lags.to_vec())
+        .map(|lag| (lag.partition, Some(lag.messages)))
+        .collect();
+    exported.sort_unstable();
+    assert_eq!(exported, [(0, Some(6)), (1, Some(10)), (2, Some(10))]);
+
+    let request = v1::DescribeGroupRequest { group: "g".into() };
+    let group = core
+        .describe_group(request, &context())
+        .await
+        .expect("described");
+    let described = group
+        .partitions
+        .iter()
+        .map(|p| (p.partition, p.lag_messages));
+    assert_eq!(described.collect::<Vec<_>>(), exported);
+}

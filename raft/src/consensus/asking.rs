@@ -1,4 +1,4 @@
-//! Asking another node how replicas of some groups stand there.
+//! Queries another node for the state of its replicas.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

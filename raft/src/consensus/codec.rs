@@ -190,22 +190,22 @@ mod entry_kind {
 pub(crate) enum CodecError {
     #[error("the message can't be decoded: {0}")]
     Envelope(#[from] EnvelopeError),
-    #[error("entry {index} stands where entry {expected} belongs")]
+    #[error("found entry {index}, expected entry {expected}")]
     OutOfPlace { index: u64, expected: u64 },
     #[error("index {0} is the last there is: nothing can follow it")]
     LastIndex(u64),
     #[error("entry {index} has kind {kind}, which this version doesn't know")]
     UnknownEntryKind { index: u64, kind: u8 },
-    #[error("entry {index} holds a batch that doesn't check: {source}")]
+    #[error("entry {index} holds a batch that fails validation: {source}")]
     Batch {
         index: u64,
         source: imprint_proto::batch::BatchError,
     },
-    #[error("entry {index} holds a membership that doesn't check: {source}")]
+    #[error("entry {index} holds a membership that fails validation: {source}")]
     Membership { index: u64, source: MembershipError },
     #[error("entry {index} holds a trim of {len} bytes, expected 8")]
     Trim { index: u64, len: usize },
-    #[error("entry {index} holds settings that don't check: {source}")]
+    #[error("entry {index} holds settings that fail validation: {source}")]
     Settings { index: u64, source: EnvelopeError },
     #[error("append reply has result {0}, which this version doesn't know")]
     UnknownResult(u8),

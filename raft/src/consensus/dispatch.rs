@@ -134,7 +134,7 @@ impl RaftDispatcher {
         // a second.
         let is_new = |entry: &Entry| carries_batch(entry) && !group.holds(&entry.log_id);
         if group.has_no_room() && request.entries.iter().any(is_new) {
-            return reply.error(status::NOT_READY, "the disk has no room for data");
+            return reply.error(status::NOT_READY, "the disk is full");
         }
         let lacks = |entry: &&Entry| is_damaged(entry) && !group.holds(&entry.log_id);
         if let Some(entry) = request.entries.iter().find(lacks) {
@@ -144,7 +144,7 @@ impl RaftDispatcher {
             );
             reply.error(status::NOT_READY, &reason);
             *group.held_up.lock() = format!(
-                "{reason}: it goes on from offset {} once a replica has it again, or once its whole segment is trimmed",
+                "{reason}: replication resumes at offset {} once a replica has it again, or once its whole segment is trimmed",
                 group.journal().next_offset()
             );
             return;
@@ -180,7 +180,7 @@ impl RaftDispatcher {
             if let Err(refused) = fresh.push(request, reply) {
                 refused
                     .1
-                    .error(status::NOT_READY, "the lane ended; send again");
+                    .error(status::NOT_READY, "the replication stream ended; retry");
             }
             lanes.open.insert(key, fresh);
         }
@@ -196,7 +196,7 @@ impl RaftDispatcher {
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
         if group.may_not_vote() {
-            let reason = "this replica may lack what it acknowledged and votes for nobody";
+            let reason = "this replica may have lost acknowledged entries and does not vote";
             return reply.error(status::NOT_READY, reason);
         }
         tokio::spawn(async move {

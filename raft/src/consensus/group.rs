@@ -20,11 +20,11 @@ use openraft::{Raft, ServerState};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::fitness::Fitness;
 use super::freshness::Heard;
+use super::integrity::fitness::Fitness;
+use super::integrity::prove::Disputes;
 use super::keeper::KeeperTask;
 use super::machine::GroupMachine;
-use super::prove::Disputes;
 use super::snapshot::SnapshotFiles;
 use super::store::{Installing, OnDamage};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
@@ -56,7 +56,7 @@ pub struct Proposed {
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     /// Nothing was appended; ask the leader.
-    #[error("this replica does not lead the group; leader: {leader:?}")]
+    #[error("this replica is not the leader; leader: {leader:?}")]
     NotLeader { leader: Option<NodeId> },
     /// Nothing was appended: the next offset is another than the one asked for.
     #[error("expected the next offset to be {expected}, it is {next}")]
@@ -68,10 +68,10 @@ pub enum ProposeError {
     #[error("the append refused the batch: {0}")]
     Refused(String),
     /// Nothing was appended: a trim may only take what is committed.
-    #[error("can't trim up to {upto}: committed are the offsets {start}..{commit}")]
+    #[error("can't trim up to offset {upto}: the committed offsets are {start}..{commit}")]
     TrimAboveCommit { upto: u64, start: u64, commit: u64 },
     /// Nothing was appended: the disk has no room for data.
-    #[error("the disk has no room for data")]
+    #[error("the disk is full")]
     NoRoom,
     /// The batch may or may not be in the log.
     #[error("the outcome is unknown: {0}")]
@@ -84,7 +84,7 @@ pub enum ProposeError {
 /// Why a linearizable read can't be served here.
 #[derive(Debug, thiserror::Error)]
 pub enum LinearizeError {
-    #[error("this replica does not lead the group; leader: {leader:?}")]
+    #[error("this replica is not the leader; leader: {leader:?}")]
     NotLeader { leader: Option<NodeId> },
     #[error("leadership could not be confirmed within the deadline")]
     Timeout,
@@ -353,7 +353,7 @@ impl Group {
     /// The caller owns the deadline; when it passes, the trim may still happen.
     pub async fn trim(&self, upto: u64, deadline: Instant) -> Result<u64, ProposeError> {
         if self.keeps_state {
-            let reason = "this log goes with the snapshots of its state".into();
+            let reason = "this log is compacted by snapshots and cannot be trimmed".into();
             return Err(ProposeError::Refused(reason));
         }
         let (start, commit) = (self.journal.start_offset(), self.commit_offset());

@@ -18,21 +18,21 @@ use openraft::{Config, Raft};
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
-use super::bootstrap::Bootstrap;
 use super::catchup::CatchUpLimit;
-use super::fitness::Fitness;
 use super::freshness::Heard;
 use super::group::{Group, Sleep};
+use super::integrity::fitness::Fitness;
+use super::integrity::reopen::Missed;
+use super::integrity::suspect::Suspects;
 use super::keeper;
 use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
+use super::membership::bootstrap::Bootstrap;
+use super::membership::renewal::Renewal;
 use super::network::GroupNetwork;
-use super::renewal::Renewal;
-use super::reopen::Missed;
 use super::repair::{ANSWERS_AT_A_TIME, Down, DownGroup, Patient, RepairCounts, RepairStats};
 use super::settings::{GroupsConfig, raft_config};
 use super::snapshot::{Owner, producer_tables};
 use super::store::{Installing, LogStore, OnDamage};
-use super::suspect::Suspects;
 use super::turns::Turns;
 use crate::causes::with_causes;
 use crate::disk::Io;
@@ -352,7 +352,7 @@ impl Groups {
             resumed => resumed?,
         };
         if journal.lacks_producers() {
-            let reason = "what producers wrote last lies in a hole of its log".to_owned();
+            let reason = "its producer state depends on a damaged range of its log".to_owned();
             return Err(self.keep_down(again, Patient::Journal(journal), reason));
         }
         let (keeps_state, files) = (machine.keeps_state(), machine.files());

@@ -7,7 +7,7 @@
 //! Invariants:
 //! * A lane's requests reach openraft in arrival order, and each is answered exactly once.
 //! * When openraft ends a stream early (a conflict, a higher vote), the requests that were already
-//!   behind it are refused: their predecessor was. Later ones go through a new stream.
+//!   queued after it are refused: their predecessor was. Later ones go through a new stream.
 //! * Memory is bounded by the transport's in-flight caps, since a replier holds its permit.
 //! * A lane that has been idle for [`LANE_IDLE`] ends, so dead connections leave nothing behind.
 
@@ -73,7 +73,7 @@ async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, 
     }
     requests.close();
     while let Some((_, reply)) = requests.recv().await {
-        reply.error(status::NOT_READY, "the lane ended; send again");
+        reply.error(status::NOT_READY, "the replication stream ended; retry");
     }
 }
 
@@ -90,7 +90,7 @@ fn unless_forked(
     }
     reply.error(
         status::NOT_READY,
-        "this replica's log contradicts the leader's and is being cut",
+        "this replica's log has diverged from the leader's and is being truncated",
     );
     None
 }

@@ -1,11 +1,10 @@
-//! What keeps a replica's log short: a snapshot when one is due, then purging what it covers.
+//! Log compaction: takes a snapshot when one is due, then purges the entries that it covers.
 //!
-//! One task per replica. It is told when a trim was applied or when a state has grown, and it looks once at the start, for
-//! what a stop in between left undone: a snapshot without its purge, or a purge without its record.
+//! One task per replica. It runs when a trim is applied or the state has grown, and once at start-up to finish
+//! interrupted work: a snapshot without its purge, or a purge without its record.
 //!
-//! openraft purges no further than the last snapshot that its core knows of, so the task waits for the core to know. It never
-//! decides how far: [`super::machine`] says so. A purge that a lagging follower's replication holds up is done by
-//! openraft later.
+//! openraft purges only up to the last snapshot that its core knows, so the task waits for that. [`super::machine`]
+//! decides how far to purge. openraft defers a purge while a lagging follower still needs the entries.
 
 use std::time::Duration;
 

@@ -1,11 +1,11 @@
-//! Many proposals of one proposer under way, stored in the order in which they were submitted.
+//! Pipelined proposals: one proposer has many in flight, and they are stored in submission order.
 //!
-//! [`Group::propose`] waits for each outcome, and tries again where leadership only had to be renewed. Here submitting and
-//! waiting are apart, so a proposal must not be tried again behind its successors, nor may they be stored without it.
+//! [`Group::propose`] waits for each outcome and retries after renewing the lease. A lane submits without waiting, so a
+//! proposal must not be retried after its successors, nor may they be stored without it.
 //!
 //! Invariants:
-//! * All proposals of a lane belong to one leadership, by its term: one that comes after its end appends nothing.
-//! * Once one of them isn't taken into the log, none behind it is: see [`Row`].
+//! * All proposals of a lane belong to one term; once that term is over, they append nothing.
+//! * Once a proposal is rejected, so are all later ones: see [`Row`].
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -250,7 +250,7 @@ impl GroupMachine {
             return Ok(());
         }
         if !ends_there {
-            tracing::warn!(group = journal.group(), cut = %snap.last, "an installation that was cut off is finished");
+            tracing::warn!(group = journal.group(), cut = %snap.last, "completing an interrupted snapshot installation");
         }
         journal.install_cut(snap.cut()).await?;
         journal.note_stamp(snap.last_stamp_us);

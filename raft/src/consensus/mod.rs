@@ -1,7 +1,7 @@
 //! Raft over segments: openraft's storage, state machine and network on top of the journal and the
 //! internal RPC, and the registry of all groups of a node.
 //!
-//! One [`Group`] is one replica of one Raft group. The way of a batch through it:
+//! One [`Group`] is one replica of one Raft group. A batch's path through it:
 //!
 //! ```text
 //! propose ─▶ openraft core ─▶ store::append (stamps) ─▶ journal ─▶ log reader ─▶ network ─▶ peers
@@ -17,45 +17,42 @@
 //! This module must not know gRPC, topics, or how a segment looks on disk.
 
 mod asking;
-mod bootstrap;
 mod catchup;
 pub(crate) mod codec;
 mod dispatch;
-mod fitness;
 mod freshness;
 mod group;
 mod groups;
 mod inbound;
+mod integrity;
 mod keeper;
 mod lane;
 mod machine;
-mod names;
+mod membership;
 mod network;
-mod prove;
 mod quiesce;
-pub(crate) mod renewal;
-mod reopen;
 pub(crate) mod repair;
 mod runtime;
-mod scrub;
 mod settings;
 pub(crate) mod snapshot;
 mod store;
-pub(crate) mod suspect;
 mod turns;
 pub(crate) mod types;
 
 #[cfg(test)]
 mod tests;
 
+pub(crate) use integrity::suspect;
+pub(crate) use membership::renewal;
+
 pub use dispatch::RaftDispatcher;
 pub use group::{Group, LinearizeError, ProposeError, Proposed};
 pub use groups::{GroupSpec, Groups, NewGroupsError, OpenGroupError};
+pub use integrity::scrub::ScrubConfig;
 pub use lane::{Lane, Submitted};
 pub use machine::{Machine, NoMachine};
-pub use renewal::RenewError;
+pub use membership::renewal::RenewError;
 pub use repair::{DownGroup, RepairCounts};
 pub use runtime::seed_this_thread;
-pub use scrub::ScrubConfig;
 pub use settings::GroupsConfig;
 pub use types::ReplicaNode;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft::{Config, SnapshotPolicy};
 
-use super::scrub::ScrubConfig;
+use super::integrity::scrub::ScrubConfig;
 
 /// Timing and limits that all groups of a node share.
 #[derive(Debug, Clone)]

@@ -97,7 +97,7 @@ imprint_proto::envelope! {
 /// Why the bytes of a snapshot are not understood.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
-    #[error("it does not check: {0}")]
+    #[error("it fails validation: {0}")]
     Envelope(#[from] envelope::EnvelopeError),
     #[error("{0}")]
     Membership(#[from] super::types::MembershipError),
@@ -461,7 +461,7 @@ impl SnapshotFiles {
         let data = parent(parent(&self.dir)?)?;
         let what = format!("group-{:020}-{name}", self.owner.group);
         let to = Quarantine::undated(&*self.disk, data).set_aside(path, &what)?;
-        tracing::warn!(group = self.owner.group, to = %to.display(), "a damaged snapshot is set aside");
+        tracing::warn!(group = self.owner.group, to = %to.display(), "quarantined a damaged snapshot");
         Ok(())
     }
 }

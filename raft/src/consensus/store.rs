@@ -7,7 +7,7 @@
 //! * A vote or a truncation waits for the appends before it, so that storage I/O is one sequence.
 //! * `purge` records a position and deletes nothing that no trim has passed: openraft calls it up to
 //!   a snapshot's last entry right after an install.
-//! * openraft hands an append over that follows on a snapshot whose installation is still under way:
+//! * openraft hands an append over that follows on a snapshot whose installation is still in progress:
 //!   it waits here.
 //! * Opening reads no sealed segment: terms come from the control log.
 //! * What is reported as committed is never ahead of the journal: the journal clamps it at open.

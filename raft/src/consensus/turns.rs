@@ -1,6 +1,7 @@
-//! Who may open, close or drop a replica: one at a time for each group, and nobody beside who stops them all.
+//! Locks for opening, closing and dropping replicas: one per Raft group, and an exclusive one for shutdown.
 //!
-//! Why not one at a time for the whole node? After a kill each opening syncs what it found, and a node may have thousands.
+//! One lock for the node would be too slow: after a crash every open syncs its files, and a node may have thousands of
+//! replicas.
 
 use tokio::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 

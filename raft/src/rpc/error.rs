@@ -100,7 +100,7 @@ pub enum RpcError {
     },
     /// The peer answered, but this node had no room for the answer: callers hold too many that they haven't taken.
     #[error(
-        "the reply of {peer} to {method}, {bytes} bytes, found no room: {held} of {limit} are held"
+        "the reply of {peer} to {method}, {bytes} bytes, exceeds the memory budget: {held} of {limit} are held"
     )]
     ReplyDropped {
         peer: String,

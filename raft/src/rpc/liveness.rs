@@ -300,7 +300,7 @@ impl Watcher {
             Err(RpcError::Timeout { phase, .. }) => {
                 // One that is still being made isn't dead.
                 if !phase.is_local() && self.peer.bulk_received() != bulk_before {
-                    tracing::info!(peer = %self.node, "only the bulk connection answers; the urgent one is made anew");
+                    tracing::info!(peer = %self.node, "only the bulk connection answers; reconnecting the urgent one");
                     self.peer.hang_up_urgent();
                 }
                 answer = self.ping(1).await;

@@ -1,8 +1,7 @@
-//! A line per fact and not one per occurrence: what repeats is written when it is new, and then seldom.
+//! Rate limiting for repeated log lines: a message is logged when it is new, and rarely afterwards.
 //!
-//! Facts are texts, which a peer or a stranger may choose, so their number is bounded: when as many are fresh as are
-//! kept, further ones are not written at all. A log thus gets at most [`MAX_FACTS`] times `lines` of them in a [`WINDOW`],
-//! whoever sends what.
+//! A remote party may choose the text, so the number of tracked messages is bounded, and further ones are dropped. The
+//! log gets at most [`MAX_FACTS`] times `lines` lines per [`WINDOW`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;

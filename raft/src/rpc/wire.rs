@@ -154,7 +154,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         let pace = Pace::new(self.stall);
         match timeout_at(pace.until, self.stream.read_exact(&mut bytes)).await {
             Ok(read) => read?,
-            Err(_) => return Err(pace.stalled("half a header and no more").into()),
+            Err(_) => return Err(pace.stalled("stalled inside a frame header").into()),
         };
         head(&bytes).map(Some)
     }
@@ -194,7 +194,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         while bytes > 0 {
             let buffered = match timeout_at(pace.until, self.stream.fill_buf()).await {
                 Ok(buffered) => buffered?.len(),
-                Err(_) => return Err(pace.stalled("half a frame and no more").into()),
+                Err(_) => return Err(pace.stalled("stalled inside a frame").into()),
             };
             if buffered == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
@@ -216,7 +216,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             match timeout_at(pace.until, self.stream.read_buf(&mut room)).await {
                 Ok(Ok(0)) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 Ok(read) => pace.moved(read?),
-                Err(_) => return Err(pace.stalled("half a frame and no more").into()),
+                Err(_) => return Err(pace.stalled("stalled inside a frame").into()),
             };
         }
         Ok(())

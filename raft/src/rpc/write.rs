@@ -89,12 +89,12 @@ impl<T> WriteBatch<T> {
                     self.advance(bytes, &mut done);
                 }
                 Ok(Err(e)) => return Err(e),
-                Err(_) => return Err(pace.stalled("the peer takes no bytes")),
+                Err(_) => return Err(pace.stalled("the peer is not reading")),
             }
         }
         match timeout_at(pace.until, stream.flush()).await {
             Ok(flushed) => flushed,
-            Err(_) => Err(pace.stalled("the peer takes no bytes")),
+            Err(_) => Err(pace.stalled("the peer is not reading")),
         }
     }
 

@@ -1,9 +1,9 @@
-//! Groups that did not open because of damage: what of them is good still serves other replicas, what is missing is fetched,
-//! then they open.
+//! Replicas that are too damaged to open. Their intact data still serves other replicas; the rest is fetched, and then
+//! they open.
 //!
 //! Invariants:
-//! * A group that is down neither votes nor campaigns: nothing of it runs but its files.
-//! * It is cut or emptied only on the word of a leader that had just confirmed that it leads.
+//! * Raft does not run on such a replica, so it neither votes nor campaigns.
+//! * It is truncated or reset only on the answer of a leader that has just confirmed its leadership.
 
 use std::sync::Arc;
 
@@ -232,7 +232,7 @@ impl Groups {
                     group = down.group,
                     offset,
                     leader = leader.0,
-                    "damaged entries were never committed, says the leader: the log is cut there"
+                    "the damaged entries were never committed: truncating the log"
                 );
                 self.with_rescue(down, move |rescue| rescue.cut_tail(offset).map_err(text))
                     .await?;
@@ -247,7 +247,7 @@ impl Groups {
                     group = down.group,
                     start_offset,
                     leader = leader.0,
-                    "what is damaged was trimmed elsewhere: the log begins anew behind the leader's cut"
+                    "the leader has trimmed the damaged range: resetting the log to the leader's start offset"
                 );
                 let snapshot = sources.read_cut(leader).await.map_err(text)?;
                 let cut = start_cut(snapshot.clone()).map_err(text)?;
@@ -272,7 +272,7 @@ impl Groups {
         tracing::warn!(
             group,
             start_offset,
-            "what is damaged was trimmed elsewhere, and is trimmed here"
+            "the leader has trimmed the damaged range: trimming it here too"
         );
         let start = Record::Start {
             group,

@@ -1,12 +1,11 @@
-//! Filling one hole from other replicas.
+//! Fetches one damaged range from other replicas.
 //!
-//! Replicas are asked in turn until one gives something that is accepted, then on from there. Nothing that doesn't stand at
-//! the very index, term and offset that this log expects is taken; what a whole round of replicas can't give is reported,
-//! with what a leader said about it. Where most replicas have what can't follow on what is here, what is here goes: a segment of
-//! another log is as good in itself as any.
+//! Replicas are asked in turn. Only batches with exactly the expected index, term and offset are accepted. A range that
+//! no replica can serve is reported, with the leader's answer. If a majority holds batches that cannot follow the local
+//! ones, the local ones are dropped: a segment of a foreign log has valid checksums too.
 //!
-//! A replica gives nothing of a segment that nothing proves. Where that leaves nobody, what most replicas hold alike is taken: else
-//! three of them that are damaged in three places, and have lost their digests besides, could not help each other.
+//! A replica does not serve a segment without a digest. If no replica has one, the copy that a majority shares is used;
+//! otherwise three replicas with different damage and no digests could not repair each other.
 
 use imprint_proto::ids::NodeId;
 
@@ -89,7 +88,10 @@ pub(crate) async fn fill(
             match taken.refused {
                 Some(reason) => heard.push((node, reason)),
                 None if given == 0 => {
-                    heard.push((node, format!("it can't give it; its log is {start}..{end}")));
+                    heard.push((
+                        node,
+                        format!("it cannot serve the range; its log is {start}..{end}"),
+                    ));
                 }
                 None => {}
             }

@@ -1,12 +1,11 @@
-//! A replica on which other entries are committed than its leader has.
+//! A replica whose committed entries differ from its leader's.
 //!
-//! While a majority keeps what it acknowledged that can't come about. It does where disks broke their word on more replicas at once
-//! than a group can bear: those that lost the entries elected a leader without them, and this one still has them. From then on the
-//! leader's log is the one that counts. openraft takes what it knows to be committed for equal everywhere, so nobody else would
-//! notice: the logs would go on with different bytes in them.
+//! This cannot happen while a majority keeps what it acknowledged. It can when too many disks lose synced data at once:
+//! those replicas elect a leader without the entries, and this one still has them. The leader's log then wins. openraft
+//! assumes that committed entries are equal everywhere and would not notice.
 //!
-//! So every append is held against what is committed here ([`Group::check_fork`]). Where they contradict each other nothing more is
-//! taken; a leader that has just confirmed its lead is asked where the two logs part, and this one is cut there.
+//! So every append is compared with the committed log ([`Group::check_fork`]). On a mismatch the replica refuses
+//! appends, asks a leader with freshly confirmed leadership where the logs diverge, and truncates there.
 
 use std::io;
 use std::sync::Arc;
@@ -52,7 +51,7 @@ impl Groups {
         match self.cut_at_fork(group).await {
             Ok(()) => true,
             Err(reason) => {
-                tracing::warn!(group = group.id, %reason, "a log that contradicts its leader's is left as it is for now");
+                tracing::warn!(group = group.id, %reason, "could not truncate a diverged log yet");
                 false
             }
         }
@@ -64,7 +63,7 @@ impl Groups {
         let last = self.last_in_common(group, &sources, leader).await?;
         tracing::warn!(
             group = group.id, leader = leader.0, last = ?last.map(|pos| pos.to_string()),
-            "the log is cut behind the last entry that the leader has too"
+            "truncating the log after the last entry that matches the leader's"
         );
         let last = last.map(|pos| pos.index);
         self.reopen_after(group, async |journal| {
@@ -88,7 +87,7 @@ impl Groups {
                 return Ok(node);
             }
         }
-        Err("no leader confirms its lead".to_owned())
+        Err("no leader could confirm its leadership".to_owned())
     }
 
     /// The last batch that stands in both logs. All before it are the same then, by the rules of Raft.

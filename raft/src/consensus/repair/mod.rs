@@ -2,13 +2,13 @@
 //!
 //! | what is damaged | what the replica does meanwhile | how it ends |
 //! |---|---|---|
-//! | a range of a sealed segment | votes and serves the rest; hands the lead over, does not campaign | the range is fetched, the segment written anew and swapped in |
+//! | a range of a sealed segment | votes and serves the rest; transfers leadership, does not campaign | the range is fetched, the segment rewritten and swapped in |
 //! | what must be there of the active segment, or a whole segment | the group is down here; what is good of it serves others | fetched, then opened |
-//! | the same, but the leader never had it | down | cut there: it was never committed |
-//! | the same, but the leader has trimmed it, or its begin | down | begins anew behind the leader's cut |
-//! | its end, and a leader has other entries there | closes | cut where the two part: see [`fork`] |
+//! | the same, but the leader never had it | down | truncated there: it was never committed |
+//! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |
+//! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`fork`] |
 //! | what nobody has any more | down, or with a hole; alarm | an operator decides, offline |
-//! | nothing, but Raft has stopped over something | says so | opened again, and again ever less often |
+//! | nothing, but Raft has stopped over something | says so | reopened, with back-off |
 //! | nothing, but the disk is full of what is trimmed elsewhere | takes no data | trimmed here too: see [`room`] |
 //!
 //! Why may any replica fill a hole, not only a leader? The control log, which is intact, says which term and index stand at
@@ -41,9 +41,9 @@ pub(crate) use serve::{ANSWERS_AT_A_TIME, read_cut, read_log, segment_digests};
 pub(crate) use sources::Sources;
 
 use super::asking::ask_group_state;
-use super::fitness::Unfit;
 use super::group::Group;
 use super::groups::Groups;
+use super::integrity::fitness::Unfit;
 use crate::causes::with_causes;
 use crate::disk::offloaded;
 use crate::journal::{Mend, MendError};
@@ -167,7 +167,7 @@ impl Groups {
                     tracing::warn!(
                         group = group.id(),
                         to = node.0,
-                        "a leader with a damaged log hands over"
+                        "transferring leadership because the log is damaged"
                     );
                     group.transfer_leader(node).await;
                     return;
@@ -342,7 +342,7 @@ fn text(error: impl std::error::Error) -> String {
 #[derive(Debug, thiserror::Error)]
 enum Unmended {
     /// The hash of what was put together.
-    #[error("what it gave, of hash {0:016x}, is not what was sealed here")]
+    #[error("its copy, with hash {0:016x}, does not match the sealed segment's digest")]
     Unlike(u64),
     #[error("{0}")]
     Other(String),

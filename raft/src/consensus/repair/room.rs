@@ -1,13 +1,13 @@
-//! Room on a full disk, made by what others have trimmed.
+//! Frees space on a full disk by trimming what the leader has trimmed.
 //!
-//! A follower whose disk is full takes no data, so it never gets to a trim that stands behind data in the log: the very trim that
-//! would make room. It asks the leader where its log begins. What is before that was committed and then trimmed, by an entry that
-//! is committed too; so it may go here before that entry has come, as far as this replica has applied the log.
+//! A follower with a full disk accepts no batches, so it never reaches a trim entry that follows them in the log. It
+//! asks the leader for its start offset instead. The trim up to there is committed, so the follower may perform it
+//! early, as far as it has applied the log.
 //!
-//! What has begun to be written and found no room stands before everything else in the log's queue, also before a trim or the
-//! begin of a new log that would make room. Such a replica is opened again: nobody was told that it has those entries.
+//! A write that is blocked on disk space also blocks the trim or reset queued after it. Such a replica is reopened
+//! without those entries, which it never acknowledged.
 //!
-//! Logs with a state are left alone: they are small, and shorten themselves.
+//! Logs of state machines are skipped: they are small, and snapshots compact them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ impl Groups {
         let journal = Arc::clone(group.journal());
         let forgotten = offloaded(self.io(), move || journal.forget_beside_trimmed()).await;
         if let Ok(Err(error)) = forgotten {
-            tracing::warn!(group = group.id(), %error, "a full disk got no room back");
+            tracing::warn!(group = group.id(), %error, "could not free space on a full disk");
         }
         let Some(leader) = group.leader().filter(|leader| *leader != self.node_id) else {
             return false;
@@ -69,7 +69,7 @@ impl Groups {
         tracing::info!(
             group = group.id(),
             upto,
-            "the disk is full: what the leader has trimmed goes here too"
+            "the disk is full: trimming to the leader's start offset"
         );
         group.keeper.note_due();
         true
@@ -79,7 +79,7 @@ impl Groups {
     async fn open_without_waiting(&self, group: &Arc<Group>) -> bool {
         tracing::info!(
             group = group.id(),
-            "the disk is full and its leader has trimmed the log: the replica is opened again without what waits for room"
+            "the disk is full and its leader has trimmed the log: reopening the replica without its blocked writes"
         );
         match self.close_for_repair(group).await {
             Ok(()) => true,

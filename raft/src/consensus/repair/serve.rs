@@ -1,7 +1,7 @@
-//! Giving other replicas what they miss: read from the open log, or from what is good of a group that is down.
+//! Serves repair requests, from an open log or from the intact part of a replica that is down.
 //!
-//! A replica never gives what it can't check, and stops before a hole of its own. Only some answers are read at a time, so that
-//! neither the memory nor the disk that they take grows with the number of those who ask.
+//! A replica serves only validated batches and stops before its own damage. Concurrent reads are limited, so memory and
+//! disk load do not grow with the number of requests.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,7 @@ async fn turn(groups: &Groups, timeout_ms: u32, reply: Replier) -> Option<(Turn<
         // It is never closed.
         Ok(turn) => reply.is_wanted().then_some((turn.ok()?, reply)),
         Err(_) => {
-            let reason = format!("{waits:?} passed before the request's turn came");
+            let reason = format!("the request timed out after {waits:?} in the queue");
             reply.error(status::TIMED_OUT, &reason);
             None
         }
@@ -131,7 +131,10 @@ pub(crate) async fn read_cut(groups: Arc<Groups>, payload: Bytes, reply: Replier
         return;
     };
     let Some(group) = groups.get(message.group).filter(|group| group.is_leader()) else {
-        let reason = format!("group {} is not led here", message.group);
+        let reason = format!(
+            "this node is not the leader of Raft group {}",
+            message.group
+        );
         return reply.error(status::NOT_READY, &reason);
     };
     match group.raft().get_snapshot().await {

@@ -1,6 +1,6 @@
 //! The messages of repair: pieces of a log asked for by offset, digests of sealed segments, and where a log begins.
 //!
-//! A reply to [`ReadLogMessage`] is one envelope with the batches' bytes back to back behind it, so that they are neither
+//! A reply to [`ReadLogMessage`] is one envelope with the batches' bytes back to back after it, so that they are neither
 //! copied into a message nor sent twice.
 
 use bytes::Bytes;
@@ -103,7 +103,7 @@ pub(crate) enum PiecesError {
     Envelope(#[from] EnvelopeError),
     #[error("the answer names {wanted} bytes of batches and carries {found}")]
     Length { wanted: u64, found: usize },
-    #[error("the batch of index {index} doesn't check: {source}")]
+    #[error("the batch of index {index} fails validation: {source}")]
     Batch { index: u64, source: BatchError },
 }
 

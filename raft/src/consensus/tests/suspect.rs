@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::fitness::Unfit;
-use super::super::renewal::Renewal;
-use super::super::suspect::Suspects;
+use super::super::integrity::fitness::Unfit;
+use super::super::integrity::suspect::Suspects;
+use super::super::membership::renewal::Renewal;
 use super::super::{Group, GroupsConfig, ProposeError};
 use super::cluster::{TestCluster, batch, deadline, leader, real_io};
 use crate::disk::sim::{Call, Loss};

@@ -103,12 +103,12 @@ async fn wait_for_work(lane: &Lane) -> bool {
 
 fn ended(lane: &Lane, log: &mut ConnectionLog, end: End) {
     let reason = match end {
-        End::Idle => return lane.connection_ended("nobody used it"),
-        End::HungUp => "it was hung up".to_owned(),
+        End::Idle => return lane.connection_ended("it was idle"),
+        End::HungUp => "this node closed it".to_owned(),
         End::Broken(reason) => reason,
         End::Silent(silence) => {
             lane.stats().silent.one();
-            format!("calls and a ping wait on it, and nothing has come for {silence:?}")
+            format!("calls and a ping are in flight, and nothing was received for {silence:?}")
         }
     };
     log.ended(lane, &reason);
@@ -199,7 +199,7 @@ async fn receive_hello(
     let header = match reader.head().await.map_err(|e| unreachable(&e))? {
         Some(Head::Frame(header)) => header,
         Some(Head::OtherVersion { version, .. }) => return Err(other_version(version)),
-        None => return Err(unreachable(&"it hung up before its hello")),
+        None => return Err(unreachable(&"the connection closed during the handshake")),
     };
     let body = reader.need(header).await.map_err(|e| unreachable(&e))?;
     if body.need() > MAX_HELLO_BYTES as u64 {
@@ -308,7 +308,7 @@ async fn read_replies(lane: &Lane, reader: &mut Reader) -> End {
     loop {
         match read_reply(lane, reader).await {
             Ok(true) => {}
-            Ok(false) => return End::Broken("the peer hung up".to_owned()),
+            Ok(false) => return End::Broken("the peer closed the connection".to_owned()),
             Err(e) => {
                 if e.is_bad_bytes() {
                     tracing::warn!(peer = lane.label(), error = %e, "bad bytes in a reply");

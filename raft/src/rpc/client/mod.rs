@@ -1,4 +1,4 @@
-//! Calling a peer.
+//! The client side of the internal RPC.
 //!
 //! Two connections each: votes, heartbeats and pings must not wait behind a snapshot, so they have one of their own, with
 //! a pool of their own. Within a connection calls go out in the order in which they were begun; between the two there is

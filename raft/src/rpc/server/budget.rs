@@ -1,12 +1,10 @@
-//! The server's memory in bytes: requests and replies apart, urgent connections and bulk ones apart, and of each pool a
-//! share that one peer can't exceed.
+//! The server's memory budget: separate pools for requests and replies, urgent and bulk, each with a per-peer limit.
 //!
-//! Whoever wants bytes gets them of its peer's share first, and only then of the pool that all peers have in common. So a
-//! peer that sends half a frame, or takes no replies, can use up its share and no more: what it waits for, it waits for in
-//! its own queue, and the others find the pool as it was.
+//! Bytes are acquired from the peer's limit first and from the shared pool second. A peer that stalls inside a frame or
+//! reads no replies therefore exhausts only its own limit.
 //!
-//! Requests wait, because a socket that isn't read tells its sender to slow down. Replies don't: their work is done, and
-//! whoever waits for room with a reply in hand holds just what there is no room for.
+//! Requests wait for memory, which applies backpressure through the socket. Replies fail instead, since a waiting reply
+//! already occupies the memory that it waits for.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -178,7 +176,7 @@ impl Allowance {
     fn no_room(&self, bytes: usize, whose: &str, of: &Semaphore, limit: usize) -> String {
         let held = limit.saturating_sub(of.available_permits());
         format!(
-            "no room for a reply of {bytes} bytes: {held} of {limit} are held by replies that {whose} have not taken"
+            "no memory for a reply of {bytes} bytes: {held} of {limit} are held by replies that {whose} have not taken"
         )
     }
 }

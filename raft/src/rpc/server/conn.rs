@@ -52,7 +52,7 @@ enum GreetError {
     Protocol(&'static str),
     #[error("no hello within {0:?}")]
     Late(Duration),
-    #[error("it made room for later ones without a hello")]
+    #[error("evicted by newer connections before its hello")]
     PushedOut,
 }
 
@@ -208,7 +208,9 @@ async fn read_hello(
     writer: &mut Writer,
 ) -> Result<(u32, HelloRequest), GreetError> {
     let header = match reader.head().await? {
-        None => return Err(GreetError::Protocol("it hung up without a hello")),
+        None => {
+            return Err(GreetError::Protocol("it hung up without a hello"));
+        }
         Some(Head::OtherVersion {
             correlation_id,
             payload_bytes,
@@ -263,7 +265,7 @@ async fn read_hello(
 /// Of a frame of another version, whose method may mean anything.
 const NO_METHOD: u32 = 0;
 
-const VERSION_REASON: &str = "this version of the internal protocol is not spoken here";
+const VERSION_REASON: &str = "this version of the internal protocol is not supported";
 
 async fn refuse(
     server: &ServerShared,
@@ -347,7 +349,7 @@ impl Conn {
         };
         let stats = &self.server.stats().server;
         match ended {
-            Ok(()) => tracing::debug!(peer = %self.info.peer, "peer hung up"),
+            Ok(()) => tracing::debug!(peer = %self.info.peer, "peer closed the connection"),
             Err(error) if error.is_bad_bytes() => {
                 stats.bad_frames.one();
                 tracing::warn!(peer = %self.info.peer, %error, "bad bytes in a request; connection closed");
@@ -521,7 +523,7 @@ impl Conn {
 
     fn handle(&self, method: u32, payload: Bytes, replier: Replier) {
         match method {
-            methods::HELLO => replier.error(status::NOT_READY, "hello was said already"),
+            methods::HELLO => replier.error(status::NOT_READY, "the handshake is already complete"),
             methods::PING => match envelope::decode::<PingMessage>(payload) {
                 Ok(ping) => replier.ok(vec![self.server.peers.answer_ping(self.info.peer, ping)]),
                 Err(e) => replier.unreadable(&e),

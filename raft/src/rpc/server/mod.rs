@@ -1,4 +1,4 @@
-//! Being called by peers.
+//! The server side of the internal RPC.
 //!
 //! Bounds: connections, connections per node, requests in flight per connection, and bytes over all of them, with a
 //! budget of their own for the urgent connections, so that bulk data can't keep votes and heartbeats from being read.

@@ -188,7 +188,11 @@ impl Open {
                 "the reply of {bytes} bytes is over the limit of {}",
                 self.room.largest_payload()
             );
-            tracing::error!(method = self.request.method, reason, "a handler's fault");
+            tracing::error!(
+                method = self.request.method,
+                reason,
+                "a handler produced an oversized reply"
+            );
             return Err((status::HANDLER_FAILED, reason));
         }
         if bytes > REPLY_CHARGED_FROM {

@@ -14,9 +14,9 @@ use std::time::Duration;
 use imprint_proto::ids::NodeId;
 use openraft::errors::InitializeError;
 
-use super::asking::ask_group_state;
-use super::group::Group;
-use super::types::ReplicaNode;
+use crate::consensus::asking::ask_group_state;
+use crate::consensus::group::Group;
+use crate::consensus::types::ReplicaNode;
 use crate::rpc::PeerTable;
 
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);

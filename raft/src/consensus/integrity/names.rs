@@ -1,12 +1,12 @@
-//! Notices when somebody removes, moves or replaces files under a running node, before a restart finds out.
+//! Detects files that are removed, moved or replaced under a running node, before a restart would.
 //!
-//! | what lost its name | what is done |
+//! | missing | action |
 //! |---|---|
-//! | the segment that is written | written again from the open file |
-//! | a sealed segment | marked as damage, and so fetched from another replica |
-//! | a copy of the state log | both are written anew |
-//! | the identity, the formation record, the version's mark | written anew, as it was read last |
-//! | the whole data directory | the process ends: where it lies now it is whole, and what this node adds would not be |
+//! | the active segment | rewritten from the open file |
+//! | a sealed segment | marked as damaged, then fetched from another replica |
+//! | a copy of the state log | both copies are rewritten |
+//! | the identity, the formation record, the version mark | rewritten as last read |
+//! | the whole data directory | the process exits: the moved directory is consistent, and further writes would not be |
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::groups::Groups;
+use crate::consensus::groups::Groups;
 use crate::disk::{Io, moved_away, offloaded, read_if_file};
 use crate::offline::check::FORMATION;
 use crate::{identity, version_mark};
@@ -42,7 +42,7 @@ impl SmallFiles {
             if let (None, Some(bytes)) = (&there, &*held) {
                 tracing::error!(
                     path = %path.display(),
-                    "it was removed or moved by somebody, and is written anew; leave the files of a running node alone"
+                    "the file was removed or moved and is being rewritten; leave the files of a running node alone"
                 );
                 if let Err(error) = io.replace_file(None, &path, &[bytes]) {
                     tracing::warn!(path = %path.display(), %error, "it could not be written");
@@ -101,7 +101,7 @@ impl Groups {
                     Ok(true) => nameless.push(journal),
                     Ok(false) => {}
                     Err(error) => {
-                        tracing::warn!(group = journal.group(), %error, "the written segment's file could not be looked for");
+                        tracing::warn!(group = journal.group(), %error, "could not check the active segment's file");
                     }
                 }
             }
@@ -112,7 +112,7 @@ impl Groups {
             let named = tokio::time::timeout(LOOK_EVERY, journal.name_again());
             if let Ok(Err(error)) = named.await {
                 // A failed write has ended the process, or the journal is closed.
-                tracing::debug!(group = journal.group(), %error, "the written segment got no name");
+                tracing::debug!(group = journal.group(), %error, "could not restore the active segment's file");
             }
         }
     }

@@ -1,24 +1,21 @@
-//! After a failed write or sync nobody knows what the disk has kept of the tail, so the process ends; what the next one does
-//! with that tail is here.
+//! Replicas that may have lost acknowledged entries. After a failed write or sync the log's tail on disk is unknown, so
+//! the process exits.
 //!
-//! Before the end a marker is written, at best effort: the file that failed, and for each group concerned where its log
-//! ended. The next run reads such a tail past the page cache (opening a log does that after any unclean end), and for the
-//! groups named:
+//! Before it does, it tries to write a marker with the failed file and the log end of each affected Raft group. The
+//! next run reads those tails past the page cache, as after any unclean shutdown. A suspect replica neither campaigns
+//! nor votes, since its vote could elect a leader that lacks committed entries. That lasts until:
 //!
-//! * the replica neither campaigns nor grants votes: it may lack what it acknowledged, and its vote could then elect somebody
-//!   who lacks it too;
-//! * until it has applied an entry at or behind its old end, or one of a later term, whose leader holds all that was ever
-//!   committed. One that lost nothing, and knows that all of it is committed, needs nobody for that;
-//! * or until most voters of the group turn out to be suspect at once: then nobody could ever be elected, so they vote
-//!   again, and Raft's own rule makes the longest log among them lead. They go on saying that they are suspect until a
-//!   leader has brought them on, so that each of them comes to know.
+//! * it has applied an entry at or after its old log end, or one of a later term, whose leader has every committed
+//!   entry. A replica that lost nothing and knows its whole log to be committed needs no leader for this; or
+//! * a majority of voters is suspect. No leader could be elected then, so they vote again and the most up-to-date log
+//!   wins. They keep reporting themselves as suspect until they have caught up, so that each of them reaches the same
+//!   conclusion.
 //!
-//! A replica whose log began anew behind a leader's cut lacks what it acknowledged too, and is suspect in the same way until its log
-//! ends where the leader's did.
+//! A replica whose log was reset to the leader's start offset is suspect too, until it reaches the leader's log end at
+//! that time.
 //!
-//! The marker goes when no group is suspect any more. One that can't be read makes every group suspect: it is there because
-//! the disk failed. Where their logs ended isn't known then, and each of them has to hear from a leader in this run and apply
-//! what is committed there.
+//! The marker is removed when no replica is suspect. An unreadable marker makes every replica suspect with an unknown
+//! log end: each must hear from a leader and apply what that leader has committed.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -32,10 +29,10 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::asking::ask_group_state;
 use super::fitness::Unfit;
-use super::group::Group;
-use super::groups::Groups;
+use crate::consensus::asking::ask_group_state;
+use crate::consensus::group::Group;
+use crate::consensus::groups::Groups;
 use crate::disk::{Io, offloaded, read_if_there, replace_file};
 use crate::journal::LogPos;
 
@@ -94,7 +91,7 @@ impl Suspects {
         let (failed, tails) = match read(io, &path) {
             Ok(None) => (String::new(), BTreeMap::new()),
             Ok(Some(record)) => {
-                tracing::warn!(failed = %record.failed, groups = record.groups.len(), "groups may lack the end that their logs had: they neither vote nor campaign until a leader has brought them on");
+                tracing::warn!(failed = %record.failed, groups = record.groups.len(), "replicas may have lost their log tails: they neither vote nor campaign until they have caught up");
                 let tails = record.groups.iter().map(tail_of);
                 (record.failed.clone(), tails.collect())
             }
@@ -136,7 +133,7 @@ impl Suspects {
             all.collect()
         };
         let failed = match self.failed.is_empty() {
-            true => "a damaged log began anew".to_owned(),
+            true => "a damaged log was reset".to_owned(),
             false => self.failed.clone(),
         };
         write(io, &self.path, failed, all)
@@ -252,14 +249,14 @@ impl Groups {
     }
 
     /// A replica was opened: it is unfit if the run before left it suspect.
-    pub(super) fn doubt(&self, group: &Group) {
+    pub(crate) fn doubt(&self, group: &Group) {
         if self.suspects.has(group.id) {
             group.set_unfit(Unfit::Suspect, true);
         }
     }
 
     /// Looks whether suspect replicas can be trusted again. Called every now and then.
-    pub(super) async fn look_at_suspects(&self) {
+    pub(crate) async fn look_at_suspects(&self) {
         for group in self.all() {
             let Some(tail) = self.suspects.get(group.id) else {
                 continue;
@@ -285,7 +282,7 @@ impl Groups {
             tracing::warn!(%error, "the marker of the failed disk could not be changed");
         }
         group.set_unfit(Unfit::Suspect, false);
-        tracing::info!(group = id, "the suspect replica holds all that it had");
+        tracing::info!(group = id, "the suspect replica has caught up");
     }
 
     async fn most_are_suspect(&self, group: &Group) -> bool {
@@ -318,7 +315,7 @@ impl Group {
         if tail.end_offset == Tail::UNKNOWN.end_offset {
             return m.state == ServerState::Leader || self.has_been_up_to_date(&m);
         }
-        let applied = super::types::log_pos(&applied);
+        let applied = crate::consensus::types::log_pos(&applied);
         let held = self
             .journal
             .synced()

@@ -1,19 +1,18 @@
-//! The scrub: every sealed segment is read again within a fixed time, at a bounded rate, and compared with other replicas.
+//! The scrub: rereads every sealed segment within a fixed period, at a bounded rate.
 //!
-//! First of all come the batches that were written last before a clean stop, which a start takes over unseen. Then one segment at a
-//! time on each node, groups in order of their ids, segments in order of offsets. The pace follows from how much there is and how
-//! long a round may take, and never exceeds the configured rate. Where the round stands is kept in the meta store: losing it starts
-//! the round anew.
+//! It starts with the last batches before a clean shutdown, which start-up does not check. It then takes one segment at
+//! a time, by Raft group id and offset. The pace follows from the amount of data and the period, and never exceeds the
+//! configured rate. The position is kept in the meta store; losing it restarts the round.
 //!
-//! What a check finds, the journal marks; the repair does the rest. A segment whose every batch checks can still be an old
-//! or a foreign copy, so it is held against the other replicas' too: see [`super::prove`].
+//! The journal marks the damage that is found, and repair fixes it. Valid segments are also compared with the other
+//! replicas' copies: see [`super::prove`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use super::group::Group;
-use super::groups::Groups;
+use crate::consensus::group::Group;
+use crate::consensus::groups::Groups;
 use crate::disk::Offload;
 use crate::disk::offloaded;
 use crate::journal::{SegmentDigest, SegmentInfo};
@@ -154,7 +153,7 @@ impl Groups {
     }
 
     /// After a clean stop a log opens without a look at the batches that were written last. They are looked at here, once.
-    pub(super) async fn read_unread_tails(&self) {
+    pub(crate) async fn read_unread_tails(&self) {
         for group in self.all() {
             let Some(unread) = group.journal().take_unread() else {
                 continue;
@@ -201,7 +200,7 @@ impl Groups {
         let store = Arc::clone(progress);
         let saved = offloaded(self.io(), move || store.put(CURSOR_KEY, &cursor.encode())).await;
         if let Ok(Err(error)) = saved {
-            tracing::debug!(%error, "the scrub's place was not kept");
+            tracing::debug!(%error, "could not save the scrub position");
         }
     }
 
@@ -239,7 +238,7 @@ impl Groups {
     }
 
     /// The digest of a segment, if all of it is good.
-    pub(super) async fn check_segment(
+    pub(crate) async fn check_segment(
         &self,
         group: &Arc<Group>,
         base: u64,

@@ -1,15 +1,15 @@
-//! Segments are held against those of the other replicas: whose bytes are all valid may still be an old or a foreign copy.
+//! Compares sealed segments between replicas: a segment with valid checksums can still be a stale or foreign copy.
 //!
-//! | own segment | what others say | what follows |
+//! | local segment | other replicas | result |
 //! |---|---|---|
-//! | has its digest | the same, or most of all replicas agree with it | nothing |
-//! | | most of all replicas agree on something else | it is marked, and fetched |
-//! | has none yet | those that have theirs agree with it | it gets its digest |
-//! | | those that have theirs agree on something else | marked, and fetched |
-//! | | nobody has one, most are heard and have looked | what most of them hold counts |
+//! | has a digest | all, or a majority of replicas, match | nothing |
+//! | | a majority agrees on different bytes | marked as damaged and fetched |
+//! | has no digest | those with a digest match | its digest is written |
+//! | | those with a digest agree on different bytes | marked as damaged and fetched |
+//! | | none has a digest; a majority has answered and checked | the most common copy wins |
 //!
-//! So replicas whose segments nothing proves never outvote one that has its digest. Until it is decided the segment is not handed on
-//! to others, see [`crate::journal`].
+//! Replicas without a digest therefore never outvote one that has it. An undecided segment is not served to other
+//! replicas: see [`crate::journal`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::group::Group;
-use super::groups::Groups;
 use super::scrub::ScrubConfig;
+use crate::consensus::group::Group;
+use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
 use crate::journal::{CheckError, SegmentDigest};
 
@@ -48,7 +48,7 @@ impl Groups {
     }
 
     /// Checks the segments without a digest, and holds them against the other replicas'.
-    pub(super) async fn prove_segments(&self) {
+    pub(crate) async fn prove_segments(&self) {
         for group in self.all() {
             let unproved = group.journal().unproved();
             for some in unproved.chunks(COMPARED_AT_ONCE) {
@@ -83,7 +83,7 @@ impl Groups {
     }
 
     /// Holds good segments, which are in order, against those of the others.
-    pub(super) async fn compare(&self, group: &Arc<Group>, own: &[SegmentDigest]) {
+    pub(crate) async fn compare(&self, group: &Arc<Group>, own: &[SegmentDigest]) {
         let Some(first) = own.first() else {
             return;
         };
@@ -136,14 +136,14 @@ impl Groups {
             false => journal.mark_foreign(base),
         });
         if let Ok(Err(error)) = noted.await {
-            tracing::warn!(group = group.id(), base, %error, "what was found of a segment could not be noted");
+            tracing::warn!(group = group.id(), base, %error, "could not record the result of a segment comparison");
         }
     }
 }
 
 /// Segments of which the replicas hold different bytes while no majority agrees.
 #[derive(Debug, Default)]
-pub(super) struct Disputes {
+pub(crate) struct Disputes {
     /// Their first offsets; as many as are compared at once.
     bases: BTreeSet<u64>,
     /// When it was logged last.

@@ -1,7 +1,7 @@
-//! Replicas that this registry opens itself: after a repair, or once the other voters of a lost volume have answered.
+//! Replicas that the registry reopens by itself: after a repair, or once the other voters have answered for a replaced
+//! volume.
 //!
-//! Whoever wanted them open was told to wait, and may wait for ever. So where such an opening fails, for want of room or of
-//! files, it is tried again.
+//! The original caller was told to wait, so a failed open (no disk space, no file descriptors) is retried here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::group::Group;
-use super::groups::{GroupSpec, Groups, OpenGroupError};
+use crate::consensus::group::Group;
+use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError};
 use crate::journal::Journal;
 
 /// The wait between two tries.
@@ -19,10 +19,10 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
 /// Replicas that did not open, and when that is tried again.
 #[derive(Default)]
-pub(super) struct Missed(Mutex<BTreeMap<u64, (Instant, GroupSpec)>>);
+pub(crate) struct Missed(Mutex<BTreeMap<u64, (Instant, GroupSpec)>>);
 
 impl Missed {
-    pub(super) fn forget(&self, group: u64) {
+    pub(crate) fn forget(&self, group: u64) {
         self.0.lock().remove(&group);
     }
 
@@ -36,7 +36,7 @@ impl Missed {
 
 impl Groups {
     /// Opens a replica that nobody else would try to open again.
-    pub(super) async fn open_for_sure(
+    pub(crate) async fn open_for_sure(
         &self,
         spec: GroupSpec,
     ) -> Result<Arc<Group>, OpenGroupError> {
@@ -52,7 +52,7 @@ impl Groups {
     }
 
     /// Tries those again whose time has come. Called every now and then.
-    pub(super) async fn open_missed(&self) {
+    pub(crate) async fn open_missed(&self) {
         for spec in self.missed.take_due() {
             let group = spec.group_id;
             if let Err(error) = self.open_for_sure(spec).await {
@@ -73,7 +73,7 @@ impl Groups {
     }
 
     /// Closes a group, changes its journal, and opens it again, or has it repaired. It is opened too where the change fails.
-    pub(super) async fn reopen_after(
+    pub(crate) async fn reopen_after(
         &self,
         group: &Arc<Group>,
         change: impl AsyncFnOnce(&Arc<Journal>) -> std::io::Result<()>,

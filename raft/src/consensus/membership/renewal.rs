@@ -1,27 +1,27 @@
-//! A new volume in the place of one that was lost: how its replicas come back under their old ids without harm.
+//! Volume replacement: how replicas safely rejoin under their old ids after their disk was lost.
 //!
-//! The lost volume knew which votes its replicas had given and which entries they had acknowledged; the new one knows
-//! neither. A replica that simply began anew could vote a second time in a term, or elect somebody who lacks what it had
-//! acknowledged. So, for every group that may have existed on the lost volume (all ids below the marker's `below`):
+//! The new volume knows neither the votes cast nor the entries acknowledged. A replica that simply started empty could
+//! vote twice in a term, or elect a leader that lacks committed entries. So, for every Raft group that may have existed
+//! on the lost volume (ids below the marker's `below`):
 //!
-//! 1. Before the replica opens, **all** other voters are asked for the term of their last vote, and `T` is the highest one.
-//!    Whoever was elected with a vote of the lost volume, or still may be, has voted for itself in a term up to `T`: a
-//!    candidate's own vote is durable before it asks for others', and by now nobody listens to the lost volume any more. A
-//!    voter that is being renewed itself can't say, so two such voters of three wait for ever rather than lose something.
-//! 2. The replica takes `T + 1` as the term of its own vote, for nobody: no leader of a term up to `T` gets an acknowledgement
-//!    from it.
-//! 3. It neither votes nor campaigns nor serves reads until it has applied an entry of a term above `T`. The leader of that term
-//!    was elected by a majority without this replica; that majority overlaps with every one that the lost volume was part of,
-//!    so the leader holds all that was ever committed, and at that entry so does this replica.
+//! 1. Before the replica opens, **all** other voters report the term of their last vote; `T` is the highest. Any
+//!    candidate that got a vote from the lost volume has voted for itself in a term up to `T`, because its own vote is
+//!    durable before it requests others, and the lost volume is fenced by now. A voter whose own volume is being
+//!    replaced cannot answer, so two such voters of three wait forever rather than lose data.
+//! 2. The replica records a vote for nobody in term `T + 1`, so it acknowledges nothing to a leader of a term up to
+//!    `T`.
+//! 3. It does not vote, campaign or serve reads until it has applied an entry of a term above `T`. That term's leader
+//!    was elected by a majority without this replica, which intersects every quorum that included the lost volume. The
+//!    leader therefore has every committed entry, and now so does this replica.
 //!
-//! In a group of two nobody can be elected without it. There the other one alone took part in every commitment, holds
-//! everything, and gets its vote from the start: in a term above `T + 1` it asks for one itself, and nobody else can.
+//! With two voters, no election succeeds without this replica. The other one was part of every quorum and has
+//! everything, so it gets the vote from the start, in a term above `T + 1`.
 //!
-//! What is done so far stands in the marker, so that a crash anywhere repeats the step that it interrupted. The marker stays
-//! for good: without one, a start would take the volume for one that has not begun. It grows by some bytes per group.
+//! The marker records progress, so a crash repeats only the interrupted step. It is never removed, since a missing
+//! marker means that replacement has not begun. It grows by a few bytes per Raft group.
 //!
-//! The members are those that a group's opening names. A group whose members change would have to ask all that have ever
-//! voted since the volume was lost.
+//! The members are those in the [`GroupSpec`]. With membership changes, every voter since the loss would have to be
+//! asked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -35,11 +35,11 @@ use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::asking::ask_group_states;
-use super::fitness::Unfit;
-use super::group::Group;
-use super::groups::{GroupSpec, Groups, OpenGroupError};
-use super::types::log_pos;
+use crate::consensus::asking::ask_group_states;
+use crate::consensus::group::Group;
+use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError};
+use crate::consensus::integrity::fitness::Unfit;
+use crate::consensus::types::log_pos;
 use crate::disk::{Io, offloaded, read_if_there, replace_file};
 use crate::journal::{Journal, VoteRecord};
 
@@ -142,7 +142,7 @@ impl Renewal {
     }
 
     /// Whether this volume can't say which votes its replica of a group has given.
-    pub(super) fn concerns(&self, group: u64) -> bool {
+    pub(crate) fn concerns(&self, group: u64) -> bool {
         self.stage(group) != Stage::None
     }
 
@@ -156,12 +156,12 @@ impl Renewal {
         Ok(())
     }
 
-    pub(super) fn forget(&self, group: u64) {
+    pub(crate) fn forget(&self, group: u64) {
         self.waiting.lock().remove(&group);
     }
 
     /// The groups that wait, with what they wait for.
-    pub(super) fn describe(&self) -> Vec<(u64, String)> {
+    pub(crate) fn describe(&self) -> Vec<(u64, String)> {
         let waiting = self.waiting.lock();
         let texts = waiting.iter().map(|(id, w)| (*id, w.state.clone()));
         texts.collect()
@@ -222,7 +222,7 @@ impl Groups {
         if let Some(below) = lost_below.filter(|_| !known) {
             tracing::warn!(
                 below,
-                "this volume takes the place of one that was lost: its replicas are brought on before they vote or serve"
+                "this volume replaces a lost one: its replicas catch up before they vote or serve"
             );
             let changed = self.change_marker(move |marker| marker.below = below).await;
             changed.map_err(|source| RenewError::Io {
@@ -243,7 +243,7 @@ impl Groups {
     }
 
     /// Keeps a group back whose other voters have to be asked first.
-    pub(super) fn hold_back(&self, spec: GroupSpec) -> Result<GroupSpec, OpenGroupError> {
+    pub(crate) fn hold_back(&self, spec: GroupSpec) -> Result<GroupSpec, OpenGroupError> {
         let group = spec.group_id;
         if self.renewal.stage(group) != Stage::Ask {
             return Ok(spec);
@@ -251,7 +251,7 @@ impl Groups {
         let mut waiting = self.renewal.waiting.lock();
         let waits = waiting.entry(group).or_insert_with(|| Waiting {
             spec,
-            state: "its other voters are asked which votes they gave".to_owned(),
+            state: "waiting for the other voters to report their terms".to_owned(),
         });
         Err(OpenGroupError::Renewing {
             group,
@@ -260,7 +260,7 @@ impl Groups {
     }
 
     /// Step 2 of the module's head, before Raft starts.
-    pub(super) async fn take_term(&self, journal: &Arc<Journal>) -> io::Result<()> {
+    pub(crate) async fn take_term(&self, journal: &Arc<Journal>) -> io::Result<()> {
         let Stage::Begun(voted) = self.renewal.stage(journal.group()) else {
             return Ok(());
         };
@@ -277,14 +277,14 @@ impl Groups {
     }
 
     /// A replica was opened: it is unfit until it was brought on.
-    pub(super) fn doubt_renewed(&self, group: &Group) {
+    pub(crate) fn doubt_renewed(&self, group: &Group) {
         if self.renewal.concerns(group.id) {
             group.set_unfit(Unfit::Renewed, true);
         }
     }
 
     /// Asks for what is waited for, opens what can be, and trusts what was brought on. Called every now and then.
-    pub(super) async fn look_at_renewed(self: &Arc<Self>) {
+    pub(crate) async fn look_at_renewed(self: &Arc<Self>) {
         self.ask_voters().await;
         let begun = self.all().into_iter();
         let brought: Vec<Arc<Group>> = begun
@@ -306,14 +306,14 @@ impl Groups {
             })
             .await;
         if let Err(error) = changed {
-            tracing::warn!(%error, "the marker of the new volume could not be changed; it is tried again");
+            tracing::warn!(%error, "the marker of the new volume could not be updated; retrying");
             return;
         }
         for group in brought {
             group.set_unfit(Unfit::Renewed, false);
             tracing::info!(
                 group = group.id,
-                "the replica on the new volume has everything and is as any other"
+                "the replica on the new volume has caught up"
             );
         }
     }
@@ -339,7 +339,7 @@ impl Groups {
             .change_marker(move |marker| marker.begun.extend(begin))
             .await;
         if let Err(error) = changed {
-            tracing::warn!(%error, "the marker of the new volume could not be changed; it is tried again");
+            tracing::warn!(%error, "the marker of the new volume could not be updated; retrying");
             return;
         }
         for group in ready.into_keys() {
@@ -365,7 +365,7 @@ impl Groups {
     }
 
     /// The term of the last vote that this node gave in a group; `None` if it can't be known.
-    pub(super) fn voted_term(&self, group: u64) -> Option<u64> {
+    pub(crate) fn voted_term(&self, group: u64) -> Option<u64> {
         if self.renewal.concerns(group) || !self.renewal.begun.load(Ordering::Acquire) {
             return None;
         }
@@ -393,8 +393,8 @@ fn highest(
         .find(|node| !answers.contains_key(&(**node, group)));
     match silent {
         Some(node) => Err(format!(
-            "a new volume took the place of a lost one, and node {node} has not said yet which votes it gave: it has to be up, \
-             and not to be renewed itself"
+            "the volume was replaced, and node {node} has not said which term it last voted in: it must be up, \
+             and not recovering from a lost volume itself"
         )),
         None => {
             let terms = others
@@ -424,11 +424,10 @@ impl Group {
     }
 
     /// How far it was brought on, for people.
-    pub(super) fn renewal_state(&self) -> String {
+    pub(crate) fn renewal_state(&self) -> String {
         let next = self.journal.next_offset();
-        let state = format!(
-            "a new volume took the place of a lost one, and it has got the log up to offset {next}"
-        );
+        let state =
+            format!("the volume was replaced, and the replica has caught up to offset {next}");
         match self.unrepaired() {
             nothing if nothing.is_empty() => state,
             held_up => format!("{state}; {held_up}"),
@@ -436,7 +435,7 @@ impl Group {
     }
 
     /// Whether this replica must not vote now.
-    pub(super) fn may_not_vote(&self) -> bool {
+    pub(crate) fn may_not_vote(&self) -> bool {
         self.is_unfit(Unfit::Suspect) || (self.is_unfit(Unfit::Renewed) && self.founders.len() != 2)
     }
 }

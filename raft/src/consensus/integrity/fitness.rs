@@ -1,8 +1,8 @@
-//! Whether a replica may lead: a replica with a hole in its log, or with a tail that its disk may have lost, votes or serves
-//! what it can, but must not campaign.
+//! Whether a replica may lead. One with a damaged range in its log, or whose disk may have lost the log's tail, serves
+//! what it can but must not campaign.
 //!
-//! Reasons are independent of each other; the replica campaigns again when the last one is gone. An unfit replica that
-//! leads already is asked to hand over by whoever found the reason.
+//! The reasons are independent; the replica campaigns again when none is left. If it is already the leader, the code
+//! that found the reason transfers leadership.
 
 use std::cmp::Reverse;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::group::Group;
+use crate::consensus::group::Group;
 use crate::rpc::PeerTable;
 
 /// Why a replica must not lead.

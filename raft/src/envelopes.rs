@@ -19,11 +19,10 @@ use crate::consensus::snapshot::{self, Owner, Snap};
 use crate::consensus::suspect;
 use crate::consensus::types::{self, AppRecord, Entry, Vote, decode_membership};
 use crate::identity::Identity;
+use crate::journal::integrity::{damage, digest};
 use crate::journal::producers::record as producers;
 use crate::journal::void::{VoidBody, VoidOutcome};
-use crate::journal::{
-    LogPos, ProducerRefusal, RepairBatch, RollSettings, StoredBefore, damage, digest,
-};
+use crate::journal::{LogPos, ProducerRefusal, RepairBatch, RollSettings, StoredBefore};
 use crate::meta::MetaValue;
 use crate::rpc::{hello, liveness};
 use crate::statelog::record::{self, Record};

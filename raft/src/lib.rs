@@ -1,17 +1,25 @@
-//! Journal, state log, and what Raft needs of disks, clocks and networks.
+//! Storage and replication: the journal, the state log, Raft groups and the RPC between nodes.
+//!
+//! Each module uses only those before it: `seams`, `disk`, `datadir`, `meta`, `statelog`, `journal`, `rpc`, `consensus`, `offline`.
 
 pub mod causes;
 pub mod consensus;
+pub mod datadir;
 pub mod disk;
 #[doc(hidden)]
 pub mod envelopes;
-pub mod identity;
 pub mod journal;
 pub mod meta;
 pub mod offline;
-pub mod quarantine;
-pub mod restored;
 pub mod rpc;
 pub mod seams;
 pub mod statelog;
-pub mod version_mark;
+
+// Paths of earlier releases.
+#[doc(hidden)]
+pub use datadir::{identity, quarantine, version_mark};
+#[doc(hidden)]
+pub mod restored {
+    pub use crate::datadir::restored::has_lost_meta;
+    pub use crate::statelog::pass_over_terms;
+}

@@ -10,6 +10,7 @@
 //!
 //! Nothing here knows what the files hold.
 
+mod cluster_mark;
 mod end;
 mod offload;
 mod real;
@@ -24,6 +25,7 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+pub use cluster_mark::ClusterMark;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
 pub use real::RealDisk;
 pub use sim::SimDisk;
@@ -31,7 +33,6 @@ pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
 pub use warm::{Cooling, DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
 
-use crate::identity::ClusterMark;
 use crate::seams::Clock;
 use end::End;
 use watched::Home;

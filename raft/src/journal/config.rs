@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use imprint_proto::batch::BatchError;
 
-use super::damage::BadRange;
+use super::integrity::damage::BadRange;
 use super::{LogPos, RollSettings};
 
 /// Settings of one group's journal. Those marked *initial* decide where segments end until a settings entry of the log says

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 
 use super::config::ReadError;
-use super::damage::{BadRange, DamageKind};
+use super::integrity::damage::{BadRange, DamageKind};
+use super::scan::walk::{Check, Walked, walk_segment};
 use super::segment::Segment;
-use super::walk::{Check, Walked, walk_segment};
 use super::{Inner, Journal};
 use crate::disk::{DiskFile, OpenMode};
 

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::check::CheckError;
 use super::config::ReadError;
-use super::damage::{BadRange, DamageKind};
+use super::integrity::check::CheckError;
+use super::integrity::damage::{BadRange, DamageKind};
+use super::scan::walk::Window;
 use super::segment::{Seek, Segment, Spot};
-use super::walk::Window;
 use super::{Journal, StoredEntry};
 
 /// XXH3-64 over one segment's bytes.

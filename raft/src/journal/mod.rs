@@ -21,34 +21,27 @@
 //!
 //! It must not know openraft, gRPC, or what a batch's messages mean.
 
-mod again;
 mod append;
 mod begin;
-mod check;
 mod config;
 mod cut;
-pub(crate) mod damage;
-pub(crate) mod digest;
 mod files;
+pub(crate) mod integrity;
 mod lookup;
-mod mend;
 mod names;
-mod open;
 pub(crate) mod places;
 pub(crate) mod producers;
-mod proof;
 pub(crate) mod quarantine;
 mod read;
-mod repair;
+pub(crate) mod recovery;
+pub(crate) mod repair;
+pub(crate) mod scan;
 mod segment;
 mod shape;
-mod survey;
-pub(crate) mod synced;
 mod tail;
 mod turn;
 mod unknown;
 pub(crate) mod void;
-pub(crate) mod walk;
 mod writer;
 
 use std::fmt;
@@ -63,17 +56,19 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 pub use begin::Cut;
-pub use check::{CheckError, Checked, KeptDigests};
 pub use config::{AppendError, JournalConfig, OpenError, ReadError};
-pub use damage::{BadRange, DamageKind};
+pub use integrity::check::{CheckError, Checked, KeptDigests};
+#[cfg(test)]
+pub(crate) use integrity::damage;
+pub use integrity::damage::{BadRange, DamageKind};
 pub use lookup::{GroupDigest, SegmentDigest};
-pub use mend::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
-pub(crate) use open::strangers::{Belongs, Files, follow, misnamed};
-pub use open::{Rescue, RescueError, StartCut};
 pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};
 pub use read::{ReadBatches, StampedRead};
+pub(crate) use recovery::foreign::{Belongs, Files, follow, misnamed};
+pub use recovery::{Rescue, RescueError, StartCut};
+pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
+pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
-pub use survey::{GoodRun, Pace, Piece};
 pub use turn::{Row, Turn};
 pub use unknown::{group_dir, set_aside_unknown_groups};
 pub use void::VoidOutcome;
@@ -81,9 +76,9 @@ pub use void::VoidOutcome;
 pub use crate::statelog::{ControlKind, Done, LogPos, RollSettings, StateLog, VoteRecord};
 
 use crate::disk::Io;
-use damage::DamageBook;
+use integrity::damage::DamageBook;
+use integrity::proof::Unproved;
 use producers::{Keeping, ProducerTable};
-use proof::Unproved;
 use shape::Shape;
 use tail::TailCache;
 use writer::Queue;

@@ -7,7 +7,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::damage::Companion;
+use super::integrity::damage::Companion;
 use super::quarantine::{Quarantine, Reason};
 use super::segment::Segment;
 use super::writer::Work;

@@ -7,7 +7,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::walk::Window;
+use super::scan::walk::Window;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
 
 /// Why bytes were set aside; part of the name.

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::datadir::quarantine::Quarantine;
 use crate::disk::Io;
-use crate::quarantine::Quarantine;
 use crate::statelog::StateLog;
 
 /// The directory of a group's segments.

@@ -19,8 +19,8 @@ use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
 
+use super::scan::walk::hash_of_header;
 use super::segment::Segment;
-use super::walk::hash_of_header;
 use super::{Done, Inner, Journal, LogPos, failed_before};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
 use crate::statelog::Record;

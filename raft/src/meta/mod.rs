@@ -14,7 +14,6 @@ use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 use parking_lot::Mutex;
 
-pub(crate) use sled_store::number_of;
 pub use sled_store::{SledMeta, opens};
 
 imprint_proto::envelope! {

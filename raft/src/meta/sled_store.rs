@@ -31,8 +31,9 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 
 use super::{MetaError, MetaStore, Pair, scan_start, unwrap_value, wrap};
+use crate::datadir::quarantine::Quarantine;
+use crate::datadir::{META, meta_number};
 use crate::disk::RealDisk;
-use crate::quarantine::Quarantine;
 use crate::seams::{Clock, SystemClock};
 
 /// How much sled may cache, in bytes.
@@ -40,9 +41,6 @@ const CACHE_BYTES: u64 = 16 << 20;
 
 /// The name of a half-written snapshot ends so.
 const HALF_WRITTEN: &str = ".generating";
-
-/// The store's directory, and with a number behind it its successors.
-const DIR_NAME: &str = "meta";
 
 /// Opening and walking through takes milliseconds for what is kept here; this is patience with a slow disk.
 const OPEN_LIMIT: Duration = Duration::from_secs(20);
@@ -159,23 +157,15 @@ fn current_number(data: &Path) -> io::Result<u64> {
     let mut highest = 1;
     for entry in fs::read_dir(data)? {
         let name = entry?.file_name();
-        highest = highest.max(name.to_str().and_then(number_of).unwrap_or(1));
+        highest = highest.max(name.to_str().and_then(meta_number).unwrap_or(1));
     }
     Ok(highest)
 }
 
-/// The number of a store's directory; `None` for another name.
-pub(crate) fn number_of(name: &str) -> Option<u64> {
-    match name.strip_prefix(DIR_NAME)? {
-        "" => Some(1),
-        rest => rest.strip_prefix('-')?.parse().ok(),
-    }
-}
-
 fn numbered(data: &Path, number: u64) -> PathBuf {
     match number {
-        1 => data.join(DIR_NAME),
-        _ => data.join(format!("{DIR_NAME}-{number}")),
+        1 => data.join(META),
+        _ => data.join(format!("{META}-{number}")),
     }
 }
 
@@ -229,7 +219,7 @@ fn remove_half_written(dir: &Path) -> io::Result<()> {
 
 fn move_aside(data: &Path, dir: &Path) -> io::Result<PathBuf> {
     let quarantine = Quarantine::new(&RealDisk, data, SystemClock.now_micros());
-    quarantine.set_aside(dir, DIR_NAME)
+    quarantine.set_aside(dir, META)
 }
 
 impl MetaStore for SledMeta {

@@ -8,10 +8,10 @@ use std::path::Path;
 
 use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
-use crate::identity;
+use crate::datadir::identity;
+use crate::datadir::version_mark;
 use crate::journal::{SegmentName, producers};
 use crate::statelog::record;
-use crate::version_mark;
 
 /// What a file of a data directory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

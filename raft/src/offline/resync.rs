@@ -10,7 +10,7 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 
 use crate::disk::DiskFile;
-use crate::journal::walk::Window;
+use crate::journal::scan::walk::Window;
 
 /// Zeros at the end of a header.
 const ZEROS: u64 = 204;

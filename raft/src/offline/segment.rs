@@ -10,7 +10,7 @@ use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 use super::resync::{Follows, batch_at, next_batch};
 use crate::disk::DiskFile;
 use crate::journal::SegmentName;
-use crate::journal::walk::{Window, last_nonzero};
+use crate::journal::scan::walk::{Window, last_nonzero};
 
 /// Bytes read at a time, unless a batch is longer.
 const WINDOW: u64 = 256 << 10;

@@ -11,12 +11,12 @@ use crate::consensus::codec::LogIdWire;
 use crate::consensus::renewal::RenewedRecord;
 use crate::consensus::snapshot::{SnapshotBody, SnapshotRecord};
 use crate::consensus::suspect::SuspectRecord;
+use crate::datadir::identity::Identity;
+use crate::datadir::version_mark;
 use crate::disk::{Disk, OpenMode, read_exact_at};
-use crate::identity::Identity;
-use crate::journal::damage::DamageRecord;
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::damage::DamageRecord;
+use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::producers::record::ProducerTableRecord;
-use crate::version_mark;
 
 /// The longest file that is read whole. No small file comes near.
 const MAX_BYTES: u64 = 1 << 30;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::fields::{Field, Fields};
 use crate::disk::DiskFile;
-use crate::journal::walk::{Window, last_nonzero};
+use crate::journal::scan::walk::{Window, last_nonzero};
 use crate::statelog::record::{self, FRAME_OVERHEAD, MAGIC, Record};
 use crate::statelog::{Control, ControlKind, LogPos};
 

@@ -20,6 +20,7 @@ pub(crate) mod open;
 pub mod record;
 pub(crate) mod scan;
 mod state;
+mod terms;
 pub(crate) mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,6 +36,7 @@ use parking_lot::Mutex;
 pub use open::{Presence, StateLogError};
 pub use record::Record;
 pub use state::{NodeState, drop_controls};
+pub use terms::pass_over_terms;
 pub use types::{
     CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
     VoteRecord,

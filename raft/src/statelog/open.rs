@@ -12,8 +12,8 @@ use super::record::{self, Record};
 use super::scan::{self, Scan, ScanError};
 use super::state::NodeState;
 use super::{Files, Inner, StateLog};
+use crate::datadir::quarantine::Quarantine;
 use crate::disk::{self, Disk, Io, OpenMode};
-use crate::quarantine::Quarantine;
 
 pub(crate) const COPIES: [&str; 2] = ["a.log", "b.log"];
 

@@ -10,7 +10,7 @@ use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, InlineOffload, RealDisk};
 use imprint_raft::journal::{DamageKind, Journal, JournalConfig, OpenError, Rescue, StateLog};
 
-const TABLE: &str = include_str!("../../src/journal/open/mod.rs");
+const TABLE: &str = include_str!("../../src/journal/recovery/mod.rs");
 const TESTS: [&str; 4] = [
     include_str!("journal_recovery.rs"),
     include_str!("journal_producers.rs"),

@@ -1,6 +1,6 @@
 //! The table as bytes: in the file `producers` of a group's directory, and in snapshots.
 
-use crate::identity::ClusterMark;
+use crate::disk::ClusterMark;
 use bytes::Bytes;
 use imprint_proto::batch::MAX_PRODUCER_EPOCH;
 use imprint_proto::envelope::{self, EnvelopeError};

@@ -1,6 +1,6 @@
 //! The table held against the whole history, looked through from its beginning for each answer.
 
-use crate::identity::ClusterMark;
+use crate::disk::ClusterMark;
 use bytes::Bytes;
 use imprint_proto::batch::{
     AdmittedBatch, BatchBuilder, MAX_SEQUENCE, Message, ProducerStamp, StampedBatch, sequence_after,

@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::Xxh3;
 use super::super::segment::{Damage, Piece, SegmentReader};
 use crate::disk::DiskFile;
 use crate::journal::SegmentName;
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::places::index_of;
-use crate::journal::walk::{Check, walk_segment};
+use crate::journal::scan::walk::{Check, walk_segment};
 use crate::statelog::Control;
 
 /// What is known of a segment before it is read.

@@ -7,14 +7,14 @@
 //! * *mends*: a crash or one bad copy left it so; the next start puts it right by itself, and so does a repair.
 //! * *damaged*: something that was synced is not there any more. It has to come from another replica.
 //!
-//! What a start would do is decided by the same rules as in `journal/open`, from the same records; here nothing is changed.
+//! What a start would do is decided by the same rules as in `journal/recovery`, from the same records; here nothing is changed.
 //! Each item may carry a [`Fix`]: what a repair does about it.
 
-mod beside;
+mod foreign;
 mod group;
 mod look;
 mod root;
-mod strangers;
+mod sidecars;
 
 use std::cell::OnceCell;
 use std::fmt;
@@ -23,10 +23,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use crate::datadir::identity::{self, IdentityError};
+pub(crate) use crate::datadir::{FORMATION, GROUPS, QUARANTINE, RENEWED, RESERVE, STATE, SUSPECT};
 use crate::disk::{Disk, FileId};
-use crate::identity::{self, IdentityError};
 use crate::journal::SegmentName;
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
 
 /// What an item is worth; see the module's text.
@@ -227,16 +228,6 @@ pub struct Place {
     /// The group's directory, if that was named.
     pub group: Option<(u64, PathBuf)>,
 }
-
-/// Names in a data directory.
-pub(crate) const GROUPS: &str = "groups";
-pub(crate) const STATE: &str = "state";
-pub(crate) const QUARANTINE: &str = "quarantine";
-pub(crate) const FORMATION: &str = "formation";
-pub(crate) const SUSPECT: &str = "suspect";
-pub(crate) const RENEWED: &str = "renewed";
-/// Takes up room that is given back when the disk is full.
-pub(crate) const RESERVE: &str = "reserve";
 
 /// What kind of directory `dir` is.
 pub fn locate(disk: &dyn Disk, dir: &Path) -> Result<Place, CheckError> {

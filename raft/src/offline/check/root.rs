@@ -10,14 +10,14 @@ use super::{
     Verdict, group_id,
 };
 use crate::consensus::types::decode_membership;
+use crate::datadir::identity;
+use crate::datadir::meta_number;
+use crate::datadir::version_mark;
 use crate::disk::FileId;
-use crate::identity;
 use crate::journal::{SegmentName, group_dir};
-use crate::meta::number_of as meta_number;
 use crate::offline::small;
 use crate::statelog::open::{COPIES, Examined, examine};
 use crate::statelog::{ControlKind, NodeState, Record};
-use crate::version_mark;
 
 /// What a person is told to do about a file that nothing else has a copy of.
 const RESTORE: &str = "restore it from a copy of this directory; without one, retire the volume with `imprint member \

@@ -20,14 +20,14 @@ use std::path::{Path, PathBuf};
 
 use super::super::check::kept_state;
 use super::super::segment::{Piece, SegmentReader};
+use crate::disk::ClusterMark;
 use crate::disk::{self, Disk, DiskFile, OpenMode};
-use crate::identity::ClusterMark;
-use crate::journal::damage::Companion;
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::damage::Companion;
+use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::places::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::synced::ends_as_synced;
-use crate::journal::walk::Check;
+use crate::journal::scan::synced::ends_as_synced;
+use crate::journal::scan::walk::Check;
 use crate::journal::{SegmentName, group_dir};
 use crate::statelog::{Control, GroupState, NodeState};
 

@@ -12,7 +12,7 @@ use super::fill::segments_in;
 use super::recover;
 use crate::consensus::snapshot::forget_producers;
 use crate::disk::{Disk, Io, OpenMode, remove_if_there};
-use crate::journal::damage::Companion;
+use crate::journal::integrity::damage::Companion;
 use crate::journal::places::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::{OpenError, SegmentName, group_dir, producers};

@@ -21,12 +21,12 @@ pub use fill::{Source, SourceError};
 pub use give_up::{GiveUpError, Loss, give_up, loss};
 
 use super::check::{Fix, Place, Report, STATE, Verdict, group_id};
+use crate::datadir::meta_number;
+use crate::datadir::quarantine::Quarantine;
+use crate::disk::ClusterMark;
 use crate::disk::{self, Disk, Io};
-use crate::identity::ClusterMark;
-use crate::journal::damage::Companion;
+use crate::journal::integrity::damage::Companion;
 use crate::journal::{Journal, JournalConfig, OpenError, SegmentName, group_dir};
-use crate::meta::number_of;
-use crate::quarantine::Quarantine;
 use crate::statelog::open::mend_copies;
 use crate::statelog::{Presence, StateLog, StateLogError};
 
@@ -252,7 +252,7 @@ impl Repairer<'_> {
         }
         let quarantine = Quarantine::new(disk, self.data, now_us);
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let what = match (number_of(&name), group_id(&name)) {
+        let what = match (meta_number(&name), group_id(&name)) {
             (Some(_), _) => name.into_owned(),
             (None, Some(_)) => format!("group-{name}-unknown-to-state-log"),
             (None, None) => format!("unknown-{name}"),

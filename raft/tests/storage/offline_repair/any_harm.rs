@@ -3,12 +3,12 @@
 
 use proptest::prelude::*;
 
-use super::journal_support::batch_for;
-use super::journal_support::draw::number;
-use super::journal_support::names::{Name, any_name, renamed};
-use super::journal_support::positions;
-use super::journal_support::recovery::put;
 use super::*;
+use crate::journal_support::batch_for;
+use crate::journal_support::draw::number;
+use crate::journal_support::names::{Name, any_name, renamed};
+use crate::journal_support::positions;
+use crate::journal_support::recovery::put;
 
 /// What is done to one file, which is chosen among the segments, or a second one.
 #[derive(Debug, Clone)]

@@ -1,8 +1,8 @@
 //! Files that are not where they belong, and segments that are missing.
 
-use super::journal_support::names::{Name, renamed};
-use super::journal_support::recovery::put;
 use super::*;
+use crate::journal_support::names::{Name, renamed};
+use crate::journal_support::recovery::put;
 
 #[test]
 fn strangers_are_set_aside_and_leftovers_removed() {

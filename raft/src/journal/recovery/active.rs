@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use super::{OpenError, Opening};
 use crate::disk::{DiskFile, OpenMode};
-use crate::journal::damage::{BadRange, Companion, DamageKind, is_lost};
 use crate::journal::files::bad_range;
+use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, is_lost};
 use crate::journal::places::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::scan::synced::{ends_as_synced, is_as_synced};
+use crate::journal::scan::walk::{Check, Walked, Window, last_nonzero, walk_segment};
 use crate::journal::segment::{Segment, SegmentName};
-use crate::journal::synced::{ends_as_synced, is_as_synced};
-use crate::journal::walk::{Check, Walked, Window, last_nonzero, walk_segment};
 
 /// What follows from a walk over the active segment; see the table.
 #[derive(Debug, PartialEq, Eq)]

@@ -12,13 +12,13 @@ use std::io;
 
 use parking_lot::Mutex;
 
-use super::digest::SealedDigest;
-use super::segment::Segment;
-use super::{Journal, SegmentDigest};
+use crate::journal::integrity::digest::SealedDigest;
+use crate::journal::segment::Segment;
+use crate::journal::{Journal, SegmentDigest};
 
 /// The unproved segments by their first offset, with what a check found in them. Its lock is taken last of all.
 #[derive(Debug, Default)]
-pub(super) struct Unproved(Mutex<BTreeMap<u64, Option<Found>>>);
+pub(in crate::journal) struct Unproved(Mutex<BTreeMap<u64, Option<Found>>>);
 
 /// A digest, and the count of changes of the file that it is true of.
 #[derive(Debug, Clone, Copy)]
@@ -94,7 +94,7 @@ impl Journal {
         Ok(())
     }
 
-    pub(super) fn is_unproved(&self, segment: &Segment) -> bool {
+    pub(in crate::journal) fn is_unproved(&self, segment: &Segment) -> bool {
         self.unproved.has(segment.name.base_offset)
     }
 

@@ -3,17 +3,17 @@
 use std::io;
 use std::sync::Arc;
 
-use super::config::ReadError;
-use super::damage::DamageKind;
-use super::lookup::{Located, corrupt, header_at};
-use super::mend::{Ending, Mend, MendError, Plan, RepairBatch};
-use super::places::{Places, index_of};
-use super::quarantine::{Quarantine, Reason};
-use super::read::{Budget, Run};
-use super::segment::{Seek, Segment, SegmentName};
-use super::walk::Window;
-use super::{Inner, Journal, LogPos, StoredEntry};
 use crate::disk::OpenMode;
+use crate::journal::config::ReadError;
+use crate::journal::integrity::damage::DamageKind;
+use crate::journal::lookup::{Located, corrupt, header_at};
+use crate::journal::places::{Places, index_of};
+use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::read::{Budget, Run};
+use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch};
+use crate::journal::scan::walk::Window;
+use crate::journal::segment::{Seek, Segment, SegmentName};
+use crate::journal::{Inner, Journal, LogPos, StoredEntry};
 
 impl Journal {
     /// Copies all behind the entry `last`, or everything, into the quarantine: this may be the last copy of it. What was appended has to

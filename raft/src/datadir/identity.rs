@@ -15,6 +15,9 @@ use imprint_proto::ids::{NodeId, StorageId};
 use crate::disk::{self, DirLock, Disk};
 use crate::seams::Entropy;
 
+#[doc(hidden)]
+pub use crate::disk::ClusterMark;
+
 /// Name of the file in the data directory.
 pub const FILE_NAME: &str = "identity";
 /// Name of the lock file in the data directory.
@@ -38,24 +41,6 @@ imprint_proto::envelope! {
         /// another one's with the same number. Empty: starts of earlier versions, which have none.
         #[since(2)]
         starts: Vec<u64> = Vec::new(),
-    }
-}
-
-/// Tells the small files of one cluster from those of another that somebody put in their place: groups are numbered alike in all
-/// clusters. Unknown before a node has joined, and in files of earlier versions; that agrees with every other.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct ClusterMark(pub u64);
-
-impl ClusterMark {
-    /// That of a cluster.
-    pub fn of(cluster_id: [u8; 16]) -> Self {
-        let (first, _) = cluster_id.split_first_chunk().unwrap_or((&[0; 8], &[]));
-        Self(u64::from_le_bytes(*first).max(1))
-    }
-
-    /// Whether both may be of one cluster.
-    pub fn agrees(self, other: Self) -> bool {
-        self == other || self.0 == 0 || other.0 == 0
     }
 }
 

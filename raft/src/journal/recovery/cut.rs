@@ -2,9 +2,9 @@
 
 use super::{OpenError, Opening};
 use crate::disk::OpenMode;
-use crate::journal::damage::{BadRange, Companion, DamageBook, DamageKind};
+use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
+use crate::journal::scan::walk::Window;
 use crate::journal::segment::Segment;
-use crate::journal::walk::Window;
 use crate::statelog::PendingCut;
 
 impl Opening<'_> {

@@ -22,10 +22,11 @@ use imprint_proto::envelope;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::config::ReadError;
-use super::segment::{Segment, SegmentName};
-use super::{Journal, survey};
 use crate::disk::{self, Cooling, Disk};
+use crate::journal::Journal;
+use crate::journal::config::ReadError;
+use crate::journal::scan::survey;
+use crate::journal::segment::{Segment, SegmentName};
 
 /// In which way a range is bad.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -186,7 +187,7 @@ impl Companion {
 
 /// All marks of a journal, by the base offset of their segment.
 #[derive(Debug)]
-pub(super) struct DamageBook {
+pub(in crate::journal) struct DamageBook {
     marks: Mutex<BTreeMap<u64, Vec<BadRange>>>,
     /// Whether there are any: reads ask this first.
     any: AtomicBool,
@@ -395,7 +396,7 @@ impl DamageBook {
 }
 
 /// Whether an error says that the medium or the file is bad, not that the process lacks something for the moment.
-pub(super) fn is_lost(error: &io::Error) -> bool {
+pub(in crate::journal) fn is_lost(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
     const EUCLEAN: i32 = 117;
@@ -412,7 +413,11 @@ pub(super) fn is_lost(error: &io::Error) -> bool {
 }
 
 /// What an error says about a segment's file.
-pub(super) fn lost_range(segment: &Segment, end_offset: u64, error: &io::Error) -> BadRange {
+pub(in crate::journal) fn lost_range(
+    segment: &Segment,
+    end_offset: u64,
+    error: &io::Error,
+) -> BadRange {
     let kind = if error.kind() == io::ErrorKind::NotFound {
         DamageKind::Missing
     } else {
@@ -447,14 +452,14 @@ impl Journal {
     }
 
     /// Where a segment ends: at the next one, also if that is known to be missing.
-    pub(super) fn sealed_end(&self, segment: &Segment) -> u64 {
+    pub(in crate::journal) fn sealed_end(&self, segment: &Segment) -> u64 {
         let end = self.inner.lock().shape.end_of(segment);
         end.min(self.damage.next_base(segment.name.base_offset))
     }
 
     /// What follows from a failed access to a segment: damage is marked, and the error names the mark. An error that a cut or
     /// a trim explains is passed on as it is; `cuts` is the count from before the access.
-    pub(super) fn judged<T>(
+    pub(in crate::journal) fn judged<T>(
         &self,
         segment: &Arc<Segment>,
         cuts: u64,
@@ -483,7 +488,7 @@ impl Journal {
 
     /// Marks what a look at the whole segment finds; nothing if it is good by now. Returns the mark that covers the
     /// range's begin; another one if what is damaged is something else that led astray, and the caller may try again.
-    pub(super) fn mark(
+    pub(in crate::journal) fn mark(
         &self,
         segment: &Arc<Segment>,
         end_offset: u64,
@@ -524,7 +529,7 @@ impl Journal {
     }
 
     /// Replaces a segment's marks, in memory and beside it. A mark that can't be written stays in memory.
-    pub(super) fn set_marks(&self, segment: &Segment, ranges: Vec<BadRange>) {
+    pub(in crate::journal) fn set_marks(&self, segment: &Segment, ranges: Vec<BadRange>) {
         let base = segment.name.base_offset;
         if self.damage.set(base, ranges) {
             self.save_marks(&segment.path(), base);
@@ -532,7 +537,7 @@ impl Journal {
     }
 
     /// Writes a segment's mark file as the marks are now.
-    pub(super) fn save_marks(&self, path: &Path, base: u64) {
+    pub(in crate::journal) fn save_marks(&self, path: &Path, base: u64) {
         let disk = self.io.disk.as_ref();
         if let Err(error) = self.damage.save(disk, path, base, self.group) {
             tracing::warn!(path = %path.display(), %error, "a mark of damage can't be written");
@@ -540,7 +545,11 @@ impl Journal {
     }
 
     /// What is bad of the segment that is written.
-    pub(super) fn survey_bad(&self, segment: &Arc<Segment>, end_offset: u64) -> Vec<BadRange> {
+    pub(in crate::journal) fn survey_bad(
+        &self,
+        segment: &Arc<Segment>,
+        end_offset: u64,
+    ) -> Vec<BadRange> {
         let opened = self
             .io
             .disk

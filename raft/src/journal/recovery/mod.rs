@@ -34,7 +34,7 @@
 //! | v | a sealed segment's file is gone, its digest is there | good: marked as missing at once |
 //! | w | valid batches in a sealed segment that are not those that were sealed: an older copy, another log's | good: whoever looks for a place in it marks the whole segment where length or stamps differ, else the next check |
 //! | x | another partition's bytes | bad bytes like any others: by `S` in the active segment or as al, as u in a sealed one |
-//! | y | a digest that is missing, can't be read, or is another segment's | good: it is unproved, see [`super::proof`]: checked soon, and given its digest again once others hold the same |
+//! | y | a digest that is missing, can't be read, or is another segment's | good: it is unproved, see [`super::integrity::proof`]: checked soon, and given its digest again once others hold the same |
 //! | z | a mark that is missing or can't be read | good: found again, or the whole segment counts as damaged until a check |
 //! | aa | the control log is ahead of the segments: its last entry stands at an offset above `E` | corrupt, as e: data is synced before a control entry |
 //! | ab | the control log is behind: a segment begins in a term that no control entry, purge or segment before it tells of | inconsistent: a term's first entry is synced before its data |
@@ -55,12 +55,12 @@
 //! cuts before each change of the disk, for appends, truncations, purges and trims, mends and rescues.
 
 mod active;
-mod beside;
 mod cut;
 mod end;
+pub(crate) mod foreign;
 mod rescue;
 mod sealed;
-pub(crate) mod strangers;
+mod sidecars;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -74,16 +74,16 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::config::{JournalConfig, OpenError};
-use super::damage::{BadRange, DamageBook, DamageKind};
+use super::integrity::damage::{BadRange, DamageBook, DamageKind};
+use super::integrity::proof::Unproved;
 use super::producers::{Keeping, ProducerTable, SpareTables};
-use super::proof::Unproved;
 use super::quarantine::{Quarantine, Reason};
 use super::shape::Shape;
 use super::tail::TailCache;
 use super::writer::{Queue, Work};
 use super::{Inner, Journal, RollSettings};
+use crate::disk::ClusterMark;
 use crate::disk::{Disk, Io};
-use crate::identity::ClusterMark;
 use crate::statelog::{CleanStop, GroupState, Record, StateLog};
 
 /// Everything that opening looks at.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::group::Known;
 use super::{Checker, Failed, Fix, Item, Verdict};
-use crate::identity::ClusterMark;
+use crate::disk::ClusterMark;
 use crate::journal::{Belongs, Files, SegmentName, follow, misnamed};
 
 impl Checker<'_> {

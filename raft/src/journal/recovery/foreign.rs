@@ -11,15 +11,15 @@ use std::path::Path;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
 use super::{OpenError, Opening};
+use crate::disk::ClusterMark;
 use crate::disk::{Disk, OpenMode};
-use crate::identity::ClusterMark;
-use crate::journal::damage::{Companion, is_lost};
-use crate::journal::digest::SealedDigest;
-use crate::journal::mend::read_batch;
+use crate::journal::integrity::damage::{Companion, is_lost};
+use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::places::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::repair::read_batch;
+use crate::journal::scan::walk::{Check, walk_segment};
 use crate::journal::segment::SegmentName;
-use crate::journal::walk::{Check, walk_segment};
 use crate::statelog::{CleanStop, GroupState};
 
 /// Whether each of these names may stand before the next.

@@ -1,8 +1,8 @@
 //! Copying the good runs of the old file, each batch checked once more on its way.
 
 use super::{Ending, Mend, read_batch};
-use crate::journal::damage::is_lost;
-use crate::journal::survey::GoodRun;
+use crate::journal::integrity::damage::is_lost;
+use crate::journal::scan::survey::GoodRun;
 
 impl Mend {
     /// Copies the runs that follow on what is there. One that turns out not to follow on is left out: what it held is a hole

@@ -17,14 +17,14 @@ use parking_lot::Mutex;
 use super::active::{Verdict, judge};
 use super::{OpenError, Opening, end};
 use crate::disk::{Io, OpenMode};
-use crate::journal::damage::{BadRange, Companion, DamageBook, DamageKind, is_lost};
 use crate::journal::files::bad_range;
-use crate::journal::mend::{Ending, Mend, MendError, Plan, RepairBatch, read_batch};
+use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind, is_lost};
 use crate::journal::places::Places;
 use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch, read_batch};
+use crate::journal::scan::walk::Walked;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::shape::Shape;
-use crate::journal::walk::Walked;
 use crate::journal::{JournalConfig, LogPos, RollSettings};
 use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, StateLog};
 

@@ -10,7 +10,7 @@
 //! 3. the mark is removed.
 //!
 //! What was put together has to be what was sealed, as far as a digest tells that. Without one it is unproved, see
-//! [`super::proof`].
+//! [`super::integrity::proof`].
 //!
 //! # What does a crash leave?
 //!
@@ -22,7 +22,9 @@
 
 mod copy;
 mod finish;
+mod online;
 mod partly;
+mod rewrite;
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,13 +34,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imprint_proto::batch::{BatchError, StampedBatch};
 
-use super::damage::{BadRange, Companion, DamageKind, is_lost};
+use super::integrity::damage::{BadRange, Companion, DamageKind, is_lost};
 use super::places::Places;
+use super::scan::survey::{GoodRun, Order, Piece, SurveyError, survey};
 use super::segment::SegmentName;
-use super::survey::{GoodRun, Order, Piece, SurveyError, survey};
 use super::{Journal, LogPos};
+use crate::disk::ClusterMark;
 use crate::disk::{Disk, DiskFile, OpenMode};
-use crate::identity::ClusterMark;
 
 pub use finish::{MendError, Mended};
 

@@ -7,14 +7,14 @@
 use std::io;
 use std::sync::Arc;
 
-use super::config::ReadError;
-use super::damage::{BadRange, Companion, DamageKind, is_lost, lost_range};
-use super::digest::SealedDigest;
-use super::segment::Segment;
-use super::survey::{Order, Pace, Piece, SurveyError, Surveyed, survey};
-use super::walk::Walked;
-use super::{Journal, SegmentDigest};
 use crate::disk::OpenMode;
+use crate::journal::config::ReadError;
+use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, is_lost, lost_range};
+use crate::journal::integrity::digest::SealedDigest;
+use crate::journal::scan::survey::{Order, Pace, Piece, SurveyError, Surveyed, survey};
+use crate::journal::scan::walk::Walked;
+use crate::journal::segment::Segment;
+use crate::journal::{Journal, SegmentDigest};
 
 /// What a check found.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +118,7 @@ impl Journal {
     }
 
     /// Whether a walk over a segment's headers found what was sealed there, as far as headers tell.
-    pub(super) fn hold_against_sealed(
+    pub(in crate::journal) fn hold_against_sealed(
         &self,
         segment: &Segment,
         end_offset: u64,
@@ -176,7 +176,7 @@ impl Journal {
     }
 
     /// Marks a sealed segment whose good parts turned out not to be those that were sealed. Blocks.
-    pub(super) fn mark_unlike(
+    pub(in crate::journal) fn mark_unlike(
         &self,
         found: &SealedDigest,
         kept: &SealedDigest,
@@ -188,7 +188,7 @@ impl Journal {
 
     /// What is bad of a segment that somebody failed to read, now marked; nothing if it is good by now. Blocks; reads
     /// everything.
-    pub(super) fn check_again(&self, base_offset: u64) -> Vec<BadRange> {
+    pub(in crate::journal) fn check_again(&self, base_offset: u64) -> Vec<BadRange> {
         match self.check_segment(base_offset, &mut |_| true) {
             Ok(checked) => checked.damage,
             Err(error) => {
@@ -199,7 +199,7 @@ impl Journal {
     }
 
     /// The digest of a freshly sealed segment, in the background.
-    pub(super) fn digest_sealed(self: &Arc<Self>, segment: &Arc<Segment>) {
+    pub(in crate::journal) fn digest_sealed(self: &Arc<Self>, segment: &Arc<Segment>) {
         let (journal, base) = (Arc::clone(self), segment.name.base_offset);
         self.io.offload.run(Box::new(move || {
             let checked = journal
@@ -213,7 +213,7 @@ impl Journal {
     }
 
     /// Removes what is beside a segment that goes.
-    pub(super) fn forget_beside(&self, segment: &Segment) -> io::Result<()> {
+    pub(in crate::journal) fn forget_beside(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.beside.lock();
         *version += 1;
         self.unproved.forget(segment.name.base_offset);
@@ -222,7 +222,7 @@ impl Journal {
     }
 
     /// Removes what is beside a segment that will be written again, but for marks of what is kept of it.
-    pub(super) fn uncover(&self, segment: &Segment) -> io::Result<()> {
+    pub(in crate::journal) fn uncover(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.beside.lock();
         *version += 1;
         self.unproved.forget(segment.name.base_offset);
@@ -344,7 +344,7 @@ impl Journal {
     }
 
     /// Marks, or unmarks and keeps the digest, unless the segment is another one by now. Only what was sealed in this run is sure
-    /// to be right; see [`super::proof`].
+    /// to be right; see [`crate::journal::integrity::proof`].
     fn conclude(
         &self,
         sealed: &Sealed,
@@ -398,7 +398,7 @@ impl Journal {
 }
 
 /// The digest of a segment of which nothing is bad.
-pub(super) fn sealed_digest(
+pub(in crate::journal) fn sealed_digest(
     group: u64,
     base_offset: u64,
     end_offset: u64,

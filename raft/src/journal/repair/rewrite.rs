@@ -9,16 +9,16 @@ use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
 
-use super::config::ReadError;
-use super::segment::Segment;
-use super::writer::Work;
-use super::{Inner, Journal};
 use crate::disk::{DiskFile, is_no_space, read_exact_at};
+use crate::journal::config::ReadError;
+use crate::journal::segment::Segment;
+use crate::journal::writer::Work;
+use crate::journal::{Inner, Journal};
 
 impl Journal {
     /// Whether the disk has all that was synced of the segment that is written; `cuts` is the count from before. Blocks; reads
     /// everything.
-    pub(super) fn check_written(
+    pub(in crate::journal) fn check_written(
         self: &Arc<Self>,
         segment: &Arc<Segment>,
         cuts: u64,

@@ -1,34 +1,18 @@
-//! A data directory that may have been put back from a copy, with all others of its cluster.
+//! Skips Raft terms after a whole cluster was restored from backups.
 //!
-//! Copies are made one after the other, while the cluster goes on. So the last one may hold entries and votes of terms that the
-//! others' nodes will live through once more, with the same leader perhaps: two logs would then hold different entries under the
-//! same term and index, and nothing in Raft tells them apart. That is why a restored cluster has to go on in terms that nobody
-//! has used. A replica that has a vote takes a far higher term before anything else happens; as if it had voted in
-//! elections that nobody won, which harms a cluster that was not restored no more than those do.
-//!
-//! How is a restored directory known? Whoever restores a whole cluster deletes each node's `meta/`, without which no node knows the
-//! others' last starts. The terms are raised before a new meta store is made, so a crash in between repeats it.
+//! Backups are taken one node at a time while the cluster runs, so the newest may hold entries of terms that the other nodes would
+//! go through again. Two logs could then hold different entries at the same term and index, which Raft can't detect. A restored
+//! cluster therefore continues in terms that nobody has used. To a cluster that was not restored this looks like failed elections.
 
 use std::io;
-use std::path::Path;
+
 use std::sync::Arc;
 
-use crate::disk::Disk;
-use crate::meta::number_of;
 use crate::seams::Entropy;
 use crate::statelog::{Record, StateLog, VoteRecord};
 
 /// More elections than a group has between two nodes' copies.
 const TERMS_PASSED_OVER: u64 = 1_000;
-
-/// Whether the directory of a node that has run before has no meta store.
-///
-/// # Errors
-/// If the directory can't be listed.
-pub fn has_lost_meta(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
-    let names = disk.list(data)?;
-    Ok(!names.iter().any(|name| number_of(name).is_some()))
-}
 
 /// Has each replica that has ever voted go on in a term that is 1,000 to 1,999 later. Synced when it returns; blocks. The replicas
 /// are not open yet.
@@ -61,6 +45,8 @@ pub fn pass_over_terms(state: &Arc<StateLog>, entropy: &dyn Entropy) -> io::Resu
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
     use crate::disk::sim::{Loss, SimDisk};
     use crate::disk::{InlineOffload, Io};
@@ -103,15 +89,5 @@ mod tests {
         assert!((1_007..2_007).contains(&first.term), "{first:?}");
         assert_eq!((first.voted_for, first.committed), (None, false));
         assert_eq!(kept(9), None, "it may still write the first membership");
-    }
-
-    #[test]
-    fn a_numbered_store_is_one_too() {
-        let disk = SimDisk::new();
-        let data = Path::new("/data");
-        disk.create_dir_all(&data.join("state")).unwrap();
-        assert!(has_lost_meta(&disk, data).unwrap());
-        disk.create_dir_all(&data.join("meta-2")).unwrap();
-        assert!(!has_lost_meta(&disk, data).unwrap());
     }
 }

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{Ending, Mend, Output};
-use crate::journal::check::sealed_digest;
-use crate::journal::damage::{Companion, DamageKind};
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::check::sealed_digest;
+use crate::journal::integrity::damage::{Companion, DamageKind};
+use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::scan::survey::{Order, SurveyError, survey};
 use crate::journal::segment::Segment;
-use crate::journal::survey::{Order, SurveyError, survey};
 use crate::journal::{Journal, SegmentDigest};
 
 /// What a mend did.
@@ -347,9 +347,9 @@ pub(super) fn nonzero_end(
     from: u64,
     file_len: u64,
 ) -> io::Result<Option<u64>> {
-    let mut window = crate::journal::walk::Window::new(file);
-    match crate::journal::walk::last_nonzero(&mut window, from, file_len) {
-        Err(error) if crate::journal::damage::is_lost(&error) => Ok(None),
+    let mut window = crate::journal::scan::walk::Window::new(file);
+    match crate::journal::scan::walk::last_nonzero(&mut window, from, file_len) {
+        Err(error) if crate::journal::integrity::damage::is_lost(&error) => Ok(None),
         other => other,
     }
 }

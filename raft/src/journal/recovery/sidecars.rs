@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{OpenError, Opening};
-use crate::journal::damage::{BadRange, Companion, DamageBook, DamageKind};
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
+use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::shape::Shape;
 

@@ -8,8 +8,8 @@ use super::group::{FETCH, Known};
 use super::look::Look;
 use super::{Checker, Failed, Fix, Item, NewDigest, Range, Verdict};
 use crate::journal::SegmentName;
-use crate::journal::damage::{Companion, DamageKind, DamageRecord};
-use crate::journal::digest::SealedDigest;
+use crate::journal::integrity::damage::{Companion, DamageKind, DamageRecord};
+use crate::journal::integrity::digest::SealedDigest;
 use crate::offline::small::read_small;
 
 impl Checker<'_> {

@@ -8,8 +8,8 @@ use std::io;
 use bytes::Bytes;
 use imprint_proto::batch::{BatchError, BatchHeader, HEADER_LEN, StampedBatch, whole_frames};
 
-use super::segment::{Spot, index_push};
 use crate::disk::DiskFile;
+use crate::journal::segment::{Spot, index_push};
 
 /// Bytes read at a time.
 const WINDOW: usize = 256 << 10;

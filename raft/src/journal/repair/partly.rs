@@ -12,7 +12,7 @@ use std::io;
 use super::finish::nonzero_end;
 use super::{Ending, Mend, MendError, Output};
 use crate::disk::in_parts;
-use crate::journal::damage::is_lost;
+use crate::journal::integrity::damage::is_lost;
 
 impl Mend {
     /// Keeps what was fetched though more is wanted. Says whether there was anything to keep; always of a log that is closed. Blocks.

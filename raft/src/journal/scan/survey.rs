@@ -15,8 +15,8 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::damage::{BadRange, DamageKind, is_lost};
 use crate::disk::DiskFile;
+use crate::journal::integrity::damage::{BadRange, DamageKind, is_lost};
 
 /// Good batches, back to back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub enum Piece {
 }
 
 /// Which file is surveyed, and what it should hold.
-pub(super) struct Order<'a> {
+pub(in crate::journal) struct Order<'a> {
     pub path: &'a Path,
     pub group: u64,
     pub base_offset: u64,
@@ -59,7 +59,7 @@ pub(super) struct Order<'a> {
 
 /// What a survey found.
 #[derive(Debug)]
-pub(super) struct Surveyed {
+pub(in crate::journal) struct Surveyed {
     pub pieces: Vec<Piece>,
     /// XXH3-64 of all good batches: of the whole file if nothing is bad.
     pub xxh3: u64,
@@ -84,7 +84,7 @@ impl Surveyed {
 
 /// Why a survey was not finished.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum SurveyError {
+pub(in crate::journal) enum SurveyError {
     /// The pace said so.
     #[error("stopped")]
     Stopped,
@@ -175,7 +175,7 @@ struct Surveyor<'a, 'p> {
 }
 
 /// Looks at a whole segment. Blocks; reads everything.
-pub(super) fn survey(
+pub(in crate::journal) fn survey(
     file: &dyn DiskFile,
     order: &Order<'_>,
     pace: Pace<'_>,

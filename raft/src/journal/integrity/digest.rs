@@ -2,17 +2,17 @@
 //!
 //! Written once every batch of the sealed segment was checked, so later checks can tell an older or another log's content,
 //! whose own checksums are all good, from what was sealed here. One that is missing, can't be read or names another segment is made
-//! again once other replicas are known to hold the same: see [`super::proof`]. It is removed before its segment changes.
+//! again once other replicas are known to hold the same: see [`crate::journal::integrity::proof`]. It is removed before its segment changes.
 
 use std::io;
 use std::path::Path;
 
 use imprint_proto::envelope;
 
-use super::damage::Companion;
-use super::lookup::SegmentDigest;
+use crate::disk::ClusterMark;
 use crate::disk::{self, Disk};
-use crate::identity::ClusterMark;
+use crate::journal::integrity::damage::Companion;
+use crate::journal::lookup::SegmentDigest;
 
 imprint_proto::envelope! {
     /// A digest file. The first two fields and the last one tell another segment's file that got this name.

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::active::Active;
-use super::strangers::{first_unbegun, follow};
+use super::foreign::{first_unbegun, follow};
 use super::{OpenError, Opening};
-use crate::journal::damage::{is_lost, lost_range};
+use crate::journal::integrity::damage::{is_lost, lost_range};
 use crate::journal::segment::{Segment, SegmentName};
 
 impl Opening<'_> {

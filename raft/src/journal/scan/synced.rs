@@ -7,9 +7,9 @@ use std::io;
 
 use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
-use super::segment::SegmentName;
-use super::walk::{Check, Walked, Window, hash_of_header, walk_segment};
 use crate::disk::DiskFile;
+use crate::journal::scan::walk::{Check, Walked, Window, hash_of_header, walk_segment};
+use crate::journal::segment::SegmentName;
 use crate::statelog::Marks;
 
 /// Bytes read ahead when headers are looked at again.
@@ -33,7 +33,7 @@ pub(crate) fn ends_as_synced(
 }
 
 /// As above, for one that was walked and ends well. True as well where nothing tells, or where that batch is not in this segment.
-pub(super) fn is_as_synced(
+pub(in crate::journal) fn is_as_synced(
     file: &dyn DiskFile,
     name: SegmentName,
     marks: &Marks,

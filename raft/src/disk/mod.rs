@@ -127,17 +127,22 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     }
     /// Takes up room for this many bytes, by writing zeros where the file system knows no shorter way.
     fn allocate(&self, len: u64) -> io::Result<()> {
-        static PIECE: [u8; 64 << 10] = [0; 64 << 10];
-        let mut at = self.len()?;
-        while at < len {
-            let piece = PIECE
-                .len()
-                .min(usize::try_from(len - at).unwrap_or(PIECE.len()));
-            self.write_all_at(&[&PIECE[..piece]], at)?;
-            at += piece as u64;
-        }
-        Ok(())
+        extend_with_zeros(self, len)
     }
+}
+
+/// The portable way to allocate disk space.
+fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io::Result<()> {
+    static PIECE: [u8; 64 << 10] = [0; 64 << 10];
+    let mut at = file.len()?;
+    while at < len {
+        let piece = PIECE
+            .len()
+            .min(usize::try_from(len - at).unwrap_or(PIECE.len()));
+        file.write_all_at(&[&PIECE[..piece]], at)?;
+        at += piece as u64;
+    }
+    Ok(())
 }
 
 /// What is said where a node's data directory is not in its place any more.

@@ -1,4 +1,7 @@
-//! The file system of the machine.
+//! The machine's file system.
+//!
+//! `fadvise` and `fallocate` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
+//! cache, the state log preallocates nothing, and the reserve is written as zeros.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -258,6 +261,7 @@ impl DiskFile for RealFile {
         self.0.set_len(len)
     }
 
+    #[cfg(target_os = "linux")]
     fn drop_cached(&self) -> io::Result<()> {
         let whole = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
         whole.map_err(io::Error::from)
@@ -271,6 +275,7 @@ impl DiskFile for RealFile {
         Ok(self.0.metadata()?.len())
     }
 
+    #[cfg(target_os = "linux")]
     fn keep_room(&self, pos: u64, bytes: u64) -> io::Result<()> {
         use rustix::fs::{FallocateFlags, fallocate};
         match fallocate(&self.0, FallocateFlags::KEEP_SIZE, pos, bytes) {
@@ -279,15 +284,64 @@ impl DiskFile for RealFile {
         }
     }
 
+    #[cfg(target_os = "linux")]
     fn allocate(&self, len: u64) -> io::Result<()> {
         use rustix::fs::{FallocateFlags, fallocate};
-        Ok(fallocate(&self.0, FallocateFlags::empty(), 0, len)?)
+        match fallocate(&self.0, FallocateFlags::empty(), 0, len) {
+            Err(rustix::io::Errno::OPNOTSUPP) => super::extend_with_zeros(self, len),
+            allocated => Ok(allocated?),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// A real file without the Linux-only methods, as other systems compile it.
+    #[derive(Debug)]
+    struct Portable(RealFile);
+
+    impl DiskFile for Portable {
+        fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
+            self.0.read_at(buf, pos)
+        }
+        fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
+            self.0.write_all_at(parts, pos)
+        }
+        fn sync_data(&self) -> io::Result<()> {
+            self.0.sync_data()
+        }
+        fn sync_all(&self) -> io::Result<()> {
+            self.0.sync_all()
+        }
+        fn set_len(&self, len: u64) -> io::Result<()> {
+            self.0.set_len(len)
+        }
+        fn id(&self) -> io::Result<FileId> {
+            self.0.id()
+        }
+        fn len(&self) -> io::Result<u64> {
+            self.0.len()
+        }
+    }
+
+    #[test]
+    fn the_portable_fallback_leaves_the_same_file_as_the_linux_calls() {
+        let new = || RealFile(tempfile::tempfile().unwrap());
+        let mut expected = b"kept".to_vec();
+        expected.resize(200_001, 0);
+        for file in [&new() as &dyn DiskFile, &Portable(new())] {
+            file.write_all_at(&[b"kept"], 0).unwrap();
+            file.allocate(200_001).unwrap();
+            file.allocate(10).unwrap();
+            file.keep_room(200_001, 4_096).unwrap();
+            file.drop_cached().unwrap();
+            let mut found = vec![1; 300_000];
+            let len = file.read_at(&mut found, 0).unwrap();
+            assert!(found[..len] == expected, "{file:?}: {len} bytes");
+        }
+    }
 
     #[test]
     fn a_pipe_in_a_files_place_is_refused_at_once() {

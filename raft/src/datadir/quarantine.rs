@@ -11,6 +11,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
+
 use crate::disk::{self, Disk, Io};
 
 /// Name of the directory.
@@ -173,25 +175,12 @@ fn date_of(name: &str) -> Option<&str> {
     digits.then_some(date)
 }
 
-/// Seconds since the Unix epoch as a date and time in UTC. Sorts by time until the year 9999.
+/// Seconds since the Unix epoch as a date and time in UTC. Sorts by time, and saturates in the year 9999.
 fn stamp(seconds: u64) -> String {
-    let (days, rest) = (seconds / DAY_SECONDS, seconds % DAY_SECONDS);
-    // Days are counted from a first of March, in eras of 400 years, so that leap days come last.
-    let shifted = days + 719_468;
-    let (era, day_of_era) = (shifted / 146_097, shifted % 146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 {
-        from_march + 3
-    } else {
-        from_march - 9
-    };
-    let year = year_of_era + era * 400 + u64::from(month <= 2);
-    let (hour, minute, second) = (rest / 3_600, rest / 60 % 60, rest % 60);
-    format!("{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z")
+    let time = Timestamp::from_second(i64::try_from(seconds).unwrap_or(i64::MAX));
+    time.unwrap_or(Timestamp::MAX)
+        .strftime("%Y%m%dT%H%M%SZ")
+        .to_string()
 }
 
 #[cfg(test)]
@@ -220,6 +209,7 @@ mod tests {
     fn dates_are_those_of_the_calendar() {
         for (seconds, text) in [
             (0, "19700101T000000Z"),
+            (u64::MAX, "99991230T220000Z"),
             (951_782_399, "20000228T235959Z"),
             (951_782_400, "20000229T000000Z"),
             (1_700_000_000, "20231114T221320Z"),

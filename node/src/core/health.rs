@@ -69,6 +69,7 @@ impl Health {
         let controller = self.node.replica(CONTROLLER);
         let own_topics = || state.topics.values().filter(|topic| !topic.is_internal());
         v1::GetStatusResponse {
+            node_ready: None,
             cluster_id: self
                 .node
                 .cluster

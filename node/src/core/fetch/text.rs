@@ -5,16 +5,24 @@ use crate::{
     failure::{Failure, Reason},
     request::CallContext,
 };
+use imprint_client::KEY_HEADER;
 use imprint_proto::{
     batch::{
         FrameView, PRODUCER_HEADER_KEY, StampedBatch, split_batches, user_headers::HeaderValue,
     },
+    limits::{GRPC_DEFAULT_MESSAGE_BYTES, GRPC_WRAPPER_BYTES},
     v1,
 };
+use prost::Message as _;
 use std::collections::HashMap;
 
 /// Messages in an answer when the caller doesn't say.
 const DEFAULT_MAX_MESSAGES: u32 = 100;
+/// Bytes of records in a reply, so that a client with default limits can read it. Text can be three times as long as the binary
+/// payload that it shows.
+const MAX_REPLY_BYTES: usize = (GRPC_DEFAULT_MESSAGE_BYTES - GRPC_WRAPPER_BYTES) as usize;
+/// The most that a record's tag and length take.
+const RECORD_OVERHEAD_BYTES: usize = 5;
 
 impl Fetch {
     /// Reads messages as text.
@@ -37,7 +45,8 @@ impl Fetch {
         };
         let mut records = Vec::new();
         let mut next_offset = answer.next_offset;
-        for batch in split_batches(answer.batches) {
+        let mut bytes = 0;
+        'batches: for batch in split_batches(answer.batches) {
             let corrupt = |error: &dyn std::fmt::Display| {
                 Failure::new(
                     Reason::Corrupt,
@@ -51,11 +60,15 @@ impl Fetch {
                 if offset < answer.position_offset {
                     continue;
                 }
-                if records.len() >= wanted as usize {
-                    next_offset = next_offset.min(offset);
-                    break;
+                let record = record(&frame, offset, batch.base_timestamp());
+                bytes += record.encoded_len() + RECORD_OVERHEAD_BYTES;
+                if records.len() >= wanted as usize
+                    || (bytes > MAX_REPLY_BYTES && !records.is_empty())
+                {
+                    next_offset = offset;
+                    break 'batches;
                 }
-                records.push(record(&frame, offset, batch.base_timestamp()));
+                records.push(record);
             }
         }
         Ok(v1::PollTextResponse {
@@ -67,13 +80,23 @@ impl Fetch {
 
 fn record(frame: &FrameView<'_>, offset: u64, timestamp_us: u64) -> v1::TextRecord {
     let text = String::from_utf8_lossy(frame.payload);
-    v1::TextRecord {
+    let headers = headers(frame);
+    let mut record = v1::TextRecord {
         offset,
         timestamp_us,
         binary: matches!(text, std::borrow::Cow::Owned(_)),
         text: text.into_owned(),
-        headers: headers(frame),
+        key: headers.get(KEY_HEADER).cloned().unwrap_or_default(),
+        headers,
+        truncated: false,
+    };
+    let excess = record.encoded_len().saturating_sub(MAX_REPLY_BYTES);
+    if excess > 0 {
+        let kept = record.text.len().saturating_sub(excess);
+        record.text.truncate(record.text.floor_char_boundary(kept));
+        record.truncated = true;
     }
+    record
 }
 
 /// Headers as text; values that are not text are shown as they would be written in a program.

@@ -19,10 +19,16 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::{
-    batch::{AdmissionError, AdmittedBatch},
+    batch::{AdmissionError, AdmittedBatch, PRODUCER_HEADER_KEY},
     limits::BatchLimits,
     v1,
 };
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Messages of a batch that are searched for a misplaced producer header: enough to catch a faulty client, at a fixed cost.
+const SEARCHED_MESSAGES: usize = 16;
+const WARN_EVERY: Duration = Duration::from_secs(60);
 
 impl Produce {
     /// The partition that a batch is for, if it accepts that size and its replicas have disk space.
@@ -33,11 +39,15 @@ impl Produce {
         partition: u32,
         context: &CallContext,
     ) -> Result<(Found, BatchLimits), Failure> {
-        check_size(batch, &batch_limits(self.node.limits()))?;
+        check_size(
+            batch,
+            &batch_limits(self.node.limits()),
+            "limits.max_batch_bytes",
+        )?;
         let look = |state: &ControllerState| {
             let found = partition_in(state, topic, partition)?;
             let limits = self.limits_of(&found);
-            check_size(batch, &limits)?;
+            check_size(batch, &limits, "the topic's max_batch_bytes")?;
             Ok((found, limits))
         };
         let (found, limits) = self.router.look_up(context, look).await?;
@@ -80,6 +90,7 @@ impl Produce {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let Some(stamp) = batch.producer() else {
+            self.warn_of_misplaced_header(batch);
             return Ok(());
         };
         self.control
@@ -92,6 +103,28 @@ impl Produce {
                 Err(self.append_failure(ProposeError::Producer(refusal)))
             }
             _ => Ok(()),
+        }
+    }
+
+    /// A producer header with the wrong key kind, or on a later message, is a valid user header, but its sender most likely
+    /// expects deduplication.
+    fn warn_of_misplaced_header(&self, batch: &AdmittedBatch) {
+        let misplaced = batch.frames().take(SEARCHED_MESSAGES).find_map(|frame| {
+            let mut headers = frame.headers().flatten();
+            let header = headers.find(|header| header.key == PRODUCER_HEADER_KEY.as_bytes())?;
+            Some((frame.offset_delta, header.key_kind))
+        });
+        let Some((message_index, key_kind)) = misplaced else {
+            return;
+        };
+        let mut warned = self.header_warned.lock();
+        if warned.is_none_or(|warned| warned.elapsed() >= WARN_EVERY) {
+            *warned = Some(Instant::now());
+            tracing::warn!(
+                partition_id = batch.partition_id(), message_index, %key_kind,
+                "a batch is not deduplicated: the header {PRODUCER_HEADER_KEY} needs a key of kind string and must be on the \
+                 first message; see docs/clients.md"
+            );
         }
     }
 
@@ -130,15 +163,16 @@ pub(super) fn acknowledgement(proposed: &Proposed, served_by: v1::NodeRef) -> v1
         durability: v1::Durability::MajoritySynced as i32,
         served_by: Some(served_by),
         duplicate: proposed.duplicate,
+        partition: None,
     }
 }
 
-fn check_size(batch: &Bytes, limits: &BatchLimits) -> Result<(), Failure> {
+fn check_size(batch: &Bytes, limits: &BatchLimits, setting: &str) -> Result<(), Failure> {
     let (length, limit) = (batch.len() as u64, limits.max_batch_bytes);
     if length <= limit {
         return Ok(());
     }
-    let problem = format!("{length} bytes, the limit is {limit}");
+    let problem = format!("{length} bytes, the limit is {limit} ({setting})");
     let failure = Failure::field(Reason::BatchTooLarge, "batch", problem);
     Err(failure
         .with_fact("limit", limit)

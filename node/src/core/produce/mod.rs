@@ -12,10 +12,12 @@ use super::{
 };
 use crate::permits::AppendBudgets;
 use imprint_raft::seams::{Clock, Entropy};
+use parking_lot::Mutex;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
+use tokio::time::Instant;
 
 /// Serves writes.
 pub(crate) struct Produce {
@@ -28,6 +30,8 @@ pub(crate) struct Produce {
     /// Bounds the bytes of batches in flight.
     pub(super) budgets: AppendBudgets,
     streams: StreamLimit,
+    /// When a misplaced producer header was last logged.
+    header_warned: Mutex<Option<Instant>>,
     producer_ids: producers::ProducerIds,
     /// Starts as [`CoreParts::ids_may_repeat`], and is cleared once those ids were skipped.
     pub(super) ids_may_repeat: AtomicBool,
@@ -50,6 +54,7 @@ impl Produce {
             entropy: Arc::clone(&parts.entropy),
             budgets: AppendBudgets::new(parts.limits.node_bytes, parts.limits.partition_bytes),
             streams: StreamLimit::new(node, parts.limits.send_streams),
+            header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),
             ids_may_repeat: parts.ids_may_repeat.load(Ordering::Acquire).into(),
         })

@@ -191,6 +191,7 @@ impl Reader {
             .leader_guess(found.group(), &found.nodes(), 0);
         let leader = leader.map(|node| self.produce.node.node_ref(node, &self.caller.listener));
         self.tell(InFlight::Opened(v1::SendStreamOpened {
+            topic_id: found.topic.topic_id,
             window_bytes: self.window.limit(),
             leader,
         }));

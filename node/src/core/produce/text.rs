@@ -7,6 +7,7 @@ use crate::{
     request::CallContext,
 };
 use bytes::Bytes;
+use imprint_client::{KEY_HEADER, partition_for_key};
 use imprint_proto::{
     batch::{
         BatchBuilder, BuildError, Message,
@@ -23,13 +24,47 @@ impl Produce {
         context: &CallContext,
     ) -> Result<v1::SendResponse, Failure> {
         let batch = self.build(&request.messages)?;
+        let partition = self.partition_of(&request, context).await?;
         let request = v1::SendRequest {
             topic: request.topic,
-            partition: request.partition,
+            partition,
             batch,
             expected_offset: None,
         };
-        self.send(request, context).await
+        let mut response = self.send(request, context).await?;
+        response.partition = Some(partition);
+        Ok(response)
+    }
+
+    /// The partition that the keys choose, or the requested one if there are none. Protobuf cannot tell 0 from unset.
+    async fn partition_of(
+        &self,
+        request: &v1::SendTextRequest,
+        context: &CallContext,
+    ) -> Result<u32, Failure> {
+        if request
+            .messages
+            .iter()
+            .all(|message| message.key.is_empty())
+        {
+            return Ok(request.partition);
+        }
+        self.node.check_formed()?;
+        let topic = self.router.find_topic(&request.topic, context).await?;
+        let count = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+        let mut chosen = Some(request.partition).filter(|partition| *partition != 0);
+        let keys = request.messages.iter().map(|message| &message.key);
+        for key in keys.filter(|key| !key.is_empty()) {
+            let own = partition_for_key(key.as_bytes(), count);
+            let batch = *chosen.get_or_insert(own);
+            if own != batch {
+                let problem = format!(
+                    "key {key:?} belongs to partition {own}, but this call writes to partition {batch}; send it in a call of its own"
+                );
+                return Err(Failure::field(Reason::InvalidArgument, "messages", problem));
+            }
+        }
+        Ok(chosen.unwrap_or_default())
     }
 
     fn build(&self, messages: &[v1::TextMessage]) -> Result<Bytes, Failure> {
@@ -47,6 +82,10 @@ impl Produce {
                 HeaderValue::String(key) => key,
                 _ => "",
             });
+            if !message.key.is_empty() {
+                let key = HeaderValue::Raw(message.key.as_bytes());
+                headers.insert(0, UserHeader::new(KEY_HEADER, key));
+            }
             let message = Message {
                 id: u128::from_le_bytes(id),
                 origin_timestamp_us: now,
@@ -67,6 +106,9 @@ fn build_failure(error: &BuildError) -> Failure {
     };
     let problem = match std::error::Error::source(error) {
         Some(source) => format!("{error}: {source}"),
+        None if matches!(error, BuildError::BatchFull { .. }) => {
+            format!("{error} (limits.max_batch_bytes)")
+        }
         None => error.to_string(),
     };
     Failure::field(reason, "messages", problem)

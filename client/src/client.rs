@@ -1,17 +1,16 @@
 //! The client: one handle to a cluster, cheap to clone, from which everything else is made.
-//!
-//! A call runs attempts one after another until one succeeds, an error is final, or the deadline is
-//! over. Each attempt goes where `routes` says and is judged by `retry`; this module only carries the
-//! decisions out.
-//!
-//! What is cancelled when the future of a call is dropped? The attempt under way: its stream is
-//! reset, and a write that was sent may still be stored.
 
+mod call;
+
+pub(crate) use call::{ALL_THE_TIME, Plan, Progress};
+
+use crate::address::{self, ConnectError};
 use crate::dial::{Dial, TcpDial};
-use crate::error::{ClientError, Outcome, UNREACHABLE};
+use crate::error::ClientError;
+use crate::liveness::Liveness;
 use crate::options::{ClientOptions, RetryUnknown};
 use crate::pool::Pool;
-use crate::retry::{self, Next, Repeat};
+use crate::retry::Repeat;
 use crate::routes::{PartitionKey, Routes, Want};
 use imprint_proto::batch::ProducerBatch;
 use imprint_proto::v1;
@@ -19,25 +18,9 @@ use imprint_proto::v1::admin_service_client::AdminServiceClient;
 use imprint_proto::v1::log_service_client::LogServiceClient;
 use std::sync::Arc;
 use std::time::Duration;
-use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::Instant;
+use tonic::Request;
 use tonic::transport::Channel;
-use tonic::{Code, Request, Response, Status};
-
-/// Why a client could not be made from what was given.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum ConnectError {
-    /// The list of servers was empty.
-    #[error("no server given")]
-    NoServers,
-    /// An address does not read as `host:port`.
-    #[error("server address {address:?} is not of the form host:port")]
-    BadAddress {
-        /// What was given.
-        address: String,
-    },
-}
 
 /// A handle to a cluster.
 #[derive(Debug, Clone)]
@@ -48,7 +31,8 @@ pub struct Client {
 #[derive(Debug)]
 struct Shared {
     options: ClientOptions,
-    pool: Pool,
+    pool: Arc<Pool>,
+    liveness: Arc<Liveness>,
     routes: Routes,
     /// One for each subscription that may be open.
     subscriptions: Arc<Semaphore>,
@@ -105,41 +89,17 @@ impl Default for PollOptions {
     }
 }
 
-/// What decides about a call as a whole.
-#[derive(Debug)]
-pub(crate) struct Plan {
-    pub want: Want,
-    pub repeat: Repeat,
-    /// Time that the server was asked to wait, on top of the usual ones; or [`ALL_THE_TIME`].
-    pub wait: Duration,
-}
-
-/// One attempt may take as long as the whole call: what it does takes time, and is not to be begun twice.
-pub(crate) const ALL_THE_TIME: Duration = Duration::MAX;
-
-impl Plan {
-    fn on_top(&self) -> Duration {
-        match self.wait {
-            ALL_THE_TIME => Duration::ZERO,
-            wait => wait,
-        }
-    }
-}
-
-/// Subscriptions open at once: all may go to one server, which bounds the calls on a connection (128
-/// unless configured otherwise), and there have to be others.
+/// Subscriptions open at once. All may go to one server, and older servers allow only 128 calls on a connection.
 const MAX_SUBSCRIPTIONS: usize = 32;
-/// Streams of batches open at once: all may go to one server, which bounds the calls on a connection (128
-/// unless configured otherwise), and there have to be others.
+/// Send streams open at once, for the same reason.
 const MAX_SEND_STREAMS: usize = 64;
 
-/// No further attempt is begun with less time than this left.
-const SHORTEST_ATTEMPT: Duration = Duration::from_millis(20);
-/// What a server said so recently is still what is wrong, though others or itself are silent since.
-const NEWS_FOR: Duration = Duration::from_secs(1);
+/// Staleness beyond which readers leave a replica: longer than an election.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// A client of the cluster that `servers` (`host:port` each) belong to.
+    /// A client of the cluster that `servers` belong to. Each is `host:port`, `host` (port 7460), `http://host:port`, or a
+    /// comma-separated list of these.
     ///
     /// Nothing is dialled yet: the first call does, so that a cluster that is still starting is no error.
     pub fn connect<S: AsRef<str>>(
@@ -158,16 +118,11 @@ impl Client {
         options: ClientOptions,
         dial: Arc<dyn Dial>,
     ) -> Result<Client, ConnectError> {
-        let servers = servers
-            .iter()
-            .map(|server| checked_address(server.as_ref()))
-            .collect::<Result<Vec<_>, _>>()?;
-        if servers.is_empty() {
-            return Err(ConnectError::NoServers);
-        }
-        let routes = Routes::new(servers, options.ambient.random_u64());
-        let pool = Pool::new(dial, options.clone());
+        let servers = address::parse_list(servers)?;
+        let routes = Routes::new(servers.clone(), options.ambient.random_u64());
+        let pool = Arc::new(Pool::new(dial, options.clone()));
         let shared = Shared {
+            liveness: Liveness::new(Arc::clone(&pool), servers),
             options,
             pool,
             routes,
@@ -255,18 +210,13 @@ impl Client {
             repeat: Repeat::Harmless,
             wait: options.max_wait,
         };
-        let reply = self
-            .call(plan, |channel, budget| {
+        let (reply, server) = self
+            .call_at(plan, |channel, budget| {
                 let (mut log, request) = (self.log(channel), timed(request.clone(), budget));
                 async move { log.poll(request).await }
             })
             .await?;
-        if let Some(node) = &reply.served_by {
-            if options.at_node.is_none() {
-                self.shared.routes.learn_reader(&key, &node.address);
-            }
-            self.shared.routes.learn_node(node.node_id, &node.address);
-        }
+        self.learn_reader(&key, options.at_node, &server, &reply);
         Ok(reply)
     }
 
@@ -300,8 +250,23 @@ impl Client {
         self.shared.routes.learn_node(node, address);
     }
 
-    pub(crate) fn learn_reader(&self, partition: &PartitionKey, address: &str) {
-        self.shared.routes.learn_reader(partition, address);
+    /// Notes where to read next, after `server` gave this reply.
+    pub(crate) fn learn_reader(
+        &self,
+        partition: &PartitionKey,
+        at_node: Option<u64>,
+        server: &Arc<str>,
+        reply: &v1::PollResponse,
+    ) {
+        let routes = &self.shared.routes;
+        let Some(node) = &reply.served_by else { return };
+        routes.learn_node(node.node_id, &node.address);
+        if is_cut_off(reply) {
+            routes.refused(&Want::Replica(partition.clone()), server);
+            routes.refused(&Want::Leader(partition.clone()), server);
+        } else if at_node.is_none() {
+            routes.learn_reader(partition, &node.address);
+        }
     }
 
     /// Room for one more subscription, if there is some.
@@ -349,199 +314,6 @@ impl Client {
         AdminServiceClient::new(channel)
             .max_decoding_message_size(self.shared.options.max_message_bytes)
     }
-
-    /// One call of any service. `wait` is time that it may take at the server on top of the usual.
-    pub(crate) async fn ask<Q, T, F, A>(
-        &self,
-        want: Want,
-        repeat: Repeat,
-        wait: Duration,
-        request: Q,
-        method: F,
-    ) -> Result<T, ClientError>
-    where
-        Q: Clone,
-        F: Fn(Channel, Request<Q>) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let plan = Plan { want, repeat, wait };
-        self.call(plan, |channel, budget| {
-            method(channel, timed(request.clone(), budget))
-        })
-        .await
-    }
-
-    /// Runs a call: attempts until success, a final error or the deadline.
-    pub(crate) async fn call<T, F, A>(&self, plan: Plan, attempt: F) -> Result<T, ClientError>
-    where
-        F: Fn(Channel, Duration) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let deadline = Instant::now() + self.shared.options.deadline + plan.on_top();
-        let mut progress = Progress::default();
-        loop {
-            let error = match self.attempt(&plan, &progress, deadline, &attempt).await {
-                Ok(reply) => return Ok(reply),
-                Err(error) => error,
-            };
-            progress.attempts += 1;
-            progress.any_unknown |= error.outcome() == Outcome::Unknown;
-            // Also when this call gives up: the next one must not go the same way.
-            self.learn_from(&plan, &error);
-            if retry::next(&error, plan.repeat) == Next::GiveUp {
-                return Err(error.after(progress.attempts, progress.any_unknown));
-            }
-            let pause = self.prepare_next(&plan, &error, &mut progress);
-            // An attempt that can't be answered in time would only hide what is known already.
-            if Instant::now() + pause + SHORTEST_ATTEMPT >= deadline {
-                let error = progress.in_the_end(error);
-                return Err(error.after(progress.attempts, progress.any_unknown));
-            }
-            if !pause.is_zero() {
-                tokio::time::sleep(pause).await;
-            }
-        }
-    }
-
-    async fn attempt<T, F, A>(
-        &self,
-        plan: &Plan,
-        progress: &Progress,
-        deadline: Instant,
-        attempt: &F,
-    ) -> Result<T, ClientError>
-    where
-        F: Fn(Channel, Duration) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let Shared {
-            routes, options, ..
-        } = &*self.shared;
-        let (address, channel) = self.reach(&plan.want, progress)?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        let mut budget = left.min(options.attempt_timeout.saturating_add(plan.wait));
-        if plan.wait != ALL_THE_TIME
-            && plan.repeat != Repeat::Writes(RetryUnknown::No)
-            && routes.has_others(&progress.tried, &address)
-        {
-            // One that is silent must not take the time in which another one would answer.
-            budget = budget.min(plan.wait + left.saturating_sub(plan.wait) / 2);
-        }
-        match tokio::time::timeout(budget, attempt(channel, budget)).await {
-            Ok(Ok(reply)) => {
-                routes.reached(&address);
-                Ok(reply.into_inner())
-            }
-            Ok(Err(status)) => Err(ClientError::from_status(&status, &address)),
-            Err(_) => Err(ClientError::timed_out(&address)),
-        }
-    }
-
-    /// The server for the next attempt, and the connection to it.
-    pub(crate) fn reach(
-        &self,
-        want: &Want,
-        progress: &Progress,
-    ) -> Result<(Arc<str>, Channel), ClientError> {
-        let Shared { pool, routes, .. } = &*self.shared;
-        let address = routes.pick(want, &progress.tried, Instant::now());
-        match pool.channel(&address) {
-            Ok(channel) => Ok((address, channel)),
-            Err(error) => Err(ClientError::local(
-                Code::Unavailable,
-                UNREACHABLE,
-                format!("address {address}: {error}"),
-                Outcome::NotSent,
-                &address,
-            )),
-        }
-    }
-
-    /// Notes what the error teaches about the server that it came from.
-    pub(crate) fn learn_from(&self, plan: &Plan, error: &ClientError) {
-        let Shared { pool, routes, .. } = &*self.shared;
-        let address: Arc<str> = Arc::from(error.server());
-        tracing::debug!(server = %address, reason = error.reason(), %error, "attempt failed");
-        if error.is_silence() {
-            routes.failed(&address, Instant::now());
-            pool.forget(&address);
-        } else {
-            routes.reached(&address);
-            routes.refused(&plan.want, &address);
-        }
-    }
-
-    /// How long to wait before the next attempt.
-    pub(crate) fn prepare_next(
-        &self,
-        plan: &Plan,
-        error: &ClientError,
-        progress: &mut Progress,
-    ) -> Duration {
-        let Shared {
-            routes, options, ..
-        } = &*self.shared;
-        if !error.is_silence() {
-            progress.told = Some((progress.rounds, Instant::now(), error.clone()));
-        }
-        let address: Arc<str> = Arc::from(error.server());
-        if !progress.tried.contains(&address) {
-            progress.tried.push(address);
-        }
-        if self.follow_hint(plan, error, progress) {
-            return Duration::ZERO;
-        }
-        // An overloaded cluster is not helped by asking its other nodes at once.
-        let overloaded = error.code() == Code::ResourceExhausted;
-        if !overloaded && !routes.exhausted(&progress.tried) {
-            return Duration::ZERO;
-        }
-        progress.tried.clear();
-        let pause = retry::pause(options, progress.rounds, error.retry_after());
-        progress.rounds += 1;
-        pause
-    }
-
-    /// Whether the error named a leader that has not been asked in this round.
-    fn follow_hint(&self, plan: &Plan, error: &ClientError, progress: &Progress) -> bool {
-        let (Want::Leader(key), Some(hint)) = (&plan.want, error.leader()) else {
-            return false;
-        };
-        self.shared.routes.learn_node(hint.node_id, &hint.address);
-        if hint.address.is_empty() || progress.tried.iter().any(|tried| **tried == *hint.address) {
-            return false;
-        }
-        self.shared.routes.learn_leader(key, &hint.address);
-        true
-    }
-}
-
-/// Where a call stands.
-#[derive(Debug, Default)]
-pub(crate) struct Progress {
-    attempts: u32,
-    /// Full rounds over the servers.
-    rounds: u32,
-    any_unknown: bool,
-    /// Addresses that failed in this round.
-    tried: Vec<Arc<str>>,
-    /// What a server said last, in which round, and when.
-    told: Option<(u32, Instant, ClientError)>,
-}
-
-impl Progress {
-    /// What the caller hears if this was the last failure: that some servers are silent explains less than what another one
-    /// has just said.
-    pub fn in_the_end(&self, error: ClientError) -> ClientError {
-        match &self.told {
-            Some((round, when, told)) if error.is_silence() => {
-                // The last attempts have so little time left that the same server may seem silent, for several short rounds.
-                let is_news = round + 2 > self.rounds || when.elapsed() < NEWS_FOR;
-                if is_news { told.clone() } else { error }
-            }
-            _ => error,
-        }
-    }
 }
 
 impl From<Position> for v1::Position {
@@ -571,57 +343,14 @@ pub(crate) fn timed<T>(message: T, budget: Duration) -> Request<T> {
     request
 }
 
-fn checked_address(given: &str) -> Result<Arc<str>, ConnectError> {
-    let address = given.trim();
-    let bad = || ConnectError::BadAddress {
-        address: given.to_owned(),
-    };
-    let (host, port) = address.rsplit_once(':').ok_or_else(bad)?;
-    let plain_host = !host.is_empty() && !host.contains(['/', '@', ' ']);
-    let bare_v6 = host.contains(':') && !(host.starts_with('[') && host.ends_with(']'));
-    match port.parse::<u16>() {
-        Ok(port) if port != 0 && plain_host && !bare_v6 => Ok(Arc::from(address)),
-        _ => Err(bad()),
-    }
+/// Whether a replica has nothing more to give and has lost contact with its leader, so that others may have more.
+pub(crate) fn is_cut_off(reply: &v1::PollResponse) -> bool {
+    reply.batches.is_empty() && Duration::from_millis(reply.staleness_ms) > CUT_OFF_AFTER
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn addresses_need_host_and_port() {
-        for good in ["localhost:7460", " 10.0.0.1:1 ", "[::1]:7460"] {
-            assert!(checked_address(good).is_ok(), "{good}");
-        }
-        for bad in [
-            "",
-            "localhost",
-            ":7460",
-            "a:0",
-            "a:70000",
-            "http://a:7460",
-            "::1:7460",
-        ] {
-            assert!(checked_address(bad).is_err(), "{bad}");
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn what_was_said_just_now_counts_more_than_silence_however_many_rounds_ago() {
-        let refused = ClientError::from_status(&Status::unavailable("no leader"), "a:1");
-        let mut progress = Progress {
-            rounds: 9,
-            told: Some((0, Instant::now(), refused)),
-            ..Progress::default()
-        };
-        let in_the_end = |progress: &Progress| progress.in_the_end(ClientError::timed_out("b:1"));
-        assert_eq!(in_the_end(&progress).server(), "a:1");
-        tokio::time::advance(NEWS_FOR).await;
-        assert_eq!(in_the_end(&progress).server(), "b:1");
-        progress.rounds = 1;
-        assert_eq!(in_the_end(&progress).server(), "a:1");
-    }
 
     #[test]
     fn a_client_needs_a_server() {

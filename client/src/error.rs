@@ -5,6 +5,7 @@
 //! no answer came. Unknown is never turned into either of the others by a retry: a call that had one
 //! unknown attempt stays unknown unless a later attempt succeeded.
 
+use crate::activity::HTTP_PORT;
 use crate::details::{Details, FieldViolation, LeaderHint};
 use std::fmt;
 use std::time::Duration;
@@ -72,6 +73,10 @@ impl ClientError {
             None if status.code() == Code::Cancelled && status.message() == "Timeout expired" => {
                 ClientError::timed_out(server)
             }
+            None if is_http_not_found(status) => {
+                let (code, message) = (Code::Unavailable, HTTP_PORT.to_owned());
+                ClientError::local(code, UNREACHABLE, message, Outcome::NotSent, server)
+            }
             None => ClientError::from_server(status, server),
         }
     }
@@ -137,6 +142,19 @@ impl ClientError {
         self.0.attempts = attempts;
         self.0.outcome = outcome;
         self
+    }
+
+    /// Names the likely cause of a lost connection, if one is known.
+    pub(crate) fn diagnosed(mut self, cause: Option<&str>) -> ClientError {
+        if let (Some(CONNECTION_LOST), Some(cause)) = (self.reason(), cause) {
+            self.0.message = cause.to_owned();
+        }
+        self
+    }
+
+    /// The limit that the request exceeded, if the server named one.
+    pub(crate) fn limit(&self) -> Option<u64> {
+        self.0.details.limit
     }
 
     /// The canonical gRPC code.
@@ -229,6 +247,11 @@ fn outcome_of(code: Code, reason: Option<&str>) -> Outcome {
     }
 }
 
+/// Whether a web server replied with its "not found" page. tonic reports the HTTP status only in its message.
+fn is_http_not_found(status: &Status) -> bool {
+    status.code() == Code::Internal && status.message().ends_with("with status: 404 Not Found")
+}
+
 fn is_connect_error(source: &(dyn std::error::Error + 'static)) -> bool {
     chain(source).any(|error| error.is::<ConnectError>())
 }
@@ -279,54 +302,19 @@ impl std::error::Error for ClientError {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::details::{
-        AnyMessage, BadRequest, DurationMessage, ErrorInfo, FieldViolationMessage, RetryInfo,
-        RpcStatus,
-    };
-    use prost::Message as _;
+    use crate::details::ERROR_DOMAIN;
     use tonic::metadata::MetadataMap;
-
-    fn any(name: &str, message: &impl prost::Message) -> AnyMessage {
-        AnyMessage {
-            type_url: format!("type.googleapis.com/google.rpc.{name}"),
-            value: message.encode_to_vec(),
-        }
-    }
-
-    fn detailed(code: Code, details: Vec<AnyMessage>) -> Status {
-        let body = RpcStatus {
-            code: code as i32,
-            message: String::new(),
-            details,
-        };
-        Status::with_details(code, "said", body.encode_to_vec().into())
-    }
+    use tonic_types::{ErrorDetails, StatusExt};
 
     #[test]
     fn reads_reason_delay_and_violations_from_the_trailer() {
-        let info = ErrorInfo {
-            reason: "OVERLOADED".into(),
-            domain: crate::details::ERROR_DOMAIN.into(),
-            ..ErrorInfo::default()
-        };
-        let delay = RetryInfo {
-            retry_delay: Some(DurationMessage {
-                seconds: 1,
-                nanos: 500_000_000,
-            }),
-        };
-        let bad = BadRequest {
-            field_violations: vec![FieldViolationMessage {
-                field: "name".into(),
-                description: "too long".into(),
-            }],
-        };
-        let details = vec![
-            any("ErrorInfo", &info),
-            any("RetryInfo", &delay),
-            any("BadRequest", &bad),
-        ];
-        let error = ClientError::from_status(&detailed(Code::ResourceExhausted, details), "a:1");
+        let facts = [("limit".to_owned(), "7".to_owned())];
+        let mut details = ErrorDetails::with_error_info("OVERLOADED", ERROR_DOMAIN, facts);
+        details.set_retry_info(Some(Duration::from_millis(1500)));
+        details.add_bad_request_violation("name", "too long");
+        let status = Status::with_error_details(Code::ResourceExhausted, "said", details);
+        let error = ClientError::from_status(&status, "a:1");
+        assert_eq!(error.limit(), Some(7));
         assert_eq!(error.reason(), Some("OVERLOADED"));
         assert_eq!(error.retry_after(), Some(Duration::from_millis(1500)));
         assert_eq!(error.violations()[0].field, "name");

@@ -48,6 +48,8 @@
 //! numbered, so that the cluster stores a repeated one once. A single [`Client::send`] whose answer was lost
 //! is repeated only if the caller said so ([`RetryUnknown`]).
 
+mod activity;
+mod address;
 mod admin;
 mod ambient;
 mod client;
@@ -56,6 +58,7 @@ mod details;
 mod dial;
 mod error;
 pub mod group;
+mod liveness;
 mod options;
 mod partition;
 mod partitioner;
@@ -66,9 +69,10 @@ mod retry;
 mod routes;
 mod trace;
 
+pub use address::ConnectError;
 pub use admin::{Admin, NewTopic, TrimTopic};
 pub use ambient::{Ambient, SystemAmbient};
-pub use client::{Client, ConnectError, PollOptions, Position, SendOptions};
+pub use client::{Client, PollOptions, Position, SendOptions};
 pub use consumer::{
     ConsumeError, Consumer, ConsumerOptions, Fetched, OnTrimmed, ReadFrom, ReadOptions, Record,
     records_of,

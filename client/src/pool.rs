@@ -2,6 +2,7 @@
 //!
 //! The pool knows nothing of topics or leaders; `routes` decides which address a call goes to.
 
+use crate::activity::Activity;
 use crate::dial::Dial;
 use crate::options::ClientOptions;
 use hyper_util::rt::TokioIo;
@@ -26,7 +27,14 @@ const MAX_CHANNELS: usize = 256;
 pub(crate) struct Pool {
     dial: Arc<dyn Dial>,
     options: ClientOptions,
-    channels: Mutex<HashMap<Arc<str>, Channel>>,
+    channels: Mutex<HashMap<Arc<str>, Entry>>,
+}
+
+#[derive(Debug, Default)]
+struct Entry {
+    channel: Option<Channel>,
+    /// Outlives the channel: calls may still run on a connection that the pool has forgotten.
+    activity: Arc<Activity>,
 }
 
 impl Pool {
@@ -41,23 +49,34 @@ impl Pool {
     /// The connection to `address`. It is made by the first call that uses it.
     pub fn channel(&self, address: &Arc<str>) -> Result<Channel, tonic::transport::Error> {
         let mut channels = self.channels.lock();
-        if let Some(channel) = channels.get(address) {
-            return Ok(channel.clone());
-        }
-        let channel = self.open(address)?;
-        if channels.len() >= MAX_CHANNELS {
+        if channels.len() >= MAX_CHANNELS && !channels.contains_key(address) {
             channels.clear();
         }
-        channels.insert(Arc::clone(address), channel.clone());
-        Ok(channel)
+        let entry = channels.entry(Arc::clone(address)).or_default();
+        if let Some(channel) = &entry.channel {
+            return Ok(channel.clone());
+        }
+        let channel = self.open(address, Arc::clone(&entry.activity))?;
+        Ok(entry.channel.insert(channel).clone())
+    }
+
+    /// What has arrived from `address`.
+    pub fn activity(&self, address: &str) -> Option<Arc<Activity>> {
+        Some(Arc::clone(&self.channels.lock().get(address)?.activity))
     }
 
     /// Forgets the connection to `address`, so that the next call dials anew.
     pub fn forget(&self, address: &str) {
-        self.channels.lock().remove(address);
+        if let Some(entry) = self.channels.lock().get_mut(address) {
+            entry.channel = None;
+        }
     }
 
-    fn open(&self, address: &Arc<str>) -> Result<Channel, tonic::transport::Error> {
+    fn open(
+        &self,
+        address: &Arc<str>,
+        activity: Arc<Activity>,
+    ) -> Result<Channel, tonic::transport::Error> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -67,7 +86,12 @@ impl Pool {
         let (dial, address) = (Arc::clone(&self.dial), Arc::clone(address));
         let connector = tower::service_fn(move |_: Uri| {
             let dialling = dial.dial(&address);
-            async move { dialling.await.map(TokioIo::new) }
+            let activity = Arc::clone(&activity);
+            async move {
+                dialling
+                    .await
+                    .map(|stream| TokioIo::new(activity.observe(stream)))
+            }
         });
         Ok(endpoint.connect_with_connector_lazy(connector))
     }

@@ -6,9 +6,11 @@
 //!  └────────────── ack (one per batch, read by its messages) ◀────┘
 //! ```
 //!
+//! * `router`: chooses the lane, and replaces all lanes when the topic is re-created.
 //! * `lane`: the callers' side of a partition, under a short lock.
 //! * `courier`: the partition's task; it owns the stream (`link`) and carries out what `flight` decides.
 //! * `flight`: numbers, order, and what a failure means for which batch. No network in there.
+//! * `rebatch`: splits batches that are too large or in the wrong partition.
 //! * `clock`: the times of messages.
 //! * `spare`: memory of answered batches, used again.
 //! * `identity`: id and epochs, for all partitions of a producer.
@@ -22,20 +24,22 @@ mod flight;
 mod identity;
 mod lane;
 mod link;
+mod rebatch;
+mod router;
 mod spare;
 
 use crate::client::Client;
 use crate::error::{ClientError, Outcome};
-use crate::partitioner::partition_for_key;
 use crate::trace::{self, TraceContext, TraceSource};
-use ack::Ack;
+use ack::{Ack, Fate};
 use identity::Identities;
 use imprint_proto::batch::{
     BuildError, FRAME_HEADER_LEN, HeaderValue, Message, PRODUCER_HEADER_KEY, UserHeader,
 };
 use imprint_proto::limits::BatchLimits;
-use lane::Lane;
+use imprint_proto::v1;
 use parking_lot::Mutex;
+use router::{Router, Target};
 use spare::Spare;
 use std::borrow::Cow;
 use std::fmt;
@@ -125,7 +129,7 @@ impl Default for ProducerOptions {
 pub struct NewMessage<'a> {
     /// The partition; unset: by `key`, or spread in runs of a batch if there is none.
     pub partition: Option<u32>,
-    /// Chooses the partition (see [`partition_for_key`]) and travels as the header [`KEY_HEADER`].
+    /// Chooses the partition (see [`partition_for_key`](crate::partition_for_key)) and travels as the header [`KEY_HEADER`].
     pub key: Option<&'a [u8]>,
     /// The bytes.
     pub payload: &'a [u8],
@@ -214,10 +218,18 @@ impl Delivery {
 
     /// The same for who may have to ask again.
     pub(crate) async fn answer(&self) -> Result<Delivered, ProduceError> {
-        let stored = self.ack.wait().await?;
+        let mut place = self;
+        let stored = loop {
+            match place.ack.wait().await {
+                Fate::Answered(answer) => break answer.clone()?,
+                Fate::Moved(moved) => {
+                    place = moved[place.index as usize].as_ref().map_err(Clone::clone)?
+                }
+            }
+        };
         Ok(Delivered {
-            partition: self.partition,
-            offset: stored.map(|stored| stored.base_offset + u64::from(self.index)),
+            partition: place.partition,
+            offset: stored.map(|stored| stored.base_offset + u64::from(place.index)),
             timestamp_us: stored.map_or(0, |stored| stored.timestamp_us),
             epoch: stored.map_or(0, |stored| stored.epoch),
         })
@@ -248,6 +260,8 @@ struct Shared {
     topic: Arc<str>,
     options: ProducerOptions,
     limits: BatchLimits,
+    /// The size at which a batch is full: `options.batch_bytes`, or less after the server refused a batch as too large.
+    batch_bytes: AtomicU64,
     identities: Identities,
     budget: Semaphore,
     spare: Spare,
@@ -257,6 +271,12 @@ struct Shared {
     tally: Tally,
     /// Why nothing more can be stored, once that is so.
     ended: OnceLock<ClientError>,
+}
+
+impl Shared {
+    fn batch_bytes(&self) -> u64 {
+        self.batch_bytes.load(Ordering::Relaxed)
+    }
 }
 
 /// Appends messages to one topic: gathers them into batches, has the partitions' leaders store these, and
@@ -302,13 +322,15 @@ struct Shared {
 /// * *The time is over* while nobody knows whether a batch is stored: its messages fail as `Unknown`, and so do
 ///   those of the batches that had been sent behind it, at most `in_flight` less one, though their own time
 ///   may not be over. They can't be stored without it, and sent anew they might be stored twice.
-/// * *A batch is refused for what it is*, say because the topic's limit was lowered: it fails alone.
+/// * *`max_batch_bytes` was lowered*: waiting batches are split, and later ones stay within the new limit. A single message
+///   over the limit fails, and so does a batch that an earlier attempt may have stored.
+/// * *A batch is refused for another permanent reason*: it fails alone.
 /// * *Another producer of the same name* appears: everything fails from then on (`PRODUCER_FENCED`).
 /// * *A message of a named producer fails*, for whatever reason: so does everything after it
 ///   (`PRODUCER_ENDED`). To go on, make the producer anew, which takes the name over: it can't do that by
 ///   itself, since by then the name may be somebody else's.
-///
-/// * *The topic is deleted and made anew*: messages go on into the new one, a named producer's aside.
+/// * *The topic is deleted and re-created*: unacknowledged and later messages go to the new topic, partitioned by its
+///   partition count. A moved message may wait until the timeout of the newest one that moved with it.
 ///
 /// Without a name, later messages are stored though an earlier one failed. Who needs the order across failures has the
 /// producer end at the first one: [`stop_at_failure`](ProducerOptions::stop_at_failure).
@@ -325,8 +347,7 @@ struct Shared {
 #[derive(Debug)]
 pub struct Producer {
     shared: Arc<Shared>,
-    /// One per partition, started by its first message.
-    lanes: Vec<OnceLock<Arc<Lane>>>,
+    router: Arc<Router>,
 }
 
 impl Client {
@@ -338,17 +359,14 @@ impl Client {
     ) -> Result<Producer, ClientError> {
         let admin = self.admin();
         let (found, limits) = tokio::try_join!(admin.get_topic(topic), admin.limits())?;
-        let of_topic = found.settings.get("max_batch_bytes");
-        let of_topic = of_topic.and_then(|bytes| bytes.parse().ok());
         let limits = BatchLimits {
-            max_batch_bytes: of_topic.map_or(limits.max_batch_bytes, |bytes: u64| {
-                bytes.min(limits.max_batch_bytes)
-            }),
+            max_batch_bytes: batch_limit_of(&found).min(limits.max_batch_bytes),
             max_messages: limits.max_messages_per_batch,
             max_user_headers_bytes: limits.max_user_headers_bytes,
             max_header_field_bytes: limits.max_header_field_bytes,
         };
-        let shared = Shared {
+        let shared = Arc::new(Shared {
+            batch_bytes: AtomicU64::new(options.batch_bytes),
             client: self.clone(),
             topic: Arc::from(topic),
             identities: Identities::new(self.clone(), &options.name, options.delivery_timeout),
@@ -359,21 +377,19 @@ impl Client {
             ended: OnceLock::new(),
             limits,
             options,
-        };
-        Ok(Producer {
-            shared: Arc::new(shared),
-            lanes: found.partitions.iter().map(|_| OnceLock::new()).collect(),
-        })
+        });
+        let router = Router::new(Arc::clone(&shared), &found);
+        Ok(Producer { shared, router })
     }
 }
 
 impl Producer {
-    /// Number of partitions of the topic, as found when the producer was made.
+    /// Number of partitions of the topic, as last seen.
     pub fn partitions(&self) -> u32 {
-        u32::try_from(self.lanes.len()).unwrap_or(u32::MAX)
+        self.router.partitions()
     }
 
-    /// What a batch of this topic may be at most. A message has to fit into one.
+    /// The topic's batch limits when the producer was created. A message has to fit into one batch.
     pub fn limits(&self) -> &BatchLimits {
         &self.shared.limits
     }
@@ -389,8 +405,14 @@ impl Producer {
         if let Some(ended) = shared.ended.get() {
             return Err(ended.clone().into());
         }
-        let partition = self.choose(&message)?;
-        let lane = self.lane(partition)?;
+        let target = match (message.partition, message.key) {
+            (Some(partition), _) => {
+                self.router.check_exists(partition).await?;
+                Target::Partition(partition)
+            }
+            (None, Some(key)) => Target::Key(key),
+            (None, None) => Target::Any(shared.spread.load(Ordering::Relaxed)),
+        };
         let trace = trace_of(&message, &shared.options);
         let bytes = frame_bytes(&message, trace.as_deref())?;
         // A message above the whole buffer waits for all of it and passes alone.
@@ -407,22 +429,21 @@ impl Producer {
             }
         };
         let field_limit = shared.limits.max_header_field_bytes;
-        let accepted = with_headers(&message, trace.as_deref(), field_limit, |headers| {
-            let message = Message {
-                payload: message.payload,
-                headers,
-                ..Message::default()
-            };
-            lane.push(message, bytes, cost)
+        let pinned = message.partition.is_some();
+        let accepted = self.router.with_lane(target, |lane| {
+            with_headers(&message, trace.as_deref(), field_limit, |headers| {
+                let message = Message {
+                    payload: message.payload,
+                    headers,
+                    ..Message::default()
+                };
+                lane.push(message, bytes, cost, pinned)
+            })
         });
-        let (ack, index) = accepted?;
+        let delivery = accepted.await?;
         // Given back when the batch is answered.
         room.forget();
-        Ok(Delivery {
-            ack,
-            partition,
-            index,
-        })
+        Ok(delivery)
     }
 
     /// Messages known to be stored.
@@ -440,10 +461,15 @@ impl Producer {
     /// # Errors
     /// The first failure that no flush has told yet, of whatever was accepted before.
     pub async fn flush(&self) -> Result<(), ProduceError> {
-        let waiting: Vec<_> = self.open_lanes().flat_map(|lane| lane.flush()).collect();
-        for ack in waiting {
-            // Its failure is in the tally.
-            let _ = ack.wait().await;
+        let mut waiting = Vec::new();
+        self.router
+            .for_each_lane(|lane| waiting.extend(lane.flush()));
+        while let Some(ack) = waiting.pop() {
+            // Failures are in the tally.
+            if let Fate::Moved(moved) = ack.wait().await {
+                let firsts = moved.iter().flatten().filter(|place| place.index == 0);
+                waiting.extend(firsts.map(|place| Arc::clone(&place.ack)));
+            }
         }
         let untold = self.shared.tally.untold.lock().take();
         untold.map_or(Ok(()), Err)
@@ -457,41 +483,20 @@ impl Producer {
         let flushed = self.flush().await;
         self.first_failure().map_or(flushed, Err)
     }
-
-    fn choose(&self, message: &NewMessage<'_>) -> Result<u32, ProduceError> {
-        let count = self.partitions();
-        let partition = match (message.partition, message.key) {
-            (Some(partition), _) => partition,
-            (None, Some(key)) => partition_for_key(key, count),
-            (None, None) => self.shared.spread.load(Ordering::Relaxed) % count.max(1),
-        };
-        if partition < count {
-            return Ok(partition);
-        }
-        Err(ProduceError::UnknownPartition {
-            topic: self.shared.topic.to_string(),
-            partition,
-            count,
-        })
-    }
-
-    fn lane(&self, partition: u32) -> Result<&Arc<Lane>, ProduceError> {
-        let slot = self.lanes.get(partition as usize);
-        let slot = slot.ok_or(ProduceError::Closed)?;
-        Ok(slot.get_or_init(|| Lane::start(&self.shared, partition)))
-    }
-
-    fn open_lanes(&self) -> impl Iterator<Item = &Arc<Lane>> {
-        self.lanes.iter().filter_map(OnceLock::get)
-    }
 }
 
 impl Drop for Producer {
     fn drop(&mut self) {
-        for lane in self.open_lanes() {
-            lane.close();
-        }
+        self.router.close();
     }
+}
+
+/// The topic's own `max_batch_bytes`; unlimited if it sets none.
+fn batch_limit_of(topic: &v1::Topic) -> u64 {
+    let setting = topic.settings.get("max_batch_bytes");
+    setting
+        .and_then(|bytes| bytes.parse().ok())
+        .unwrap_or(u64::MAX)
 }
 
 fn trace_of<'a>(
@@ -543,7 +548,7 @@ fn with_headers<R>(
         .map(|key| UserHeader::new(KEY_HEADER, HeaderValue::Raw(key)));
     let traced = parent
         .iter()
-        .flat_map(|parent| trace::headers(parent, state));
+        .flat_map(|parent| trace::headers(parent, state.as_deref()));
     let all = key
         .into_iter()
         .chain(traced)

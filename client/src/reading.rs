@@ -1,11 +1,12 @@
 //! Calls of the log service about what is in the log, beside `poll`: subscriptions and lookups.
 
-use crate::client::{Client, Plan, PollOptions, Position, timed};
+use crate::client::{Client, Plan, PollOptions, Position, is_cut_off, timed};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
 use crate::retry::Repeat;
 use crate::routes::Want;
 use imprint_proto::v1;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::{Response, Status, Streaming};
@@ -20,7 +21,10 @@ const ROUND_TRIPS_WITHIN: Duration = Duration::from_secs(1);
 pub(crate) struct Subscription {
     first: Option<v1::PollResponse>,
     rest: Streaming<v1::PollResponse>,
-    server: String,
+    client: Client,
+    partition: TopicPartition,
+    /// The address that was called, which may forward to another node.
+    server: Arc<str>,
     /// After so long without a reply the server counts as gone.
     silence: Duration,
 }
@@ -31,11 +35,21 @@ impl Subscription {
         if let Some(first) = self.first.take() {
             return Ok(Some(first));
         }
-        match timeout(self.silence, self.rest.message()).await {
-            Ok(Ok(reply)) => Ok(reply),
-            Ok(Err(status)) => Err(ClientError::from_status(&status, &self.server)),
-            Err(_) => Err(ClientError::timed_out(&self.server)),
+        let (client, partition, server) = (&self.client, &self.partition, &self.server);
+        let reply = client
+            .reply_from(server, self.silence, self.rest.message())
+            .await;
+        match &reply {
+            Ok(Some(reply)) if is_cut_off(reply) => {
+                client.learn_reader(partition, None, server, reply)
+            }
+            // The next subscription must not go to the same server.
+            Err(error) if error.is_transient() => {
+                client.learn_from(&reads(Want::Replica(partition.clone())), error)
+            }
+            _ => {}
         }
+        reply
     }
 }
 
@@ -112,8 +126,8 @@ impl Client {
             repeat: Repeat::Harmless,
             wait: idle,
         };
-        let (first, rest) = self
-            .call(plan, |channel, _budget| {
+        let ((first, rest), server) = self
+            .call_at(plan, |channel, _budget| {
                 // No deadline goes with the call: it is to last. The first reply is waited for here, so
                 // that a server that can't serve it is left for another one like with any call.
                 let (mut log, request) = (self.log(channel), request.clone());
@@ -125,15 +139,13 @@ impl Client {
                 }
             })
             .await?;
-        let served_by = first.served_by.clone().unwrap_or_default();
-        self.learn_node(served_by.node_id, &served_by.address);
-        if options.at_node.is_none() {
-            self.learn_reader(partition, &served_by.address);
-        }
+        self.learn_reader(partition, options.at_node, &server, &first);
         Ok(Subscription {
             first: Some(first),
             rest,
-            server: served_by.address,
+            client: self.clone(),
+            partition: partition.clone(),
+            server,
             silence: idle + self.options().attempt_timeout,
         })
     }

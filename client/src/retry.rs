@@ -53,6 +53,15 @@ pub(crate) fn pause(options: &ClientOptions, round: u32, asked: Option<Duration>
     (half + jitter).max(asked.unwrap_or_default())
 }
 
+/// Rounds without back-off while a partition has no leader: about an election timeout at the default pause.
+const ELECTION_ROUNDS: u32 = 50;
+
+/// The pause while a partition has no leader. Elections are short, and whatever the client sleeps beyond the end of one is
+/// added to the outage, so the back-off starts only once this looks like more than an election.
+pub(crate) fn election_pause(options: &ClientOptions, round: u32) -> Duration {
+    pause(options, round.saturating_sub(ELECTION_ROUNDS), None)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@
 //! ([`NewMessage::trace`](crate::NewMessage::trace)), or once for all a [`TraceSource`] that knows it.
 
 use imprint_proto::batch::UserHeader;
+use std::borrow::Cow;
 use std::fmt::Debug;
 use std::io::Write;
 use std::sync::Arc;
@@ -17,6 +18,8 @@ pub const TRACESTATE_HEADER: &str = "tracestate";
 
 /// Bytes of a `traceparent`: version, trace, span and flags in hex, with hyphens between.
 const TRACEPARENT_LEN: usize = 55;
+/// W3C Trace Context has `tracestate` members longer than this dropped first.
+const LONG_MEMBER_BYTES: usize = 128;
 
 /// Trace and span that a message comes from.
 ///
@@ -67,7 +70,8 @@ impl TraceContext {
         })
     }
 
-    /// The same with a `tracestate`. Members at its end that no header has room for are left out.
+    /// The same with a `tracestate`. If it exceeds the header limit, whole members are dropped: first those over 128
+    /// bytes, then from the end.
     pub fn with_state(self, tracestate: &str) -> TraceContext {
         let state = (!tracestate.is_empty()).then(|| Arc::from(tracestate));
         TraceContext { state, ..self }
@@ -132,12 +136,30 @@ impl TraceContext {
     }
 
     /// The second header's value, shortened by whole members to what a header may hold.
-    pub(crate) fn fitting_state(&self, limit: u32) -> Option<&str> {
-        let (mut state, limit) = (self.tracestate()?, limit as usize);
-        while state.len() > limit {
-            state = state.rsplit_once(',')?.0;
+    pub(crate) fn fitting_state(&self, limit: u32) -> Option<Cow<'_, str>> {
+        let (state, limit) = (self.tracestate()?, limit as usize);
+        if state.len() <= limit {
+            return Some(Cow::Borrowed(state));
         }
-        Some(state)
+        let members = state
+            .split(',')
+            .map(str::trim)
+            .filter(|member| !member.is_empty());
+        let mut last_first: Vec<&str> = members.rev().collect();
+        // Every member but one has a comma.
+        let bytes: usize = last_first.iter().map(|member| member.len() + 1).sum();
+        let mut excess = bytes.saturating_sub(1).saturating_sub(limit);
+        for longer_than in [LONG_MEMBER_BYTES, 0] {
+            last_first.retain(|member| {
+                let dropped = excess > 0 && member.len() > longer_than;
+                if dropped {
+                    excess = excess.saturating_sub(member.len() + 1);
+                }
+                !dropped
+            });
+        }
+        last_first.reverse();
+        (!last_first.is_empty()).then(|| last_first.join(",").into())
     }
 }
 
@@ -257,8 +279,21 @@ mod tests {
     fn a_long_state_loses_whole_members_from_its_end() {
         let context = TraceContext::parse(PARENT).unwrap();
         let context = context.with_state("a=1,bb=22,ccc=333");
-        assert_eq!(context.fitting_state(255), Some("a=1,bb=22,ccc=333"));
-        assert_eq!(context.fitting_state(12), Some("a=1,bb=22"));
+        assert_eq!(
+            context.fitting_state(255).as_deref(),
+            Some("a=1,bb=22,ccc=333")
+        );
+        assert_eq!(context.fitting_state(12).as_deref(), Some("a=1,bb=22"));
         assert_eq!(context.fitting_state(2), None);
+    }
+
+    #[test]
+    fn members_over_128_bytes_are_dropped_first() {
+        let long = |name: &str| format!("{name}={}", "x".repeat(192));
+        let state = format!("{},b=1, {},d=2", long("a"), long("c"));
+        let context = TraceContext::parse(PARENT).unwrap().with_state(&state);
+        assert_eq!(context.fitting_state(255).unwrap(), long("a") + ",b=1,d=2");
+        assert_eq!(context.fitting_state(200).unwrap(), "b=1,d=2");
+        assert_eq!(context.fitting_state(6).unwrap(), "b=1");
     }
 }

@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "these tests use real sockets")]
 
+#[path = "against_fakes/failover.rs"]
+mod failover;
 #[path = "against_fakes/groups.rs"]
 mod groups;
 #[path = "against_fakes/producing.rs"]

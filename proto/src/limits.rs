@@ -3,7 +3,10 @@
 //! A limit is inclusive: the value itself is accepted, one more is refused. What an operator may
 //! change has a default and a ceiling; the rest is fixed. `GetLimits` reports them to clients.
 
-use crate::batch::{FRAME_HEADER_LEN, HEADER_LEN};
+/// Bytes of the batch header.
+pub(crate) const HEADER_LEN: usize = 256;
+/// Bytes of a frame header.
+pub(crate) const FRAME_HEADER_LEN: usize = 48;
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;

@@ -8,9 +8,9 @@
 //! as many of them as fit on a connection beside its other calls: a server bounds the calls under way
 //! on each.
 
-use super::ReadOptions;
 use super::place::{Choice, Places};
-use crate::client::{Client, PollOptions, Position};
+use super::{ReadFrom, ReadOptions};
+use crate::client::{Client, PollOptions, Position, is_cut_off};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
 use crate::reading::Subscription;
@@ -110,6 +110,8 @@ pub(super) struct Source {
     /// Subscriptions that ended without having brought anything, one after the other.
     fruitless: u32,
     polls_until: Option<Instant>,
+    /// Whether the last reply came from a replica that is cut off.
+    cut_off: bool,
 }
 
 impl Source {
@@ -121,6 +123,7 @@ impl Source {
             open: None,
             fruitless: 0,
             polls_until: None,
+            cut_off: false,
         }
     }
 
@@ -131,6 +134,29 @@ impl Source {
 
     /// The reply that begins at `position`, which is where the one before ended.
     pub async fn next(&mut self, position: Position) -> Result<v1::PollResponse, ClientError> {
+        let reply = self.next_reply(position).await?;
+        let cut_off = is_cut_off(&reply);
+        if cut_off {
+            self.leave(reply.served_by.as_ref().map_or(0, |node| node.node_id));
+        }
+        self.cut_off = cut_off;
+        Ok(reply)
+    }
+
+    /// Leaves a replica that is cut off, unless the caller asked for this very node.
+    fn leave(&mut self, node: u64) {
+        if !self.cut_off {
+            tracing::warn!(partition = %self.partition, node, "the replica has lost contact with its leader and may lag");
+        }
+        match self.shared.options.from {
+            ReadFrom::Node(_) => return,
+            ReadFrom::Nearest => self.shared.places.pass_over(node),
+            ReadFrom::Any | ReadFrom::Leader => {}
+        }
+        self.close();
+    }
+
+    async fn next_reply(&mut self, position: Position) -> Result<v1::PollResponse, ClientError> {
         loop {
             if let Some(reply) = self.next_subscribed().await? {
                 return Ok(reply);
@@ -184,7 +210,12 @@ impl Source {
             Err(error) => Some(error),
         };
         tracing::debug!(partition = %self.partition, ?error, "subscription ended");
-        self.fruitless = match open.progressed {
+        // A lost server is no reason to wait: the next subscription goes to another one.
+        let server_lost = error.as_ref().is_some_and(ClientError::is_silence);
+        if let Some(node) = open.wish.filter(|_| server_lost) {
+            self.shared.places.pass_over(node);
+        }
+        self.fruitless = match open.progressed || server_lost {
             true => 0,
             false => self.fruitless + 1,
         };

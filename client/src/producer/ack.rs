@@ -1,6 +1,6 @@
 //! The answer to a batch, given once and read by each of its messages.
 
-use super::ProduceError;
+use super::{Delivery, ProduceError};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
@@ -16,10 +16,18 @@ pub(super) struct Stored {
 /// Stored, perhaps at a place that the cluster no longer remembers; or not known to be.
 pub(super) type Answer = Result<Option<Stored>, ProduceError>;
 
+/// What became of a batch.
+#[derive(Debug)]
+pub(super) enum Fate {
+    Answered(Answer),
+    /// It was split; this is where each of its messages went.
+    Moved(Vec<Result<Delivery, ProduceError>>),
+}
+
 /// See the module's text.
 #[derive(Debug)]
 pub(super) struct Ack {
-    answer: OnceLock<Answer>,
+    answer: OnceLock<Fate>,
     given: Notify,
     /// Whether somebody waits, so that the batch shouldn't.
     wanted: AtomicBool,
@@ -37,20 +45,18 @@ impl Ack {
         }
     }
 
-    pub async fn wait(&self) -> Answer {
-        let given = self.given.notified();
-        tokio::pin!(given);
-        // Registered before looking, so that an answer in between is not missed.
-        given.as_mut().enable();
-        if let Some(answer) = self.answer.get() {
-            return answer.clone();
+    pub async fn wait(&self) -> &Fate {
+        loop {
+            // Created before looking, so that an answer in between is not missed.
+            let given = self.given.notified();
+            if let Some(fate) = self.answer.get() {
+                return fate;
+            }
+            if !self.wanted.swap(true, Ordering::Relaxed) {
+                self.wake.notify_one();
+            }
+            given.await;
         }
-        if !self.wanted.swap(true, Ordering::Relaxed) {
-            self.wake.notify_one();
-        }
-        given.await;
-        let answer = self.answer.get().cloned();
-        answer.unwrap_or(Err(ProduceError::Closed))
     }
 
     pub fn is_wanted(&self) -> bool {
@@ -59,7 +65,16 @@ impl Ack {
 
     /// Only the first answer counts.
     pub fn give(&self, answer: Answer) {
-        let _ = self.answer.set(answer);
+        self.decide(Fate::Answered(answer));
+    }
+
+    /// The batch was split: its messages are answered by other batches.
+    pub fn forward(&self, moved: Vec<Result<Delivery, ProduceError>>) {
+        self.decide(Fate::Moved(moved));
+    }
+
+    fn decide(&self, fate: Fate) {
+        let _ = self.answer.set(fate);
         self.given.notify_waiters();
     }
 

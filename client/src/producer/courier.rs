@@ -9,12 +9,15 @@ use super::flight::{Flight, Room, Sent, Then, Verdict};
 use super::identity::Who;
 use super::lane::{Gathering, Lane, Load};
 use super::link::{self, Link};
-use super::{Guarantee, ProduceError};
+use super::router::Router;
+use super::{Guarantee, ProduceError, rebatch};
 use crate::client::{Client, Plan, Progress, partition_key};
 use crate::error::{ClientError, Outcome};
 use crate::routes::PartitionKey;
 use imprint_proto::v1;
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
@@ -28,6 +31,7 @@ const FEW_STREAMS: usize = 16;
 const NOTHING_DUE: Duration = Duration::from_secs(3600);
 
 struct Courier {
+    router: Arc<Router>,
     lane: Arc<Lane>,
     client: Client,
     key: PartitionKey,
@@ -45,6 +49,7 @@ struct Courier {
 
 enum Step {
     End,
+    Reroute,
     Rest,
     Identify(Option<Who>),
     Open,
@@ -52,12 +57,16 @@ enum Step {
 }
 
 /// Runs until the lane is closed and everything in it is answered.
-pub(super) async fn run(lane: Arc<Lane>) {
-    let mut courier = Courier::new(lane);
+pub(super) async fn run(router: Arc<Router>, lane: Arc<Lane>) {
+    let mut courier = Courier::new(router, lane);
     loop {
         courier.expire();
         match courier.next_step() {
             Step::End => return,
+            Step::Reroute => {
+                let unsent = courier.take_back();
+                return courier.router.reroute(&courier.lane, unsent);
+            }
             Step::Rest => {
                 courier.lane.shared.spare.clear();
                 courier.lane.wake.notified().await;
@@ -70,7 +79,7 @@ pub(super) async fn run(lane: Arc<Lane>) {
 }
 
 impl Courier {
-    fn new(lane: Arc<Lane>) -> Courier {
+    fn new(router: Arc<Router>, lane: Arc<Lane>) -> Courier {
         let (options, client) = (&lane.shared.options, &lane.shared.client);
         let key = partition_key(&lane.shared.topic, lane.partition);
         let repeats = options.guarantee != Guarantee::AtMostOnce;
@@ -86,6 +95,7 @@ impl Courier {
             progress: Progress::default(),
             last_failure: None,
             key,
+            router,
             lane,
         }
     }
@@ -94,6 +104,7 @@ impl Courier {
         let has_work = self.has_work();
         match (&self.link, has_work) {
             (_, false) if self.lane.is_over() => Step::End,
+            _ if self.lane.is_retired() && !self.flight.awaits_answer() => Step::Reroute,
             (None, false) => Step::Rest,
             _ => match (self.flight.wants_identity(), &self.link) {
                 (Some(last), _) if has_work => Step::Identify(last),
@@ -150,6 +161,12 @@ impl Courier {
         let most = self.lane.shared.options.in_flight;
         let opening = Link::open(&self.client, &self.key, most, &self.plan, &self.progress);
         match self.in_time(opening).await {
+            Some(Ok(link)) if link.topic_id != 0 && link.topic_id != self.lane.topic_id => {
+                let retired = self.is_recreated(Some(link.topic_id)).await;
+                if !retired {
+                    self.pause(link.other_topic()).await;
+                }
+            }
             Some(Ok(link)) => {
                 self.link = Some(link);
                 self.leaving = false;
@@ -160,6 +177,58 @@ impl Courier {
         }
     }
 
+    /// Looks whether the topic was re-created; if so, this lane is retired.
+    async fn is_recreated(&self, seen: Option<u64>) -> bool {
+        if !self.lane.is_retired() {
+            self.in_time(self.router.refresh(seen)).await;
+        }
+        self.lane.is_retired()
+    }
+
+    /// Whether the error comes from a topic that was re-created with fewer partitions.
+    async fn has_shrunk(&self, error: &ClientError) -> bool {
+        error.reason() == Some("PARTITION_NOT_FOUND") && self.is_recreated(None).await
+    }
+
+    /// Every unanswered batch, oldest first.
+    fn take_back(&mut self) -> Vec<rebatch::Unsent> {
+        let mut unsent = self.flight.take_back();
+        unsent.extend(self.lane.take_unsent());
+        unsent
+    }
+
+    /// After `BATCH_TOO_LARGE`, lowers the batch size and splits what is waiting. Returns whether it did: a single message
+    /// cannot be split, and a batch that an earlier attempt may have stored must not be.
+    fn split_smaller(&mut self, error: &ClientError) -> bool {
+        let (Some("BATCH_TOO_LARGE"), Some(oldest)) = (error.reason(), self.flight.oldest()) else {
+            return false;
+        };
+        if oldest.messages == 1 || oldest.outcome() == Outcome::Unknown {
+            return false;
+        }
+        let refused = oldest.len_bytes();
+        let limit = error
+            .limit()
+            .filter(|limit| *limit < refused)
+            .unwrap_or(refused / 2);
+        self.lane
+            .shared
+            .batch_bytes
+            .fetch_min(limit, Ordering::Relaxed);
+        let mut pieces = VecDeque::new();
+        for batch in self.take_back() {
+            let lane = &*self.lane;
+            rebatch::split(
+                lane,
+                batch,
+                |_| Ok(lane),
+                |_, piece| pieces.push_back(piece),
+            );
+        }
+        self.lane.put_back(pieces);
+        true
+    }
+
     /// Puts on the stream what may go, then waits for whatever happens first.
     async fn carry(&mut self) {
         self.feed();
@@ -167,12 +236,18 @@ impl Courier {
         let Some(link) = &mut self.link else {
             return;
         };
+        let server = Arc::clone(&link.address);
+        let may_resend = self.flight.awaits_answer()
+            && self.lane.shared.options.guarantee != Guarantee::AtMostOnce;
         tokio::select! {
             biased;
             answer = link.answer() => match answer {
                 Ok(stored) => self.stored(&stored).await,
                 Err(error) => self.stream_failed(error).await,
             },
+            error = self.client.server_down(&server, self.awaited), if may_resend => {
+                self.stream_failed(error).await;
+            }
             () = self.lane.wake.notified() => {}
             () = sleep_until(timer) => self.look_at_stream().await,
         }
@@ -185,6 +260,7 @@ impl Courier {
         if self.client.free_stream_places() == 0 && link.opened.elapsed() >= SHORTEST_LEASE {
             self.leaving = true;
         }
+        self.leaving |= self.lane.is_retired();
         let was_idle = !self.flight.awaits_answer();
         while !self.leaving {
             while let Some(batch) = self.flight.next_for_stream(link.window_bytes) {
@@ -202,10 +278,7 @@ impl Courier {
             let Some(batch) = next else {
                 break;
             };
-            if let Err((load, messages, error)) = take(&mut self.flight, batch) {
-                let error = ProduceError::Message(error);
-                self.lane.answer(&load, messages, Err(error));
-            }
+            take(&self.lane, &mut self.flight, batch);
         }
         if was_idle && self.flight.awaits_answer() {
             self.awaited = Instant::now();
@@ -298,7 +371,11 @@ impl Courier {
             Then::Again => self.pause(error).await,
             Then::Stored(sent) => self.lane.answer(&sent.cargo, sent.messages, Ok(None)),
             Then::GiveUp if verdict == Verdict::Over => self.end(&error),
-            Then::GiveUp => self.give_up(&error),
+            Then::GiveUp => {
+                if !self.split_smaller(&error) && !self.has_shrunk(&error).await {
+                    self.give_up(&error);
+                }
+            }
         }
     }
 
@@ -306,6 +383,7 @@ impl Courier {
     async fn not_begun(&mut self, error: ClientError) {
         match Verdict::of(&error) {
             Verdict::Over => self.end(&error),
+            Verdict::Refused if self.has_shrunk(&error).await => {}
             Verdict::Refused => self.give_up(&error),
             _ => self.pause(error).await,
         }
@@ -390,19 +468,17 @@ impl Drop for Courier {
     /// Also when the runtime ends under it: nobody is left waiting.
     fn drop(&mut self) {
         self.lane.abandon();
+        self.router.lane_ended(&self.lane);
     }
 }
 
 /// Numbers a batch and puts it into the flight.
-fn take(
-    flight: &mut Flight<Load>,
-    batch: Gathering,
-) -> Result<(), (Load, u32, imprint_proto::batch::BuildError)> {
+fn take(lane: &Lane, flight: &mut Flight<Load>, batch: Gathering) {
     let messages = batch.builder.count();
     let bytes = batch.builder.len_bytes();
     batch.load.span.record("messages", messages);
     batch.load.span.record("bytes", bytes);
-    flight
-        .add(batch.builder, batch.load)
-        .map_err(|(load, error)| (load, messages, error))
+    if let Err((load, error)) = flight.add(batch.builder, batch.load) {
+        lane.answer(&load, messages, Err(error.into()));
+    }
 }

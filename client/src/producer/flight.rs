@@ -21,7 +21,9 @@ use crate::error::{ClientError, Outcome};
 use crate::options::RetryUnknown;
 use crate::retry::{self, Next, Repeat};
 use bytes::Bytes;
-use imprint_proto::batch::{BatchBuilder, BuildError, ProducerBatch, sequence_after};
+use imprint_proto::batch::{
+    BatchBuilder, BuildError, ProducerBatch, sequence_after, sequence_distance,
+};
 use std::collections::VecDeque;
 
 /// What an error says about the batch that it is about.
@@ -66,6 +68,10 @@ pub(super) struct Sent<T> {
 }
 
 impl<T> Sent<T> {
+    pub fn len_bytes(&self) -> u64 {
+        self.batch.as_bytes().len() as u64
+    }
+
     pub fn into_batch(self) -> ProducerBatch {
         self.batch
     }
@@ -295,6 +301,21 @@ impl<T> Flight<T> {
             self.numbering = Numbering::Wanted { last: Some(who) };
             self.sent.iter_mut().for_each(|sent| sent.in_doubt = false);
         }
+    }
+
+    /// Takes every batch out and rewinds the sequence to the oldest. The caller knows that the oldest is not stored and never
+    /// will be; then neither are those after it, and their sequence numbers are free again.
+    pub fn take_back(&mut self) -> Vec<(ProducerBatch, T)> {
+        debug_assert_eq!(self.on_stream, 0, "no reply is outstanding");
+        if let Numbering::Running { next, .. } = &mut self.numbering {
+            for sent in &self.sent {
+                *next = sequence_distance(sent.messages, *next);
+            }
+        }
+        self.sent
+            .drain(..)
+            .map(|sent| (sent.batch, sent.cargo))
+            .collect()
     }
 
     /// Gives up the oldest batch, and with it those behind it that nobody can tell about without it.

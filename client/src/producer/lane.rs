@@ -5,12 +5,14 @@
 
 use super::ack::{Ack, Answer};
 use super::clock::Clock;
-use super::{ProduceError, Shared, courier};
-use imprint_proto::batch::{BatchBuilder, BuildError, Message};
+use super::rebatch::Unsent;
+use super::{Delivery, ProduceError, Shared};
+use imprint_proto::batch::{BatchBuilder, BuildError, Message, ProducerStamp};
 use parking_lot::Mutex;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{Span, field};
@@ -22,13 +24,22 @@ const GATHERS_FOR_PARTS: u128 = 10;
 /// What a batch brings along beside its bytes.
 #[derive(Debug)]
 pub(super) struct Load {
-    ack: Arc<Ack>,
+    pub ack: Arc<Ack>,
     /// Taken from the producer's buffer.
-    cost: usize,
+    pub cost: usize,
+    /// Indexes of the messages whose caller named the partition, ascending.
+    pinned: Vec<Range<u32>>,
     /// When its messages are to be answered at the latest.
     pub deadline: Instant,
     /// From the first message to the answer.
     pub span: Span,
+}
+
+impl Load {
+    pub fn is_pinned(&self, index: u32) -> bool {
+        let at = self.pinned.partition_point(|run| run.end <= index);
+        self.pinned.get(at).is_some_and(|run| run.contains(&index))
+    }
 }
 
 /// A batch that still grows or waits for its turn.
@@ -40,6 +51,25 @@ pub(super) struct Gathering {
     due: Instant,
     /// Producer's time of its first message.
     began_us: u64,
+}
+
+impl Gathering {
+    /// Books the message that was added last.
+    pub fn account(&mut self, partition: u32, cost: usize, pinned: bool) -> Delivery {
+        let index = self.builder.count() - 1;
+        self.load.cost += cost;
+        match self.load.pinned.last_mut() {
+            _ if !pinned => {}
+            Some(run) if run.end == index => run.end += 1,
+            _ => self.load.pinned.push(index..index + 1),
+        }
+        let ack = Arc::clone(&self.load.ack);
+        Delivery {
+            ack,
+            partition,
+            index,
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +90,10 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Lane {
     pub shared: Arc<Shared>,
+    pub topic_id: u64,
     pub partition: u32,
+    /// Whether the topic has been re-created since.
+    retired: AtomicBool,
     /// How long a batch may gather at most.
     gathers_for_us: u64,
     /// The upper half of its messages' ids: random, so that a message needs no randomness of its own.
@@ -71,18 +104,18 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub fn start(shared: &Arc<Shared>, partition: u32) -> Arc<Lane> {
+    pub fn new(shared: &Arc<Shared>, topic_id: u64, partition: u32) -> Arc<Lane> {
         let gathers_for = shared.options.delivery_timeout.as_micros() / GATHERS_FOR_PARTS;
-        let lane = Arc::new(Lane {
+        Arc::new(Lane {
+            topic_id,
+            retired: AtomicBool::new(false),
             partition,
             gathers_for_us: u64::try_from(gathers_for).unwrap_or(u64::MAX),
             id_high: shared.client.options().ambient.random_u64(),
             shared: Arc::clone(shared),
             state: Mutex::default(),
             wake: Arc::default(),
-        });
-        tokio::spawn(courier::run(Arc::clone(&lane)));
-        lane
+        })
     }
 
     /// Gives a message its id and time and puts it, since it adds `bytes` to a batch, into the open one; says which that is
@@ -92,7 +125,8 @@ impl Lane {
         message: Message<'_>,
         bytes: u64,
         cost: u32,
-    ) -> Result<(Arc<Ack>, u32), ProduceError> {
+        pinned: bool,
+    ) -> Result<Delivery, ProduceError> {
         let mut state = self.state.lock();
         if state.closed {
             return Err(ProduceError::Closed);
@@ -115,46 +149,33 @@ impl Lane {
             self.roll(&mut state);
             added = self.add(&mut state, message);
         }
-        let (ack, index, full) = added?;
+        added?;
         state.next_id += 1;
-        if let Some(open) = &mut state.open {
-            open.load.cost += cost as usize;
-        }
+        let open = state.open.as_mut().ok_or(BuildError::NoMessages)?;
+        let delivery = open.account(self.partition, cost as usize, pinned);
+        let full = open.builder.len_bytes() >= self.shared.batch_bytes()
+            || open.builder.count() >= self.shared.options.batch_messages;
         if full {
             self.roll(&mut state);
         }
         drop(state);
-        if index == 0 || full {
+        if delivery.index == 0 || full {
             self.wake.notify_one();
         }
-        Ok((ack, index))
+        Ok(delivery)
     }
 
     fn is_full_for(&self, open: &Gathering, message: &Message<'_>, bytes: u64) -> bool {
         let age_us = message.origin_timestamp_us.saturating_sub(open.began_us);
-        open.builder.len_bytes() + bytes > self.shared.options.batch_bytes
-            || age_us > self.gathers_for_us
+        open.builder.len_bytes() + bytes > self.shared.batch_bytes() || age_us > self.gathers_for_us
     }
 
-    /// Adds to the open batch, beginning one if there is none; says whether it is full then. On an error
-    /// nothing has changed.
-    fn add(
-        &self,
-        state: &mut State,
-        message: Message<'_>,
-    ) -> Result<(Arc<Ack>, u32, bool), BuildError> {
-        let options = &self.shared.options;
+    /// Adds to the open batch, beginning one if there is none. On an error nothing has changed.
+    fn add(&self, state: &mut State, message: Message<'_>) -> Result<(), BuildError> {
         if let Some(open) = &mut state.open {
-            let index = open.builder.count();
-            open.builder.push(message)?;
-            let full = open.builder.len_bytes() >= options.batch_bytes
-                || open.builder.count() >= options.batch_messages;
-            return Ok((Arc::clone(&open.load.ack), index, full));
+            return open.builder.push(message);
         }
-        let mut builder = match options.guarantee.is_numbered() {
-            true => BatchBuilder::for_producer(self.shared.limits),
-            false => BatchBuilder::new(self.shared.limits),
-        };
+        let mut builder = self.builder();
         if let Some(buffer) = self.shared.spare.take() {
             builder = builder.in_memory_of(buffer);
         }
@@ -162,20 +183,26 @@ impl Lane {
         builder = builder.expecting(bytes + bytes / 16, messages);
         builder.push(message)?;
         let open = self.gather(builder, message.origin_timestamp_us);
-        let ack = Arc::clone(&open.load.ack);
-        let full = options.batch_messages <= 1 || open.builder.len_bytes() >= options.batch_bytes;
-        state.unanswered.push_back(Arc::clone(&ack));
+        state.unanswered.push_back(Arc::clone(&open.load.ack));
         state.open = Some(open);
-        Ok((ack, 0, full))
+        Ok(())
     }
 
-    fn gather(&self, builder: BatchBuilder, began_us: u64) -> Gathering {
+    pub fn builder(&self) -> BatchBuilder {
+        match self.shared.options.guarantee.is_numbered() {
+            true => BatchBuilder::for_producer(self.shared.limits),
+            false => BatchBuilder::new(self.shared.limits),
+        }
+    }
+
+    pub fn gather(&self, builder: BatchBuilder, began_us: u64) -> Gathering {
         let (now, options) = (Instant::now(), &self.shared.options);
         Gathering {
             builder,
             load: Load {
                 ack: Arc::new(Ack::new(Arc::clone(&self.wake))),
                 cost: 0,
+                pinned: Vec::new(),
                 deadline: now + options.delivery_timeout,
                 span: tracing::debug_span!(
                     "produce",
@@ -219,6 +246,66 @@ impl Lane {
         state.closed = true;
         drop(state);
         self.wake.notify_one();
+    }
+
+    /// The topic was re-created: the lane's messages must move.
+    pub fn retire(&self) {
+        self.retired.store(true, Ordering::Release);
+        self.close();
+    }
+
+    pub fn is_retired(&self) -> bool {
+        self.retired.load(Ordering::Acquire)
+    }
+
+    /// Takes out every queued batch, to be split.
+    pub fn take_unsent(&self) -> Vec<Unsent> {
+        let mut state = self.state.lock();
+        self.roll(&mut state);
+        let queued = std::mem::take(&mut state.full);
+        drop(state);
+        let mut unsent = Vec::new();
+        for Gathering { builder, load, .. } in queued {
+            let messages = builder.count();
+            let built = match self.shared.options.guarantee.is_numbered() {
+                // Splitting drops the stamp.
+                true => builder.build_stamped(ProducerStamp {
+                    producer_id: 0,
+                    epoch: 0,
+                    first_sequence: 0,
+                }),
+                false => builder.build(),
+            };
+            match built {
+                Ok(batch) => unsent.push((batch, load)),
+                Err(error) => self.answer(&load, messages, Err(error.into())),
+            }
+        }
+        unsent
+    }
+
+    /// Makes flushes wait for a batch that was built outside the lane.
+    pub fn track(&self, batch: &Gathering) {
+        let ack = Arc::clone(&batch.load.ack);
+        self.state.lock().unanswered.push_back(ack);
+    }
+
+    /// Queues a batch from a retired lane. Deadlines must not fall along the queue, so it may get more time.
+    pub fn requeue(&self, mut batch: Gathering) {
+        let mut state = self.state.lock();
+        if let Some(last) = state.full.back() {
+            batch.load.deadline = batch.load.deadline.max(last.load.deadline);
+        }
+        state.full.push_back(batch);
+        drop(state);
+        self.wake.notify_one();
+    }
+
+    /// Puts batches back at the front of the queue.
+    pub fn put_back(&self, mut batches: VecDeque<Gathering>) {
+        let mut state = self.state.lock();
+        batches.append(&mut state.full);
+        state.full = batches;
     }
 
     /// Whether nothing will ever come.

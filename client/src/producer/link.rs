@@ -7,7 +7,7 @@ use bytes::Bytes;
 use imprint_proto::v1::{self, send_stream_response::Kind};
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
@@ -15,7 +15,9 @@ use tonic::{Code, Status, Streaming};
 /// See the module's text.
 #[derive(Debug)]
 pub(super) struct Link {
-    address: Arc<str>,
+    pub address: Arc<str>,
+    /// The id of the topic that the stream writes to; 0 from servers that do not report it.
+    pub topic_id: u64,
     batches: mpsc::Sender<v1::SendStreamRequest>,
     answers: Streaming<v1::SendStreamResponse>,
     /// Bytes that the server lets be under way.
@@ -81,7 +83,7 @@ impl Link {
                 kind: Some(Kind::Stored(stored)),
             })) => Ok(stored),
             Ok(None) => Err(broken("the stream ended", &self.address)),
-            Ok(Some(_)) => Err(broken("an answer that can't be read", &self.address)),
+            Ok(Some(_)) => Err(broken("an unreadable reply", &self.address)),
             Err(status) => Err(ClientError::from_status(&status, &self.address)),
         }
     }
@@ -97,8 +99,15 @@ impl Link {
         ClientError::timed_out(&self.address)
     }
 
+    pub fn other_topic(&self) -> ClientError {
+        broken(
+            "the nodes do not agree yet on the re-created topic",
+            &self.address,
+        )
+    }
+
     pub fn unexpected(&self) -> ClientError {
-        broken("an answer to nothing", &self.address)
+        broken("a reply without a request", &self.address)
     }
 }
 
@@ -131,10 +140,11 @@ impl Opening<'_> {
             let first = answers.message().await?;
             Ok::<_, Status>((first.and_then(|first| first.kind), answers))
         };
-        let opened = timeout(self.client.options().attempt_timeout, opening).await;
-        let opened = opened.map_err(|_| ClientError::timed_out(address))?;
-        let (first, answers) =
-            opened.map_err(|status| ClientError::from_status(&status, address))?;
+        let budget = self.client.options().attempt_timeout;
+        let (first, answers) = self
+            .client
+            .reply_from(address, budget, Box::pin(opening))
+            .await?;
         let Some(Kind::Opened(opened)) = first else {
             return Err(broken("the stream did not open", address));
         };
@@ -143,6 +153,7 @@ impl Opening<'_> {
             address: Arc::clone(address),
             batches,
             answers,
+            topic_id: opened.topic_id,
             window_bytes: opened.window_bytes,
             leader: leader.node_id,
             opened: Instant::now(),

@@ -403,3 +403,69 @@ async fn a_time_longer_than_the_clusters_memory_is_refused() {
     let error = delivery.wait().await.unwrap_err();
     assert!(error.to_string().contains("7200s"), "{error}");
 }
+
+#[tokio::test]
+async fn batches_are_split_when_the_limit_is_lowered() {
+    for (guarantee, name) in [
+        (Guarantee::ExactlyOnce, ""),
+        (Guarantee::ExactlyOnce, "named"),
+        (Guarantee::AtLeastOnce, ""),
+        (Guarantee::AtMostOnce, ""),
+    ] {
+        let ([server], _, log) = fakes::<1>().await;
+        let client = Client::connect(&[&server.address], ClientOptions::default()).unwrap();
+        let options = ProducerOptions {
+            guarantee,
+            name: name.to_owned(),
+            batch_messages: 100,
+            // Less than is sent, so that a leak of buffer space would block.
+            buffer_bytes: 12_000,
+            ..ProducerOptions::default()
+        };
+        let producer = client.producer("t", options).await.unwrap();
+        log.lock().unwrap().max_batch_bytes = Some(2000);
+        send_numbers(&producer, 500).await;
+        assert_eq!(producer.acknowledged(), 500);
+        producer.close().await.unwrap();
+        assert_eq!(payloads(&log), numbers(0..500), "{guarantee:?} {name}");
+    }
+}
+
+#[tokio::test]
+async fn a_message_over_a_lowered_limit_fails_in_its_turn() {
+    for (stop_at_failure, stored) in [(false, 3), (true, 2)] {
+        let (_servers, client, log) = fakes::<1>().await;
+        let options = ProducerOptions {
+            stop_at_failure,
+            ..ProducerOptions::default()
+        };
+        let producer = client.producer("t", options).await.unwrap();
+        send_numbers(&producer, 1).await;
+        log.lock().unwrap().max_batch_bytes = Some(1000);
+        for payload in [&b"1"[..], &[b'x'; 2000], b"2"] {
+            drop(producer.send(message(payload)).await.unwrap());
+        }
+        let error = producer.close().await.unwrap_err();
+        assert!(error.to_string().contains("BATCH_TOO_LARGE"), "{error}");
+        assert_eq!(payloads(&log), numbers(0..stored));
+    }
+}
+
+#[tokio::test]
+async fn a_batch_that_may_be_stored_is_not_split() {
+    let ([server], client, log) = fakes::<1>().await;
+    let producer = client
+        .producer("t", ProducerOptions::default())
+        .await
+        .unwrap();
+    let too_large = refusal(Code::InvalidArgument, "BATCH_TOO_LARGE");
+    server.script_batches([lost(), Fault::Refuse(too_large)]);
+    for payload in [b"0", b"1"] {
+        drop(producer.send(message(payload)).await.unwrap());
+    }
+    assert_eq!(
+        producer.close().await.unwrap_err().outcome(),
+        Outcome::Unknown
+    );
+    assert_eq!(payloads(&log), numbers(0..2));
+}

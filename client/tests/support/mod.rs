@@ -19,6 +19,7 @@ use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataMap;
 use tonic::transport::Server;
 use tonic::{Code, Request, Response, Status, Streaming};
+use tonic_types::{ErrorDetails, StatusExt};
 use v1::admin_service_server::{AdminService, AdminServiceServer};
 use v1::group_service_server::GroupServiceServer;
 use v1::log_service_server::{LogService, LogServiceServer};
@@ -50,6 +51,12 @@ pub struct Log {
     pub groups: groups::Coordinator,
     pub news: reading::News,
     pub account: producing::Account,
+    /// Larger batches are refused, without a word of the limit.
+    pub max_batch_bytes: Option<usize>,
+    /// What `GetStatus` reports.
+    pub nodes: Vec<v1::NodeStatus>,
+    /// The node whose replica gives nothing and has not heard of a leader.
+    pub cut_off: Option<u64>,
 }
 
 /// One fake server.
@@ -125,6 +132,15 @@ impl Fake {
         self.state.obstacles.lock().unwrap().script(faults);
     }
 
+    /// Blocks the server's only thread, with its connections open, until the result is dropped.
+    pub fn freeze(&self) -> impl Sized + use<> {
+        let (thaw, thawed) = std::sync::mpsc::sync_channel(0);
+        let frozen = async move { while thawed.recv().is_ok() {} };
+        self.runtime.as_ref().unwrap().spawn(frozen);
+        thaw.send(()).unwrap();
+        thaw
+    }
+
     pub fn streams(&self) -> u64 {
         *self.state.streams.lock().unwrap()
     }
@@ -159,30 +175,13 @@ pub fn refusal_naming(code: Code, reason: &str, leader: &str) -> Status {
 /// A refusal that says when to come again.
 pub fn overload(delay: Duration) -> Status {
     let status = refusal(Code::ResourceExhausted, "OVERLOADED_BYTES");
-    Status::with_details_and_metadata(
+    let details = ErrorDetails::with_retry_info(Some(delay));
+    Status::with_error_details_and_metadata(
         status.code(),
         status.message(),
-        retry_info(delay).into(),
+        details,
         status.metadata().clone(),
     )
-}
-
-/// `google.rpc.Status` with a `RetryInfo`, by hand.
-fn retry_info(delay: Duration) -> Vec<u8> {
-    use prost::encoding::{WireType, encode_key, encode_varint};
-    fn nested(tag: u32, body: &[u8], out: &mut Vec<u8>) {
-        encode_key(tag, WireType::LengthDelimited, out);
-        encode_varint(body.len() as u64, out);
-        out.extend_from_slice(body);
-    }
-    let (mut duration, mut info, mut any, mut status) = (vec![], vec![], vec![], vec![]);
-    encode_key(2, WireType::Varint, &mut duration);
-    encode_varint(u64::from(delay.subsec_nanos()), &mut duration);
-    nested(1, &duration, &mut info);
-    nested(1, b"type.googleapis.com/google.rpc.RetryInfo", &mut any);
-    nested(2, &info, &mut any);
-    nested(3, &any, &mut status);
-    status
 }
 
 #[derive(Clone)]
@@ -217,6 +216,12 @@ impl Service {
         {
             return Err(refusal(Code::FailedPrecondition, "OFFSET_MISMATCH"));
         }
+        if log
+            .max_batch_bytes
+            .is_some_and(|limit| request.batch.len() > limit)
+        {
+            return Err(refusal(Code::InvalidArgument, "BATCH_TOO_LARGE"));
+        }
         let (producer, messages) = (admitted.producer(), admitted.message_count());
         let before = producer.map(|stamp| log.account.judge(stamp)).transpose()?;
         if let Some(base_offset) = before.flatten() {
@@ -244,7 +249,7 @@ impl Service {
             leader_epoch: 1,
             durability: 1,
             served_by: Some(self.leader()),
-            duplicate: false,
+            ..v1::SendResponse::default()
         };
         log.batches.push(stamped);
         log.news.notify_waiters();
@@ -296,7 +301,11 @@ impl Service {
             _ => start,
         };
         self.log().check_within(from)?;
-        let (batches, next_offset) = self.read(from, request.max_bytes);
+        let cut_off = self.log().cut_off == Some(self.0.node_id);
+        let (batches, next_offset) = match cut_off {
+            true => (Bytes::new(), from),
+            false => self.read(from, request.max_bytes),
+        };
         let epochs = self.log().epochs_of(from, next_offset);
         Ok(v1::PollResponse {
             batches,
@@ -307,7 +316,7 @@ impl Service {
             position_offset: from,
             epochs,
             served_by: Some(self.node()),
-            staleness_ms: 0,
+            staleness_ms: if cut_off { 60_000 } else { 0 },
         })
     }
 }
@@ -429,6 +438,7 @@ impl AdminService for Service {
         self.obstacle().await?;
         Ok(Response::new(v1::GetStatusResponse {
             answered_by: self.0.node_id,
+            nodes: self.log().nodes.clone(),
             ..v1::GetStatusResponse::default()
         }))
     }

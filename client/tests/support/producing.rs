@@ -147,6 +147,7 @@ async fn serve(service: Service, mut requests: Streaming<v1::SendStreamRequest>,
     let opened = v1::SendStreamOpened {
         window_bytes: 8 << 20,
         leader: Some(service.leader()),
+        topic_id: 0,
     };
     let _ = answers.send(Ok(answer(Kind::Opened(opened))));
     let mut mute = false;

@@ -79,14 +79,28 @@ impl ProducerBatch {
         self.0
     }
 
+    /// The batch's messages.
+    pub fn frames(&self) -> FrameIter<'_> {
+        FrameIter::new(&self.0[HEADER_LEN..], self.header().message_count)
+    }
+
+    /// Producer time of the earliest message, in microseconds.
+    pub fn origin_timestamp(&self) -> u64 {
+        self.header().origin_timestamp
+    }
+
+    fn header(&self) -> BatchHeader {
+        // The builder always writes a whole header.
+        BatchHeader::decode(&self.0).unwrap_or_default()
+    }
+
     /// The same messages under another stamp of a producer. To a log that is another batch: it stores both, if
     /// both are sent.
     ///
     /// # Errors
     /// [`BuildError::NoPlaceForStamp`] if the batch names no producer.
     pub fn restamped(&self, stamp: ProducerStamp) -> Result<Self, BuildError> {
-        let mut header = BatchHeader::decode(&self.0).map_err(|_| BuildError::NoMessages)?;
-        let mut frames = FrameIter::new(&self.0[HEADER_LEN..], header.message_count);
+        let (mut header, mut frames) = (self.header(), self.frames());
         let first = frames.next().ok_or(BuildError::NoMessages)?;
         let headers_at = HEADER_LEN + FRAME_HEADER_LEN + first.payload.len();
         let value = producer::place_in(first.user_headers).ok_or(BuildError::NoPlaceForStamp)?;

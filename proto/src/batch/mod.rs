@@ -46,10 +46,10 @@ pub use stamp::{BatchError, SplitBatches, StampedBatch, peek_length, split_batch
 pub use user_headers::{HeaderKind, HeaderValue, HeadersError, UserHeader, UserHeaderView};
 
 /// Bytes of the batch header.
-pub const HEADER_LEN: usize = 256;
+pub const HEADER_LEN: usize = crate::limits::HEADER_LEN;
 
 /// Bytes of a frame header.
-pub const FRAME_HEADER_LEN: usize = 48;
+pub const FRAME_HEADER_LEN: usize = crate::limits::FRAME_HEADER_LEN;
 
 /// Key of the user header, on a batch's first frame, that names an idempotent producer. Producers
 /// must not use it for anything else.

@@ -1,0 +1,125 @@
+//! What has arrived from a server, observed at the byte level below HTTP/2.
+
+use crate::dial::BoxStream;
+use parking_lot::Mutex;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
+
+/// How a server began its latest connection.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Greeting {
+    /// With nothing so far, or with an unknown protocol.
+    #[default]
+    Other,
+    Http1,
+    Http2,
+}
+
+impl Greeting {
+    fn of(first_bytes: &[u8]) -> Greeting {
+        match first_bytes {
+            // A SETTINGS frame: three bytes of length, then type 4.
+            [0] | [0, _] | [0, _, _] | [0, _, _, 4, ..] => Greeting::Http2,
+            [b'H', b'T', b'T', b'P', ..] => Greeting::Http1,
+            _ => Greeting::Other,
+        }
+    }
+}
+
+/// Explains a reply that is HTTP but not gRPC.
+pub(crate) const HTTP_PORT: &str = "the server speaks HTTP, not gRPC: this looks like the HTTP port; use the node's client port (7460 by default)";
+const PEER_PORT: &str = "the server closed the connection without a gRPC handshake: this may be the peer port instead of \
+     the client port (7460 by default), or the node is stopping or at limits.max_connections";
+
+/// Shared by all connections to one address.
+#[derive(Debug, Default)]
+pub(crate) struct Activity {
+    last_read: Mutex<Option<Instant>>,
+    greeting: Mutex<Greeting>,
+}
+
+impl Activity {
+    /// When the last byte arrived.
+    pub fn last_read(&self) -> Option<Instant> {
+        *self.last_read.lock()
+    }
+
+    /// The likely cause of a lost connection, if the server never began HTTP/2 on it.
+    pub fn diagnosis(&self) -> Option<&'static str> {
+        match *self.greeting.lock() {
+            Greeting::Other => Some(PEER_PORT),
+            Greeting::Http1 => Some(HTTP_PORT),
+            Greeting::Http2 => None,
+        }
+    }
+
+    /// Wraps a new connection.
+    pub fn observe(self: Arc<Self>, stream: BoxStream) -> Observed {
+        *self.greeting.lock() = Greeting::Other;
+        Observed {
+            stream,
+            activity: self,
+            greeted: false,
+        }
+    }
+}
+
+/// A connection that reports its reads to an [`Activity`].
+pub(crate) struct Observed {
+    stream: BoxStream,
+    activity: Arc<Activity>,
+    greeted: bool,
+}
+
+impl AsyncRead for Observed {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        let read = &buf.filled()[before..];
+        if !read.is_empty() {
+            *self.activity.last_read.lock() = Some(Instant::now());
+            if !std::mem::replace(&mut self.greeted, true) {
+                *self.activity.greeting.lock() = Greeting::of(read);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Observed {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

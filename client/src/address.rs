@@ -1,0 +1,108 @@
+//! Server addresses as users write them, normalized to `host:port`.
+
+use std::net::Ipv6Addr;
+use std::sync::Arc;
+use thiserror::Error;
+
+/// The port of an address that names none.
+const DEFAULT_PORT: u16 = 7460;
+
+/// Why a client could not be created.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum ConnectError {
+    /// The list of servers was empty.
+    #[error("no server given")]
+    NoServers,
+    /// An address has none of the accepted forms.
+    #[error("server address {address:?} is not of the form host:port, host or http://host:port")]
+    BadAddress {
+        /// What was given.
+        address: String,
+    },
+}
+
+/// Parses a list whose items may themselves be comma-separated lists. Empty items are skipped.
+pub(crate) fn parse_list<S: AsRef<str>>(given: &[S]) -> Result<Vec<Arc<str>>, ConnectError> {
+    let items = given.iter().flat_map(|list| list.as_ref().split(','));
+    let mut servers = Vec::new();
+    for item in items.filter(|item| !item.trim().is_empty()) {
+        let address = item.to_owned();
+        servers.push(parse(item.trim()).ok_or(ConnectError::BadAddress { address })?);
+    }
+    if servers.is_empty() {
+        return Err(ConnectError::NoServers);
+    }
+    Ok(servers)
+}
+
+fn parse(given: &str) -> Option<Arc<str>> {
+    let authority = match given.split_once("://") {
+        None => given,
+        Some((scheme, rest)) => match scheme.to_ascii_lowercase().as_str() {
+            "http" | "grpc" => rest.strip_suffix('/').unwrap_or(rest),
+            // Accepting https would promise encryption.
+            _ => return None,
+        },
+    };
+    let (host, port) = match authority.rsplit_once(':') {
+        Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()?),
+        // A bare number is a port without a host.
+        None if authority.bytes().all(|byte| byte.is_ascii_digit()) => return None,
+        _ => (authority, DEFAULT_PORT),
+    };
+    (port != 0 && is_host(host)).then(|| format!("{host}:{port}").into())
+}
+
+fn is_host(host: &str) -> bool {
+    match host.strip_prefix('[').and_then(|v6| v6.strip_suffix(']')) {
+        Some(v6) => {
+            let without_zone = v6.split_once('%').map_or(v6, |(address, _)| address);
+            without_zone.parse::<Ipv6Addr>().is_ok()
+        }
+        None => !host.is_empty() && !host.contains(['/', '@', ' ', ':']),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_usual_address_forms_are_normalized() {
+        for (given, expected) in [
+            ("localhost:7460", "localhost:7460"),
+            (" 10.0.0.1:1 ", "10.0.0.1:1"),
+            ("[::1]:7461", "[::1]:7461"),
+            ("[::1]", "[::1]:7460"),
+            ("localhost", "localhost:7460"),
+            ("http://a:7461", "a:7461"),
+            ("HTTP://a/", "a:7460"),
+            ("grpc://a:1", "a:1"),
+            ("a:1, b,", "a:1 b:7460"),
+        ] {
+            assert_eq!(parse_list(&[given, ""]).unwrap().join(" "), expected);
+        }
+    }
+
+    #[test]
+    fn a_bad_address_is_named() {
+        assert_eq!(parse_list(&["", ","]), Err(ConnectError::NoServers));
+        for bad in [
+            ":7460",
+            "7460",
+            "a:",
+            "a:0",
+            "a:70000",
+            "::1:7460",
+            "https://a:1",
+            "http://",
+            "http://a:1/metrics",
+        ] {
+            let address = bad.to_owned();
+            assert_eq!(
+                parse_list(&[bad]),
+                Err(ConnectError::BadAddress { address })
+            );
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! Which lane a message goes to, also when the topic is deleted and re-created under the producer.
+//!
+//! A lane belongs to one topic id. When the id changes, all lanes are retired: each waits for the replies on its stream,
+//! moves its remaining messages to the lanes of the new topic and ends. New messages wait until all have ended. The
+//! messages of one key are in one lane at any time, so they keep their order and land in one partition.
+
+use super::lane::Lane;
+use super::rebatch::{self, Unsent};
+use super::{ProduceError, Shared, batch_limit_of, courier};
+use crate::error::ClientError;
+use crate::partitioner::partition_for_key;
+use imprint_proto::v1;
+use parking_lot::{Mutex, RwLock};
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+/// Messages for a partition that does not exist cause a lookup at most this often.
+const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
+
+/// What decides a message's partition.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Target<'a> {
+    Partition(u32),
+    Key(&'a [u8]),
+    /// This number modulo the partition count.
+    Any(u32),
+}
+
+#[derive(Debug)]
+struct Table {
+    topic_id: u64,
+    /// One per partition, started by its first message.
+    lanes: Vec<OnceLock<Arc<Lane>>>,
+    /// Lanes of earlier topics that have not ended yet, oldest first.
+    retired: Vec<Arc<Lane>>,
+    /// Whether the producer was dropped.
+    closed: bool,
+}
+
+impl Table {
+    fn partitions(&self) -> u32 {
+        u32::try_from(self.lanes.len()).unwrap_or(u32::MAX)
+    }
+
+    fn started(&self) -> impl Iterator<Item = &Arc<Lane>> {
+        self.lanes.iter().filter_map(OnceLock::get)
+    }
+
+    /// Lanes stay open while retired ones may still move messages into them.
+    fn close_if_due(&self) {
+        if self.closed && self.retired.is_empty() {
+            self.started().for_each(|lane| lane.close());
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Router {
+    shared: Arc<Shared>,
+    table: RwLock<Table>,
+    retired_ended: Notify,
+    looked_up: Mutex<Option<Instant>>,
+}
+
+impl Router {
+    pub fn new(shared: Arc<Shared>, topic: &v1::Topic) -> Arc<Router> {
+        Arc::new(Router {
+            shared,
+            table: RwLock::new(Table {
+                topic_id: topic.topic_id,
+                lanes: vec![OnceLock::new(); topic.partitions.len()],
+                retired: Vec::new(),
+                closed: false,
+            }),
+            retired_ended: Notify::new(),
+            looked_up: Mutex::default(),
+        })
+    }
+
+    pub fn partitions(&self) -> u32 {
+        self.table.read().partitions()
+    }
+
+    /// Fails if the partition does not exist, even after looking whether the topic was re-created with more.
+    pub async fn check_exists(&self, partition: u32) -> Result<(), ProduceError> {
+        if partition < self.partitions() {
+            return Ok(());
+        }
+        let last = *self.looked_up.lock();
+        if last.is_none_or(|last| last.elapsed() >= LOOK_UP_EVERY) {
+            let patience = self.shared.client.options().attempt_timeout;
+            // Without a reply the known count stands. Boxed to keep the future of every send small.
+            let _ = Box::pin(timeout(patience, self.refresh(None))).await;
+            *self.looked_up.lock() = Some(Instant::now());
+        }
+        self.choose(&self.table.read(), Target::Partition(partition))
+            .map(drop)
+    }
+
+    /// Calls `push` with the target's lane, which is not retired meanwhile.
+    pub async fn with_lane<T>(
+        self: &Arc<Self>,
+        target: Target<'_>,
+        push: impl FnOnce(&Lane) -> Result<T, ProduceError>,
+    ) -> Result<T, ProduceError> {
+        loop {
+            let ended = {
+                let table = self.table.read();
+                if table.retired.is_empty() {
+                    return push(self.lane(&table, self.choose(&table, target)?));
+                }
+                self.retired_ended.notified()
+            };
+            ended.await;
+        }
+    }
+
+    /// Looks the topic up and retires the lanes if it was re-created.
+    ///
+    /// Ids rise, so a lower one comes from a node that lags, unless the whole cluster was replaced: it is believed only if a
+    /// stream has `seen` it too.
+    pub async fn refresh(&self, seen: Option<u64>) -> Result<(), ClientError> {
+        let shared = &self.shared;
+        let topic = shared.client.admin().get_topic(&shared.topic).await?;
+        let mut table = self.table.write();
+        let id = topic.topic_id;
+        if id == table.topic_id || (id < table.topic_id && Some(id) != seen) {
+            return Ok(());
+        }
+        let partitions = topic.partitions.len();
+        tracing::warn!(
+            topic = &*shared.topic,
+            partitions,
+            "the topic was deleted and re-created"
+        );
+        let batch_bytes = shared.options.batch_bytes.min(batch_limit_of(&topic));
+        shared.batch_bytes.store(batch_bytes, Ordering::Relaxed);
+        table.topic_id = id;
+        let old = std::mem::replace(&mut table.lanes, vec![OnceLock::new(); partitions]);
+        for lane in old.into_iter().filter_map(OnceLock::into_inner) {
+            lane.retire();
+            table.retired.push(lane);
+        }
+        Ok(())
+    }
+
+    /// Moves a retired lane's messages to the current lanes.
+    pub fn reroute(self: &Arc<Self>, from: &Lane, unsent: Vec<Unsent>) {
+        let table = self.table.read();
+        for batch in unsent {
+            let route = |target: Target<'_>| Ok(&**self.lane(&table, self.choose(&table, target)?));
+            rebatch::split(from, batch, route, Lane::requeue);
+        }
+    }
+
+    /// Called by each lane's task as it ends.
+    pub fn lane_ended(&self, lane: &Arc<Lane>) {
+        let mut table = self.table.write();
+        if lane.is_retired() {
+            table.retired.retain(|other| !Arc::ptr_eq(other, lane));
+            table.close_if_due();
+            self.retired_ended.notify_waiters();
+        } else if table.closed {
+            // It must not be retired later: nothing would end it.
+            table.lanes[lane.partition as usize].take();
+        }
+    }
+
+    /// Calls `visit` with every lane, while no message moves between them.
+    pub fn for_each_lane(&self, visit: impl FnMut(&Arc<Lane>)) {
+        #[allow(clippy::readonly_write_lock, reason = "excludes `reroute`")]
+        let table = self.table.write();
+        table.retired.iter().chain(table.started()).for_each(visit);
+    }
+
+    /// No more messages come; those accepted are still sent.
+    pub fn close(&self) {
+        let mut table = self.table.write();
+        table.closed = true;
+        table.close_if_due();
+    }
+
+    fn choose(&self, table: &Table, target: Target<'_>) -> Result<u32, ProduceError> {
+        let count = table.partitions();
+        let partition = match target {
+            Target::Partition(partition) => partition,
+            Target::Key(key) => partition_for_key(key, count),
+            Target::Any(turn) => turn % count.max(1),
+        };
+        if partition < count {
+            return Ok(partition);
+        }
+        let topic = self.shared.topic.to_string();
+        Err(ProduceError::UnknownPartition {
+            topic,
+            partition,
+            count,
+        })
+    }
+
+    fn lane<'a>(self: &Arc<Self>, table: &'a Table, partition: u32) -> &'a Arc<Lane> {
+        table.lanes[partition as usize].get_or_init(|| {
+            let lane = Lane::new(&self.shared, table.topic_id, partition);
+            tokio::spawn(courier::run(Arc::clone(self), Arc::clone(&lane)));
+            lane
+        })
+    }
+}

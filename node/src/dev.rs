@@ -29,7 +29,7 @@ pub struct DevArgs {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=9))]
     pub nodes: u16,
-    /// Directory to keep the data in; without it a temporary one that is removed at the end
+    /// Data directory [default: a temporary one, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Choose free ports instead of 7460, 7470, 7480
@@ -153,6 +153,9 @@ pub fn run(args: DevArgs) -> ExitCode {
         level: args.log_level.clone(),
     });
     file_limit::raise();
+    if let Some(data) = &args.data {
+        crate::config::warn_if_unexpanded(data);
+    }
     let data = match DataDir::make(args.data.clone()) {
         Ok(data) => data,
         Err(error) => return complain(&format!("can't create the data directory: {error}")),

@@ -17,6 +17,7 @@ pub mod dev;
 pub mod disk_space;
 #[doc(hidden)]
 pub mod envelopes;
+mod escape;
 pub mod failure;
 pub mod file_limit;
 pub mod formation;
@@ -30,6 +31,7 @@ pub mod request;
 pub mod retention;
 pub mod serve;
 pub mod tasks;
+mod units;
 pub mod version;
 
 // Former paths.

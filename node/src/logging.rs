@@ -1,8 +1,13 @@
 //! Log lines on standard error, as text or as JSON.
 
-use crate::config::{LogConfig, LogFormat};
+use crate::config::{LogConfig, LogFormat, LogLevel};
+use crate::escape;
+use std::fmt;
 use std::io::IsTerminal;
+use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
 /// The consensus library warns of every peer that isn't there yet; what matters of that is said by
 /// our own lines. Naming it in the level brings it back, and so does asking for debug or trace.
@@ -18,10 +23,11 @@ fn quiet(level: &str) -> String {
 
 /// Starts logging for this process. A second call in one process changes nothing.
 pub fn start(config: &LogConfig) {
+    let level = LogLevel::parse(&config.level);
     // The level was checked with the configuration; should it not parse here, "info" is better
     // than silence.
     let filter =
-        EnvFilter::try_new(quiet(&config.level)).unwrap_or_else(|_| EnvFilter::new("info"));
+        EnvFilter::try_new(quiet(&level.directives)).unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
@@ -29,8 +35,44 @@ pub fn start(config: &LogConfig) {
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
         LogFormat::Text => lines
             .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
+            .fmt_fields(debug_fn(write_field).delimited(" "))
             .try_init(),
     };
     // Only possible when some logging is there already, as in tests.
     drop(started);
+    if let Some(unknown) = level.unknown {
+        tracing::warn!(
+            "unknown log level {unknown:?}, using info; levels: error, warn, info, debug, trace"
+        );
+    }
+}
+
+/// Escapes every field, so that a client's text can neither start a new log line nor control the terminal.
+fn write_field(out: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug) -> fmt::Result {
+    let value = escape::line(&format!("{value:?}"));
+    match field.name() {
+        "message" => out.write_str(&value),
+        // Source locations of records from the `log` crate.
+        name if name.starts_with("log.") => Ok(()),
+        name => write!(out, "{name}={value}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_text_is_escaped_in_messages_and_fields() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt()
+            .with_writer(file.reopen().unwrap())
+            .fmt_fields(debug_fn(write_field).delimited(" "))
+            .finish();
+        let name = "n\x1b[31m\nX";
+        tracing::subscriber::with_default(subscriber, || tracing::warn!(%name, "{name} joined"));
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        let expected = r"n\u{1b}[31m\nX joined name=n\u{1b}[31m\nX";
+        assert!(log.trim_end().ends_with(expected), "{log}");
+    }
 }

@@ -53,11 +53,12 @@ pub fn run(args: ServeArgs) -> ExitCode {
             return ExitCode::from(EXIT_CONFIG);
         }
     };
+    logging::start(&config.log);
+    config::warn_if_unexpanded(&config.data_dir);
     if args.print_config {
         print!("{}", config::print(&config, &written));
         return ExitCode::SUCCESS;
     }
-    logging::start(&config.log);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();

@@ -14,43 +14,43 @@ pub struct ServeArgs {
     #[arg(long)]
     pub print_config: bool,
 
-    /// Number of this node, unique in the cluster [env: IMPRINT_NODE_ID]
+    /// ID of this node, unique in the cluster [env: IMPRINT_NODE_ID]
     #[arg(long, value_name = "N")]
     pub node_id: Option<String>,
 
-    /// Directory of everything this node stores [env: IMPRINT_DATA_DIR]
+    /// Data directory [env: IMPRINT_DATA_DIR]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
 
-    /// Internal addresses of the nodes that form the cluster [env: IMPRINT_SEEDS]
+    /// Peer addresses of the nodes that form the cluster [env: IMPRINT_SEEDS]
     #[arg(long, value_name = "HOST:PORT,...")]
     pub seeds: Option<String>,
 
-    /// Where gRPC clients are accepted [env: IMPRINT_LISTEN_CLIENT]
+    /// Listen address for gRPC clients [env: IMPRINT_LISTEN_CLIENT]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen_client: Option<String>,
 
-    /// Where other nodes are accepted [env: IMPRINT_LISTEN_PEER]
+    /// Listen address for other nodes [env: IMPRINT_LISTEN_PEER]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen_peer: Option<String>,
 
-    /// Where metrics and health are served [env: IMPRINT_LISTEN_HTTP]
+    /// Listen address for metrics and health checks [env: IMPRINT_LISTEN_HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen_http: Option<String>,
 
-    /// The address that clients are told to use [env: IMPRINT_ADVERTISE_CLIENT]
+    /// Address advertised to clients [env: IMPRINT_ADVERTISE_CLIENT]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_client: Option<String>,
 
-    /// The address that other nodes use [env: IMPRINT_ADVERTISE_PEER]
+    /// Address advertised to other nodes [env: IMPRINT_ADVERTISE_PEER]
     #[arg(long, value_name = "HOST:PORT")]
     pub advertise_peer: Option<String>,
 
-    /// One more client listener, may be repeated [env: IMPRINT_LISTENERS]
+    /// Additional client listener, may be repeated [env: IMPRINT_LISTENERS]
     #[arg(long, value_name = "NAME=LISTEN@ADVERTISE")]
     pub listener: Vec<String>,
 
-    /// Form of the log lines: text or json [env: IMPRINT_LOG_FORMAT]
+    /// Log format: text or json [env: IMPRINT_LOG_FORMAT]
     #[arg(long, value_name = "FORMAT")]
     pub log_format: Option<String>,
 

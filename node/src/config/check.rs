@@ -3,8 +3,8 @@
 //! useful, and the result is thrown away by the caller.
 
 use super::{
-    ConfigError, DEFAULT_LISTENER, HostPort, Limits, Listener, LogConfig, LogFormat, NodeConfig,
-    Origin, RaftConfig, StorageConfig, Written,
+    ConfigError, DEFAULT_LISTENER, HostPort, Limits, Listener, LogConfig, LogFormat, LogLevel,
+    NodeConfig, Origin, RaftConfig, StorageConfig, Written,
     keys::{self, Kind},
     units,
     written::{Entry, Text},
@@ -118,6 +118,9 @@ impl Reader<'_> {
         let Some(text) = self.text(path) else {
             return 0;
         };
+        if text.eq_ignore_ascii_case("none") {
+            return self.within(path, 0);
+        }
         match units::parse_size(&text) {
             Ok(value) => self.within(path, value),
             Err(error) => {
@@ -196,9 +199,9 @@ impl Reader<'_> {
         });
         if let Some(address) = &advertised {
             if address.is_wildcard() {
-                self.refuse(advertise, "is a wildcard, which nobody can dial");
+                self.refuse(advertise, "is a wildcard, which cannot be connected to");
             } else if address.port == 0 {
-                self.refuse(advertise, "has port 0, which nobody can dial");
+                self.refuse(advertise, "has port 0, which cannot be connected to");
             }
         } else if listening.is_wildcard() {
             let problem = format!("must be set, since {listen} is the wildcard {listening}");
@@ -248,7 +251,7 @@ impl Reader<'_> {
                 let fallback = HostPort::new("127.0.0.1", 0);
                 match text.parse::<HostPort>() {
                     Ok(a) if field == "advertise" && (a.is_wildcard() || a.port == 0) => {
-                        let problem = "is an address that nobody can dial".to_string();
+                        let problem = "is an address that cannot be connected to".to_string();
                         refuse(
                             field,
                             text,
@@ -283,7 +286,10 @@ impl Reader<'_> {
         for item in items {
             match item.parse::<HostPort>() {
                 Ok(seed) if seed.is_wildcard() || seed.port == 0 => {
-                    self.refuse("seeds", format!("has {item:?}, which nobody can dial"));
+                    self.refuse(
+                        "seeds",
+                        format!("has {item:?}, which cannot be connected to"),
+                    );
                 }
                 Ok(seed) if seeds.contains(&seed) => {
                     self.refuse("seeds", format!("has {item:?} twice"));
@@ -296,7 +302,11 @@ impl Reader<'_> {
     }
 
     fn log(&mut self) -> LogConfig {
-        let format = match self.text("log_format").as_deref() {
+        let format = match self
+            .text("log_format")
+            .map(|text| text.to_ascii_lowercase())
+            .as_deref()
+        {
             Some("json") => LogFormat::Json,
             Some("text") => LogFormat::Text,
             _ => {
@@ -305,7 +315,9 @@ impl Reader<'_> {
             }
         };
         let level = self.text("log_level").unwrap_or_default();
-        if let Err(error) = tracing_subscriber::EnvFilter::try_new(&level) {
+        if let Err(error) =
+            tracing_subscriber::EnvFilter::try_new(LogLevel::parse(&level).directives)
+        {
             self.refuse("log_level", format!("is not a level: {error}"));
         }
         LogConfig { format, level }

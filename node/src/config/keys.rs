@@ -53,12 +53,12 @@ impl Key {
         use super::units::{format_duration, format_size};
         use std::time::Duration;
         match self.kind {
-            Kind::Integer { min, max } => format!("a whole number in {min}..={max}"),
+            Kind::Integer { min, max } => format!("a whole number from {min} to {max}"),
             Kind::Size { min, max } => {
-                format!("a size in {}..={}", format_size(min), format_size(max))
+                format!("a size from {} to {}", format_size(min), format_size(max))
             }
             Kind::Duration { min, max } => format!(
-                "a duration in {}..={}",
+                "a duration from {} to {}",
                 format_duration(Duration::from_micros(min)),
                 format_duration(Duration::from_micros(max))
             ),
@@ -74,14 +74,24 @@ impl Key {
 pub fn reference() -> String {
     let mut page = String::from(
         "# Configuration\n\n\
-         Generated from the table in `node/src/config/keys.rs`. Flags beat environment variables, which beat the \
-         file, which beats the default. `imprint serve --print-config` shows what is in force and where each \
-         value came from.\n\n\
-         Sizes are whole numbers with an optional unit: none or `B` bytes, `kB` `MB` `GB` `TB` powers of 1000, \
-         `KiB` `MiB` `GiB` `TiB` powers of 1024. Durations need a unit: `us`, `ms`, `s`, `m`, `h`.\n\n\
-         More client listeners, each with a name and an address of its own, are `[[listener]]` tables with \
-         `name`, `listen` and `advertise`, or `IMPRINT_LISTENERS=NAME=LISTEN@ADVERTISE,...`, or `--listener`. \
-         What a client is told (leader hints) comes from the listener that it came in on.\n\n\
+         Generated from the table in `node/src/config/keys.rs`. Flags override environment variables, which override the \
+         TOML file (`--config`). `--set KEY=VALUE` sets any key. `imprint serve --print-config` shows each effective value and its \
+         source. An unknown key or `IMPRINT_*` variable is an error, except for the service variables that Kubernetes injects.\n\n\
+         ## Sizes and durations\n\n\
+         Flags, node settings and topic settings share one syntax. Units ignore case, and fractions take a decimal point.\n\n\
+         | type | units | examples | a bare number |\n|---|---|---|---|\n\
+         | size | `k` `M` `G` `T` (powers of 1000), `Ki` `Mi` `Gi` `Ti` (powers of 1024), with an optional `B` | `64M`, `1.5GiB` | bytes |\n\
+         | duration | `us` `ms` `s` `m` `h` `d` `w`, largest first | `1.5s`, `1h30m`, `7d` | rejected in node settings; milliseconds in \
+         topic settings and `--linger-ms`; seconds in other flags |\n\n\
+         The duration `6M` is rejected, because it could mean months. In a node's size settings, `none` means 0.\n\n\
+         ## Topic settings\n\n\
+         `imprint topic options` lists them; `topic create --set` and `topic alter` change them. Kafka's names (`retention.ms`, \
+         `max.message.bytes`) are aliases, and `none` or `-1` removes a limit.\n\n\
+         ## Additional listeners\n\n\
+         Add named client listeners with `[[listener]]` tables (`name`, `listen`, `advertise`), with \
+         `IMPRINT_LISTENERS=NAME=LISTEN@ADVERTISE,...` or with `--listener`. \
+         Leader hints use the advertised addresses of the listener that the client connected to.\n\n\
+         ## Node settings\n\n\
          | key | environment | allowed | default | meaning |\n|---|---|---|---|---|\n",
     );
     for key in KEYS {
@@ -160,97 +170,97 @@ pub const KEYS: &[Key] = &[
         "node_id",
         Kind::Integer { min: 1, max: 1023 },
         "1",
-        "Number of this node, unique in the cluster and kept for life.",
+        "ID of this node: unique in the cluster, and permanent.",
     ),
     key(
         "data_dir",
         Kind::Text,
         "./imprint-data",
-        "Directory of everything this node stores; created if it isn't there. One process at a time.",
+        "Data directory; created if missing, and locked by one process. ~ and variables are not expanded.",
     ),
     key(
         "seeds",
         Kind::AddressList,
         "",
-        "Internal addresses of the nodes that form the cluster, the same list on every node. Default: this node's advertise.peer, which makes a cluster of one.",
+        "Peer addresses of the nodes that form the cluster, the same list on every node. Default: this node's advertise.peer, which makes a cluster of one.",
     ),
     key(
         "log_format",
         Kind::Choice(&["text", "json"]),
         "text",
-        "Form of the log lines on standard error.",
+        "Format of the log on standard error.",
     ),
     key(
         "log_level",
         Kind::Text,
         "info",
-        "error, warn, info, debug or trace, or directives such as info,imprint_raft=debug.",
+        "error, warn, info, debug or trace, or directives such as info,imprint_raft=debug. Aliases such as warning and verbose work; an unknown level gives a warning and info.",
     ),
     key(
         "listen.client",
         Kind::Address,
         "",
-        "Where gRPC clients are accepted. Default: port 7460 on 0.0.0.0 if advertise.client is set to another host than this one, otherwise on 127.0.0.1.",
+        "Listen address for gRPC clients. Default: port 7460 on 0.0.0.0 if advertise.client is not a loopback address, otherwise on 127.0.0.1.",
     ),
     key(
         "listen.peer",
         Kind::Address,
         "",
-        "Where other nodes are accepted. Default: port 7461, on the host that listen.client's rule gives for advertise.peer.",
+        "Listen address for other nodes. Default: port 7461 on 0.0.0.0 if advertise.peer is not a loopback address, otherwise on 127.0.0.1.",
     ),
     key(
         "listen.http",
         Kind::Address,
         "",
-        "Where /metrics, /livez and /readyz are served. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.",
+        "Listen address for /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.",
     ),
     key(
         "advertise.client",
         Kind::Address,
         "",
-        "The address that clients are told to use. Default: listen.client; a wildcard such as 0.0.0.0 is refused.",
+        "Address advertised to clients. Default: listen.client; a wildcard such as 0.0.0.0 is refused.",
     ),
     key(
         "advertise.peer",
         Kind::Address,
         "",
-        "The address that other nodes use. Default: listen.peer; a wildcard is refused.",
+        "Address advertised to other nodes. Default: listen.peer; a wildcard is refused.",
     ),
     key(
         "raft.heartbeat_interval",
         duration(10 * MS, 10 * SECOND),
         "100ms",
-        "How often a leader is heard at least.",
+        "Interval between a leader's heartbeats.",
     ),
     key(
         "raft.election_timeout_min",
         duration(50 * MS, 60 * SECOND),
         "500ms",
-        "Shortest silence after which a replica stands for election.",
+        "Minimum time without a heartbeat before a follower starts an election.",
     ),
     key(
         "raft.election_timeout_max",
         duration(50 * MS, 120 * SECOND),
         "1000ms",
-        "Longest such silence; the spread avoids split votes.",
+        "Maximum election timeout; the random spread avoids split votes.",
     ),
     key(
         "peer.ping_interval",
         duration(10 * MS, 10 * SECOND),
         "100ms",
-        "How often each other node is asked for a sign of life.",
+        "Interval between liveness pings to each peer.",
     ),
     key(
         "storage.segment_bytes",
         size(64 * KIB, 16 * GIB),
         "128MiB",
-        "Default size at which a partition rolls to a new segment; a topic may set its own. Written into each topic when it is created, so changing it changes no topic that is there.",
+        "Default size at which a partition rolls to a new segment; a topic may set its own. Copied into a topic at creation, so a change does not affect existing topics.",
     ),
     key(
         "storage.retention_check",
         duration(100 * MS, 3600 * SECOND),
         "30s",
-        "How often the partitions that this node leads are held against their topics' retention settings. A partition with a new segment is looked at within a second, changed settings right away.",
+        "Interval between retention checks of the partitions that this node leads. A new segment triggers a check within a second, a settings change immediately.",
     ),
     key(
         "storage.tail_cache_bytes",
@@ -262,67 +272,67 @@ pub const KEYS: &[Key] = &[
         "storage.disk_reserve",
         size(0, 1024 * GIB),
         "",
-        "Size of a file that only takes up room and is given back when a write finds no space; 0 for none. Default: a hundredth of the disk, at most 256 MiB.",
+        "Size of a reserve file that is released when the disk is full; 0 for none. Default: 1% of the disk, at most 256 MiB.",
     ),
     key(
         "storage.disk_soft_floor",
         size(0, 16 * 1024 * GIB),
         "",
-        "Free bytes on the disk below which this node gives leadership away; where too few replicas are above theirs, writes are refused with DISK_LOW. Left again a tenth above. Default: a twentieth of the disk, between 64 MiB and 2 GiB, at most a quarter of the disk.",
+        "Free disk space below which this node transfers leadership; if too few replicas are above their floor, writes are refused with DISK_LOW. Clears 10% above the floor. Default: 5% of the disk, between 64 MiB and 2 GiB, at most a quarter of the disk.",
     ),
     key(
         "storage.disk_hard_floor",
         size(0, 16 * 1024 * GIB),
         "",
-        "Free bytes on the disk below which this node appends no data; reads, trims and deletes go on. Below storage.disk_soft_floor. Left again a tenth above. Default: a fiftieth of the disk, between 32 MiB and 1 GiB, at most an eighth of the disk.",
+        "Free disk space below which this node appends no data; reads, trims and deletes continue. Must be below storage.disk_soft_floor. Clears 10% above the floor. Default: 2% of the disk, between 32 MiB and 1 GiB, at most an eighth of the disk.",
     ),
     key(
         "storage.slow_sync",
         duration(100 * MS, 60 * SECOND),
         "1s",
-        "A write or sync that has been under way for this long makes the node hand leadership over.",
+        "A write or sync that takes this long makes the node transfer leadership.",
     ),
     key(
         "storage.stuck_sync",
         duration(SECOND, 3600 * SECOND),
         "20s",
-        "A write or sync that has been under way for this long ends the process with exit code 13.",
+        "A write or sync that takes this long ends the process with exit code 13.",
     ),
     key(
         "storage.scrub_bytes_per_second",
         size(0, 10 * GIB),
         "16MiB",
-        "The most that is read in a second to find damage in sealed segments before somebody needs them; 0 switches it off.",
+        "Read rate limit of the background scrub, which checks sealed segments for corruption; 0 disables the scrub.",
     ),
     key(
         "storage.catch_up_bytes_per_second",
         size(0, 100 * GIB),
         "64MiB",
-        "The most that is read from disk in a second for followers that are far behind (by more than 16 times the tail cache), so that they leave room for others; 0 sets no limit.",
+        "Disk read rate limit for followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit.",
     ),
     key(
         "storage.scrub_interval",
         duration(SECOND, 90 * 24 * 3600 * SECOND),
         "7d",
-        "Every sealed segment is read again within this time, as far as the rate allows.",
+        "Every sealed segment is scrubbed within this interval, if the rate limit allows.",
     ),
     key(
         "limits.max_batch_bytes",
         size(256, 64 * MIB),
         "4190208",
-        "Largest producer batch. The default is 4 MiB less 4 KiB, so that it passes a default gRPC client with its wrapper.",
+        "Largest producer batch. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.",
     ),
     key(
         "limits.max_poll_bytes",
         size(64 * KIB, 64 * MIB),
         "16MiB",
-        "Most bytes of batches in one poll reply; a larger max_bytes is clamped to it.",
+        "Maximum bytes of batches in one poll reply; a larger max_bytes is clamped to it.",
     ),
     key(
         "limits.default_poll_bytes",
         size(KIB, 64 * MIB),
         "1MiB",
-        "Bytes of batches in a poll reply when the caller names none.",
+        "Bytes of batches in a poll reply when the request sets no limit.",
     ),
     key(
         "limits.max_wait",
@@ -334,43 +344,43 @@ pub const KEYS: &[Key] = &[
         "limits.default_deadline",
         duration(100 * MS, 300 * SECOND),
         "5s",
-        "Deadline of a call that brings none; long polls aside.",
+        "Deadline of a call that sets none, except long polls.",
     ),
     key(
         "limits.max_deadline",
         duration(100 * MS, 600 * SECOND),
         "30s",
-        "Latest deadline of a call; a later one is clamped to it, long polls aside.",
+        "Maximum deadline of a call, except long polls; a longer one is clamped to it.",
     ),
     key(
         "limits.node_bytes",
         size(MIB, 64 * GIB),
         "128MiB",
-        "Bytes of batches being appended through this node at a time; over it, sends are refused with RESOURCE_EXHAUSTED.",
+        "Produce bytes in flight through this node; above it, sends are refused with RESOURCE_EXHAUSTED.",
     ),
     key(
         "limits.partition_bytes",
         size(MIB, 16 * GIB),
         "16MiB",
-        "Bytes of batches being appended to one partition at a time through this node.",
+        "Produce bytes in flight to one partition through this node.",
     ),
     key(
         "limits.connection_bytes",
         size(MIB, 16 * GIB),
         "32MiB",
-        "Bytes of batches being appended for one client connection at a time.",
+        "Produce bytes in flight on one client connection.",
     ),
     key(
         "limits.stream_window",
         size(64 * KIB, GIB),
         "8MiB",
-        "Bytes of batches that one SendStream may have under way; it is read on while less are.",
+        "Produce bytes in flight on one SendStream; at the limit the node stops reading the stream.",
     ),
     key(
         "limits.read_bytes",
         size(MIB, 64 * GIB),
         "128MiB",
-        "Bytes that poll replies being built may hold at a time.",
+        "Memory for poll replies that are being built.",
     ),
     key(
         "limits.max_connections",
@@ -379,7 +389,7 @@ pub const KEYS: &[Key] = &[
             max: 1_000_000,
         },
         "1024",
-        "Client connections on all listeners; more are closed at once.",
+        "Client connections on all listeners; more are closed at once. Lowered at start-up if the open-file limit is too small.",
     ),
     key(
         "limits.max_streams",
@@ -387,8 +397,8 @@ pub const KEYS: &[Key] = &[
             min: 1,
             max: 100_000,
         },
-        "128",
-        "Concurrent calls on one client connection.",
+        "3072",
+        "Concurrent calls on one client connection. Keep it above limits.send_streams plus limits.read_streams, so that open streams cannot block other calls.",
     ),
     key(
         "limits.max_calls",
@@ -421,13 +431,13 @@ pub const KEYS: &[Key] = &[
         "limits.slow_reader",
         duration(100 * MS, 3600 * SECOND),
         "10s",
-        "A Subscribe or PollStream whose client takes nothing for this long is ended with SLOW_CONSUMER.",
+        "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER.",
     ),
     key(
         "groups.forget_after",
         duration(60 * SECOND, 3650 * 24 * 3600 * SECOND),
         "7d",
-        "A consumer group that has had no member and no commit for this long is forgotten with its offsets.",
+        "A consumer group that has had no member and no commit for this long is deleted with its offsets.",
     ),
     key(
         "cluster.max_version",
@@ -436,13 +446,13 @@ pub const KEYS: &[Key] = &[
             max: 1_000_000,
         },
         "0",
-        "The newest logical version that this node agrees to; 0 is the newest that its binary runs. One node below holds the whole cluster there, so that a roll-back stays possible.",
+        "Highest logical version that this node accepts; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.",
     ),
     key(
         "shutdown.grace",
         duration(0, 600 * SECOND),
         "10s",
-        "How long calls in flight may take to finish when the node is asked to stop.",
+        "How long calls in flight may take to finish at shutdown.",
     ),
 ];
 

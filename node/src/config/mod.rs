@@ -8,18 +8,25 @@
 mod args;
 mod check;
 pub mod keys;
+mod log_level;
 mod print;
 pub mod units;
 mod written;
 
 pub use args::ServeArgs;
+pub(crate) use log_level::LogLevel;
 pub use print::print;
 pub use units::HostPort;
 pub(crate) use units::{format_duration, format_size};
 pub use written::{Origin, Written};
 
 use imprint_proto::ids::NodeId;
-use std::{collections::BTreeMap, fmt, path::PathBuf, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 /// Name of the listener that `listen.client` and `advertise.client` describe.
 pub const DEFAULT_LISTENER: &str = "default";
@@ -82,7 +89,7 @@ pub struct RaftConfig {
 pub struct StorageConfig {
     pub segment_bytes: u64,
     pub tail_cache_bytes: u64,
-    /// How often the partitions led here are held against their retention settings.
+    /// How often the partitions led here are checked against their retention settings.
     pub retention_check: Duration,
     /// Unless written, these follow from the size of the disk.
     pub disk_reserve: Option<u64>,
@@ -190,6 +197,16 @@ pub fn load(
         Ok((config, written))
     } else {
         Err(ConfigErrors(problems))
+    }
+}
+
+/// Warns about a data directory that starts with `~` or a variable. The path stays as it is: a node may already have data there.
+pub(crate) fn warn_if_unexpanded(data_dir: &Path) {
+    if data_dir.to_string_lossy().starts_with(['~', '$']) {
+        let actual = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
+        tracing::warn!(
+            "data directory {data_dir:?}: ~ and variables are not expanded, so this is {actual:?}; use an absolute path"
+        );
     }
 }
 

@@ -99,15 +99,15 @@ fn an_unknown_key_names_file_line_and_the_nearest_key() {
 fn a_bad_value_names_key_value_and_range() {
     assert_eq!(
         refusal("\nnode_id = 0\n"),
-        "imprint.toml:2: node_id = \"0\" is out of range; allowed: a whole number in 1..=1023"
+        "imprint.toml:2: node_id = \"0\" is out of range; allowed: a whole number from 1 to 1023"
     );
-    let message = refusal("[limits]\nmax_batch_bytes = \"1.5MiB\"\n");
+    let message = refusal("[limits]\nmax_batch_bytes = \"1,5MiB\"\n");
     assert!(
-        message.contains("limits.max_batch_bytes = \"1.5MiB\" is not a size"),
+        message.contains("limits.max_batch_bytes = \"1,5MiB\" is not a size"),
         "{message}"
     );
     assert!(
-        message.contains("allowed: a size in 256..=64MiB"),
+        message.contains("allowed: a size from 256 to 64MiB"),
         "{message}"
     );
 }
@@ -207,4 +207,61 @@ fn floors_and_times_of_the_disk_that_contradict_each_other_are_refused() {
     let config = from_file("[storage]\ndisk_hard_floor = \"64MiB\"\n").expect("fine");
     assert_eq!(config.storage.disk_hard_floor, Some(64 << 20));
     assert_eq!(config.storage.disk_soft_floor, None);
+}
+
+#[test]
+fn kubernetes_service_variables_are_ignored_but_typos_are_not() {
+    let injected = env(&[
+        ("IMPRINT_1_SERVICE_HOST", "10.0.0.1"),
+        ("IMPRINT_1_SERVICE_PORT", "7460"),
+        ("IMPRINT_EU_LB_SERVICE_PORT_GRPC", "7460"),
+        ("IMPRINT_1_PORT", "tcp://10.0.0.1:7460"),
+        ("IMPRINT_1_PORT_7460_TCP", "tcp://10.0.0.1:7460"),
+        ("IMPRINT_1_PORT_7460_TCP_PROTO", "tcp"),
+        ("IMPRINT_1_PORT_7460_TCP_PORT", "7460"),
+        ("IMPRINT_1_PORT_53_UDP_ADDR", "10.0.0.1"),
+    ]);
+    let (_, written) = load(&ServeArgs::default(), &injected).expect("ignored");
+    assert!(written.entries.is_empty());
+    assert!(load(&ServeArgs::default(), &env(&[("IMPRINT_HTTP_PORT", "80")])).is_err());
+}
+
+#[test]
+fn common_spellings_of_values_are_accepted() {
+    let env = env(&[
+        ("IMPRINT_SEEDS", "a:7461, b:7461,"),
+        ("IMPRINT_LOG_FORMAT", "JSON"),
+        ("IMPRINT_LOG_LEVEL", "imprint_raft=warning"),
+        ("IMPRINT_STORAGE_SEGMENT_BYTES", "1.5Gi"),
+        ("IMPRINT_STORAGE_DISK_RESERVE", "NONE"),
+        ("IMPRINT_GROUPS_FORGET_AFTER", "1h30m"),
+    ]);
+    let (config, _) = load(&ServeArgs::default(), &env).expect("configuration");
+    assert_eq!(
+        config.seeds,
+        [HostPort::new("a", 7461), HostPort::new("b", 7461)]
+    );
+    assert_eq!(config.log.format, LogFormat::Json);
+    assert_eq!(config.storage.segment_bytes, 3 << 29);
+    assert_eq!(config.storage.disk_reserve, Some(0));
+    assert_eq!(config.forget_groups_after, Duration::from_secs(5400));
+}
+
+#[test]
+fn files_saved_on_windows_are_read() {
+    let text = "\u{feff}node_id = 7\r\ndata_dir = 'é'\r\n";
+    let file = tempfile::NamedTempFile::new().expect("file");
+    let args = ServeArgs {
+        config: Some(file.path().into()),
+        ..ServeArgs::default()
+    };
+    for bytes in [
+        text.as_bytes().to_vec(),
+        text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+    ] {
+        std::fs::write(file.path(), bytes).expect("write");
+        let (config, _) = load(&args, &env(&[])).expect("configuration");
+        assert_eq!((config.node_id, config.data_dir), (NodeId(7), "é".into()));
+    }
 }

@@ -6,7 +6,7 @@
 //! program may use.
 
 use super::{ConfigError, ServeArgs, keys};
-use std::{collections::BTreeMap, fmt, path::Path};
+use std::{collections::BTreeMap, fmt, io, path::Path};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -71,8 +71,7 @@ pub struct Written {
     pub listeners: Vec<WrittenListener>,
 }
 
-/// Variables with the prefix that belong to the command line or to container orchestration, which
-/// sets names such as `IMPRINT_SERVICE_HOST` for a service called "imprint".
+/// Variables that belong to the command line.
 const FOREIGN_VARIABLES: &[&str] = &[
     "IMPRINT_CONFIG",
     "IMPRINT_SERVER",
@@ -94,7 +93,7 @@ impl Written {
             .clone()
             .or_else(|| env.get("IMPRINT_CONFIG").map(Into::into));
         if let Some(path) = config {
-            match std::fs::read_to_string(&path) {
+            match read_text(&path) {
                 Ok(text) => written.add_file(&path, &text, problems),
                 Err(error) => problems.push(ConfigError::File {
                     path: path.display().to_string(),
@@ -146,7 +145,7 @@ impl Written {
                 self.listeners = parse_listeners(value, &origin, problems);
             } else if let Some(key) = keys::KEYS.iter().find(|key| key.env() == *name) {
                 self.set(key.path, one_or_many(key, value), origin, problems);
-            } else if !is_foreign(name) {
+            } else if !is_foreign(name, value) {
                 problems.push(ConfigError::unknown(name, origin));
             }
         }
@@ -183,17 +182,51 @@ impl Written {
     }
 }
 
-fn is_foreign(name: &str) -> bool {
+fn is_foreign(name: &str, value: &str) -> bool {
     FOREIGN_VARIABLES.contains(&name)
         || name.starts_with("IMPRINT_PORT")
         || name.starts_with("IMPRINT_SERVICE_")
+        || is_service_link(name, value)
+}
+
+/// Whether Kubernetes injects this variable for a service such as `imprint-1`. `IMPRINT_HTTP_PORT=80` is still an unknown key.
+fn is_service_link(name: &str, value: &str) -> bool {
+    let words: Vec<&str> = name.split('_').collect();
+    (name.ends_with("_PORT") && value.contains("://"))
+        || words.windows(3).any(|words| {
+            matches!(
+                words,
+                [_, "SERVICE", "HOST" | "PORT"] | ["PORT", _, "TCP" | "UDP" | "SCTP"]
+            )
+        })
+}
+
+/// Reads UTF-8, or UTF-16 with a byte order mark, which is what Windows PowerShell writes.
+fn read_text(path: &Path) -> io::Result<String> {
+    let bytes = std::fs::read(path)?;
+    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit));
+        String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
+    };
+    let text = match bytes.as_slice() {
+        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        _ => String::from_utf8(bytes).ok(),
+    };
+    text.ok_or_else(|| io::Error::other("unknown text encoding; save the file as UTF-8"))
+}
+
+/// The items of a comma-separated list, without surrounding spaces and empty items.
+fn items(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',')
+        .map(str::trim)
+        .filter(|item| !item.is_empty())
 }
 
 /// Environment variables and flags write a list as items with commas between.
 fn one_or_many(key: &keys::Key, value: &str) -> Text {
     match key.kind {
-        keys::Kind::AddressList if value.is_empty() => Text::Many(Vec::new()),
-        keys::Kind::AddressList => Text::Many(value.split(',').map(str::to_string).collect()),
+        keys::Kind::AddressList => Text::Many(items(value).map(str::to_string).collect()),
         _ => Text::One(value.to_string()),
     }
 }
@@ -205,7 +238,7 @@ fn parse_listeners(
     problems: &mut Vec<ConfigError>,
 ) -> Vec<WrittenListener> {
     let mut listeners = Vec::new();
-    for item in value.split(',').filter(|item| !item.is_empty()) {
+    for item in items(value) {
         let parts = item
             .split_once('=')
             .and_then(|(name, rest)| rest.split_once('@').map(|(l, a)| (name, l, a)));
@@ -221,7 +254,7 @@ fn parse_listeners(
                 value: item.to_string(),
                 allowed: "NAME=LISTEN@ADVERTISE, for example host=0.0.0.0:7463@localhost:7463"
                     .into(),
-                problem: "can't be read".into(),
+                problem: "is malformed".into(),
                 origin: origin.clone(),
             }),
         }

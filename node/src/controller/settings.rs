@@ -2,13 +2,15 @@
 //!
 //! [`SETTINGS`] is the one list of settings: checks, refusals and `imprint topic options` follow it.
 //! Checked by the service, so that the caller hears of it before anything is proposed, and again
-//! when the command is applied, which is the authority.
+//! when the command is applied, which is the authority. Only canonical names and plain numbers are
+//! proposed, so replicas of older versions never see a spelling that they would reject.
 //!
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.
 
 use super::RollSettings;
-use super::setting_values::{self as values, ValueError};
+use super::setting_values as values;
+use crate::units::UnitError;
 use std::collections::BTreeMap;
 
 /// Bytes of a topic name: it becomes part of file and metric names.
@@ -57,7 +59,7 @@ pub const SETTINGS: &[Setting] = &[
         max: 1 << 60,
         may_be_none: true,
         default: "none",
-        meaning: "Of each partition at least this much is kept: the oldest segment goes when what is left is as large. The active segment always stays.",
+        meaning: "Size to retain per partition: the oldest segment is deleted once the others hold this much. Never deletes the active segment.",
     },
     Setting {
         name: "retention_ms",
@@ -66,7 +68,7 @@ pub const SETTINGS: &[Setting] = &[
         max: HUNDRED_YEARS_MS,
         may_be_none: true,
         default: "none",
-        meaning: "How long messages are kept at least: a segment goes when its newest message is older. The active segment always stays.",
+        meaning: "How long messages are retained. Older messages are deleted at the next retention check.",
     },
     Setting {
         name: SEGMENT_BYTES,
@@ -74,8 +76,8 @@ pub const SETTINGS: &[Setting] = &[
         min: 64 << 10,
         max: 16 << 30,
         may_be_none: false,
-        default: "storage.segment_bytes of the node that takes the call",
-        meaning: "A batch that would take a segment past this opens a new one. Retention deletes whole segments.",
+        default: "storage.segment_bytes of the node that handles the request",
+        meaning: "Size at which the log rolls to a new segment. Disk space is freed in whole segments.",
     },
     Setting {
         name: SEGMENT_MS,
@@ -84,7 +86,7 @@ pub const SETTINGS: &[Setting] = &[
         max: HUNDRED_YEARS_MS,
         may_be_none: true,
         default: "none",
-        meaning: "A batch stamped this long after its segment's first opens a new one.",
+        meaning: "The log rolls to a new segment when a batch is this much newer than the segment's first.",
     },
 ];
 
@@ -104,28 +106,24 @@ impl Setting {
             values::show(self.unit, self.min),
             values::show(self.unit, self.max),
         );
-        format!("{min}..={max}{none}")
+        format!("{min} to {max}{none}")
     }
 
     /// A value as it is kept: a plain number, or `none`.
     fn canonical(&self, value: &str) -> Result<String, String> {
+        let out_of_range = || format!("{value:?} is out of range; allowed: {}", self.range());
         let number = match values::parse(self.unit, value) {
             Ok(Some(number)) => number,
             Ok(None) if self.may_be_none => return Ok(values::NONE.to_string()),
-            Ok(None) => return Err(format!("{value:?} is not in {}", self.range())),
-            Err(error @ ValueError::Form(_)) => {
-                return Err(format!("{value:?} is {error}; allowed: {}", self.range()));
-            }
-            Err(ValueError::Overflow) => {
-                return Err(format!("{value:?} is not in {}", self.range()));
-            }
+            Ok(None) | Err(UnitError::Overflow) => return Err(out_of_range()),
+            Err(error) => return Err(format!("{value:?} is {error}; allowed: {}", self.range())),
         };
         let min = match self.name {
             MAX_BATCH_BYTES => LEAST_BATCH_BYTES_APPLIED,
             _ => self.min,
         };
         if !(min..=self.max).contains(&number) {
-            return Err(format!("{value:?} is not in {}", self.range()));
+            return Err(out_of_range());
         }
         Ok(number.to_string())
     }
@@ -159,8 +157,13 @@ fn refuse(field: impl Into<String>, problem: impl Into<String>) -> Refusal {
     }
 }
 
+/// Looks a setting up by its name or by Kafka's: `retention.ms`, `max.message.bytes`.
 fn known(field: &str, name: &str) -> Result<&'static Setting, Refusal> {
-    find(name).ok_or_else(|| {
+    let found = match name.to_ascii_lowercase().replace(['.', '-'], "_").as_str() {
+        "max_message_bytes" => find(MAX_BATCH_BYTES),
+        name => find(name),
+    };
+    found.ok_or_else(|| {
         let known: Vec<&str> = SETTINGS.iter().map(|setting| setting.name).collect();
         let problem = format!("unknown setting {name:?}; known: {}", known.join(", "));
         refuse(field, problem)
@@ -172,7 +175,7 @@ pub fn check_name(name: &str) -> Result<(), Refusal> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
     if name.is_empty() || name.len() > MAX_TOPIC_NAME_BYTES {
         let problem = format!(
-            "{} bytes long; allowed: 1..={MAX_TOPIC_NAME_BYTES}",
+            "{} bytes long; allowed: 1 to {MAX_TOPIC_NAME_BYTES}",
             name.len()
         );
         return Err(refuse("name", problem));
@@ -190,7 +193,7 @@ pub fn check_partitions(partitions: u32) -> Result<(), Refusal> {
     if (1..=MAX_PARTITIONS_PER_TOPIC).contains(&partitions) {
         return Ok(());
     }
-    let problem = format!("{partitions} is not in 1..={MAX_PARTITIONS_PER_TOPIC}");
+    let problem = format!("{partitions} is out of range; allowed: 1 to {MAX_PARTITIONS_PER_TOPIC}");
     Err(refuse("partitions", problem))
 }
 
@@ -203,9 +206,13 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
     let mut canonical = BTreeMap::new();
     for (name, value) in settings {
         let field = format!("{field}.{name}");
-        let value = known(&field, name)?.canonical(value);
-        let value = value.map_err(|problem| refuse(field, problem))?;
-        canonical.insert(name.clone(), value);
+        let setting = known(&field, name)?;
+        let value = setting
+            .canonical(value)
+            .map_err(|problem| refuse(&field, problem))?;
+        if canonical.insert(setting.name.to_owned(), value).is_some() {
+            return Err(refuse(field, format!("{} is set twice", setting.name)));
+        }
     }
     Ok(canonical)
 }
@@ -217,7 +224,7 @@ pub fn check_batch_bytes(field: &str, settings: &Settings, node_bytes: u64) -> R
         return Ok(());
     };
     let problem = if bytes < LEAST_BATCH_BYTES {
-        format!("{bytes} is below {LEAST_BATCH_BYTES}: hardly a message would fit")
+        format!("{bytes} is below {LEAST_BATCH_BYTES}, the minimum")
     } else if bytes > node_bytes {
         format!("{bytes} is above {node_bytes}, the node's own limits.max_batch_bytes")
     } else {
@@ -240,14 +247,16 @@ impl Change {
             return Err(refuse("set", "nothing is set or unset"));
         }
         let set = canonical("set", set)?;
-        for name in unset {
-            known("unset", name)?;
+        let names = unset
+            .iter()
+            .map(|name| Ok(known("unset", name)?.name.to_owned()));
+        let unset = names.collect::<Result<Vec<_>, Refusal>>()?;
+        for name in &unset {
             if set.contains_key(name) {
                 let problem = format!("{name:?} is set and unset in one call");
                 return Err(refuse("unset", problem));
             }
         }
-        let unset = unset.to_vec();
         Ok(Self { set, unset })
     }
 
@@ -337,6 +346,10 @@ mod tests {
             ("retention_ms", "7d", "604800000"),
             ("retention_ms", "-1", "none"),
             ("retention_ms", "1500", "1500"),
+            ("retention_ms", "1h30m", "5400000"),
+            ("retention_ms", "1.5s", "1500"),
+            ("retention_bytes", "NONE", "none"),
+            ("retention_bytes", "1.5Gi", "1610612736"),
             ("retention_bytes", "0", "0"),
             ("retention_bytes", "1GB", "1000000000"),
         ] {
@@ -353,17 +366,33 @@ mod tests {
     #[test]
     fn a_refusal_names_field_value_and_range() {
         for (name, value, says) in [
-            ("segment_bytes", "1", "\"1\" is not in 64KiB..=16GiB"),
-            ("segment_bytes", "none", "\"none\" is not in 64KiB..=16GiB"),
+            (
+                "segment_bytes",
+                "1",
+                "\"1\" is out of range; allowed: 64KiB to 16GiB",
+            ),
+            (
+                "segment_bytes",
+                "none",
+                "\"none\" is out of range; allowed: 64KiB to 16GiB",
+            ),
             ("segment_bytes", "x", "\"x\" is not a size"),
             (
                 "segment_ms",
                 "1ms",
-                "\"1ms\" is not in 100ms..=36500d or none",
+                "\"1ms\" is out of range; allowed: 100ms to 36500d or none",
             ),
-            ("retention_ms", "0", "\"0\" is not in 1ms..=36500d or none"),
+            (
+                "retention_ms",
+                "0",
+                "\"0\" is out of range; allowed: 1ms to 36500d or none",
+            ),
             ("retention_ms", "1y", "\"1y\" is not a duration"),
-            ("retention_ms", "99999999999999999d", "is not in"),
+            (
+                "retention_ms",
+                "99999999999999999d",
+                "is out of range; allowed:",
+            ),
             ("retention_bytes", "-2", "is not a size"),
             (
                 "color",
@@ -414,5 +443,18 @@ mod tests {
                 .iter()
                 .all(|setting| setting.meaning.ends_with('.'))
         );
+    }
+
+    #[test]
+    fn kafka_names_are_made_canonical_before_they_are_proposed() {
+        let unset = ["max.message.bytes".to_string()];
+        let mut set = one("retention.ms", "1w");
+        let change = Change::check(&set, &unset).expect("aliases");
+        assert_eq!(change.set, one("retention_ms", "604800000"));
+        assert_eq!(change.unset, ["max_batch_bytes"]);
+        assert!(Change::check(&set, &["retention-ms".to_string()]).is_err());
+        set.extend(one("retention_ms", "1"));
+        let refusal = canonical("set", &set).expect_err("two spellings");
+        assert_eq!(refusal.problem, "retention_ms is set twice");
     }
 }

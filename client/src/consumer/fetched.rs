@@ -3,7 +3,8 @@
 use super::ConsumeError;
 use bytes::Bytes;
 use imprint_proto::batch::{
-    BatchError, FrameView, PRODUCER_HEADER_KEY, StampedBatch, split_batches, user_headers,
+    BatchError, FrameView, PRODUCER_HEADER_KEY, StampedBatch, UserHeaderView, split_batches,
+    user_headers,
 };
 use imprint_proto::v1;
 use std::ops::Range;
@@ -64,11 +65,16 @@ impl<'a> Record<'a> {
 
     /// Key and value of each user header, those aside by which batches name their producers.
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
+        self.typed_headers()
+            .map(|header| (header.key, header.value))
+    }
+
+    /// The same headers as [`Record::headers`], with the kinds of key and value.
+    pub fn typed_headers(&self) -> impl Iterator<Item = UserHeaderView<'a>> + use<'a> {
         // The batch was verified: its headers are well-formed, so none is left out here.
         user_headers::iter(self.headers)
             .map_while(Result::ok)
-            .map(|header| (header.key, header.value))
-            .filter(|(key, _)| *key != PRODUCER_HEADER_KEY.as_bytes())
+            .filter(|header| header.key != PRODUCER_HEADER_KEY.as_bytes())
     }
 
     /// The value of the first user header of that name.

@@ -106,7 +106,10 @@ fn the_recipes_run_as_they_stand() {
     assert!(stdout.contains("order 1\norder 2\n"), "{stdout}");
     assert!(stdout.contains("imprint.dead.offset=1"), "{stdout}");
     assert!(stdout.ends_with("bedroom: wake up\n"), "{stdout}");
-    assert!(stderr.contains("given up after 3 deliveries"), "{stderr}");
+    assert!(
+        stderr.contains("dead-lettered after 3 deliveries"),
+        "{stderr}"
+    );
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::units;
 use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use imprint_client::ReadFrom;
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use std::time::Duration;
     max_term_width = 100
 )]
 #[command(
-    after_help = "Exit status: 0 all done, 1 failed, 2 usage, 3 not found, 4 unavailable or timed out, \
-    5 verification found a fault, 130 interrupted."
+    after_help = "Exit status: 0 all done, 1 failed, 2 usage, 3 not found, 4 unavailable, unhealthy or timed out, \
+    5 verification found a fault, 130 interrupted, 143 terminated."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -31,7 +32,7 @@ pub struct Cli {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Connection and output")]
 pub struct GlobalArgs {
-    /// Servers of the cluster; one that answers is enough
+    /// Bootstrap servers; one reachable server is enough. The port defaults to 7460
     #[arg(
         long,
         global = true,
@@ -41,12 +42,11 @@ pub struct GlobalArgs {
         value_delimiter = ','
     )]
     pub server: Vec<String>,
-    /// Longest time for each call over all its attempts, such as 500ms, 3s, 1m; a plain number is
-    /// seconds. For `produce`, until a message that was read is stored; for `wait-ready`, of the whole
-    /// command [default: 10s; produce 30s; wait-ready 60s; verify 10m]
+    /// Timeout of each request including retries, such as 500ms or 1m30s; a bare number is seconds. For `produce` it is
+    /// the delivery timeout, for `wait-ready` the whole wait [default: 10s; produce 30s; wait-ready 60s; verify 10m]
     #[arg(long, global = true, value_name = "TIME", env = "IMPRINT_TIMEOUT", value_parser = units::timeout)]
     pub timeout: Option<Duration>,
-    /// Form of the output
+    /// Output format
     #[arg(
         long,
         short = 'o',
@@ -54,22 +54,23 @@ pub struct GlobalArgs {
         value_name = "FORMAT",
         env = "IMPRINT_OUTPUT",
         value_enum,
+        ignore_case = true,
         default_value_t = Format::Table
     )]
     pub output: Format,
-    /// Never use colour; it is used on a terminal only, and not if NO_COLOR is set
+    /// Disable colour, as NO_COLOR does; colour is only used on a terminal
     #[arg(long, global = true)]
     pub no_color: bool,
 }
 
-/// Form of the output.
+/// Output format
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// For people; `consume` writes the payloads
+    /// Human-readable; `consume` writes the payloads
     Table,
-    /// One JSON document; where it streams, one object a line
+    /// One JSON document, or one object per line for streaming commands
     Json,
-    /// YAML; not for commands that stream
+    /// YAML; not for streaming commands
     Yaml,
 }
 
@@ -86,18 +87,30 @@ pub enum Command {
     Produce(ProduceArgs),
     /// Read messages
     Consume(ConsumeArgs),
-    /// Look at consumer groups, move them and forget them
+    /// List, describe, reset and delete consumer groups
     Group(GroupArgs),
-    /// State of the cluster
+    /// Show cluster status, health and features
     Cluster(super::cluster::ClusterArgs),
-    /// Let a node that lost its data directory come back
+    /// Manage the nodes of the cluster
     Member(MemberArgs),
-    /// Compare the replicas of a topic, or of all, byte for byte; exit status 5 if any differ
+    /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
-    /// Look at, check and repair the files of a node that is not running
+    /// Inspect, check and repair the files of a stopped node
     Log(super::log::LogArgs),
-    /// Measure produce or consume
-    Bench(BenchArgs),
+    /// Benchmark producing or consuming
+    Bench(super::bench::BenchArgs),
+    /// Explain an error reason, such as NO_LEADER
+    Explain {
+        /// The reason from an error message [default: list all]
+        reason: Option<String>,
+    },
+    /// Print a shell completion script
+    #[command(after_help = "For example, add this to ~/.bashrc: source <(imprint completion bash)")]
+    Completion {
+        /// Shell
+        #[arg(ignore_case = true)]
+        shell: clap_complete::Shell,
+    },
     /// Print the version
     Version,
 }
@@ -112,23 +125,11 @@ pub struct TopicArgs {
 /// What to do with topics.
 #[derive(Debug, Subcommand)]
 pub enum TopicCommand {
-    /// Create a topic; it is usable when the command returns
-    Create {
-        /// Name, 1 to 249 of letters, digits, dot, underscore, hyphen
-        name: String,
-        /// Number of partitions
-        #[arg(long, short = 'p', default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(MAX_PARTITIONS_PER_TOPIC)))]
-        partitions: u32,
-        /// Replicas of each partition; 0: three, or the number of nodes if fewer
-        #[arg(long, short = 'r', default_value_t = 0, value_name = "N")]
-        replication: u32,
-        /// A setting of the topic, may be repeated
-        #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
-        set: Vec<(String, String)>,
-    },
+    /// Create topics; they are usable when the command returns
+    Create(CreateArgs),
     /// List topics
     List,
-    /// Describe a topic: partitions, leaders, replicas and their positions
+    /// Describe a topic: settings, partitions, leaders, replicas and offsets
     Describe {
         /// Name
         name: String,
@@ -138,41 +139,80 @@ pub enum TopicCommand {
     Alter {
         /// Name
         name: String,
-        /// Set a setting, may be repeated
+        /// Change a setting; may be repeated
         #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
         set: Vec<(String, String)>,
-        /// Put a setting back to its default, may be repeated
+        /// Reset a setting to its default; may be repeated
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
     },
-    /// Delete the oldest messages of a topic, for good
+    /// Permanently delete the oldest messages of a topic
     Trim(TrimArgs),
-    /// List the settings that a topic may have: range, default, meaning
+    /// List the topic settings with their ranges and defaults
     Options,
-    /// Delete topics and everything in them
-    Delete {
-        /// Names
-        #[arg(required = true)]
-        names: Vec<String>,
-        /// Don't ask
-        #[arg(long, short = 'y')]
-        yes: bool,
-    },
+    /// Delete topics and their messages
+    Delete(DeleteArgs),
+}
+
+/// `imprint topic create`.
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// Topic names: 1 to 249 letters, digits, dots, underscores or hyphens. With several, `-o json` writes an array
+    #[arg(required = true, value_name = "NAME")]
+    pub names: Vec<String>,
+    /// Number of partitions
+    #[arg(long, short = 'p', default_value_t = 1, value_name = "N", value_parser = units::count::<MAX_PARTITIONS_PER_TOPIC>)]
+    pub partitions: u32,
+    /// Replication factor; 0 means 3, or the number of nodes if fewer
+    #[arg(long, short = 'r', default_value_t = 0, value_name = "N")]
+    pub replication: u32,
+    /// Topic setting, such as retention.ms=7d; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
+    pub set: Vec<(String, String)>,
+    /// Succeed if a topic already exists, leaving it unchanged
+    #[arg(long)]
+    pub if_not_exists: bool,
+}
+
+/// `imprint topic delete`.
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
+    /// Topics
+    #[arg(required = true)]
+    pub names: Vec<String>,
+    /// Skip the confirmation
+    #[arg(long, short = 'y')]
+    pub yes: bool,
+    /// Succeed if a topic does not exist
+    #[arg(long)]
+    pub if_exists: bool,
 }
 
 /// Which partitions of a topic a command is about.
 #[derive(Debug, Clone, Args)]
 pub struct PartitionArgs {
-    /// Partitions [default: all]
+    /// Partitions, such as 0-2,5 [default: all]
     #[arg(
         id = "partition",
         long = "partition",
         short = 'p',
         value_name = "N,...",
-        value_delimiter = ',',
+        value_parser = units::Partitions::parse,
         allow_negative_numbers = true
     )]
-    pub numbers: Vec<u32>,
+    lists: Vec<units::Partitions>,
+}
+
+impl PartitionArgs {
+    /// The partitions in the order given, each once; empty means all.
+    pub fn numbers(&self) -> Vec<u32> {
+        let mut seen = BTreeSet::new();
+        let ranges = self.lists.iter().flat_map(|list| list.0.clone());
+        ranges
+            .flatten()
+            .filter(|number| seen.insert(*number))
+            .collect()
+    }
 }
 
 /// `imprint topic trim`.
@@ -182,13 +222,13 @@ pub struct TrimArgs {
     pub name: String,
     #[command(flatten)]
     pub partitions: PartitionArgs,
-    /// Messages before this go: an offset, end for all that is committed, or @TIME as in `consume --from`
-    #[arg(long, value_name = "POSITION", allow_negative_numbers = true, value_parser = TrimBefore::parse)]
+    /// Delete messages before this position: an offset, end, or a time as in `consume --from`
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = TrimBefore::parse)]
     pub before: TrimBefore,
-    /// Don't ask
+    /// Skip the confirmation
     #[arg(long, short = 'y')]
     pub yes: bool,
-    /// Change nothing, say what would go
+    /// Show the result without changing anything
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -196,77 +236,95 @@ pub struct TrimArgs {
 /// `imprint produce`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Each piece of the input that ends with the delimiter is one message, the delimiter left off; so is a last \
-piece without one. `consume` writes each payload and the delimiter behind it, so text that ends with a newline \
-comes back byte for byte, and text that doesn't comes back with one more. For any input byte for byte: \
-`produce --keep-delimiter`, then `consume --delimiter ''`.
+The input is split at the delimiter, and each line is one message. Payloads are stored byte for byte, including the carriage \
+return of a Windows line ending (`--delimiter '\\r\\n'` removes it). `consume` writes the delimiter after each payload, so input \
+without a final newline gains one. For an exact copy of any input, use `produce --keep-delimiter` and `consume --delimiter ''`.
 
-A batch whose answer was lost is sent again, and stored once: the cluster keeps account of what each producer sent. \
-That needs every node of the cluster to know how; where one doesn't yet, --at-least-once sends again and may store a \
-batch twice, --at-most-once fails instead.")]
+`--input json` reads `payload`, `key` and `headers`, and ignores other fields: the copy gets its own partition, offset, ID and \
+timestamps. To preserve partitions, copy one at a time with `-p` on both sides. A header has a `key` and either a `value`, or a \
+`value_kind` such as uint32 and a `value_text`. JSON and keyed input skip blank lines and stop at the first invalid line.
+
+The producer is idempotent: a batch whose acknowledgement was lost is retried and stored once. If some node does not support that \
+yet, choose `--at-least-once` or `--at-most-once`.
+
+  echo 'user-7:signed in' | imprint produce events -K :
+  imprint consume a -e -o json | imprint produce b --input json")]
 pub struct ProduceArgs {
     /// Topic
     pub topic: String,
-    /// Partition; without it and without a key, batches go to the partitions in turn
-    #[arg(
-        long,
-        short = 'p',
-        value_name = "N",
-        conflicts_with = "key",
-        allow_negative_numbers = true
-    )]
+    /// Partition [default: by key, or round-robin per batch without a key]
+    #[arg(long, short = 'p', value_name = "N", allow_negative_numbers = true)]
     pub partition: Option<u32>,
-    /// Key of every message: chooses the partition and travels as the user header `imprint.key`
+    /// Key for messages that have none in the input; stored as the header `imprint.key`
     #[arg(long, short = 'k', value_name = "KEY", value_parser = units::key, allow_hyphen_values = true)]
     pub key: Option<String>,
-    /// User header of every message, may be repeated
+    /// Split each line into key and payload at the first occurrence of this text; an empty key means no key
+    #[arg(long, short = 'K', value_name = "TEXT", value_parser = units::Delimiter::parse)]
+    pub key_delimiter: Option<units::Delimiter>,
+    /// Input format
+    #[arg(long, value_name = "FORMAT", value_enum, ignore_case = true, default_value_t = InputFormat::Lines)]
+    pub input: InputFormat,
+    /// Header to add to every message; may be repeated
     #[arg(long, short = 'H', value_name = "KEY=VALUE", value_parser = units::header, allow_hyphen_values = true)]
     pub header: Vec<(String, String)>,
-    /// Read this file instead of stdin
+    /// Input file, or - for stdin [default: stdin]
     #[arg(long, value_name = "FILE")]
     pub file: Option<PathBuf>,
-    /// What ends a message; \n \r \t \0 \\ \xHH are understood, '' makes the whole input one message
+    /// Message delimiter, with the escapes \n \r \t \0 \\ \xHH; '' makes the whole input one message
     #[arg(long, default_value = "\\n", value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub delimiter: units::Delimiter,
     /// Keep the delimiter as the end of each payload
     #[arg(long)]
     pub keep_delimiter: bool,
-    /// Most messages in a batch
-    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    /// Maximum messages per batch
+    #[arg(long, default_value_t = 100_000, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
     pub batch: u32,
-    /// Longest wait for a batch to fill, in milliseconds
-    #[arg(long, default_value_t = 5, value_name = "MS")]
-    pub linger_ms: u64,
-    /// Take over from the producer that used this name: the cluster refuses what it still sends
+    /// Maximum wait for a batch to fill; a bare number is milliseconds
+    #[arg(long, default_value = "5", value_name = "MS", value_parser = units::millis)]
+    pub linger_ms: Duration,
+    /// Producer name; fences any earlier producer with the same name
     #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new(), conflicts_with_all = ["at_least_once", "at_most_once"])]
     pub name: Option<String>,
-    /// When an answer is lost, send again even if the batch may then be stored twice
+    /// Retry when an acknowledgement is lost, which may store duplicates
     #[arg(long, conflicts_with = "at_most_once")]
     pub at_least_once: bool,
-    /// When an answer is lost, fail instead of sending again
+    /// Fail instead of retrying when an acknowledgement is lost
     #[arg(long)]
     pub at_most_once: bool,
+}
+
+/// What `produce` reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum InputFormat {
+    /// One payload per line
+    Lines,
+    /// One JSON object per line, as written by `consume -o json`
+    Json,
 }
 
 /// `imprint consume`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Template: %s payload, %S its length, %o offset, %p partition, %t topic, %T server time in milliseconds, \
-%U server time as text, %P producer's time in milliseconds, %i id, %k key, %K its length, %h headers, %% a percent \
-sign; \\n \\r \\t \\0 \\\\ \\xHH. Nothing is added behind a template.
+A position is `start` (or `earliest`), `end` (or `latest`), an offset, `-N` for the last N messages, a time ago such as `-1h30m`, \
+or `@TIME`. TIME is RFC 3339, a date (midnight UTC), `now`, or a Unix time with its unit (s, ms or us), such as `1700000000s`.
 
--o json writes one object a line; a payload that is not UTF-8 stands as payload_base64.
+Template fields: %s or %v payload, %S or %V payload length, %o offset, %p partition, %t topic, %T server time in milliseconds, \
+%U server time as text, %P producer time in milliseconds, %i ID, %k key, %K key length, %h headers, %% a percent \
+sign. Escapes: \\n \\r \\t \\0 \\\\ \\xHH. No newline is added after a template.
 
-With --group the topic's partitions are shared among all that read with the same name, and the group keeps in mind how \
-far it got: --from counts only where it has not read yet. A message counts as read when it was written out (a stdout \
-that is closed from the begin is as good as /dev/null), or when the command of --exec ended with 0. After a crash what was not committed yet comes again.")]
+`-o json` writes one object per line. Bytes that are not UTF-8 appear as `payload_base64`, `key_base64` or `value_base64`. Each \
+header has a `value_kind`; numbers and booleans also have a readable `value_text`.
+
+With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
+committed offset. A message is processed once it is written to stdout (a stdout closed from the start acts like /dev/null), or once \
+the `--exec` command exits with 0. After a crash, uncommitted messages are redelivered.")]
 pub struct ConsumeArgs {
-    /// Topic
-    pub topic: String,
+    /// Topics; --partition, --from and --to apply to each, --count to the total
+    #[arg(required = true, value_name = "TOPIC")]
+    pub topics: Vec<String>,
     #[command(flatten)]
     pub partitions: PartitionArgs,
-    /// Where to start in each partition: start, end, an offset N, -N for the last N messages, or
-    /// @TIME with TIME as RFC 3339, now, -1h (s, m, h, d), or a number with its unit (1700000000s, …ms, …us)
+    /// Start position in each partition
     #[arg(
         long,
         default_value = "start",
@@ -275,7 +333,7 @@ pub struct ConsumeArgs {
         value_parser = StartAt::parse
     )]
     pub from: StartAt,
-    /// Where to stop in each partition, in the same forms: the message there is not read any more
+    /// End position in each partition, exclusive
     #[arg(
         long,
         value_name = "POSITION",
@@ -287,21 +345,22 @@ pub struct ConsumeArgs {
     /// Stop after this many messages
     #[arg(long, short = 'n', value_name = "N", allow_negative_numbers = true)]
     pub count: Option<u64>,
-    /// Stop when everything is read that was acknowledged before the command started; with --group by whoever of its members
+    /// Stop after the messages acknowledged before the command started; with --group, once the whole consumer group has
+    /// consumed them
     #[arg(long, short = 'e')]
     pub exit_at_end: bool,
-    /// Whose replicas to read: a node's id, leader, or nearest for the shortest round trip [default: any]
+    /// Replica to read from: a node ID, leader, or nearest for the shortest round trip [default: any]
     #[arg(long, value_name = "NODE", value_parser = units::read_from, default_value = "any", hide_default_value = true)]
     pub at: ReadFrom,
-    /// Read as a member of this group
+    /// Consume as a member of this consumer group
     #[arg(long, short = 'g', value_name = "NAME", conflicts_with = "partition")]
     pub group: Option<String>,
-    /// A name of this member's own, so that it finds its share again after a restart
+    /// Static member name, which keeps the assignment across restarts
     // Named beside what it requires: clap drops a requirement that conflicts with something given.
     #[arg(long, value_name = "NAME", requires = "group", conflicts_with_all = ["partition", "to"])]
     pub static_name: Option<String>,
     /// Run this shell command for each message, with the payload on stdin and the variables IMPRINT_TOPIC, _PARTITION,
-    /// _OFFSET, _TIME_MS, _KEY, _DELIVERIES and (of a dead letter) _DEAD_TOPIC; if it fails, the message comes again
+    /// _OFFSET, _TIME_MS, _KEY, _DELIVERIES and (of a dead letter) _DEAD_TOPIC; if it fails, the message is redelivered
     #[arg(
         long,
         value_name = "COMMAND",
@@ -309,10 +368,10 @@ pub struct ConsumeArgs {
         conflicts_with_all = ["partition", "to", "format"]
     )]
     pub exec: Option<String>,
-    /// Give a message up after this many deliveries that failed or took the reader down
-    #[arg(long, value_name = "N", requires = "dead_letter", conflicts_with_all = ["partition", "to"], value_parser = clap::value_parser!(u32).range(1..))]
+    /// Dead-letter a message after this many deliveries that failed or crashed the consumer
+    #[arg(long, value_name = "N", requires = "dead_letter", conflicts_with_all = ["partition", "to"], value_parser = units::count::<{ u32::MAX }>)]
     pub max_deliveries: Option<u32>,
-    /// Topic for messages that are given up; headers there say where they were and why
+    /// Dead-letter topic; added headers record each message's origin and the failure
     #[arg(
         long,
         value_name = "TOPIC",
@@ -321,14 +380,13 @@ pub struct ConsumeArgs {
         conflicts_with_all = ["partition", "to"]
     )]
     pub dead_letter: Option<String>,
-    /// What to do where the next messages were trimmed away: go on at the first that is kept (and say
-    /// how many are skipped), go on behind the last, or fail
-    #[arg(long, value_name = "WHAT", value_enum, default_value_t = OnTrimmed::Start)]
+    /// If the requested messages were trimmed: skip to the log start or end with a warning, or fail
+    #[arg(long, value_name = "ACTION", value_enum, ignore_case = true, default_value_t = OnTrimmed::Start)]
     pub on_trimmed: OnTrimmed,
-    /// How to write a message
+    /// Output template for each message
     #[arg(long, short = 'f', value_name = "TEMPLATE")]
     pub format: Option<String>,
-    /// What to write behind each payload; \n \r \t \0 \\ \xHH are understood, '' writes nothing
+    /// Text after each payload, with the escapes \n \r \t \0 \\ \xHH; '' writes nothing
     #[arg(long, default_value = "\\n", value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub delimiter: units::Delimiter,
 }
@@ -336,7 +394,9 @@ pub struct ConsumeArgs {
 /// What `consume` does about messages that are gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OnTrimmed {
+    #[value(alias = "earliest")]
     Start,
+    #[value(alias = "latest")]
     End,
     Fail,
 }
@@ -351,21 +411,21 @@ pub struct GroupArgs {
 /// What to do with consumer groups.
 #[derive(Debug, Subcommand)]
 pub enum GroupCommand {
-    /// List groups
+    /// List consumer groups
     List,
-    /// Who reads what in a group, how far it got, how far behind it is, and what needs attention
+    /// Show a consumer group's members, assignments, committed offsets and lag
     Describe {
         /// Name
         group: String,
     },
-    /// Have a group go on elsewhere in a topic; refused for partitions that a member reads
+    /// Reset a consumer group's offsets, creating the group if needed; fails for partitions assigned to a member
     Seek(SeekArgs),
-    /// Forget groups and how far they have read; refused while they have members
+    /// Delete consumer groups and their committed offsets; fails while they have members
     Delete {
         /// Names
         #[arg(required = true)]
         groups: Vec<String>,
-        /// Don't ask
+        /// Skip the confirmation
         #[arg(long, short = 'y')]
         yes: bool,
     },
@@ -374,19 +434,19 @@ pub enum GroupCommand {
 /// `imprint group seek`.
 #[derive(Debug, Args)]
 pub struct SeekArgs {
-    /// Name of the group
+    /// Consumer group
     pub group: String,
     /// Topic
     pub topic: String,
     #[command(flatten)]
     pub partitions: PartitionArgs,
-    /// The next message to read, in the forms of `consume --from`
+    /// Position of the next message to consume, as in `consume --from`
     #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = StartAt::parse)]
     pub to: StartAt,
-    /// Don't ask
+    /// Skip the confirmation
     #[arg(long, short = 'y')]
     pub yes: bool,
-    /// Change nothing, say what would be
+    /// Show the result without changing anything
     #[arg(long)]
     pub dry_run: bool,
 }
@@ -401,15 +461,15 @@ pub struct MemberArgs {
 /// What to do with a member.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
-    /// Retire the volume of a node that is down and lost it: the node may come back under its id on an empty data
-    /// directory, the old volume never
+    /// Retire the lost volume of a stopped node, so that the node can rejoin with an empty data directory. The old
+    /// volume can never rejoin
     Replace {
-        /// The node's id
+        /// Node ID
         node: u64,
-        /// Don't ask
+        /// Skip the confirmation
         #[arg(long, short = 'y')]
         yes: bool,
-        /// Change nothing, say what would come of it
+        /// Show the result without changing anything
         #[arg(long)]
         dry_run: bool,
     },
@@ -420,83 +480,6 @@ pub enum MemberCommand {
 pub struct VerifyArgs {
     /// Topic [default: all]
     pub topic: Option<String>,
-}
-
-/// `imprint bench`.
-#[derive(Debug, Args)]
-pub struct BenchArgs {
-    #[command(subcommand)]
-    pub command: BenchCommand,
-}
-
-/// What to measure.
-#[derive(Debug, Subcommand)]
-pub enum BenchCommand {
-    /// Closed loop of appends: each producer waits for acknowledgements. With --raw also what the servers take from
-    /// a load that does nothing but send
-    Produce(BenchProduceArgs),
-    /// Read a topic from its start as fast as it comes
-    Consume(BenchConsumeArgs),
-}
-
-/// `imprint bench produce`.
-#[derive(Debug, Clone, Args)]
-pub struct BenchProduceArgs {
-    /// Topic to append to [default: a new one that is deleted at the end]
-    #[arg(long, value_name = "NAME")]
-    pub topic: Option<String>,
-    /// Partitions of the new topic; producers go to them in turn
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub partitions: u32,
-    /// Replicas of the new topic; 0: three, or the number of nodes if fewer
-    #[arg(long, default_value_t = 0, value_name = "N")]
-    pub replication: u32,
-    /// Payload bytes of a message, such as 1024 or 1KiB; random, so that nothing compresses
-    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = units::bytes)]
-    pub size: u64,
-    /// Messages per batch
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub batch: u32,
-    /// Producers at once
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
-    pub producers: u32,
-    /// Batches that each producer has under way; of several, as many again gather meanwhile
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub in_flight: u32,
-    /// Seconds to measure
-    #[arg(long, default_value_t = 10, value_name = "S", value_parser = clap::value_parser!(u64).range(1..))]
-    pub seconds: u64,
-    /// Seconds before that, not counted
-    #[arg(long, default_value_t = 2, value_name = "S")]
-    pub warm_up: u64,
-    /// In turns with the client, send batches that were built before over one bare gRPC stream per producer, and give
-    /// the ratio
-    #[arg(long)]
-    pub raw: bool,
-    /// Measure so often and give the median, with the least and the most
-    #[arg(long, default_value_t = 1, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub rounds: u32,
-    /// Keep the new topic
-    #[arg(long)]
-    pub keep: bool,
-}
-
-/// `imprint bench consume`.
-#[derive(Debug, Clone, Args)]
-pub struct BenchConsumeArgs {
-    /// Topic to read
-    pub topic: String,
-    #[command(flatten)]
-    pub partitions: PartitionArgs,
-    /// Read from this node's replicas
-    #[arg(long, value_name = "NODE")]
-    pub at: Option<u64>,
-    /// Bytes per poll
-    #[arg(long, default_value = "4MiB", value_name = "BYTES", value_parser = units::bytes)]
-    pub poll_bytes: u64,
-    /// Stop after this many seconds even if the end is not reached
-    #[arg(long, default_value_t = 60, value_name = "S", value_parser = clap::value_parser!(u64).range(1..))]
-    pub seconds: u64,
 }
 
 #[cfg(test)]
@@ -531,14 +514,16 @@ mod tests {
             panic!("consume");
         };
         assert_eq!(args.from, StartAt::Last(5));
-        assert_eq!(args.partitions.numbers, [1, 2]);
+        assert_eq!(args.partitions.numbers(), [1, 2]);
         assert_eq!(args.delimiter, units::Delimiter(b"\n".to_vec()));
     }
 
     #[test]
     fn contradictions_are_refused() {
         for line in [
-            "produce t -p 1 -k x",
+            "consume t -p 2-1",
+            "consume t -p 0-4000000000",
+            "consume t -p ,",
             "topic create t -p 0",
             "topic delete",
             "topic alter t",

@@ -9,9 +9,10 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
     if yes {
         return Ok(());
     }
+    let question = crate::escape::line(question);
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(CliError::Usage(format!(
-            "--yes is missing, and there is no terminal to ask on: {question}"
+            "--yes is required without a terminal: {question}"
         )));
     }
     write!(io::stderr(), "{question} [y/N] ")?;

@@ -30,7 +30,7 @@ impl Context {
             options.connect_timeout = options.connect_timeout.min(timeout);
         }
         Ok(Context {
-            client: Client::connect(&global.server, options)?,
+            client: super::dial::connect(&global.server, options)?,
             format: global.output,
             format_is_wish: std::env::var_os("IMPRINT_OUTPUT").is_some(),
             timeout: global.timeout,
@@ -48,7 +48,7 @@ impl Context {
         match self.format {
             Format::Yaml if self.format_is_wish => Ok(Format::Table),
             Format::Yaml => Err(CliError::Usage(
-                "this command streams: -o table or -o json".to_owned(),
+                "streaming output needs -o table or -o json".to_owned(),
             )),
             format => Ok(format),
         }

@@ -1,11 +1,12 @@
 //! How a command fails: the error line, its hint, and the exit status.
 
+use crate::escape;
 use crate::failure::Reason;
 use imprint_client::{
     ClientError, Code, ConnectError, ConsumeError, GroupError, Outcome, ProduceError,
 };
 use imprint_raft::causes::with_causes;
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 use thiserror::Error;
 
@@ -89,6 +90,9 @@ pub enum CliError {
     /// A wait was over before what was waited for.
     #[error("{0}")]
     NotInTime(String),
+    /// A health check found this many problems.
+    #[error("the cluster is unhealthy: {0} problem(s)")]
+    Unhealthy(usize),
     /// A server ended a stream.
     #[error("{message}")]
     Stream {
@@ -168,7 +172,9 @@ impl CliError {
             | CliError::Produce(ProduceError::Message(_) | ProduceError::ReservedHeader) => {
                 ExitStatus::Usage
             }
-            CliError::NotInTime(_) | CliError::Incomplete(_) => ExitStatus::Unavailable,
+            CliError::NotInTime(_) | CliError::Incomplete(_) | CliError::Unhealthy(_) => {
+                ExitStatus::Unavailable
+            }
             CliError::Fault(_) => ExitStatus::Fault,
             CliError::Refused { reason, .. } => status_of_reason(reason),
             CliError::Several { status, .. } | CliError::Stream { status, .. } => *status,
@@ -195,7 +201,7 @@ impl CliError {
         if matches!(self, CliError::Interrupted | CliError::Terminated) {
             return;
         }
-        super::output::say(&self.lines(color));
+        let _ = writeln!(io::stderr(), "{}", self.lines(color));
     }
 
     fn lines(&self, color: bool) -> String {
@@ -204,12 +210,17 @@ impl CliError {
         } else {
             "error:"
         };
-        let mut lines = format!("{label} {}", with_causes(self));
+        let message = match self {
+            // Written by the command itself, some on several lines.
+            CliError::Usage(text) | CliError::Fault(text) => escape::lines(text),
+            _ => escape::line(&with_causes(self)),
+        };
+        let mut lines = format!("{label} {message}");
         if let Some(reason) = self.call().map(reason_of) {
             lines.push_str(&format!(" (reason {reason})"));
         }
         for hint in self.hints() {
-            lines.push_str(&format!("\n  hint: {hint}"));
+            lines.push_str(&format!("\n  hint: {}", escape::line(&hint)));
         }
         lines
     }
@@ -236,13 +247,13 @@ impl CliError {
 
     fn hints(&self) -> Vec<String> {
         if let CliError::Declined = self {
-            return vec!["nothing was changed; --yes does it without asking".to_owned()];
+            return vec!["nothing was changed; --yes skips the confirmation".to_owned()];
         }
         let mut hints = self.call().map(call_hints).unwrap_or_default();
         if let (CliError::Group(_), Some(_)) = (self, self.call().and_then(ClientError::offsets)) {
             return vec![
-                "a group that has read before goes on wherever `imprint group seek` puts it, a new one begins where --from says; \
-                 where only the log's begin was trimmed, --on-trimmed start goes on at the first that is kept"
+                "`imprint group seek` resets committed offsets, and --from applies where there are none; \
+                 --on-trimmed start skips messages that were trimmed"
                     .to_owned(),
             ];
         }
@@ -252,15 +263,12 @@ impl CliError {
         if let CliError::Produce(ProduceError::Call(error)) = self
             && error.outcome() == Outcome::Unknown
         {
-            hints.push(
-                "it is unknown whether the batch that failed was stored; it may still be"
-                    .to_owned(),
-            );
+            hints.push("it is unknown whether the failed batch was or will be stored".to_owned());
         }
         if let CliError::Produce(ProduceError::Call(error)) = self
             && error.reason() == Some(Reason::FeatureInactive.name())
         {
-            hints.push("--at-least-once does without it".to_owned());
+            hints.push("--at-least-once works without this feature".to_owned());
         }
         hints
     }
@@ -290,45 +298,43 @@ pub fn several(
 }
 
 fn call_hints(error: &ClientError) -> Vec<String> {
-    let mut hints = Vec::new();
-    match error.reason() {
-        Some(imprint_client::UNREACHABLE) => hints.push(format!(
-            "nothing answers at {}; is a node running there? `imprint cluster status` shows them all, --server or \
-             IMPRINT_SERVER names others to ask",
-            error.server()
-        )),
-        // No word of Imprint's: it may not be Imprint that answers.
-        None | Some(imprint_client::CONNECTION_LOST) => hints.push(format!(
-            "no answer came, so a change may have been made or not: look before you repeat it; if it goes on like this, see \
-             whether {} is a node's address for clients, not one for nodes or pages",
-            error.server()
-        )),
-        Some(imprint_client::NO_ANSWER) => hints.push(
-            "`imprint cluster status` tells whether enough nodes are up; if this was to change something, it may still happen: \
-             look before you repeat it"
-                .to_owned(),
+    // Without a reason, the response may not be from Imprint at all.
+    let reason = error.reason().unwrap_or(imprint_client::CONNECTION_LOST);
+    let range = error.offsets().map(|(start, end)| from_hint(start, end));
+    reason_hint(reason, error.server())
+        .into_iter()
+        .chain(range)
+        .collect()
+}
+
+/// What to do about a reason.
+pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
+    let hint = match reason {
+        imprint_client::UNREACHABLE => &format!(
+            "is a node listening for clients at {server}? Set the address with --server or IMPRINT_SERVER, or start a local \
+             cluster with `imprint dev`"
         ),
-        Some("GROUP_NOT_FOUND") => hints.push(
-            "a group begins with its first consumer: `imprint consume TOPIC --group NAME --from WHERE` says at which message"
-                .to_owned(),
+        imprint_client::CONNECTION_LOST => &format!(
+            "a write may have taken effect, so check before retrying. If this persists, check that {server} is a client port \
+             (default 7460), not a peer port (7461) or an HTTP port (7462)"
         ),
-        Some("PARTITION_OWNED" | "GROUP_HAS_MEMBERS") => hints.push(
-            "`imprint group describe` names the members; one with a static name that has stopped keeps its share until its session \
-             ends"
-                .to_owned(),
-        ),
-        Some("NO_LEADER") => hints.push(
-            "a majority of the partition's replicas has to be up and whole; `imprint cluster status` names what is wrong".to_owned(),
-        ),
-        _ => {}
-    }
-    if let Some((start, end)) = error.offsets() {
-        hints.push(from_hint(start, end));
-    }
-    if error.reason() == Some("OUTCOME_UNKNOWN") {
-        hints.push("it is unknown whether the write took effect".to_owned());
-    }
-    hints
+        imprint_client::NO_ANSWER => {
+            "`imprint cluster status` shows whether enough nodes are up; a write may still take effect, so check before retrying"
+        }
+        "GROUP_NOT_FOUND" => {
+            "a consumer group is created by `imprint consume TOPIC --group NAME` or `imprint group seek`"
+        }
+        "PARTITION_OWNED" | "GROUP_HAS_MEMBERS" => {
+            "`imprint group describe` lists the members; a stopped static member keeps its assignment until its session expires"
+        }
+        "NO_LEADER" => {
+            "a majority of the partition's replicas must be up and undamaged; `imprint cluster health` lists the problems"
+        }
+        "OUTCOME_UNKNOWN" => "it is unknown whether the write took effect",
+        "TOPIC_EXISTS" => "`topic create --if-not-exists` accepts an existing topic",
+        _ => return None,
+    };
+    Some(hint.to_owned())
 }
 
 fn from_hint(start: u64, end: u64) -> String {

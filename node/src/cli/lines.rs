@@ -7,7 +7,9 @@ use thiserror::Error;
 
 /// A message longer than allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("message {number} is longer than {limit} bytes, the most that a batch may hold")]
+#[error(
+    "message {number} is longer than {limit} bytes and cannot fit in a batch (see max_batch_bytes)"
+)]
 pub struct TooLong {
     /// Number of the message in the input, from 1.
     pub number: u64,

@@ -27,7 +27,7 @@ async fn replace(context: &Context, node: u64, yes: bool, dry_run: bool) -> Resu
         output::say(&warning);
     }
     let question = format!(
-        "Retire volume {} of node {node} for good? It can't be put back afterwards.",
+        "Retire volume {} of node {node}? It can never rejoin the cluster.",
         plan.storage_id
     );
     confirm(&question, yes)?;
@@ -49,14 +49,14 @@ fn warnings(node: u64, plan: &v1::ReplaceVolumeResponse) -> Vec<String> {
             String::new()
         };
         warnings.push(format!(
-            "warning: node {node} held the only replica of {}{more}: what they hold is lost with the volume",
+            "warning: node {node} held the only replica of {}{more}: their data is lost with the volume",
             named.join(", ")
         ));
     }
     if !plan.waits_for.is_empty() {
         let nodes: Vec<String> = plan.waits_for.iter().map(ToString::to_string).collect();
         warnings.push(format!(
-            "warning: replicas that node {node} shares with node {} come back once that is up too",
+            "warning: replicas that node {node} shares with node {} recover once both are up",
             nodes.join(", ")
         ));
     }
@@ -85,7 +85,7 @@ fn show(
         let storage = &plan.storage_id;
         let mut text = match (plan.awaited, dry_run) {
             (true, _) => format!(
-                "volume {storage} of node {node} was retired before; a new one is waited for\n"
+                "volume {storage} of node {node} is already retired; waiting for a new one\n"
             ),
             (false, true) => format!("volume {storage} of node {node} would be retired\n"),
             (false, false) => format!("volume {storage} of node {node} is retired\n"),
@@ -96,7 +96,7 @@ fn show(
                 text.push('\n');
             }
         } else {
-            text.push_str("start the node on an empty data directory: it comes back by itself\n");
+            text.push_str("start the node on an empty data directory: it rejoins automatically\n");
         }
         text
     })

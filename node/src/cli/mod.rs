@@ -1,10 +1,13 @@
 //! The command line.
 //!
-//! * stdout is data, stderr is talk. Nothing but what was asked for goes to stdout, and nothing that
+//! * stdout is data, stderr is diagnostics. Nothing but what was asked for goes to stdout, and nothing that
 //!   moves goes to a stderr that is not a terminal.
 //! * The exit status says what happened ([`exit::ExitStatus`]); an error is one line with the stable
 //!   reason, followed by a hint where there is one.
 //! * A reader that goes away (`| head`) ends a command quietly.
+//!
+//! A command family is a variant of `args::Command` and a module with its own arguments and `run`, like `cluster`. These types
+//! are private, so they can grow; only `ServeArgs` and `DevArgs` are public API.
 //!
 //! What this module must not know: anything of a node's inside. `serve` and `dev` are handed their
 //! arguments; `log` looks at files through `imprint_raft::offline`; every other command is a client like
@@ -21,13 +24,19 @@ mod cluster;
 mod confirm;
 mod consume;
 mod context;
+mod dial;
 mod exit;
+mod explain;
 mod group;
+mod input;
+mod json;
 mod lines;
 mod log;
 mod member;
 mod output;
 mod produce;
+#[cfg(test)]
+mod reference;
 mod template;
 mod time;
 mod topic;
@@ -35,9 +44,10 @@ mod units;
 mod verify;
 
 use args::{Cli, Command};
-use clap::Parser;
+use clap::{CommandFactory, Parser};
 use context::Context;
 use exit::CliError;
+use std::io::Write;
 use std::process::ExitCode;
 
 /// Runs the command line of this process.
@@ -48,8 +58,21 @@ pub fn main() -> ExitCode {
         Command::Serve(args) => crate::serve::run(args),
         Command::Dev(args) => crate::dev::run(args),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),
+        Command::Completion { shell } => ended(&cli.global, completion(shell)),
+        Command::Explain { reason } => ended(
+            &cli.global,
+            explain::run(cli.global.output, reason.as_deref()),
+        ),
+        Command::Version => ended(&cli.global, output::version(cli.global.output)),
         command => run_client(&cli.global, command),
     }
+}
+
+fn completion(shell: clap_complete::Shell) -> Result<(), CliError> {
+    // Buffered, because the generator panics on a closed pipe.
+    let mut script = Vec::new();
+    clap_complete::generate(shell, &mut Cli::command(), "imprint", &mut script);
+    Ok(std::io::stdout().write_all(&script)?)
 }
 
 /// The exit code, the error said.
@@ -98,13 +121,15 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Cluster(args) => cluster::run(context, args).await,
         Command::Member(args) => member::run(context, args).await,
         Command::Verify(args) => verify::run(context, args).await,
-        Command::Version => output::version(context),
         // Handled before a runtime existed or by `dispatch`.
         Command::Serve(_)
         | Command::Dev(_)
         | Command::Produce(_)
         | Command::Consume(_)
         | Command::Bench(_)
+        | Command::Completion { .. }
+        | Command::Explain { .. }
+        | Command::Version
         | Command::Log(_) => Ok(()),
     }
 }

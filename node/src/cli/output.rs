@@ -1,10 +1,10 @@
-//! Writing: data to stdout as a table, JSON or YAML, talk to stderr.
+//! Writing: data to stdout as a table, JSON or YAML, diagnostics to stderr.
 //!
 //! Nothing here panics on a closed pipe, which is why `println!` is not used.
 
 use super::args::Format;
-use super::context::Context;
 use super::exit::CliError;
+use crate::escape;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::{Value, json};
 use std::fs::File;
@@ -43,9 +43,9 @@ pub async fn stdout_closed() -> CliError {
     }
 }
 
-/// A line of talk; a closed stderr is not worth a word.
+/// Writes one escaped line to stderr, ignoring errors.
 pub fn say(line: &str) {
-    let _ = writeln!(io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{}", escape::line(line));
 }
 
 /// Whether error lines are coloured.
@@ -61,7 +61,7 @@ pub fn document(
     table: impl FnOnce() -> String,
 ) -> Result<(), CliError> {
     let text = match format {
-        Format::Table => table(),
+        Format::Table => escape::lines(&table()),
         Format::Json => format!("{value:#}\n"),
         Format::Yaml => yaml(value),
     };
@@ -83,9 +83,9 @@ pub fn quiet_if_closed(result: io::Result<()>) -> io::Result<()> {
 }
 
 /// `imprint version`.
-pub fn version(context: &Context) -> Result<(), CliError> {
+pub fn version(format: Format) -> Result<(), CliError> {
     let version = env!("CARGO_PKG_VERSION");
-    document(context.format, &json!({ "version": version }), || {
+    document(format, &json!({ "version": version }), || {
         format!("imprint {version}\n")
     })
 }
@@ -109,9 +109,10 @@ impl Table {
         }
     }
 
-    /// Adds a row.
+    /// Adds a row, escaping its cells.
     pub fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
+        self.rows
+            .push(cells.into_iter().map(|cell| escape::line(&cell)).collect());
     }
 
     /// The text, each line ended by a newline and without spaces before it.

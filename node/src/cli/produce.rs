@@ -6,6 +6,7 @@
 use super::args::{Format, ProduceArgs};
 use super::context::{Context, interrupted, interrupted_again};
 use super::exit::CliError;
+use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
 use imprint_client::{Guarantee, NewMessage, ProduceError, Producer, ProducerOptions, UserHeader};
@@ -32,7 +33,9 @@ struct Sent {
 }
 
 /// Produces until the input ends, an error, or Ctrl-C; then waits for the answers and says how much was stored.
-pub async fn run(context: &Context, args: ProduceArgs) -> Result<(), CliError> {
+pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliError> {
+    args.file.take_if(|path| path.as_os_str() == "-");
+    let decoder = Decoder::new(&args)?;
     let format = context.format;
     let options = options(context, &args);
     let producer = context.client.producer(&args.topic, options).await?;
@@ -43,10 +46,14 @@ pub async fn run(context: &Context, args: ProduceArgs) -> Result<(), CliError> {
     let begun = Instant::now();
     let (mut sent, mut splitter) = (
         Sent::default(),
-        Splitter::new(&args.delimiter.0, args.keep_delimiter, limit),
+        Splitter::new(
+            &args.delimiter.0,
+            args.keep_delimiter,
+            decoder.max_line_bytes(limit),
+        ),
     );
     let pumped = tokio::select! {
-        pumped = pump(&producer, &args, input, &mut splitter, &mut sent) => pumped,
+        pumped = pump(&producer, &args, input, &mut splitter, decoder, &mut sent) => pumped,
         ended = interrupted() => Err(ended),
     };
     // A second Ctrl-C does not wait for the answers, but says what is known.
@@ -101,9 +108,9 @@ fn options(context: &Context, args: &ProduceArgs) -> ProducerOptions {
         },
         name: args.name.clone().unwrap_or_default(),
         batch_messages: args.batch,
-        linger: Duration::from_millis(args.linger_ms),
+        linger: args.linger_ms,
         delivery_timeout: context.timeout.unwrap_or(defaults.delivery_timeout),
-        // What is stored of a partition has no holes, so that somebody can go on behind it.
+        // Leaves no gaps in a partition, so the user can resume after the last stored message.
         stop_at_failure: true,
         ..defaults
     }
@@ -114,6 +121,7 @@ async fn pump(
     args: &ProduceArgs,
     mut input: mpsc::Receiver<io::Result<Vec<u8>>>,
     splitter: &mut Splitter,
+    mut decoder: Decoder<'_>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
     let headers: Vec<UserHeader<'_>> = args
@@ -131,22 +139,50 @@ async fn pump(
     while let Some(chunk) = input.recv().await {
         let chunk = chunk.map_err(|error| input_error(args, error))?;
         splitter.push(&chunk);
-        while let Some(payload) = splitter
+        while let Some(line) = splitter
             .next_message()
             .map_err(|error| CliError::Usage(error.to_string()))?
         {
-            send(producer, NewMessage { payload, ..common }, sent).await?;
+            send_line(producer, decoder.decode(line)?, common, sent).await?;
         }
         if let Some(error) = producer.first_failure() {
             return Err(error.into());
         }
         progress.show(sent);
     }
-    if let Some(payload) = splitter.rest() {
-        send(producer, NewMessage { payload, ..common }, sent).await?;
+    if let Some(line) = splitter.rest() {
+        send_line(producer, decoder.decode(line)?, common, sent).await?;
     }
     progress.end();
     Ok(())
+}
+
+/// Sends a line's message. `common` has the partition, default key and extra headers from the flags.
+async fn send_line(
+    producer: &Producer,
+    line: Line<'_>,
+    common: NewMessage<'_>,
+    sent: &mut Sent,
+) -> Result<(), CliError> {
+    let all_headers: Vec<UserHeader<'_>>;
+    let (key, payload, headers) = match &line {
+        Line::Blank => return Ok(()),
+        Line::Plain { key, payload } => (*key, *payload, common.headers),
+        Line::Json(json) => {
+            all_headers = json
+                .headers()
+                .chain(common.headers.iter().copied())
+                .collect();
+            (json.key.as_deref(), &json.payload[..], &all_headers[..])
+        }
+    };
+    let message = NewMessage {
+        key: key.or(common.key),
+        payload,
+        headers,
+        ..common
+    };
+    send(producer, message, sent).await
 }
 
 async fn send(

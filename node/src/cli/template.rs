@@ -106,8 +106,8 @@ fn push_text(pieces: &mut Vec<Piece>, text: &[u8]) {
 
 fn field(letter: char) -> Option<Piece> {
     Some(match letter {
-        's' => Piece::Payload,
-        'S' => Piece::PayloadLength,
+        's' | 'v' => Piece::Payload,
+        'S' | 'V' => Piece::PayloadLength,
         'o' => Piece::Offset,
         'p' => Piece::Partition,
         't' => Piece::Topic,
@@ -157,6 +157,7 @@ mod tests {
         for (template, expected) in [
             ("%s", &b"pay\xffload"[..]),
             ("%S", b"8"),
+            ("%V %v", b"8 pay\xffload"),
             ("%o", b"41"),
             ("%p", b"7"),
             ("%t", b"topic"),

@@ -2,12 +2,16 @@
 //!
 //! UTC only: no time zone database is carried along.
 
+use super::output::say;
 use super::units;
+use crate::units::parse_duration;
 use imprint_client::Position;
-use std::time::{SystemTime, UNIX_EPOCH};
+use jiff::{Timestamp, civil::Time, fmt::temporal::Pieces, tz::Offset};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
-const SECONDS_PER_DAY: i64 = 86_400;
+/// A time this little ahead may be clock skew, and gets no warning.
+const SKEW_MICROS: u64 = 60 * MICROS_PER_SECOND;
 
 /// Where to start reading, as written: `start`, `end`, `N`, `-N`, `@TIME`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,9 +41,9 @@ impl StartAt {
     /// Reads one of the forms.
     pub fn parse(text: &str) -> Result<StartAt, String> {
         let number = |digits: &str| digits.parse::<u64>().ok();
-        match text {
-            "start" => Ok(StartAt::Start),
-            "end" => Ok(StartAt::End),
+        match text.to_ascii_lowercase().as_str() {
+            "start" | "earliest" | "beginning" | "oldest" => Ok(StartAt::Start),
+            "end" | "latest" | "newest" => Ok(StartAt::End),
             _ => {
                 if let Some(time) = text.strip_prefix('@') {
                     TimeSpec::parse(time).map(StartAt::Time)
@@ -47,10 +51,34 @@ impl StartAt {
                     Ok(StartAt::Last(count))
                 } else if let Some(offset) = number(text) {
                     Ok(StartAt::Offset(offset))
+                } else if let Some(Ok(ago)) = text.strip_prefix('-').map(parse_duration) {
+                    Ok(StartAt::Time(TimeSpec::ago(ago)))
+                } else if Pieces::parse(text).is_ok() {
+                    TimeSpec::parse(text).map(StartAt::Time)
                 } else {
-                    Err("expected start, end, an offset, -N or @TIME".to_owned())
+                    Err(
+                        "expected start, end, an offset, -N, a time ago such as -1h, or @TIME"
+                            .to_owned(),
+                    )
                 }
             }
+        }
+    }
+
+    /// Warns if this is a time in the future. `effect` is what the command does in that case.
+    pub fn warn_if_future(&self, flag: &str, effect: &str) {
+        let limit = now_micros().saturating_add(SKEW_MICROS);
+        if let StartAt::Time(TimeSpec::At(micros)) = *self
+            && micros > limit
+        {
+            let cause = match micros / 100 > limit {
+                true => "check the unit: a Unix time has 10 digits in s, 13 in ms and 16 in us"
+                    .to_owned(),
+                false => format_micros(micros),
+            };
+            say(&format!(
+                "warning: {flag} is in the future ({cause}), so {effect}"
+            ));
         }
     }
 
@@ -70,7 +98,7 @@ impl StartAt {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrimBefore {
     written: String,
-    at: StartAt,
+    pub at: StartAt,
 }
 
 impl TrimBefore {
@@ -79,7 +107,7 @@ impl TrimBefore {
         let at = match StartAt::parse(text) {
             Ok(at @ (StartAt::Offset(_) | StartAt::End | StartAt::Time(_))) => at,
             Err(problem) if text.starts_with('@') => return Err(problem),
-            _ => return Err("expected an offset, end or @TIME".to_owned()),
+            _ => return Err("expected an offset, end, a time ago such as -7d, or @TIME".to_owned()),
         };
         let written = match at {
             StartAt::Offset(offset) => format!("offset {offset}"),
@@ -109,22 +137,26 @@ pub fn now_micros() -> u64 {
 }
 
 impl TimeSpec {
-    /// RFC 3339, `now`, `-1h`, or a number with its unit (`s`, `ms`, `us`) since the Unix epoch.
+    /// RFC 3339, a date, `now`, `-1h`, or a Unix time with its unit (`s`, `ms`, `us`).
     pub fn parse(text: &str) -> Result<TimeSpec, String> {
-        if text == "now" {
+        if text.eq_ignore_ascii_case("now") {
             return Ok(TimeSpec::Ago(0));
         }
         if let Some(ago) = text.strip_prefix('-') {
-            return units::duration(ago)
-                .map(|ago| TimeSpec::Ago(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX)));
+            return units::duration(ago).map(TimeSpec::ago);
+        }
+        if text.parse::<u64>().is_ok() {
+            return Err(format!(
+                "a Unix time needs a unit: @{text}s, @{text}ms or @{text}us"
+            ));
         }
         epoch_number(text)
-            .or_else(|| rfc3339(text))
+            .map_or_else(|| calendar_time(text), Ok)
             .map(TimeSpec::At)
-            .ok_or_else(|| {
-                "expected RFC 3339 (2026-01-31T12:00:00Z), now, -1h, or a number with unit s, ms or us"
-                    .to_owned()
-            })
+    }
+
+    fn ago(ago: Duration) -> TimeSpec {
+        TimeSpec::Ago(u64::try_from(ago.as_micros()).unwrap_or(u64::MAX))
     }
 
     /// Microseconds since the Unix epoch.
@@ -138,117 +170,40 @@ impl TimeSpec {
 
 /// `1700000000s`, `1700000000000ms`, `…us`. The unit is not optional: a bare number has been all three.
 fn epoch_number(text: &str) -> Option<u64> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit {
-        "s" => MICROS_PER_SECOND,
-        "ms" => 1000,
-        "us" => 1,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(factor)
+    let unit = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let since = parse_duration(text)
+        .ok()
+        .filter(|_| matches!(unit, "s" | "ms" | "us"))?;
+    since.as_micros().try_into().ok()
 }
 
-/// `YYYY-MM-DDTHH:MM:SS[.fraction](Z|±HH:MM)`, as microseconds since the Unix epoch.
-fn rfc3339(text: &str) -> Option<u64> {
-    let (date, rest) = text.split_once(['T', 't', ' '])?;
-    let zone_at = rest.find(['Z', 'z', '+', '-'])?;
-    let (clock, zone) = rest.split_at(zone_at);
-    let (clock, fraction) = clock.split_once('.').unwrap_or((clock, ""));
-    let [year, month, day] = fields(date, '-', [4, 2, 2])?;
-    let [hour, minute, second] = fields(clock, ':', [2, 2, 2])?;
-    let valid = (1..=12).contains(&month)
-        && (1..=days_in_month(year, month)).contains(&day)
-        && hour < 24
-        && minute < 60
-        && second < 60;
-    if !valid {
-        return None;
-    }
-    let of_day = hour * 3600 + minute * 60 + second - zone_seconds(zone)?;
-    let seconds = days_from_epoch(year, month, day) * SECONDS_PER_DAY + of_day;
-    u64::try_from(seconds)
-        .ok()?
-        .checked_mul(MICROS_PER_SECOND)?
-        .checked_add(fraction_micros(fraction)?)
-}
-
-fn fields<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> Option<[i64; N]> {
-    let mut parts = text.split(separator);
-    let mut found = [0; N];
-    for (slot, width) in found.iter_mut().zip(widths) {
-        let part = parts.next()?;
-        if part.len() != width || !part.bytes().all(|byte| byte.is_ascii_digit()) {
-            return None;
+/// An RFC 3339 time, or midnight UTC of a date, in microseconds since the Unix epoch.
+fn calendar_time(text: &str) -> Result<u64, String> {
+    let pieces = Pieces::parse(text).map_err(|_| {
+        "expected RFC 3339 (2026-01-31T12:00:00Z), a date (2026-01-31), now, -1h, or a Unix time with unit s, ms or us"
+    })?;
+    let (time, offset) = match (pieces.time(), pieces.to_numeric_offset()) {
+        (Some(time), Some(offset)) => (time, offset),
+        (None, _) if pieces.time_zone_annotation().is_none() => (Time::midnight(), Offset::UTC),
+        _ => {
+            return Err(
+                "the time needs a UTC offset: append Z for UTC, or one such as +02:00".to_owned(),
+            );
         }
-        *slot = part.parse().ok()?;
-    }
-    parts.next().is_none().then_some(found)
+    };
+    // Not through `Timestamp`, whose range ends before 9999-12-31, a common way to write "never".
+    let epoch = Offset::UTC.to_datetime(Timestamp::UNIX_EPOCH);
+    let local = pieces.date().to_datetime(time).duration_since(epoch);
+    let since = local - offset.duration_since(Offset::UTC);
+    u64::try_from(since.as_micros()).map_err(|_| "the time is before 1970".to_owned())
 }
 
-fn zone_seconds(zone: &str) -> Option<i64> {
-    if matches!(zone, "Z" | "z") {
-        return Some(0);
-    }
-    let sign = if zone.starts_with('-') { -1 } else { 1 };
-    let [hours, minutes] = fields(zone.get(1..)?, ':', [2, 2])?;
-    (hours < 24 && minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
-}
-
-fn fraction_micros(fraction: &str) -> Option<u64> {
-    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let six: String = fraction.chars().chain("000000".chars()).take(6).collect();
-    six.parse().ok()
-}
-
-fn is_leap(year: i64) -> bool {
-    year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
-}
-
-fn days_in_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if is_leap(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
-/// Days from 1970-01-01, counting years from March so that the leap day is the last of its year.
-fn days_from_epoch(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let month_from_march = (month + 9) % 12;
-    let day_of_year = (153 * month_from_march + 2) / 5 + day - 1;
-    365 * year + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + day_of_year
-        - 719_468
-}
-
-/// Year, month and day of a number of days from 1970-01-01.
-fn date_of(days: i64) -> (i64, i64, i64) {
-    let days = days + 719_468;
-    let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
-    let month = (month_from_march + 2) % 12 + 1;
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
-    (year, month, day)
-}
-
-/// RFC 3339 in UTC with microseconds.
+/// RFC 3339 in UTC with microseconds; a Unix time if it is beyond the calendar's range.
 pub fn format_micros(micros: u64) -> String {
-    let (seconds, fraction) = (micros / MICROS_PER_SECOND, micros % MICROS_PER_SECOND);
-    // At most 2^64 / 10^6 seconds: fits.
-    let seconds = i64::try_from(seconds).unwrap_or(i64::MAX);
-    let (year, month, day) = date_of(seconds / SECONDS_PER_DAY);
-    let of_day = seconds % SECONDS_PER_DAY;
-    let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{fraction:06}Z")
+    match i64::try_from(micros).map(Timestamp::from_microsecond) {
+        Ok(Ok(time)) => format!("{time:.6}"),
+        _ => format!("{micros}us"),
+    }
 }
 
 #[cfg(test)]
@@ -265,7 +220,7 @@ mod tests {
             StartAt::parse("@-1h"),
             Ok(StartAt::Time(TimeSpec::Ago(3_600_000_000)))
         );
-        for bad in ["", "-", "x", "@", "@17", "-1h", "1.5", "@yesterday"] {
+        for bad in ["", "-", "x", "@", "@17", "1h", "-1.5", "1.5", "@yesterday"] {
             assert!(StartAt::parse(bad).is_err(), "{bad}");
         }
     }
@@ -276,6 +231,9 @@ mod tests {
             ("1970-01-01T00:00:00Z", 0),
             ("2000-02-29T12:30:15.25Z", 951_827_415_250_000),
             ("2026-01-31T12:00:00+02:00", 1_769_853_600_000_000),
+            ("2024-01-01", 1_704_067_200_000_000),
+            ("2024-01-01 00:00:00z", 1_704_067_200_000_000),
+            ("9999-12-31T23:59:59Z", 253_402_300_799_000_000),
             ("1700000000s", 1_700_000_000_000_000),
             ("1700000000123ms", 1_700_000_000_123_000),
             ("1700000000123456us", 1_700_000_000_123_456),
@@ -289,7 +247,7 @@ mod tests {
         for bad in [
             "2026-02-29T00:00:00Z",
             "2026-13-01T00:00:00Z",
-            "2026-01-01",
+            "01/02/2026",
             "2026-01-01T24:00:00Z",
             "2026-01-01T00:00:00",
             "1969-12-31T00:00:00Z",
@@ -301,17 +259,34 @@ mod tests {
 
     #[test]
     fn every_day_of_four_centuries_comes_back() {
-        let mut expected = (1970, 1, 1);
         for day in 0..146_097 {
-            assert_eq!(date_of(day), expected);
-            assert_eq!(days_from_epoch(expected.0, expected.1, expected.2), day);
-            expected.2 += 1;
-            if expected.2 > days_in_month(expected.0, expected.1) {
-                expected = (expected.0, expected.1 + 1, 1);
-            }
-            if expected.1 > 12 {
-                expected = (expected.0 + 1, 1, 1);
-            }
+            let micros = day * 86_400 * MICROS_PER_SECOND;
+            assert_eq!(calendar_time(&format_micros(micros)), Ok(micros));
+        }
+        assert_eq!(format_micros(u64::MAX), "18446744073709551615us");
+    }
+
+    #[test]
+    fn positions_have_aliases_and_ambiguous_times_list_the_choices() {
+        for (alias, text) in [
+            ("earliest", "start"),
+            ("LATEST", "end"),
+            ("-1h30m", "@-5400"),
+            ("2024-01-01", "@1704067200s"),
+        ] {
+            assert_eq!(
+                StartAt::parse(alias).unwrap(),
+                StartAt::parse(text).unwrap()
+            );
+        }
+        for (text, choices) in [
+            ("@1700000000000", "@1700000000000s, @1700000000000ms or"),
+            ("@2024-01-01T10:00", "append Z for UTC"),
+        ] {
+            assert!(
+                StartAt::parse(text).unwrap_err().contains(choices),
+                "{text}"
+            );
         }
     }
 }

@@ -1,73 +1,80 @@
 //! How values are written on the command line: durations, sizes, pairs, delimiters.
 
+use crate::units::{parse_duration_in, parse_size};
 use imprint_client::ReadFrom;
+use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// `500ms`, `3s`, `2m`, `1h`, `1d`; a plain number is seconds.
+/// A duration; a bare number is seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number
-        .parse()
-        .map_err(|_| "expected a number with a unit, such as 500ms or 3s".to_owned())?;
-    let millis = match unit {
-        "ms" => 1,
-        "" | "s" => 1000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        "d" => 86_400_000,
-        _ => return Err(format!("unknown unit {unit:?}: ms, s, m, h or d")),
-    };
-    number
-        .checked_mul(millis)
-        .map(Duration::from_millis)
-        .ok_or_else(|| "too long".to_owned())
+    parse_duration_in(text, "s").map_err(|error| error.to_string())
 }
 
-/// A [`duration`] in which something can happen.
+/// A duration; a bare number is milliseconds.
+pub fn millis(text: &str) -> Result<Duration, String> {
+    parse_duration_in(text, "ms").map_err(|error| error.to_string())
+}
+
+/// A [`duration`] of at least `MIN` whole seconds.
+pub fn seconds<const MIN: u64>(text: &str) -> Result<u64, String> {
+    match duration(text)? {
+        time if time.subsec_nanos() == 0 && time.as_secs() >= MIN => Ok(time.as_secs()),
+        _ => Err(format!("expected whole seconds, at least {MIN}")),
+    }
+}
+
+/// A [`duration`] of at least a millisecond.
 pub fn timeout(text: &str) -> Result<Duration, String> {
     match duration(text)? {
-        Duration::ZERO => Err("no time at all; at least 1ms".to_owned()),
+        time if time.as_millis() == 0 => Err("must be at least 1ms".to_owned()),
         time => Ok(time),
     }
 }
 
-/// `1024`, `64KiB`, `4MiB`, `1GiB`, and the decimal `kB`, `MB`, `GB`.
+/// A size in bytes.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = number
+    parse_size(text).map_err(|error| error.to_string())
+}
+
+/// A whole number from 1 to `MAX`.
+pub fn count<const MAX: u32>(text: &str) -> Result<u32, String> {
+    let number = text
         .parse()
-        .map_err(|_| "expected a number of bytes, such as 1024 or 4MiB".to_owned())?;
-    let factor = match unit {
-        "" | "B" => 1,
-        "kB" => 1000,
-        "KiB" => 1 << 10,
-        "MB" => 1_000_000,
-        "MiB" => 1 << 20,
-        "GB" => 1_000_000_000,
-        "GiB" => 1 << 30,
-        _ => {
-            return Err(format!(
-                "unknown unit {unit:?}: B, kB, KiB, MB, MiB, GB or GiB"
-            ));
-        }
-    };
-    number
-        .checked_mul(factor)
-        .ok_or_else(|| "too large".to_owned())
+        .ok()
+        .filter(|number| (1..=MAX).contains(number));
+    number.ok_or_else(|| format!("expected a whole number from 1 to {MAX}"))
+}
+
+/// Partitions and inclusive ranges of them: `0-2,5`.
+#[derive(Debug, Clone)]
+pub struct Partitions(pub Vec<RangeInclusive<u32>>);
+
+impl Partitions {
+    /// Parses a list that names at least one partition.
+    pub fn parse(text: &str) -> Result<Partitions, String> {
+        let range = |item: &str| {
+            let (first, last) = item.split_once('-').unwrap_or((item, item));
+            let (first, last): (u32, u32) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
+            (last.checked_sub(first)? < MAX_PARTITIONS_PER_TOPIC).then_some(first..=last)
+        };
+        let ranges: Option<_> = text.trim_end_matches(',').split(',').map(range).collect();
+        ranges.map(Partitions).ok_or_else(|| {
+            format!("expected partitions such as 0-2,5; a range ascends and spans at most {MAX_PARTITIONS_PER_TOPIC}")
+        })
+    }
 }
 
 /// Whose replica is read: `any`, `leader`, `nearest` or a node's id.
 pub fn read_from(text: &str) -> Result<ReadFrom, String> {
-    match text {
+    match text.to_ascii_lowercase().as_str() {
         "any" => Ok(ReadFrom::Any),
         "leader" => Ok(ReadFrom::Leader),
         "nearest" => Ok(ReadFrom::Nearest),
         _ => {
             let node = text.parse().ok().filter(|node| *node != 0);
             node.map(ReadFrom::Node)
-                .ok_or_else(|| "expected leader, nearest or a node's id".to_owned())
+                .ok_or_else(|| "expected any, leader, nearest or a node ID".to_owned())
         }
     }
 }
@@ -83,7 +90,7 @@ pub fn key_value(text: &str) -> Result<(String, String), String> {
 /// A message's key.
 pub fn key(text: &str) -> Result<String, String> {
     match text {
-        "" => Err("it is empty; leave it out for messages without a key".to_owned()),
+        "" => Err("the key is empty; omit --key for messages without a key".to_owned()),
         key => Ok(key.to_owned()),
     }
 }
@@ -95,7 +102,7 @@ pub fn header(text: &str) -> Result<(String, String), String> {
         return Err(format!("the value of header {key} is empty"));
     }
     if key == imprint_client::KEY_HEADER {
-        return Err("that is what --key sets, which chooses the partition too".to_owned());
+        return Err("use --key to set this header; it also selects the partition".to_owned());
     }
     Ok((key, value))
 }
@@ -137,7 +144,7 @@ fn escape(after: &str) -> Result<(u8, usize), String> {
             (Some(high), Some(low)) => Ok((high << 4 | low, 3)),
             _ => Err("\\x needs two hexadecimal digits".to_owned()),
         },
-        _ => Err("a backslash is followed by n, r, t, 0, \\ or xHH".to_owned()),
+        _ => Err("a backslash must be followed by n, r, t, 0, \\ or xHH".to_owned()),
     }
 }
 
@@ -156,7 +163,7 @@ mod tests {
         assert_eq!(duration("3"), Ok(Duration::from_secs(3)));
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        for bad in ["", "s", "3 s", "3y", "-1s", "99999999999999999d"] {
+        for bad in ["", "s", "3 x", "3y", "-1s", "99999999999999999d"] {
             assert!(duration(bad).is_err(), "{bad}");
         }
     }
@@ -166,7 +173,7 @@ mod tests {
         assert_eq!(bytes("1024"), Ok(1024));
         assert_eq!(bytes("4MiB"), Ok(4 << 20));
         assert_eq!(bytes("2kB"), Ok(2000));
-        for bad in ["", "MiB", "4M", "99999999999999GiB"] {
+        for bad in ["", "MiB", "4X", "99999999999999GiB"] {
             assert!(bytes(bad).is_err(), "{bad}");
         }
     }

@@ -68,7 +68,7 @@ fn a_command_handles_messages_and_what_it_can_t_goes_aside() {
     assert_eq!(status(&output), 0, "{}", stderr(&output));
     assert_eq!(output.stdout, b"good 1\ngood 2\n");
     assert!(
-        stderr(&output).contains("offset 1: given up after 2 deliveries"),
+        stderr(&output).contains("offset 1: dead-lettered after 2 deliveries"),
         "{}",
         stderr(&output)
     );
@@ -102,8 +102,8 @@ fn groups_are_listed_and_described() {
     let described = text(&["group", "describe", "g"]);
     for expected in [
         "lag          1 messages, the oldest 1m old\n",
-        "attention    nobody reads: the group has no members\n",
-        "t      0          2          3    1    1m      nobody\n",
+        "attention    the consumer group has no members\n",
+        "t      0          2          3    1    1m      none\n",
     ] {
         assert!(described.contains(expected), "{expected}\n{described}");
     }
@@ -120,7 +120,7 @@ fn a_seek_says_what_it_does_and_what_it_could_not() {
     let dry = stage.stdout(&[&seek[..], &["--dry-run"]].concat());
     let dry = String::from_utf8(dry).unwrap();
     assert!(
-        dry.contains("t      0          2       0         2 again"),
+        dry.contains("t      0          2       0         2 replayed"),
         "{dry}"
     );
     assert_eq!(committed(&stage), 2);
@@ -164,7 +164,8 @@ fn failures_have_their_exit_codes() {
         &["group", "delete", "g", "--yes"],
         READ,
     ] {
-        let nobody = ["--server", "127.0.0.1:1", "--timeout", "300ms"];
+        let (_reserved, address) = closed_port();
+        let nobody = ["--server", &address, "--timeout", "300ms"];
         let output = imprint(&[arguments, &nobody].concat()).output().unwrap();
         assert_eq!(status(&output), 4, "{arguments:?}: {}", stderr(&output));
         assert!(output.stdout.is_empty());

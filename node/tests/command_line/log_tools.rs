@@ -301,7 +301,7 @@ fn a_running_nodes_directory_is_left_alone() {
     }
     let allowed = run(&["log", "check", data, "--while-running"]);
     assert!(
-        stderr(&allowed).contains("may move"),
+        stderr(&allowed).contains("may look torn"),
         "{}",
         stderr(&allowed)
     );

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "these tests use real sockets")]
 
 mod groups;
+mod local;
 mod log_tools;
 #[path = "../../../client/tests/support/mod.rs"]
 #[allow(dead_code)]
@@ -90,6 +91,14 @@ fn imprint(arguments: &[&str]) -> Command {
         command.env_remove(name);
     }
     command
+}
+
+/// An address that refuses connections for as long as the socket is held.
+fn closed_port() -> (tokio::net::TcpSocket, String) {
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let address = socket.local_addr().unwrap().to_string();
+    (socket, address)
 }
 
 fn status(output: &Output) -> i32 {
@@ -231,7 +240,7 @@ fn usage_errors_are_two() {
     for arguments in [
         &["no-such-command"][..],
         &["topic", "create"],
-        &["produce", "t", "-p", "0", "-k", "x"],
+        &["produce", "t", "--input", "json", "-K", ":"],
         &["consume", "t", "--from", "yesterday"],
         &["consume", "t", "-f", "%z"],
         &["consume", "t", "-f", "%s", "-o", "json"],
@@ -240,7 +249,7 @@ fn usage_errors_are_two() {
         &["group", "delete", "g"],
         &["group", "seek", "g", "t", "--to", "5"],
         &["group", "seek", "g", "t", "--to", "there", "--yes"],
-        &["cluster", "status", "--server", "nonsense"],
+        &["cluster", "status", "--server", "127.0.0.1:nonsense"],
         &["topic", "delete", "t"],
         &["bench", "produce", "--batch", "0"],
         &["produce", "t", "-k", ""],
@@ -287,11 +296,12 @@ fn what_is_missing_is_three() {
 
 #[test]
 fn nobody_there_and_not_ready_are_four() {
+    let (_reserved, address) = closed_port();
     let nobody = [
         "cluster",
         "status",
         "--server",
-        "127.0.0.1:1",
+        &address,
         "--timeout",
         "300ms",
     ];

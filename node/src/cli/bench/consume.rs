@@ -1,9 +1,9 @@
 //! `imprint bench consume`: how fast a topic is read back, checksums verified, records walked.
 
-use super::super::args::BenchConsumeArgs;
 use super::super::context::{Context, interrupted};
 use super::super::exit::CliError;
 use super::super::output;
+use super::args::BenchConsumeArgs;
 use super::{Latencies, latency_line, lines, percent, processor_time, round};
 use imprint_client::{ConsumerOptions, ReadFrom, ReadOptions};
 use serde_json::{Value, json};
@@ -32,7 +32,7 @@ pub async fn run(context: &Context, args: BenchConsumeArgs) -> Result<(), CliErr
 
 async fn measure(context: &Context, args: &BenchConsumeArgs) -> Result<Value, CliError> {
     let client = &context.client;
-    let partitions = match args.partitions.numbers.as_slice() {
+    let partitions = match args.partitions.numbers().as_slice() {
         [] => {
             let topic = context.admin().get_topic(&args.topic).await?;
             topic
@@ -127,8 +127,8 @@ fn described(value: &Value) -> String {
         _ => "not to the end",
     };
     let processor = match value["load_processor_percent"].as_f64() {
-        Some(percent) => format!("{percent} % of one core for the reading"),
-        None => "not known here".to_owned(),
+        Some(percent) => format!("{percent} % of one core for the consumer"),
+        None => "unknown".to_owned(),
     };
     lines(&[
         (
@@ -156,7 +156,7 @@ fn described(value: &Value) -> String {
                 value["batch_megabytes_per_second"]
             ),
         ),
-        ("wait for a reply", latency_line(&value["wait_us"])),
+        ("poll latency", latency_line(&value["wait_us"])),
         ("processor", processor),
     ])
 }

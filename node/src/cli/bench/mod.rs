@@ -3,10 +3,13 @@
 //! What is printed says under which conditions it was measured, including how much processor time
 //! the load itself took: where that is near the whole machine, the figures are of the load.
 
+mod args;
 mod consume;
 mod produce;
 
-use super::args::{BenchArgs, BenchCommand};
+pub use args::BenchArgs;
+
+use self::args::BenchCommand;
 use super::context::Context;
 use super::exit::CliError;
 use hdrhistogram::Histogram;

@@ -11,10 +11,10 @@ mod load;
 mod raw;
 mod report;
 
-use super::super::args::BenchProduceArgs;
 use super::super::context::{Context, interrupted};
 use super::super::exit::CliError;
 use super::super::output::{self, say};
+use super::args::BenchProduceArgs;
 use imprint_client::{Ambient, NewTopic, SystemAmbient};
 use load::{Load, Measured};
 use report::Round;

@@ -25,9 +25,9 @@ fn described(status: &v1::FeaturesStatus) -> String {
         text.push_str(&format!("preparing        {preparing}\n"));
     }
     for blocker in &status.blocked_by {
-        text.push_str(&format!("held up          {blocker}\n"));
+        text.push_str(&format!("blocked by       {blocker}\n"));
     }
-    let mut nodes = Table::new(&["NODE", "ALIVE", "RUNS", "DISK MARKED"]);
+    let mut nodes = Table::new(&["NODE", "ALIVE", "SUPPORTS", "ON DISK"]);
     for node in &status.nodes {
         let alive = if node.alive { "yes" } else { "no" };
         let (runs, marked) = match node.known {
@@ -39,7 +39,7 @@ fn described(status: &v1::FeaturesStatus) -> String {
         };
         nodes.row([node.node_id.to_string(), alive.to_owned(), runs, marked]);
     }
-    let mut features = Table::new(&["FEATURE", "SINCE", "STATE", "WHAT IT IS"]);
+    let mut features = Table::new(&["FEATURE", "SINCE", "STATE", "DESCRIPTION"]);
     for feature in &status.features {
         features.row([
             feature.name.clone(),

@@ -40,7 +40,7 @@ pub(super) async fn check(command: &str) -> Result<(), CliError> {
         return Ok(());
     }
     Err(CliError::Usage(format!(
-        "the shell can't read the command of --exec: {command}\n{}",
+        "the shell cannot parse the --exec command: {command}\n{}",
         String::from_utf8_lossy(&read.stderr).trim_end()
     )))
 }
@@ -68,7 +68,7 @@ impl<'a> Handler<'a> {
         match as_text(message.key()) {
             Some(key) => drop(command.env("IMPRINT_KEY", key)),
             None => say(&format!(
-                "warning: {}, offset {}: its key is no text, so IMPRINT_KEY is not set",
+                "warning: {}, offset {}: the key is not text, so IMPRINT_KEY is not set",
                 message.partition, message.offset
             )),
         }
@@ -99,7 +99,7 @@ impl<'a> Handler<'a> {
         match status.code() {
             Some(0) => Ok(Ok(())),
             Some(code) if CANNOT_RUN.contains(&code) => Err(CliError::Usage(format!(
-                "the shell can't run the command of --exec ({status}): {}; no message was given up",
+                "the shell cannot run the --exec command ({status}): {}; no message was dead-lettered",
                 self.command
             ))),
             _ => Ok(Err(format!("the command ended with {status}"))),

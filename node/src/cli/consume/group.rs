@@ -1,4 +1,4 @@
-//! `imprint consume --group`: the same as a member of a group, which keeps in mind how far it got.
+//! `imprint consume --group`: consumes as a member of a consumer group, and commits offsets.
 //!
 //! What counts as finished? What has left this process: messages are written and flushed, and only then
 //! the next ones are asked for. With `--exec`, what its command has handled.
@@ -30,7 +30,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Between two questions how far other members are.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
-/// Where reading ends for the whole group.
+/// Where the whole consumer group stops reading one topic.
 struct Ends<'a> {
     /// By partition, the first offset not read.
     offsets: BTreeMap<u32, u64>,
@@ -40,7 +40,7 @@ struct Ends<'a> {
 }
 
 impl Ends<'_> {
-    /// Whether this member has read its share up to them, and others have theirs: a member that died leaves its share to those
+    /// Whether this member has read its assignment up to them, and others have theirs: a member that died leaves its assignment to those
     /// who wait.
     async fn are_reached(&self, reader: &GroupConsumer) -> Result<bool, CliError> {
         if !reader.is_settled() {
@@ -48,6 +48,9 @@ impl Ends<'_> {
         }
         let mut others = self.offsets.clone();
         for (partition, next) in reader.positions() {
+            if *partition.topic != *self.topic {
+                continue;
+            }
             let end = others.remove(&partition.partition).unwrap_or(0);
             if next.is_none_or(|next| next < end) {
                 return Ok(false);
@@ -93,48 +96,52 @@ pub(super) async fn run(
     style: &Style,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
-    if args.dead_letter.as_ref() == Some(&args.topic) {
+    if let Some(topic) = &args.dead_letter
+        && args.topics.contains(topic)
+    {
         return Err(CliError::Usage(format!(
-            "--dead-letter {}: that topic is read here, so every message given up would come again",
-            args.topic
+            "--dead-letter {topic}: this command consumes that topic, so dead letters would loop"
         )));
     }
     if let Some(command) = &args.exec {
         exec::check(command).await?;
     }
-    let ends = match args.exit_at_end {
-        true => Some(Ends {
-            offsets: range::until(context, args).await?,
-            topic: &args.topic,
-            group,
-            client: &context.client,
-        }),
-        false => None,
-    };
-    let topics = [&*args.topic];
-    let talk = Arc::new(Talk::default());
-    let options = options(args, Arc::clone(&talk));
+    let topics: Vec<&str> = args.topics.iter().map(String::as_str).collect();
+    let mut ends = Vec::new();
+    if args.exit_at_end {
+        for topic in &topics {
+            ends.push(Ends {
+                offsets: range::until(context, args, topic).await?,
+                topic,
+                group,
+                client: &context.client,
+            });
+        }
+    }
+    let ends = args.exit_at_end.then_some(&ends[..]);
+    let reporter = Arc::new(Reporter::default());
+    let options = options(args, Arc::clone(&reporter));
     let joining = context.client.group_consumer(group, &topics, options);
     let mut reader = tokio::select! {
         joined = joining => joined?,
         ended = interrupted() => return Err(ended),
     };
     let ended = tokio::select! {
-        ended = copy(&mut reader, args, ends.as_ref(), style, &talk, out) => ended,
+        ended = copy(&mut reader, args, ends, style, &reporter, out) => ended,
         ended = interrupted() => Err(ended),
         ended = stdout_closed() => Err(ended),
     };
     let closed = reader.close().await.map_err(CliError::from);
     if let (Err(_), Err(closed)) = (&ended, &closed) {
         say(&format!(
-            "warning: {}; messages that were handled since the last commit come again",
+            "warning: {}; messages processed since the last commit will be redelivered",
             with_causes(closed)
         ));
     }
     ended.and(closed)
 }
 
-fn options(args: &ConsumeArgs, events: Arc<Talk>) -> GroupOptions {
+fn options(args: &ConsumeArgs, events: Arc<Reporter>) -> GroupOptions {
     let dead_letters = args.dead_letter.as_ref().zip(args.max_deliveries);
     GroupOptions {
         start: args.from.position(now_micros()),
@@ -153,16 +160,16 @@ fn options(args: &ConsumeArgs, events: Arc<Talk>) -> GroupOptions {
 async fn copy(
     reader: &mut GroupConsumer,
     args: &ConsumeArgs,
-    ends: Option<&Ends<'_>>,
+    ends: Option<&[Ends<'_>]>,
     style: &Style,
-    talk: &Talk,
+    reporter: &Reporter,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
     let handler = args.exec.as_deref().map(Handler::new);
     let (wanted, mut handled_count) = (args.count.unwrap_or(u64::MAX), 0);
     loop {
         // Nobody waits for one that was given up.
-        let done = handled_count + talk.given_up.load(Ordering::Relaxed);
+        let done = handled_count + reporter.given_up.load(Ordering::Relaxed);
         let left = wanted.saturating_sub(done);
         if left == 0 {
             return Ok(());
@@ -190,7 +197,7 @@ async fn copy(
             if let Err(why) = handled {
                 if args.max_deliveries.is_none() {
                     say(&format!(
-                        "warning: {}, offset {}: {why}; trying again, for ever without --max-deliveries",
+                        "warning: {}, offset {}: {why}; retrying (set a limit with --max-deliveries)",
                         message.partition, message.offset
                     ));
                 }
@@ -217,14 +224,18 @@ fn write(style: &Style, message: &Received, out: &mut impl Write) -> std::io::Re
 async fn next(
     reader: &mut GroupConsumer,
     most: usize,
-    ends: &Ends<'_>,
+    ends: &[Ends<'_>],
 ) -> Result<Option<Vec<Received>>, CliError> {
     loop {
         let batch = reader.next_batch_within(most, LOOK_EVERY).await?;
         if !batch.is_empty() {
             return Ok(Some(batch));
         }
-        if ends.are_reached(reader).await? {
+        let mut reached = true;
+        for topic in ends {
+            reached = reached && topic.are_reached(reader).await?;
+        }
+        if reached {
             return Ok(None);
         }
     }
@@ -232,23 +243,23 @@ async fn next(
 
 /// Says on stderr what happens beside the messages.
 #[derive(Default)]
-struct Talk {
+struct Reporter {
     /// Messages that were put into the dead-letter topic.
     given_up: AtomicU64,
 }
 
-impl GroupEvents for Talk {
+impl GroupEvents for Reporter {
     fn lost(&self, partitions: &[TopicPartition]) {
         let names: Vec<String> = partitions.iter().map(ToString::to_string).collect();
         say(&format!(
-            "warning: other members have taken over {}; messages not committed yet are read there again",
+            "warning: {} reassigned to other members; uncommitted messages will be redelivered",
             names.join(", ")
         ));
     }
 
     fn skipped(&self, partition: &TopicPartition, offsets: Range<u64>) {
         say(&format!(
-            "warning: {partition}: {} offsets were skipped, since the next ones are trimmed away; going on at offset {}",
+            "warning: {partition}: {} offsets were skipped because the log was trimmed; resuming at offset {}",
             offsets.end - offsets.start,
             offsets.end
         ));
@@ -257,12 +268,12 @@ impl GroupEvents for Talk {
     fn gave_up(&self, message: &Received, why: &str) {
         self.given_up.fetch_add(1, Ordering::Relaxed);
         say(&format!(
-            "warning: {}, offset {}: given up after {} deliveries and put into the dead-letter topic: {why}",
+            "warning: {}, offset {}: dead-lettered after {} deliveries: {why}",
             message.partition, message.offset, message.deliveries
         ));
     }
 
     fn trouble(&self, error: &GroupError) {
-        say(&format!("warning: {}; trying again", with_causes(error)));
+        say(&format!("warning: {}; retrying", with_causes(error)));
     }
 }

@@ -16,8 +16,8 @@ use super::context::{Context, end_when_stuck, interrupted};
 use super::exit::CliError;
 use super::output::{self, say};
 use super::time::{StartAt, now_micros};
-use futures_util::FutureExt;
-use imprint_client::{Consumer, ConsumerOptions, Fetched, ReadOptions};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream::SelectAll};
+use imprint_client::{ConsumeError, ConsumerOptions, Fetched, ReadOptions};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -27,7 +27,11 @@ use tokio::time::{Instant, timeout_at};
 use write::Style;
 
 /// Consumes until the end asked for, an error, or Ctrl-C.
-pub async fn run(context: &Context, args: ConsumeArgs) -> Result<(), CliError> {
+pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliError> {
+    args.topics.sort();
+    args.topics.dedup();
+    args.from
+        .warn_if_future("--from", "every stored message is skipped");
     let format = match args.format {
         Some(_) if context.format_is_wish => Format::Table,
         _ => context.streaming_format()?,
@@ -63,29 +67,34 @@ async fn copy(
     if args.count == Some(0) {
         return Ok(());
     }
-    let (options, unconfirmed_at) = options(context, args).await?;
+    let (mut consumers, mut unconfirmed_at) = (SelectAll::new(), None);
+    for topic in &args.topics {
+        let (options, unconfirmed) = options(context, args, topic).await?;
+        unconfirmed_at = unconfirmed_at.or(unconfirmed);
+        let consumer = context.client.consumer(topic, options).await?;
+        consumers.push(consumer.map_ok(move |fetched| (topic, fetched)));
+    }
     // Up to an offset it waits for messages to come; up to what was there, not for ever.
     let waits = args.to.is_none() || matches!(args.to, Some(StartAt::Offset(_)));
     let patience = (args.exit_at_end || !waits).then(|| context.client.options().deadline);
-    let mut consumer = context.client.consumer(&args.topic, options).await?;
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut progressed = Instant::now();
-    while let Some(fetched) = next(&mut consumer, out, patience, progressed).await? {
+    while let Some((topic, fetched)) = next(&mut consumers, out, patience, progressed).await? {
         if !fetched.batches().is_empty() {
             progressed = Instant::now();
         }
         if fetched.skipped > 0 {
             progressed = Instant::now();
-            say(&skipped_line(&fetched));
+            say(&skipped_line(topic, &fetched));
         }
-        if write_all(style, &args.topic, &fetched, &mut left, out)?.is_break() {
+        if write_all(style, topic, &fetched, &mut left, out)?.is_break() {
             return Ok(());
         }
     }
     match unconfirmed_at {
         None => Ok(()),
         Some(node) => Err(CliError::Incomplete(format!(
-            "this is what node {node} knows to be committed; no leader confirms that it is everything"
+            "the output may be incomplete: no leader confirms the commit offset of node {node}"
         ))),
     }
 }
@@ -94,18 +103,22 @@ async fn copy(
 async fn options(
     context: &Context,
     args: &ConsumeArgs,
+    topic: &str,
 ) -> Result<(ConsumerOptions, Option<u64>), CliError> {
-    let found = range::find(context, args).await?;
+    let found = range::find(context, args, topic).await?;
     if let StartAt::Offset(from) = args.from {
-        check_within(context, args, from, &found.until).await?;
+        check_within(context, args, topic, from, &found.until).await?;
     }
+    // All topics share one read-ahead budget.
+    let mut reading = reading(args);
+    reading.buffer_bytes /= u32::try_from(args.topics.len()).unwrap_or(u32::MAX);
     let options = ConsumerOptions {
-        partitions: args.partitions.numbers.clone(),
+        partitions: args.partitions.numbers(),
         from: args.from.position(now_micros()),
         from_each: found.from,
         until: found.until,
         on_trimmed: on_trimmed(args),
-        reading: reading(args),
+        reading,
     };
     Ok((options, found.unconfirmed_at))
 }
@@ -129,6 +142,7 @@ fn reading(args: &ConsumeArgs) -> ReadOptions {
 async fn check_within(
     context: &Context,
     args: &ConsumeArgs,
+    topic: &str,
     from: u64,
     until: &BTreeMap<u32, u64>,
 ) -> Result<(), CliError> {
@@ -149,7 +163,7 @@ async fn check_within(
         return Err(CliError::Usage(problem));
     }
     let (asked, at) = ([*partition], range::named_node(args));
-    let offsets = context.client.offsets(&args.topic, &asked, at).await?;
+    let offsets = context.client.offsets(topic, &asked, at).await?;
     let start = offsets.first().map_or(0, |one| one.start_offset);
     Err(CliError::AboveEnd {
         partition: *partition,
@@ -159,9 +173,9 @@ async fn check_within(
     })
 }
 
-fn skipped_line(fetched: &Fetched) -> String {
+fn skipped_line(topic: &str, fetched: &Fetched) -> String {
     format!(
-        "warning: partition {}: {} offsets were skipped, since the next ones are trimmed away; the log begins at offset {}, going on at {}",
+        "warning: {topic}/{}: {} offsets were skipped because the log was trimmed; it starts at offset {}, resuming at {}",
         fetched.partition, fetched.skipped, fetched.start_offset, fetched.next_offset
     )
 }
@@ -170,12 +184,12 @@ fn skipped_line(fetched: &Fetched) -> String {
 ///
 /// `patience` is how long to wait for anything new since `progressed`: a replica that never gets to
 /// the end asked for must not keep the command for ever.
-async fn next(
-    consumer: &mut Consumer,
+async fn next<T>(
+    consumer: &mut (impl Stream<Item = Result<T, ConsumeError>> + Unpin),
     out: &mut BufWriter<File>,
     patience: Option<Duration>,
     progressed: Instant,
-) -> Result<Option<Fetched>, CliError> {
+) -> Result<Option<T>, CliError> {
     let fetched = match (consumer.next().now_or_never(), patience) {
         (Some(fetched), _) => fetched,
         (None, None) => {
@@ -186,8 +200,7 @@ async fn next(
             out.flush()?;
             let waited = timeout_at(progressed + patience, consumer.next()).await;
             waited.map_err(|_| {
-                let what =
-                    "the replica has not got to the end that was acknowledged before the start";
+                let what = "the replica has not caught up with the end offset";
                 CliError::NotInTime(format!("{what}: nothing new within {patience:?}"))
             })?
         }

@@ -32,7 +32,11 @@ pub(super) struct Found {
 }
 
 /// Finds both.
-pub(super) async fn find(context: &Context, args: &ConsumeArgs) -> Result<Found, CliError> {
+pub(super) async fn find(
+    context: &Context,
+    args: &ConsumeArgs,
+    topic: &str,
+) -> Result<Found, CliError> {
     let count = match args.from {
         StartAt::End => Some(0),
         StartAt::Last(count) => Some(count),
@@ -44,21 +48,21 @@ pub(super) async fn find(context: &Context, args: &ConsumeArgs) -> Result<Found,
     if !has_end && named.is_none() {
         return Ok(Found::default());
     }
-    let partitions = partitions(context, args).await?;
+    let partitions = partitions(context, args, topic).await?;
     let ends = match count.is_some() || needs_ends(args) {
-        true => ends(context, args, &partitions).await?,
+        true => ends(context, args, topic, &partitions).await?,
         false => Ends::default(),
     };
     if let Some(node) = named {
-        wait_for(context, args, node, &ends).await?;
+        wait_for(context, topic, node, &ends).await?;
     }
     if !has_end {
         return Ok(Found::default());
     }
-    let until = up_to(context, args, &partitions, &ends).await?;
+    let until = up_to(context, args, topic, &partitions, &ends).await?;
     let from = match count {
-        Some(count) => from_end(context, args, count, &ends, &until).await?,
-        None => BTreeMap::new(),
+        Some(count) => from_end(context, args, topic, count, &ends, &until).await?,
+        None => trimmed_ranges(context, args, topic, &partitions).await?,
     };
     Ok(Found {
         from,
@@ -71,26 +75,22 @@ pub(super) async fn find(context: &Context, args: &ConsumeArgs) -> Result<Found,
 pub(super) async fn until(
     context: &Context,
     args: &ConsumeArgs,
+    topic: &str,
 ) -> Result<BTreeMap<u32, u64>, CliError> {
-    let partitions = partitions(context, args).await?;
-    let ends = ends(context, args, &partitions).await?;
-    up_to(context, args, &partitions, &ends).await
+    let partitions = partitions(context, args, topic).await?;
+    let ends = ends(context, args, topic, &partitions).await?;
+    up_to(context, args, topic, &partitions, &ends).await
 }
 
 fn needs_ends(args: &ConsumeArgs) -> bool {
     args.exit_at_end || matches!(args.to, Some(StartAt::End | StartAt::Last(_)))
 }
 
-async fn wait_for(
-    context: &Context,
-    args: &ConsumeArgs,
-    node: u64,
-    ends: &Ends,
-) -> Result<(), CliError> {
+async fn wait_for(context: &Context, topic: &str, node: u64, ends: &Ends) -> Result<(), CliError> {
     let partitions: Vec<u32> = ends.offsets.keys().copied().collect();
     let patience = Instant::now() + context.client.options().deadline;
     loop {
-        let offsets = context.client.offsets(&args.topic, &partitions, Some(node));
+        let offsets = context.client.offsets(topic, &partitions, Some(node));
         let offsets = offsets.await?;
         let lags = |one: &PartitionOffsets| {
             let end = ends.offsets.get(&one.partition);
@@ -115,6 +115,7 @@ async fn wait_for(
 async fn from_end(
     context: &Context,
     args: &ConsumeArgs,
+    topic: &str,
     count: u64,
     ends: &Ends,
     until: &BTreeMap<u32, u64>,
@@ -131,7 +132,7 @@ async fn from_end(
     }
     let partitions: Vec<u32> = ends.offsets.keys().copied().collect();
     let client = &context.client;
-    let logs = client.offsets(&args.topic, &partitions, named_node(args));
+    let logs = client.offsets(topic, &partitions, named_node(args));
     let begins = logs.await?.into_iter().map(|log| {
         let from = begin(&log.partition).max(log.start_offset);
         (log.partition, Position::Offset(from))
@@ -139,9 +140,35 @@ async fn from_end(
     Ok(begins.collect())
 }
 
-async fn partitions(context: &Context, args: &ConsumeArgs) -> Result<Vec<u32>, CliError> {
-    match args.partitions.numbers.as_slice() {
-        [] => all_partitions(&context.client, &args.topic).await,
+/// Partitions in which everything before `--to` was trimmed. They are read from offset 0, so that `--on-trimmed` applies: reading from
+/// the log start would return nothing and report success.
+async fn trimmed_ranges(
+    context: &Context,
+    args: &ConsumeArgs,
+    topic: &str,
+    partitions: &[u32],
+) -> Result<BTreeMap<u32, Position>, CliError> {
+    let (StartAt::Start | StartAt::Time(_), Some(StartAt::Offset(to))) = (&args.from, &args.to)
+    else {
+        return Ok(BTreeMap::new());
+    };
+    let logs = context
+        .client
+        .offsets(topic, partitions, named_node(args))
+        .await?;
+    let trimmed = logs.iter().filter(|log| *to <= log.start_offset);
+    Ok(trimmed
+        .map(|log| (log.partition, Position::Offset(0)))
+        .collect())
+}
+
+async fn partitions(
+    context: &Context,
+    args: &ConsumeArgs,
+    topic: &str,
+) -> Result<Vec<u32>, CliError> {
+    match args.partitions.numbers().as_slice() {
+        [] => all_partitions(&context.client, topic).await,
         chosen => Ok(chosen.to_vec()),
     }
 }
@@ -149,6 +176,7 @@ async fn partitions(context: &Context, args: &ConsumeArgs) -> Result<Vec<u32>, C
 async fn up_to(
     context: &Context,
     args: &ConsumeArgs,
+    topic: &str,
     partitions: &[u32],
     ends: &Ends,
 ) -> Result<BTreeMap<u32, u64>, CliError> {
@@ -166,7 +194,7 @@ async fn up_to(
         Some(StartAt::Time(time)) => {
             let time = time.resolve(now_micros());
             let client = &context.client;
-            let found = client.offsets_for_time(&args.topic, partitions, time);
+            let found = client.offsets_for_time(topic, partitions, time);
             let found = found.await?.into_iter();
             found.map(|one| (one.partition, one.offset)).collect()
         }
@@ -182,7 +210,7 @@ async fn up_to(
     Ok(until)
 }
 
-/// Where each partition ends: behind everything acknowledged before the look.
+/// Where each partition ends: after everything acknowledged so far.
 #[derive(Default)]
 struct Ends {
     offsets: BTreeMap<u32, u64>,
@@ -190,9 +218,14 @@ struct Ends {
 }
 
 /// Asks the leaders, which confirm it. With `--at` and no leader to ask, what the named replica knows has to do, and that is said.
-async fn ends(context: &Context, args: &ConsumeArgs, partitions: &[u32]) -> Result<Ends, CliError> {
+async fn ends(
+    context: &Context,
+    args: &ConsumeArgs,
+    topic: &str,
+    partitions: &[u32],
+) -> Result<Ends, CliError> {
     let client = &context.client;
-    let error = match client.confirmed_ends(&args.topic, partitions).await {
+    let error = match client.confirmed_ends(topic, partitions).await {
         Ok(offsets) => {
             return Ok(Ends {
                 offsets,
@@ -207,7 +240,7 @@ async fn ends(context: &Context, args: &ConsumeArgs, partitions: &[u32]) -> Resu
     say(&format!(
         "warning: no leader confirms the end ({error}); reading what node {node} knows to be committed"
     ));
-    let offsets = client.offsets(&args.topic, partitions, Some(node)).await?;
+    let offsets = client.offsets(topic, partitions, Some(node)).await?;
     let offsets = offsets.into_iter();
     Ok(Ends {
         offsets: offsets

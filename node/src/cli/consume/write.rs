@@ -3,11 +3,8 @@
 use super::super::args::{ConsumeArgs, Format};
 use super::super::exit::CliError;
 use super::super::template::Template;
-use super::super::time::format_micros;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use crate::cli::json::record_value;
 use imprint_client::Record;
-use serde_json::{Map, Value, json};
 use std::io::{self, Write};
 
 /// How a message is written.
@@ -24,7 +21,7 @@ impl Style {
     pub fn of(format: Format, args: &ConsumeArgs) -> Result<Style, CliError> {
         match (&args.format, format) {
             (Some(_), Format::Json) => Err(CliError::Usage(
-                "-f and -o json exclude each other".to_owned(),
+                "-f and -o json cannot be used together".to_owned(),
             )),
             (Some(text), _) => Template::parse(text)
                 .map(Style::Template)
@@ -57,58 +54,5 @@ impl Style {
                 out.write_all(b"\n")
             }
         }
-    }
-}
-
-fn record_value(topic: &str, partition: u32, record: &Record<'_>) -> Value {
-    let mut value = json!({
-        "topic": topic,
-        "partition": partition,
-        "offset": record.offset,
-        "timestamp_us": record.timestamp_us,
-        "time": format_micros(record.timestamp_us),
-        "origin_timestamp_us": record.origin_timestamp_us,
-        "id": format!("{:032x}", record.id()),
-    });
-    let Value::Object(fields) = &mut value else {
-        return value;
-    };
-    if let Some(key) = record.key() {
-        put_bytes(fields, "key", key);
-    }
-    let headers: Vec<Value> = record.headers().map(header_value).collect();
-    if !headers.is_empty() {
-        fields.insert("headers".to_owned(), Value::Array(headers));
-    }
-    put_bytes(fields, "payload", record.payload());
-    value
-}
-
-fn header_value((key, value): (&[u8], &[u8])) -> Value {
-    let mut fields = Map::new();
-    put_bytes(&mut fields, "key", key);
-    put_bytes(&mut fields, "value", value);
-    Value::Object(fields)
-}
-
-/// Text as it is; other bytes under the name with `_base64` behind it.
-fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => fields.insert(name.to_owned(), text.into()),
-        Err(_) => fields.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
-    };
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn bytes_that_are_no_text_are_encoded() {
-        let mut fields = Map::new();
-        put_bytes(&mut fields, "payload", b"ok");
-        put_bytes(&mut fields, "key", &[0xff, 0xfe]);
-        let expected = json!({ "payload": "ok", "key_base64": "//4=" });
-        assert_eq!(Value::Object(fields), expected);
     }
 }

@@ -25,7 +25,7 @@ fn described(group: &v1::GroupDescription) -> String {
         lag(group),
     );
     for problem in problems(group) {
-        text.push_str(&format!("attention    {problem}\n"));
+        text.push_str(&format!("attention    {}\n", crate::escape::line(&problem)));
     }
     if !group.members.is_empty() {
         text.push('\n');
@@ -52,14 +52,14 @@ fn lag(group: &v1::GroupDescription) -> String {
     let is_unknown = |one: &&v1::GroupPartition| one.lag_messages.is_none();
     match group.partitions.iter().filter(is_unknown).count() {
         0 => known,
-        unknown => format!("{known} known, {unknown} partition(s) can't be asked"),
+        unknown => format!("{known} known, {unknown} partition(s) unavailable"),
     }
 }
 
 fn problems(group: &v1::GroupDescription) -> Vec<String> {
     let mut problems = Vec::new();
     if group.members.is_empty() {
-        problems.push("nobody reads: the group has no members".to_owned());
+        problems.push("the consumer group has no members".to_owned());
         return problems;
     }
     let name_all = |of: &dyn Fn(&&v1::GroupPartition) -> bool| {
@@ -68,12 +68,12 @@ fn problems(group: &v1::GroupDescription) -> Vec<String> {
     };
     let unread = name_all(&|one| one.owner.is_empty() && one.next_owner.is_empty());
     if !unread.is_empty() {
-        problems.push(format!("nobody reads {unread}"));
+        problems.push(format!("unassigned: {unread}"));
     }
     let moving = name_all(&|one| !one.next_owner.is_empty());
     if !moving.is_empty() {
         problems.push(format!(
-            "changing hands, once the owner has let go: {moving}"
+            "rebalancing, waiting for the owner to release: {moving}"
         ));
     }
     for member in &group.members {
@@ -81,7 +81,7 @@ fn problems(group: &v1::GroupDescription) -> Vec<String> {
             && heard > u64::from(member.session_timeout_ms) / 2
         {
             let (name, heard) = (name_of(member), millis(heard));
-            problems.push(format!("{name} was last heard {heard} ago"));
+            problems.push(format!("{name} sent its last heartbeat {heard} ago"));
         }
     }
     problems
@@ -118,7 +118,7 @@ fn named<'a>(partitions: impl Iterator<Item = (&'a str, u32)>) -> String {
 }
 
 fn member_table(group: &v1::GroupDescription) -> Table {
-    let mut table = Table::new(&["MEMBER", "ID", "HEARD", "SESSION", "PARTITIONS"]);
+    let mut table = Table::new(&["MEMBER", "ID", "HEARTBEAT", "SESSION", "PARTITIONS"]);
     for member in &group.members {
         table.row([
             name_of(member),
@@ -175,9 +175,9 @@ fn owner(group: &v1::GroupDescription, one: &v1::GroupPartition) -> String {
         member.map_or_else(|| id.to_owned(), name_of)
     };
     match (one.owner.as_str(), one.next_owner.as_str()) {
-        ("", "") => "nobody".to_owned(),
+        ("", "") => "none".to_owned(),
         (owner, "") => name(owner),
-        ("", next) => format!("soon {}", name(next)),
+        ("", next) => format!("assigning to {}", name(next)),
         (owner, next) => format!("{}, then {}", name(owner), name(next)),
     }
 }
@@ -279,15 +279,15 @@ mod tests {
         let text = described(&group);
         for expected in [
             "lag          3 messages, the oldest 3m old\n",
-            "attention    nobody reads orders/1\n",
-            "attention    changing hands, once the owner has let go: orders/2\n",
-            "attention    worker 7 was last heard 8s ago\n",
-            "orders  1          97         100  3    3m      nobody\n",
+            "attention    unassigned: orders/1\n",
+            "attention    rebalancing, waiting for the owner to release: orders/2\n",
+            "attention    worker 7 sent its last heartbeat 8s ago\n",
+            "orders  1          97         100  3    3m      none\n",
             "orders  2          100        100  0    -       worker 7, then m2\n",
         ] {
             assert!(text.contains(expected), "{expected}\n{text}");
         }
         let empty = v1::GroupDescription::default();
-        assert_eq!(problems(&empty), ["nobody reads: the group has no members"]);
+        assert_eq!(problems(&empty), ["the consumer group has no members"]);
     }
 }

@@ -46,7 +46,10 @@ async fn list(context: &Context) -> Result<(), CliError> {
 
 async fn delete(context: &Context, groups: &[String], yes: bool) -> Result<(), CliError> {
     let names = groups.join(", ");
-    confirm(&format!("Forget {names} and how far it has read?"), yes)?;
+    confirm(
+        &format!("Delete consumer group(s) {names}, including committed offsets?"),
+        yes,
+    )?;
     let (mut results, mut failures) = (Vec::new(), Vec::new());
     for group in groups {
         let error = context.client.groups().delete(group).await.err();

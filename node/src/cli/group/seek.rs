@@ -1,4 +1,4 @@
-//! `imprint group seek`: has a group go on elsewhere.
+//! `imprint group seek`: resets a consumer group's offsets.
 
 use crate::cli::args::SeekArgs;
 use crate::cli::confirm::confirm;
@@ -11,17 +11,18 @@ use serde_json::{Value, json};
 
 /// Moves committed offsets, or says where they would go.
 pub(super) async fn run(context: &Context, args: SeekArgs) -> Result<(), CliError> {
+    args.to
+        .warn_if_future("--to", "every stored message is skipped");
     if !args.dry_run {
         let SeekArgs { group, topic, .. } = &args;
-        let question = format!(
-            "Have {group} go on elsewhere in {topic}? What is committed there now is forgotten."
-        );
+        let question =
+            format!("Reset the committed offsets of consumer group {group} in topic {topic}?");
         confirm(&question, args.yes)?;
     }
     let seek = SeekGroup {
         group: args.group,
         topic: args.topic,
-        partitions: args.partitions.numbers,
+        partitions: args.partitions.numbers(),
         to: args.to.position(now_micros()),
         dry_run: args.dry_run,
     };
@@ -68,11 +69,11 @@ fn table(results: &[v1::SeekResult], dry_run: bool) -> String {
     table.render()
 }
 
-/// `5 again`, `5 skipped`, `none`.
+/// `5 replayed`, `5 skipped`, `none`.
 fn moved(before: u64, after: u64) -> String {
     match after.abs_diff(before) {
         0 => "none".to_owned(),
-        count if after < before => format!("{count} again"),
+        count if after < before => format!("{count} replayed"),
         count => format!("{count} skipped"),
     }
 }

@@ -8,13 +8,13 @@ use std::path::PathBuf;
 /// `imprint log`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-What lies in a data directory: `identity` and `formation` (who the node is), `state/a.log` and `state/b.log` (votes, control \
-entries and marks of all groups, two copies of the same bytes), `groups/GROUP/*.seg` (the messages), `meta/` (only what can be \
-rebuilt) and `quarantine/` (what was set aside). docs/on-disk.md has every byte.
+A data directory holds `identity` and `formation` (the node's identity), `state/a.log` and `state/b.log` (two copies of the state \
+log: votes, control entries and marks of all Raft groups), `groups/GROUP/*.seg` (the messages), `meta/` (the metadata store) and \
+`quarantine/` (data set aside by repairs). docs/on-disk.md specifies the formats.
 
-These commands need no cluster and work on a copy of a directory as well. None writes, but `repair` without --dry-run.
+These commands need no cluster and also work on a copy of a directory. Only `repair` without --dry-run writes.
 
-Exit status: 0 all good, 1 failed, 2 usage, 3 no such file, 5 damage was found.")]
+Exit status: 0 no damage, 1 failed, 2 usage, 3 no such file, 5 damage was found.")]
 pub struct LogArgs {
     #[command(subcommand)]
     pub command: LogCommand,
@@ -23,11 +23,11 @@ pub struct LogArgs {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum LogCommand {
-    /// Show what is in one file, past damage; exit status 5 if there is any
+    /// Show the contents of files, continuing after damage; exit status 5 if there is any
     Inspect(InspectArgs),
-    /// Check a data directory, or one group's; exit status 5 if anything is damaged
+    /// Check a data directory or one Raft group; exit status 5 if anything is damaged
     Check(CheckArgs),
-    /// Repair what can be repaired without a cluster
+    /// Repair a data directory offline
     Repair(RepairArgs),
 }
 
@@ -35,31 +35,31 @@ pub enum LogCommand {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The file may be a segment (.seg), a state log (a.log, b.log), identity, formation, a snapshot, producers, a .seg.digest, a .seg.damaged, or \
-something in quarantine/. Its name says which; a segment or a state log is also known by its first bytes.
+a file in quarantine/. The type follows from the name; segments and state logs are also recognized by their first bytes.
 
-A segment is shown batch by batch, every checksum checked. Behind damage it goes on at the next batch that is good and could \
-follow on. The end of an active segment may be torn after a crash, and zeros may be written ahead of it: both are normal, and \
-`imprint log check` says whether they are, since that is in the state log.
+A segment is shown batch by batch, with every checksum verified. After damage, the listing resumes at the next valid batch that fits \
+the sequence. The active segment may end in a torn write after a crash, or in preallocated zeros. `imprint log check` uses the state \
+log to tell these from damage.
 
--o json writes one object a line for segments and state logs; each has a field `type`.
+For segments and state logs, `-o json` writes one object per line, each with a `type` field.
 
   imprint log inspect groups/00000000000000000003/*.seg
   imprint log inspect FILE --from-offset 5000 --limit 1 --frames
   imprint log inspect state/a.log -o json | grep '\"group\":3,'")]
 pub struct InspectArgs {
-    /// Files, one after the other
+    /// Files to show, in order
     #[arg(required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
     /// Show each message of a batch, with the beginning of its payload
     #[arg(long)]
     pub frames: bool,
-    /// Show whole payloads; means --frames
+    /// Show whole payloads; implies --frames
     #[arg(long)]
     pub payload: bool,
     /// Begin at the batch that holds this offset (segments)
     #[arg(long, value_name = "N", conflicts_with = "at_byte")]
     pub from_offset: Option<u64>,
-    /// Begin at this byte, such as 4096 or 1MiB, or what follows it
+    /// Begin at or after this byte position, such as 4096 or 1MiB
     #[arg(long, value_name = "N", value_parser = units::bytes)]
     pub at_byte: Option<u64>,
     /// Stop after this many batches or records
@@ -70,14 +70,14 @@ pub struct InspectArgs {
 /// `imprint log check`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Everything is held against everything: identity, formation, both copies of the state log, the segments of each group (every \
-checksum, offsets and indexes against the control entries, names, the synced mark against the log's end), digests, marks of \
-damage, snapshots, what lies in quarantine/, and what belongs to nothing. Nothing is written.
+Cross-checks identity, formation, both copies of the state log, each Raft group's segments (checksums, offsets and indexes against \
+the control entries, file names, the synced mark against the log end), digests, damage marks, snapshots, quarantine/ and foreign \
+files. Nothing is written.
 
-Verdicts: `ok`; `note`, worth knowing; `mends`, the next start puts it right by itself (a torn tail after a crash, one bad copy \
-of the state log); `damaged`, something that was synced is not there: the table says which bytes and offsets, and what to do.
+Verdicts: `ok`; `note`, for information; `mends`, repaired automatically at the next start (a torn tail after a crash, one bad copy \
+of the state log); `damaged`, synced data is missing or corrupt: the table gives the bytes, the offsets and what to do.
 
-A group's directory on its own (groups/GROUP) is checked against the state log of the directory above it, if there is one.
+A single Raft group's directory (groups/GROUP) is checked against the state log of the enclosing data directory, if there is one.
 
   imprint log check /var/lib/imprint
   imprint log check COPY -o json | jq '.items[] | select(.verdict == \"damaged\")'")]
@@ -85,13 +85,13 @@ pub struct CheckArgs {
     /// A data directory, or groups/GROUP in it
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Headers and names only: no payload is read, so rot in payloads goes unseen
+    /// Check headers and names only; does not detect corrupt payloads
     #[arg(long)]
     pub quick: bool,
-    /// Go on although a running node has the directory; ends of logs may look torn, since they move
+    /// Check even if a running node has locked the directory; logs being written may look torn
     #[arg(long)]
     pub while_running: bool,
-    /// Show also the segments that are as they should be
+    /// Also list intact segments
     #[arg(long, short = 'a')]
     pub all: bool,
 }
@@ -99,19 +99,17 @@ pub struct CheckArgs {
 /// `imprint log repair`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-First checks all of DIR, then does what is safe: one copy of the state log is mended from the other, cuts that were begun are \
-finished, torn tails are cut, digests that can't be read are made again, marks of damage that a full check disproves are \
-removed, a meta store that doesn't open and files that belong to nothing are set aside. Whatever was ever part of a log goes \
-to quarantine/, nothing of it is deleted. A second run finds nothing to do.
+Checks DIR, then makes the safe repairs: restores one copy of the state log from the other, finishes interrupted truncations, \
+truncates torn tails, rebuilds unreadable digests, removes damage marks that a full check disproves, and sets aside foreign files and \
+a metadata store that does not open. Log data is moved to quarantine/, never deleted. A second run changes nothing.
 
-Damage to synced data is best left to a running node, which fetches it from another replica. With --from it is taken from a copy \
-of another replica's data directory instead: a segment is taken only if all of it checks, its entries have the indexes and terms \
-that the state logs of both directories agree on, and it holds whatever is still good here.
+Damage to synced data is best left to a running node, which fetches the data from another replica. --from reads it from a copy of \
+another replica's data directory instead. A segment is accepted only if it is entirely valid, its indexes and terms match the state \
+logs of both directories, and it contains everything that is still intact here.
 
-If no replica has the data any more, --give-up cuts the group's log at its first damaged offset. --dry-run says which offsets \
-that loses; --lose-offsets has to repeat them, and the command asks twice (elsewhere than on a terminal: --yes --yes). Start all \
-other replicas first: what one of them has is fetched. One that is merely stopped meanwhile loses the messages as well, once a \
-replica without them leads.
+If no replica has the data, --give-up truncates the Raft group's log at its first damaged offset. --dry-run shows the offsets that \
+would be lost; repeat them in --lose-offsets and confirm twice (without a terminal: --yes --yes). Start all other replicas first, so \
+that any surviving data is fetched. A replica that is only stopped also loses these messages once a replica without them is leader.
 
   imprint log repair DIR --dry-run
   imprint log repair DIR --from /mnt/copy-of-node-2
@@ -120,19 +118,19 @@ pub struct RepairArgs {
     /// A data directory
     #[arg(value_name = "DIR")]
     pub dir: PathBuf,
-    /// Say what would be done and write nothing
+    /// Show the repairs without writing
     #[arg(long)]
     pub dry_run: bool,
-    /// Copy of another replica's data directory, to fill damage from
+    /// Copy of another replica's data directory to repair from
     #[arg(long, value_name = "OTHER_DIR", conflicts_with = "give_up")]
     pub from: Option<PathBuf>,
-    /// Give up the damaged end of this group's log
+    /// Truncate this Raft group's log at its first damaged offset, losing data
     #[arg(long, value_name = "GROUP")]
     pub give_up: Option<u64>,
-    /// The offsets that are lost by that, A to B-1
+    /// The offsets that --give-up loses, A to B-1
     #[arg(long, value_name = "A..B", requires = "give_up", value_parser = offsets)]
     pub lose_offsets: Option<Range<u64>>,
-    /// Don't ask; giving up asks twice, so it takes two
+    /// Skip a confirmation; --give-up needs this twice
     #[arg(long, short = 'y', action = clap::ArgAction::Count)]
     pub yes: u8,
 }

@@ -39,8 +39,8 @@ impl Directory {
         let lock = match check::lock(&RealDisk, &place) {
             Err(CheckError::Lock(IdentityError::InUse { path, .. })) if while_running => {
                 say(&format!(
-                    "note: a running node has {}: ends of logs and the newest records of the state log may move meanwhile, and \
-                     look torn or behind",
+                    "note: a running node has locked {}: logs that are being written, including the state log, may look \
+                     torn or incomplete",
                     path.display()
                 ));
                 None
@@ -244,7 +244,7 @@ fn range_text(range: Range) -> String {
 fn totals(report: &Report) -> String {
     let count = |verdict| report.of(verdict).count();
     format!(
-        "{} ok, {} to note, {} mended at start, {} damaged\n",
+        "{} ok, {} to note, {} repaired at next start, {} damaged\n",
         count(Verdict::Ok),
         count(Verdict::Note),
         count(Verdict::Mends),

@@ -40,7 +40,7 @@ fn one(global: &GlobalArgs, args: &InspectArgs, path: &Path) -> Result<(), CliEr
     let wrap = |error| file_error(path, error);
     if path.is_dir() {
         return Err(CliError::Usage(format!(
-            "{}: a directory; `imprint log check` looks at those",
+            "{}: is a directory; use `imprint log check`",
             path.display()
         )));
     }
@@ -48,8 +48,7 @@ fn one(global: &GlobalArgs, args: &InspectArgs, path: &Path) -> Result<(), CliEr
     let kind = kind_of(path, file.as_ref()).map_err(wrap)?;
     let Some(kind) = kind else {
         return Err(CliError::Usage(format!(
-            "{}: not a file of a data directory: its name says nothing, and it begins neither like a segment nor like a \
-             state log",
+            "{}: not a file of a data directory: unknown name, and neither a segment nor a state log",
             path.display()
         )));
     };

@@ -160,8 +160,8 @@ fn table(place: &Place, done: &[Done], report: &Report) -> String {
     }
     if is_damaged {
         text.push_str(
-            "A running node fetches from the others what they have. --from DIR takes it from a copy of another node's directory; \
-             --give-up GROUP gives up what nobody has.\n",
+            "A running node repairs itself from the other replicas. --from DIR repairs from a copy of another node's directory; \
+             --give-up GROUP discards data that no replica has.\n",
         );
     }
     text
@@ -191,13 +191,13 @@ fn give_up(
     }
     let count = loss.to_offset - loss.from_offset;
     twice(
-        &format!("Give up {count} messages of group {group}, acknowledged ones among them?"),
-        "A replica that still has them is cut back, too, once one without them leads. Were all others started, and has none of them \
-         these messages?",
+        &format!("Discard {count} messages of Raft group {group}, including acknowledged ones?"),
+        "A replica that still has them is truncated too, once one without them is leader. Have you started all other replicas and \
+         found that none has these messages?",
         args.yes,
     )?;
     repair::give_up(&io(), &dir.place, &loss, said).map_err(refused)?;
-    say("given up; the bytes are in quarantine/");
+    say("log truncated; the removed bytes are in quarantine/");
     let after = dir.check(false)?;
     directory::verdict(&dir.place, &after)
 }
@@ -206,7 +206,7 @@ fn give_up(
 fn twice(first: &str, second: &str, yes: u8) -> Result<(), CliError> {
     if yes < 2 && !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
         return Err(CliError::Usage(format!(
-            "{first} Not on a terminal, so --yes --yes has to say so"
+            "{first} Without a terminal, confirm with --yes --yes"
         )));
     }
     confirm(first, yes >= 1)?;
@@ -239,23 +239,26 @@ fn loss_value(loss: &Loss) -> Value {
 
 fn loss_text(loss: &Loss) -> String {
     let mut text = format!(
-        "group {}: offsets {}..{} would be lost, Raft entries from index {}\n",
+        "Raft group {}: offsets {}..{} would be lost, Raft entries from index {}\n",
         loss.group, loss.from_offset, loss.to_offset, loss.from_index
     );
     if let Some((name, pos)) = loss.cut {
-        text.push_str(&format!("  {} is cut at byte {pos}\n", name.file_name()));
+        text.push_str(&format!(
+            "  {} is truncated at byte {pos}\n",
+            name.file_name()
+        ));
     }
     for name in &loss.segments {
         text.push_str(&format!("  {} goes\n", name.file_name()));
     }
     text.push_str(match loss.group {
         0 => {
-            "This is the cluster's own log. Topics and producers that were made in what is lost are forgotten, but not their data: it \
-             comes back in topics that are made later. So read out what is left, and begin with a new cluster.\n"
+            "This is the controller's log. Topics and producers created in the lost range disappear, but their data would \
+             reappear in topics created later. Copy out the remaining messages and start a new cluster.\n"
         }
         _ => {
-            "Consumer groups that had read further keep their positions and would pass over as much of what is written next: set them \
-             back with `imprint group seek`.\n"
+            "Consumer groups keep their committed offsets, so those beyond the new end would skip new messages: reset them \
+             with `imprint group seek`.\n"
         }
     });
     text

@@ -3,8 +3,7 @@
 use super::super::args::Format;
 use super::super::exit::CliError;
 use super::super::output;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use crate::escape;
 use imprint_raft::offline::{Field, Fields};
 use serde_json::{Map, Value};
 use std::fs::File;
@@ -42,7 +41,7 @@ impl Out {
         if self.json {
             writeln!(self.to, "{}", value())
         } else {
-            writeln!(self.to, "{}", text().trim_end())
+            writeln!(self.to, "{}", escape::lines(text().trim_end()))
         }
     }
 
@@ -50,7 +49,7 @@ impl Out {
     pub fn heading(&mut self, text: impl FnOnce() -> String) -> io::Result<()> {
         match self.json {
             true => Ok(()),
-            false => writeln!(self.to, "{}", text().trim_end()),
+            false => writeln!(self.to, "{}", escape::lines(text().trim_end())),
         }
     }
 
@@ -95,7 +94,7 @@ fn field_value(field: &Field) -> Value {
 pub fn inline(fields: &Fields) -> String {
     let words = fields.iter();
     words
-        .map(|(name, field)| format!("{name} {field}"))
+        .map(|(name, field)| escape::line(&format!("{name} {field}")))
         .collect::<Vec<_>>()
         .join(", ")
 }
@@ -104,7 +103,7 @@ pub fn inline(fields: &Fields) -> String {
 pub fn lines(fields: &Fields) -> String {
     let mut text = String::new();
     for (name, field) in fields {
-        text.push_str(&format!("{name:18} {field}\n"));
+        text.push_str(&format!("{name:18} {}\n", escape::line(&field.to_string())));
         if let Field::Many(all) = field {
             for one in all {
                 text.push_str(&format!("  {}\n", inline(one)));
@@ -112,14 +111,6 @@ pub fn lines(fields: &Fields) -> String {
         }
     }
     text
-}
-
-/// Text as it is; other bytes under the name with `_base64` behind it.
-pub fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => fields.insert(name.to_owned(), text.into()),
-        Err(_) => fields.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
-    };
 }
 
 /// Bytes on one line, cut short unless `whole`.

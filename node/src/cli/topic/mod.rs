@@ -4,51 +4,78 @@ mod describe;
 mod options;
 mod trim;
 
-use super::args::{TopicArgs, TopicCommand};
+use super::args::{CreateArgs, DeleteArgs, TopicArgs, TopicCommand};
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, Table};
-use imprint_client::{NewTopic, v1};
+use imprint_client::{ClientError, Code, NewTopic, v1};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Runs a topic command.
 pub async fn run(context: &Context, args: TopicArgs) -> Result<(), CliError> {
     match args.command {
-        TopicCommand::Create {
-            name,
-            partitions,
-            replication,
-            set,
-        } => {
-            let new = NewTopic {
-                name,
-                partitions,
-                replication,
-                settings: set.into_iter().collect(),
-            };
-            create(context, new).await
-        }
+        TopicCommand::Create(args) => create(context, &args).await,
         TopicCommand::List => list(context).await,
         TopicCommand::Describe { name } => describe::run(context, &name).await,
         TopicCommand::Alter { name, set, unset } => alter(context, &name, set, unset).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Options => options::run(context),
-        TopicCommand::Delete { names, yes } => delete(context, &names, yes).await,
+        TopicCommand::Delete(args) => delete(context, &args).await,
     }
 }
 
-async fn create(context: &Context, new: NewTopic) -> Result<(), CliError> {
-    let topic = context.admin().create_topic(new).await?;
-    output::document(context.format, &topic_value(&topic), || {
-        format!(
-            "created topic {} with {} partition(s), replication {}\n",
-            topic.name,
-            topic.partitions.len(),
-            topic.replication
-        )
-    })
+async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
+    let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
+    for name in &args.names {
+        match create_one(context, args, name).await {
+            Ok((topic, created)) => {
+                let mut value = topic_value(&topic);
+                value["created"] = created.into();
+                values.push(value);
+                let outcome = match created {
+                    true => format!("created topic {name}"),
+                    false => format!("topic {name} already exists"),
+                };
+                let (partitions, replication) = (topic.partitions.len(), topic.replication);
+                text.push_str(&format!(
+                    "{outcome} with {partitions} partition(s), replication {replication}\n"
+                ));
+            }
+            Err(error) if args.names.len() == 1 => return Err(error.into()),
+            Err(error) => {
+                values.push(json!({ "name": name, "created": false, "error": error.to_string() }));
+                failures.push((format!("topic {name}"), error.into()));
+            }
+        }
+    }
+    let value = match values.len() {
+        1 => values.remove(0),
+        _ => Value::Array(values),
+    };
+    output::document(context.format, &value, || text)?;
+    several(args.names.len(), failures, context.no_color)
+}
+
+/// The topic, and whether this call created it.
+async fn create_one(
+    context: &Context,
+    args: &CreateArgs,
+    name: &str,
+) -> Result<(v1::Topic, bool), ClientError> {
+    let new = NewTopic {
+        name: name.to_owned(),
+        partitions: args.partitions,
+        replication: args.replication,
+        settings: args.set.iter().cloned().collect(),
+    };
+    match context.admin().create_topic(new).await {
+        Err(error) if args.if_not_exists && error.code() == Code::AlreadyExists => {
+            Ok((context.admin().get_topic(name).await?, false))
+        }
+        created => Ok((created?, true)),
+    }
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
@@ -84,26 +111,28 @@ async fn alter(
     })
 }
 
-async fn delete(context: &Context, names: &[String], yes: bool) -> Result<(), CliError> {
-    let question = format!("Delete {} and everything in it?", names.join(", "));
-    confirm(&question, yes)?;
-    let (mut results, mut failures) = (Vec::new(), Vec::new());
-    for name in names {
-        let error = context.admin().delete_topic(name).await.err();
-        let message = error.as_ref().map(ToString::to_string);
-        results.push(json!({ "name": name, "deleted": error.is_none(), "error": message }));
-        failures.extend(error.map(|error| (name, CliError::from(error))));
+async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
+    let question = format!(
+        "Delete topic(s) {}, including all messages?",
+        args.names.join(", ")
+    );
+    confirm(&question, args.yes)?;
+    let (mut values, mut text, mut failures) = (Vec::new(), String::new(), Vec::new());
+    for name in &args.names {
+        let result = context.admin().delete_topic(name).await;
+        let mut value = json!({ "name": name, "deleted": result.is_ok(), "error": null });
+        match result {
+            Ok(()) => text.push_str(&format!("deleted topic {name}\n")),
+            Err(error) if args.if_exists && error.code() == Code::NotFound => {}
+            Err(error) => {
+                value["error"] = error.to_string().into();
+                failures.push((format!("topic {name}"), error.into()));
+            }
+        }
+        values.push(value);
     }
-    output::document(context.format, &Value::Array(results), || {
-        let failed = |name: &String| failures.iter().any(|(failed, _)| *failed == name);
-        let deleted = names.iter().filter(|name| !failed(name));
-        deleted
-            .map(|name| format!("deleted topic {name}\n"))
-            .collect()
-    })?;
-    let failures = failures.into_iter();
-    let failures = failures.map(|(name, error)| (format!("topic {name}"), error));
-    several(names.len(), failures.collect(), context.no_color)
+    output::document(context.format, &Value::Array(values), || text)?;
+    several(args.names.len(), failures, context.no_color)
 }
 
 fn topic_value(topic: &v1::Topic) -> Value {

@@ -1,4 +1,4 @@
-//! `imprint topic trim`: the oldest messages go, for good.
+//! `imprint topic trim`: permanently deletes the oldest messages.
 
 use crate::cli::args::TrimArgs;
 use crate::cli::confirm::confirm;
@@ -11,9 +11,12 @@ use serde_json::{Value, json};
 
 /// Trims, or says what would go.
 pub(super) async fn run(context: &Context, args: TrimArgs) -> Result<(), CliError> {
+    args.before
+        .at
+        .warn_if_future("--before", "every message is selected for deletion");
     let trim = TrimTopic {
         topic: args.name,
-        partitions: args.partitions.numbers,
+        partitions: args.partitions.numbers(),
         before: args.before.position(now_micros()),
         dry_run: args.dry_run,
     };
@@ -63,7 +66,7 @@ fn table(partitions: &[v1::TrimmedPartition], dry_run: bool) -> String {
     if partitions.iter().all(|one| !one.reason.is_empty()) {
         return String::new();
     }
-    let gone = if dry_run { "WOULD GO" } else { "GONE" };
+    let gone = if dry_run { "TO DELETE" } else { "DELETED" };
     let mut table = Table::new(&["PARTITION", gone, "START", "END"]);
     for one in partitions.iter().filter(|one| one.reason.is_empty()) {
         table.row([

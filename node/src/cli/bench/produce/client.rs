@@ -5,7 +5,7 @@
 //! under way nothing is handed over before its answer.
 
 use super::load::{Load, Measured, Window};
-use crate::cli::args::BenchProduceArgs;
+use crate::cli::bench::args::BenchProduceArgs;
 use crate::cli::exit::CliError;
 use imprint_client::{Delivery, NewMessage, ProducerOptions};
 use std::collections::VecDeque;

@@ -1,7 +1,7 @@
 //! What both loads have in common: their messages, the window in which answers count, and what they measured.
 
 use super::super::{Latencies, processor_time};
-use crate::cli::args::BenchProduceArgs;
+use crate::cli::bench::args::BenchProduceArgs;
 use crate::cli::exit::CliError;
 use imprint_client::v1::GetLimitsResponse;
 use imprint_client::{
@@ -184,7 +184,7 @@ impl Load {
 fn noise(size: usize) -> Result<Vec<u8>, CliError> {
     if size > NOISE_BYTES << 4 {
         return Err(CliError::Usage(
-            "--size is larger than any batch may be".to_owned(),
+            "--size exceeds the maximum batch size".to_owned(),
         ));
     }
     let length = NOISE_BYTES + size;

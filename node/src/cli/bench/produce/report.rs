@@ -2,7 +2,7 @@
 
 use super::super::{latency_line, lines, percent, round};
 use super::Measured;
-use crate::cli::args::BenchProduceArgs;
+use crate::cli::bench::args::BenchProduceArgs;
 use crate::cli::output::say;
 use serde_json::{Map, Value, json};
 use std::time::Duration;
@@ -125,7 +125,7 @@ pub fn described(value: &Value) -> String {
     let mut pairs = vec![(
         "conditions",
         format!(
-            "closed loop, {} producer(s) with {} x {} messages of {} B under way each, {} partition(s), \
+            "closed loop, {} producer(s) with {} x {} messages of {} B in flight each, {} partition(s), \
              {} s after {} s warm-up, {} round(s)",
             conditions["producers"],
             conditions["in_flight_per_producer"],
@@ -180,7 +180,7 @@ fn described_load(value: &Value) -> Vec<(&'static str, String)> {
                 value["megabytes_per_second"]
             ),
         ),
-        ("latency of a batch", latency_line(&value["latency_us"])),
+        ("batch latency", latency_line(&value["latency_us"])),
         ("failed batches", value["failed_batches"].to_string()),
         ("processor", processor(value)),
     ]
@@ -188,7 +188,7 @@ fn described_load(value: &Value) -> Vec<(&'static str, String)> {
 
 fn processor(value: &Value) -> String {
     match value["load_processor_percent"].as_f64() {
-        Some(percent) => format!("{percent} % of one core for the load"),
-        None => "processor time not known here".to_owned(),
+        Some(percent) => format!("{percent} % of one core for the load generator"),
+        None => "CPU time unknown".to_owned(),
     }
 }

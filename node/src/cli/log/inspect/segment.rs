@@ -3,8 +3,9 @@
 use super::super::super::exit::CliError;
 use super::super::super::time::format_micros;
 use super::super::args::InspectArgs;
-use super::super::show::{Out, preview, put_bytes};
+use super::super::show::{Out, preview};
 use super::Subject;
+use crate::cli::json::put_bytes;
 use imprint_proto::batch::{FrameView, StampedBatch};
 use imprint_raft::journal::SegmentName;
 use imprint_raft::offline::FileKind;
@@ -88,7 +89,7 @@ fn heading(
             name.base_offset, name.first_index, name.term
         ),
         (None, Some(at)) => {
-            format!("{path}: what was cut off a segment at its byte {at}; {file_bytes} bytes")
+            format!("{path}: truncated tail of a segment, from byte {at}; {file_bytes} bytes")
         }
         (None, None) => {
             format!("{path}: a segment, by its first bytes; {file_bytes} bytes")
@@ -150,7 +151,7 @@ fn piece_line(
             || json!({ "type": "zeros", "position": from, "to": to }),
             || {
                 format!(
-                    "{from:<12}  zeros to the end: {} bytes written ahead",
+                    "{from:<12}  zeros to the end: {} bytes preallocated",
                     to - from
                 )
             },

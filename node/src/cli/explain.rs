@@ -1,0 +1,117 @@
+//! `imprint explain`: the error reference, without a server.
+
+use super::args::Format;
+use super::exit::{CliError, reason_hint, status_of};
+use super::output::{self, Table};
+use crate::failure::Reason;
+use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, UNREACHABLE};
+use serde_json::{Value, json};
+
+/// Reasons that the client reports itself, with whether a retry is safe.
+const CLIENT_REASONS: [(&str, Code, bool, &str); 4] = [
+    (
+        UNREACHABLE,
+        Code::Unavailable,
+        true,
+        "No connection to a server could be established.",
+    ),
+    (
+        CONNECTION_LOST,
+        Code::Unavailable,
+        false,
+        "The connection broke with a request in flight; a write may have taken effect.",
+    ),
+    (
+        NO_ANSWER,
+        Code::DeadlineExceeded,
+        false,
+        "The request timed out; a write may have taken effect.",
+    ),
+    (
+        "PRODUCER_ENDED",
+        Code::FailedPrecondition,
+        false,
+        "The producer stopped after an earlier message failed; create a new one.",
+    ),
+];
+
+struct Entry {
+    name: &'static str,
+    code: Code,
+    safe_to_retry: bool,
+    meaning: String,
+}
+
+/// Explains one reason, which may have several cases, or lists them all.
+pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
+    let wanted = reason.map(|name| name.trim().to_ascii_uppercase().replace(['-', ' '], "_"));
+    let found: Vec<Entry> = entries()
+        .filter(|entry| wanted.as_ref().is_none_or(|name| name == entry.name))
+        .collect();
+    if let (Some(reason), []) = (reason, &found[..]) {
+        return Err(CliError::Usage(format!(
+            "unknown reason {reason:?}; `imprint explain` lists all reasons"
+        )));
+    }
+    output::document(format, &found.iter().map(Entry::value).collect(), || {
+        if reason.is_some() {
+            return found.iter().map(Entry::text).collect::<Vec<_>>().join("\n");
+        }
+        let mut table = Table::new(&["REASON", "MEANING"]);
+        for entry in &found {
+            table.row([entry.name.to_owned(), entry.meaning.clone()]);
+        }
+        table.render()
+    })
+}
+
+fn entries() -> impl Iterator<Item = Entry> {
+    let server = Reason::ALL.iter().map(|reason| Entry {
+        name: reason.name(),
+        code: reason.code(),
+        safe_to_retry: reason.is_safe_to_retry(),
+        meaning: reason.meaning(),
+    });
+    server.chain(
+        CLIENT_REASONS.map(|(name, code, safe_to_retry, meaning)| Entry {
+            name,
+            code,
+            safe_to_retry,
+            meaning: meaning.to_owned(),
+        }),
+    )
+}
+
+impl Entry {
+    fn value(&self) -> Value {
+        json!({
+            "reason": self.name,
+            "code": format!("{:?}", self.code),
+            "exit_status": status_of(self.code) as u8,
+            "safe_to_retry": self.safe_to_retry,
+            "meaning": self.meaning,
+            "hint": reason_hint(self.name, "the server address"),
+        })
+    }
+
+    fn text(&self) -> String {
+        let Entry {
+            name,
+            code,
+            meaning,
+            ..
+        } = self;
+        let status = status_of(*code) as u8;
+        let retry = match self.safe_to_retry {
+            true => "safe; the request had no effect",
+            false => "only after checking the cause and the outcome",
+        };
+        let mut text = format!(
+            "{name}: {meaning}\n  gRPC code    {code:?}\n  exit status  {status}\n  retry        {retry}\n"
+        );
+        if let Some(hint) = reason_hint(name, "the server address") {
+            text.push_str(&format!("  hint         {hint}\n"));
+        }
+        text
+    }
+}

@@ -1,0 +1,104 @@
+//! What a line of `produce` input stands for: a payload, a key and a payload, or a JSON message.
+//!
+//! Plain payloads are never altered. In the other two formats, a byte order mark and blank lines are skipped.
+
+use super::args::{InputFormat, ProduceArgs};
+use super::exit::CliError;
+use super::json::JsonMessage;
+use super::output::say;
+
+/// JSON takes up to six characters per payload byte, and more for the field names of short headers.
+const JSON_EXPANSION: usize = 16;
+
+/// One decoded line.
+pub enum Line<'a> {
+    Blank,
+    Plain {
+        key: Option<&'a [u8]>,
+        payload: &'a [u8],
+    },
+    Json(JsonMessage),
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Syntax<'a> {
+    Payload,
+    Keyed(&'a [u8]),
+    Json,
+}
+
+/// Decodes lines, counting them for error messages.
+pub struct Decoder<'a> {
+    syntax: Syntax<'a>,
+    splits_at_newline: bool,
+    number: u64,
+}
+
+impl<'a> Decoder<'a> {
+    pub fn new(args: &'a ProduceArgs) -> Result<Self, CliError> {
+        let usage = |text: &str| Err(CliError::Usage(text.to_owned()));
+        let syntax = match (args.input, &args.key_delimiter) {
+            (InputFormat::Lines, None) => Syntax::Payload,
+            (InputFormat::Json, None) => Syntax::Json,
+            (InputFormat::Json, Some(_)) => {
+                return usage("--key-delimiter cannot be used with --input json");
+            }
+            (_, Some(delimiter)) if delimiter.0.is_empty() => {
+                return usage("--key-delimiter is empty");
+            }
+            (_, Some(delimiter)) => Syntax::Keyed(&delimiter.0),
+        };
+        Ok(Self {
+            syntax,
+            splits_at_newline: args.delimiter.0.ends_with(b"\n"),
+            number: 0,
+        })
+    }
+
+    /// The longest line that can still hold a valid message.
+    pub fn max_line_bytes(&self, max_batch_bytes: usize) -> usize {
+        match self.syntax {
+            Syntax::Json => max_batch_bytes.saturating_mul(JSON_EXPANSION),
+            _ => max_batch_bytes,
+        }
+    }
+
+    pub fn decode<'l>(&mut self, line: &'l [u8]) -> Result<Line<'l>, CliError> {
+        self.number += 1;
+        let invalid = |problem: &str| CliError::Usage(format!("line {}: {problem}", self.number));
+        let mut text = line;
+        if self.number == 1 {
+            text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+            if self.splits_at_newline && matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+                let problem =
+                    "the input looks like UTF-16; convert it with `iconv -f UTF-16 -t UTF-8`";
+                match self.syntax {
+                    Syntax::Payload => say(&format!("warning: {problem}")),
+                    _ => return Err(invalid(problem)),
+                }
+            }
+        }
+        let is_blank = || text.trim_ascii().is_empty();
+        match self.syntax {
+            Syntax::Payload => Ok(Line::Plain {
+                key: None,
+                payload: line,
+            }),
+            Syntax::Json if is_blank() => Ok(Line::Blank),
+            Syntax::Json => JsonMessage::parse(text)
+                .map(Line::Json)
+                .map_err(|problem| invalid(&problem)),
+            Syntax::Keyed(delimiter) => match memchr::memmem::find(text, delimiter) {
+                Some(at) => Ok(Line::Plain {
+                    key: (at > 0).then(|| &text[..at]),
+                    payload: &text[at + delimiter.len()..],
+                }),
+                None if is_blank() => Ok(Line::Blank),
+                None => Err(invalid(&format!(
+                    "no key delimiter \"{}\"; start the line with it for a message without a key",
+                    delimiter.escape_ascii()
+                ))),
+            },
+        }
+    }
+}

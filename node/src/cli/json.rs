@@ -1,0 +1,267 @@
+//! The JSON form of a message, written by `consume -o json` and read by `produce --input json`.
+//!
+//! Bytes are a string under `NAME` if they are UTF-8, and under `NAME_base64` otherwise. A header's `value` holds its stored bytes
+//! whatever its kind. Numbers and booleans also have `value_text`, a string because JSON tools round large integers.
+
+use super::time::format_micros;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};
+use imprint_proto::batch::{HeaderKind, UserHeaderView};
+use serde_json::{Map, Value, json};
+
+/// A stored message as a JSON object.
+pub fn record_value(topic: &str, partition: u32, record: &Record<'_>) -> Value {
+    let mut value = json!({
+        "topic": topic,
+        "partition": partition,
+        "offset": record.offset,
+        "timestamp_us": record.timestamp_us,
+        "time": format_micros(record.timestamp_us),
+        "origin_timestamp_us": record.origin_timestamp_us,
+        "id": format!("{:032x}", record.id()),
+    });
+    let Value::Object(fields) = &mut value else {
+        return value;
+    };
+    if let Some(key) = record.key() {
+        put_bytes(fields, "key", key);
+    }
+    let headers: Vec<Value> = record.typed_headers().map(header_value).collect();
+    if !headers.is_empty() {
+        fields.insert("headers".to_owned(), Value::Array(headers));
+    }
+    put_bytes(fields, "payload", record.payload());
+    value
+}
+
+fn header_value(header: UserHeaderView<'_>) -> Value {
+    let kind = |kind: HeaderKind| kind.name().map_or(Value::from(kind.0), Value::from);
+    let mut fields = Map::new();
+    put_bytes(&mut fields, "key", header.key);
+    put_bytes(&mut fields, "value", header.value);
+    if header.key_kind != HeaderKind::STRING {
+        fields.insert("key_kind".to_owned(), kind(header.key_kind));
+    }
+    fields.insert("value_kind".to_owned(), kind(header.value_kind));
+    if let Some(text) = scalar_text(header.value_kind, header.value) {
+        fields.insert("value_text".to_owned(), text.into());
+    }
+    Value::Object(fields)
+}
+
+/// A message parsed from one line.
+#[derive(Debug)]
+pub struct JsonMessage {
+    pub key: Option<Vec<u8>>,
+    pub payload: Vec<u8>,
+    headers: Vec<Header>,
+}
+
+impl JsonMessage {
+    /// Reads key, headers and payload. Other fields describe where the message was stored, and are ignored.
+    pub fn parse(line: &[u8]) -> Result<JsonMessage, String> {
+        let fields: Value = serde_json::from_slice(line).map_err(|error| {
+            format!(
+                "invalid JSON at column {}; expected one object per line, in UTF-8",
+                error.column()
+            )
+        })?;
+        let payload = get_bytes(&fields, "payload")?
+            .ok_or("expected an object with \"payload\" or \"payload_base64\"")?;
+        let mut headers: Vec<Header> = match &fields["headers"] {
+            Value::Null => Vec::new(),
+            Value::Array(headers) => headers
+                .iter()
+                .map(Header::parse)
+                .collect::<Result<_, _>>()?,
+            _ => {
+                return Err(
+                    "\"headers\" must be an array of objects with \"key\" and \"value\"".to_owned(),
+                );
+            }
+        };
+        // `consume` lists the key among the headers too, and the producer adds that header itself.
+        let key_header = headers
+            .iter()
+            .position(|header| header.key == KEY_HEADER.as_bytes());
+        let key_header = key_header.map(|at| headers.remove(at).value);
+        let key = get_bytes(&fields, "key")?.or(key_header);
+        Ok(JsonMessage {
+            key: key.filter(|key| !key.is_empty()),
+            payload,
+            headers,
+        })
+    }
+
+    /// The headers other than the key.
+    pub fn headers(&self) -> impl Iterator<Item = UserHeader<'_>> {
+        self.headers.iter().map(|header| UserHeader {
+            key: HeaderValue::decode(header.key_kind, &header.key),
+            value: HeaderValue::decode(header.value_kind, &header.value),
+        })
+    }
+}
+
+#[derive(Debug)]
+struct Header {
+    key_kind: HeaderKind,
+    key: Vec<u8>,
+    value_kind: HeaderKind,
+    value: Vec<u8>,
+}
+
+impl Header {
+    fn parse(fields: &Value) -> Result<Header, String> {
+        let key = get_bytes(fields, "key")?.ok_or("a header has no \"key\"")?;
+        let kind = get_kind(fields, "value")?;
+        let value = match (get_bytes(fields, "value")?, get_text(fields, "value_text")?) {
+            (Some(bytes), text) if scalar_text(kind, &bytes).as_deref() == text => bytes,
+            // Hand-written or edited: "1234" must not be taken for the four bytes of a uint32.
+            (Some(_), _) => {
+                return Err(format!(
+                    "a {kind} header's \"value\" does not match its \"value_text\"; give numbers and booleans as \"value_text\" only"
+                ));
+            }
+            (None, Some(text)) => scalar_bytes(kind, text)
+                .ok_or_else(|| format!("\"value_text\" {text:.64} does not fit kind {kind}"))?,
+            (None, None) => return Err("a header has no \"value\"".to_owned()),
+        };
+        Ok(Header {
+            key_kind: get_kind(fields, "key")?,
+            key,
+            value_kind: kind,
+            value,
+        })
+    }
+}
+
+macro_rules! scalars {
+    ($($kind:ident: $type:ty),*) => {
+        /// A stored number or boolean as text.
+        fn scalar_text(kind: HeaderKind, bytes: &[u8]) -> Option<String> {
+            match (kind, bytes) {
+                (HeaderKind::BOOL, [byte @ (0 | 1)]) => Some((*byte == 1).to_string()),
+                $((HeaderKind::$kind, _) => Some(<$type>::from_le_bytes(bytes.try_into().ok()?).to_string()),)*
+                _ => None,
+            }
+        }
+
+        /// The inverse of [`scalar_text`].
+        fn scalar_bytes(kind: HeaderKind, text: &str) -> Option<Vec<u8>> {
+            match kind {
+                HeaderKind::BOOL => Some(vec![text.parse::<bool>().ok()?.into()]),
+                $(HeaderKind::$kind => Some(text.parse::<$type>().ok()?.to_le_bytes().to_vec()),)*
+                _ => None,
+            }
+        }
+    };
+}
+
+scalars! {
+    INT8: i8, INT16: i16, INT32: i32, INT64: i64, INT128: i128,
+    UINT8: u8, UINT16: u16, UINT32: u32, UINT64: u64, UINT128: u128,
+    FLOAT32: f32, FLOAT64: f64
+}
+
+/// `NAME_kind`, by name or number. The default is string, or raw for a value in base64.
+fn get_kind(fields: &Value, name: &str) -> Result<HeaderKind, String> {
+    let kinds = || (1..=u8::MAX).map(HeaderKind);
+    let kind = match &fields[format!("{name}_kind")] {
+        Value::Null if name == "value" && fields[name].is_null() => Some(HeaderKind::RAW),
+        Value::Null => Some(HeaderKind::STRING),
+        Value::String(given) => kinds().find(|kind| kind.name() == Some(given.as_str())),
+        given => kinds().find(|kind| *given == kind.0),
+    };
+    kind.ok_or_else(|| {
+        let names: Vec<_> = kinds().filter_map(HeaderKind::name).collect();
+        format!("\"{name}_kind\" must be one of {}", names.join(", "))
+    })
+}
+
+fn get_text<'a>(fields: &'a Value, name: &str) -> Result<Option<&'a str>, String> {
+    match &fields[name] {
+        Value::Null => Ok(None),
+        Value::String(text) => Ok(Some(text)),
+        _ => Err(format!("{name:?} must be a string")),
+    }
+}
+
+fn get_bytes(fields: &Value, name: &str) -> Result<Option<Vec<u8>>, String> {
+    let encoded = format!("{name}_base64");
+    match (get_text(fields, name)?, get_text(fields, &encoded)?) {
+        (text, None) => Ok(text.map(Vec::from)),
+        (None, Some(text)) => STANDARD
+            .decode(text)
+            .map(Some)
+            .map_err(|error| format!("{encoded:?}: {error}")),
+        (Some(_), Some(_)) => Err(format!("both {name:?} and {encoded:?} are given")),
+    }
+}
+
+/// Inserts UTF-8 as text under `name`, and other bytes under `name_base64`.
+pub fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => fields.insert(name.to_owned(), text.into()),
+        Err(_) => fields.insert(format!("{name}_base64"), STANDARD.encode(bytes).into()),
+    };
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_that_are_no_text_are_encoded() {
+        let mut fields = Map::new();
+        put_bytes(&mut fields, "payload", b"ok");
+        put_bytes(&mut fields, "key", &[0xff, 0xfe]);
+        let expected = json!({ "payload": "ok", "key_base64": "//4=" });
+        assert_eq!(Value::Object(fields), expected);
+    }
+
+    #[test]
+    fn headers_of_every_kind_round_trip() {
+        for kind in (1..=17).map(HeaderKind) {
+            for byte in [0, 1, b'7', 0xff] {
+                let bytes = vec![byte; kind.fixed_len().unwrap_or(3) as usize];
+                let view = UserHeaderView {
+                    key_kind: kind,
+                    key: &bytes,
+                    value_kind: kind,
+                    value: &bytes,
+                };
+                let read = Header::parse(&header_value(view)).unwrap();
+                assert_eq!((read.key_kind, read.value_kind), (kind, kind));
+                assert_eq!((&read.key, &read.value), (&bytes, &bytes));
+            }
+        }
+    }
+
+    #[test]
+    fn bad_input_names_the_field() {
+        let with = |header: Value| json!({ "payload": "", "headers": [header] });
+        for (line, expected) in [
+            (json!([1]), "expected an object"),
+            (json!({ "value": "a" }), "\"payload\" or"),
+            (json!({ "payload": {} }), "\"payload\" must be a string"),
+            (json!({ "payload_base64": "!" }), "\"payload_base64\": "),
+            (json!({ "payload": "", "payload_base64": "" }), "both"),
+            (
+                with(json!({ "key": "n", "value_kind": "uint32", "value": "1234" })),
+                "does not match",
+            ),
+            (
+                with(json!({ "key": "n", "value_kind": "uint8", "value_text": "256" })),
+                "256 does not fit kind uint8",
+            ),
+            (
+                with(json!({ "key": "n", "value_kind": "int" })),
+                "one of raw, string",
+            ),
+        ] {
+            let error = JsonMessage::parse(line.to_string().as_bytes()).unwrap_err();
+            assert!(error.contains(expected), "{line}: {error}");
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Generates `docs/cli.md` from the argument definitions, and tests that the page is current.
+
+use super::args::Cli;
+use clap::{Arg, Command, CommandFactory};
+
+fn page() -> String {
+    let mut root = Cli::command().disable_help_subcommand(true);
+    root.build();
+    let mut page = String::from(
+        "# Command line\n\n\
+         Generated from the `--help` texts by `UPDATE_DOCS=1 cargo test -p imprint-node --lib reference_page`. Data goes to stdout and \
+         diagnostics to stderr. [Configuration](configuration.md#sizes-and-durations) gives the syntax of sizes and durations.\n",
+    );
+    section(&mut page, &mut root, "imprint");
+    page
+}
+
+fn section(page: &mut String, command: &mut Command, path: &str) {
+    let depth = path.split(' ').count();
+    let heading = if depth > 2 { "###" } else { "##" };
+    let usage = command.render_usage().to_string().replace("Usage: ", "");
+    let about = command
+        .get_about()
+        .expect("every command has a description");
+    page.push_str(&format!(
+        "\n{heading} {path}\n\n{about}.\n\n```text\n{usage}\n```\n"
+    ));
+    let commands = command.get_subcommands().map(|sub| {
+        let (name, about) = (sub.get_name(), sub.get_about().unwrap_or_default());
+        format!(
+            "| [`{name}`](#{}-{name}) | {about} |\n",
+            path.replace(' ', "-")
+        )
+    });
+    table(page, "command", commands.collect());
+    let arguments = command
+        .get_arguments()
+        .filter(|arg| !matches!(arg.get_id().as_str(), "help" | "version"))
+        .filter(|arg| !arg.is_hide_set() && (depth == 1 || !arg.is_global_set()));
+    table(page, "argument", arguments.map(row).collect());
+    let notes = command.get_after_help().unwrap_or_default().to_string();
+    for paragraph in notes.split_terminator("\n\n") {
+        page.push_str(&match paragraph.strip_prefix("  ") {
+            Some(examples) => format!("\n```sh\n{}\n```\n", examples.replace("\n  ", "\n")),
+            None => format!("\n{}\n", markdown(paragraph)),
+        });
+    }
+    for sub in command.get_subcommands_mut() {
+        let path = format!("{path} {}", sub.get_name());
+        section(page, sub, &path);
+    }
+}
+
+fn table(page: &mut String, heading: &str, rows: String) {
+    if !rows.is_empty() {
+        page.push_str(&format!("\n| {heading} | description |\n|---|---|\n{rows}"));
+    }
+}
+
+fn row(arg: &Arg) -> String {
+    let help = arg.get_help().expect("every argument has a description");
+    let mut help = markdown(&help.to_string());
+    if arg.get_action().takes_values() {
+        let values = arg.get_possible_values();
+        let values: Vec<_> = values.iter().map(|value| value.get_name()).collect();
+        if !values.is_empty() {
+            help.push_str(&format!(" [values: {}]", values.join(", ")));
+        }
+        if let [default] = arg.get_default_values()
+            && !arg.is_hide_default_value_set()
+        {
+            help.push_str(&format!(" [default: `{}`]", default.display()));
+        }
+    }
+    if let Some(name) = arg.get_env() {
+        help.push_str(&format!(" [env: {}]", name.display()));
+    }
+    let short = arg.get_short().map(|short| format!("`-{short}`, "));
+    format!(
+        "| {}`{arg}` | {} |\n",
+        short.unwrap_or_default(),
+        help.replace('|', r"\|")
+    )
+}
+
+/// Markdown would show two backslashes as one.
+fn markdown(text: &str) -> String {
+    text.replace(r"\\", r"\\\\")
+}
+
+/// With UPDATE_DOCS set, the page is written instead of compared.
+#[test]
+fn the_reference_page_is_current() {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/cli.md");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        std::fs::write(path, page()).expect("written");
+    }
+    let current = std::fs::read_to_string(path).expect("docs/cli.md");
+    assert!(current == page(), "run the tests once with UPDATE_DOCS=1");
+}

@@ -11,6 +11,8 @@ pub mod envelopes;
 pub mod journal;
 pub mod meta;
 pub mod offline;
+#[doc(hidden)]
+pub mod planted;
 pub mod rpc;
 pub mod seams;
 pub mod statelog;

@@ -371,6 +371,7 @@ impl Group {
         let before = slot.committed.as_ref();
         if let Some(before) = before.filter(|before| before.next_offset > offset.next_offset)
             && by != By::Seeker
+            && !imprint_raft::planted::Bug::CommitGoesBack.is_planted()
         {
             let text = format!(
                 "next_offset: {} is below the committed offset {}; use a seek to rewind",

@@ -291,6 +291,12 @@ impl RunningNode {
         &self.core
     }
 
+    /// The Raft groups of this node, for the simulator's checks.
+    #[doc(hidden)]
+    pub fn raft_groups(&self) -> &Arc<Groups> {
+        &self.groups
+    }
+
     /// Waits until a write through this node would work, or until it can't be.
     pub async fn wait_ready(&self) -> Result<(), Arc<NodeError>> {
         let mut failed = self.failed.clone();

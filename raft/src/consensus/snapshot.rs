@@ -180,7 +180,10 @@ impl Snap {
             last_stamp_us: cut.last_stamp_us,
             settings: cut.settings,
             machine: Bytes::new(),
-            producers: cut.producers,
+            producers: match crate::planted::Bug::SnapshotWithoutProducers.is_planted() {
+                true => Bytes::new(),
+                false => cut.producers,
+            },
         })
     }
 

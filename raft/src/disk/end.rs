@@ -71,6 +71,7 @@ impl End {
             // Nobody listens any more when it took too long.
             let _ = tell.send(());
         }));
+        offload.before_blocking();
         // An offload that never ran it says nothing either.
         let _ = told.recv_timeout(LAST_WORDS_WAIT);
     }

@@ -15,6 +15,9 @@ pub trait Offload: Send + Sync + 'static {
 
     /// Called in a job: waits, so that background reading leaves room for others. Does nothing where jobs run inline.
     fn pause(&self, _time: Duration) {}
+
+    /// Called before a thread blocks until another job has run. A single-threaded offload runs its queued jobs here.
+    fn before_blocking(&self) {}
 }
 
 /// tokio's pool of blocking threads.
@@ -69,5 +72,9 @@ impl<T: Offload + ?Sized> Offload for Arc<T> {
 
     fn pause(&self, time: Duration) {
         (**self).pause(time);
+    }
+
+    fn before_blocking(&self) {
+        (**self).before_blocking();
     }
 }

@@ -161,13 +161,19 @@ impl NameChange {
 
 const SECTOR: usize = 512;
 
+/// As `Vec::resize`, which fills byte by byte in an unoptimised build.
+fn set_len(contents: &mut Vec<u8>, len: usize) {
+    contents.truncate(len);
+    contents.extend_from_slice(&vec![0; len - contents.len()]);
+}
+
 fn apply_change(contents: &mut Vec<u8>, change: &Change) {
     match change {
-        Change::SetLen(len) => contents.resize(*len, 0),
+        Change::SetLen(len) => set_len(contents, *len),
         Change::Write { pos, bytes } => {
             let end = pos + bytes.len();
             if contents.len() < end {
-                contents.resize(end, 0);
+                set_len(contents, end);
             }
             contents[*pos..end].copy_from_slice(bytes);
         }
@@ -305,6 +311,26 @@ impl SimDisk {
     /// A power cut and the machine's return. Files and locks that were open are dead.
     pub fn crash(&self, seed: u64, loss: Loss) {
         self.state.lock().cut_power(loss, &mut Draw(seed));
+    }
+
+    /// The process dies and the machine stays up. Open files and locks are dead; unsynced changes stay visible and unsynced.
+    pub fn kill_process(&self) {
+        let mut state = self.state.lock();
+        state.locks.clear();
+        state.boots += 1;
+    }
+
+    /// Shows `visit` the name and the synced bytes of each durable file in `dir`, in name order, without copying them.
+    /// `visit` must not use the disk.
+    pub fn visit_durable(&self, dir: &Path, mut visit: impl FnMut(&str, &[u8])) {
+        let state = self.state.lock();
+        let from_dir = state.durable_names.range(dir.to_owned()..);
+        for (path, id) in from_dir.take_while(|(path, _)| path.starts_with(dir)) {
+            let name = path.file_name().and_then(|name| name.to_str());
+            if let (Some(name), Some(node)) = (name, state.nodes.get(id)) {
+                visit(name, &node.durable);
+            }
+        }
     }
 
     /// How many changes (creates, writes, cuts, syncs, renames, removals) were asked for so far.

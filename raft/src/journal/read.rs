@@ -461,6 +461,9 @@ fn cut_batch(
     else {
         return Ok(None);
     };
+    if crate::planted::Bug::SkipChecksum.is_planted() {
+        return Ok(StampedBatch::from_contiguous(rest.split_to(len)).ok());
+    }
     let batch = StampedBatch::verify(rest.split_to(len), group).map_err(text)?;
     batch.verify_chain(offset, stamp).map_err(text)?;
     Ok(Some(batch))

@@ -450,6 +450,9 @@ impl Journal {
         let write = || file.write_all_at(&parts, run.pos);
         let (disk, bytes) = (self.io.disk.as_ref(), run.end - run.pos);
         self.io.space.with_room(disk, &self.dir, bytes, write)?;
+        if crate::planted::Bug::AckBeforeSync.is_planted() {
+            return Ok(());
+        }
         file.sync_data()
     }
 

@@ -166,6 +166,7 @@ impl StateLog {
     pub fn append_blocking(self: &Arc<Self>, records: Vec<Record>) -> io::Result<()> {
         let (tell, told) = std::sync::mpsc::channel();
         self.append(records, Box::new(move |result| drop(tell.send(result))));
+        self.io.offload.before_blocking();
         told.recv().unwrap_or_else(|_| Err(failure("stopped")))
     }
 

@@ -28,6 +28,7 @@ use crate::{
 };
 use bytes::{Bytes, BytesMut};
 use imprint_proto::{ids::NodeId, v1};
+use imprint_raft::planted::Bug;
 use prost::Message;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -280,7 +281,7 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<Polled, Failure> {
         let replica = self.node.open_replica(found.group())?;
-        if request.linearizable {
+        if request.linearizable && !Bug::SkipReadIndex.is_planted() {
             self.confirm(found, replica.as_ref(), context).await?;
         }
         let want = self.wanted(request, context);
@@ -439,7 +440,10 @@ impl Fetch {
         let mut read = nothing(offset);
         let mut held = self.read_budget.take_anyway(0);
         loop {
-            let below = *commit.borrow_and_update();
+            let mut below = *commit.borrow_and_update();
+            if Bug::ServeAboveCommit.is_planted() {
+                below = replica.offsets().end;
+            }
             if below > offset && below > read.next_offset {
                 // What was too little is read again, with what came.
                 drop((read, held));

@@ -1,0 +1,49 @@
+//! Bugs that the simulator plants, to show that its checks catch them.
+//!
+//! Only a build with debug assertions can plant one, and no flag or setting of the server does. In a release build
+//! [`Bug::is_planted`] is constant, so the compiler removes the bugs.
+
+/// A deliberate mistake.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Bug {
+    /// An append is reported as synced right after its write.
+    AckBeforeSync,
+    /// A vote is answered while its sync is still in flight.
+    VoteNotSynced,
+    /// A poll reads up to the end of the log.
+    ServeAboveCommit,
+    /// A snapshot leaves out the producer table.
+    SnapshotWithoutProducers,
+    /// A linearizable poll skips the read index.
+    SkipReadIndex,
+    /// Batches are read from disk without verifying their checksums.
+    SkipChecksum,
+    /// A trim removes one message too many.
+    TrimTooFar,
+    /// A consumer group accepts a commit below its committed offset.
+    CommitGoesBack,
+}
+
+#[cfg(debug_assertions)]
+static PLANTED: std::sync::OnceLock<Bug> = std::sync::OnceLock::new();
+
+impl Bug {
+    /// Switches the bug on for this process. False if another is planted, or in a release build.
+    #[must_use]
+    pub fn plant(self) -> bool {
+        #[cfg(debug_assertions)]
+        PLANTED.get_or_init(|| self);
+        self.is_planted()
+    }
+
+    /// Whether the code is to make this mistake.
+    #[inline]
+    pub fn is_planted(self) -> bool {
+        #[cfg(debug_assertions)]
+        if PLANTED.get() == Some(&self) {
+            return true;
+        }
+        false
+    }
+}

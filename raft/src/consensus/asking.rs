@@ -1,7 +1,6 @@
 //! Queries another node for the state of its replicas.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
@@ -17,11 +16,10 @@ pub(super) async fn ask_group_state(
     peers: &PeerTable,
     node: NodeId,
     groups: Vec<u64>,
-    timeout: Duration,
 ) -> Option<GroupStateReply> {
     let peer = peers.get(node)?;
     let options = CallOptions {
-        timeout,
+        timeout: peers.config().liveness_timeout,
         class: Class::Urgent,
         compress: false,
     };
@@ -34,7 +32,6 @@ pub(super) async fn ask_group_state(
 pub(super) async fn ask_group_states(
     peers: &PeerTable,
     questions: &BTreeMap<u64, Vec<NodeId>>,
-    timeout: Duration,
 ) -> Vec<(NodeId, Vec<u64>, GroupStateReply)> {
     let mut by_node: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
     for (group, nodes) in questions {
@@ -46,7 +43,7 @@ pub(super) async fn ask_group_states(
         .iter()
         .flat_map(|(node, groups)| groups.chunks(GROUPS_PER_QUESTION).map(|part| (*node, part)))
         .map(|(node, part)| async move {
-            let reply = ask_group_state(peers, node, part.to_vec(), timeout).await;
+            let reply = ask_group_state(peers, node, part.to_vec()).await;
             Some((node, part.to_vec(), reply?))
         });
     let answers = futures_util::future::join_all(asks).await;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imprint_proto::envelope;
 use openraft::EntryPayload;
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{TransferLeaderRequest, VoteResponse};
 use openraft::storage::{Snapshot, SnapshotMeta};
 use parking_lot::Mutex;
 
@@ -21,7 +21,7 @@ use super::codec::{
 };
 use super::group::Group;
 use super::groups::Groups;
-use super::inbound::Lane;
+use super::inbound::{Lane, answer_heartbeat, is_heartbeat};
 use super::repair;
 use super::snapshot::Snap;
 use super::types::{AppRecord, Entry, StoredMembership, decode_membership};
@@ -126,10 +126,11 @@ impl RaftDispatcher {
             }
         };
         group.note_heard(&request);
-        if !request.entries.is_empty() || group.is_asleep() {
-            group.wake();
+        group.wake_for_append(&request);
+        if is_heartbeat(&group, &request) {
+            return answer_heartbeat(group, request, reply);
         }
-        // Heartbeats and control entries go on, and batches that are here already: a new leader looks with them for the place
+        // Commit notices and control entries go on, and batches that are here already: a new leader looks with them for the place
         // where the logs part. The leader takes this for an unreachable replica and tries again ever less often, up to once
         // a second.
         let is_new = |entry: &Entry| carries_batch(entry) && !group.holds(&entry.log_id);
@@ -199,9 +200,14 @@ impl RaftDispatcher {
             let reason = "this replica may have lost acknowledged entries and does not vote";
             return reply.error(status::NOT_READY, reason);
         }
+        group.wake_for_vote();
+        let request = message.request();
+        if pre_vote && let Some(leader) = group.loyal_to(request.vote.leader_id.voted_for) {
+            return reply.ok(vec![encode_vote_reply(&VoteResponse::new(
+                leader, None, false,
+            ))]);
+        }
         tokio::spawn(async move {
-            group.wake();
-            let request = message.request();
             let response = if pre_vote {
                 group.raft().pre_vote(request).await
             } else {
@@ -266,14 +272,14 @@ impl RaftDispatcher {
             Ok(group) => group,
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
-        if !group.should_lead() {
+        group.wake();
+        if message.to == message.replica && !group.should_lead() {
             let reason = "this replica's log has to be repaired before it may lead";
             return reply.error(status::NOT_READY, reason);
         }
         let last = log_id_opt(message.last);
         let request = TransferLeaderRequest::new(message.from.vote(), message.to, last);
         tokio::spawn(async move {
-            group.wake();
             match group.raft().handle_transfer_leader(request).await {
                 Ok(Ok(())) => reply.ok(Vec::new()),
                 Ok(Err(refused)) => reply.error(status::NOT_READY, &refused.to_string()),

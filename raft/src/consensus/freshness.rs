@@ -1,15 +1,15 @@
-//! How long ago a replica last knew that it was up to date.
+//! Staleness: how long ago a replica last knew that it was up to date.
 //!
 //! | replica | awake | asleep |
 //! |---|---|---|
-//! | leader | its last round trip to a majority; within its lease, that is now | a majority's nodes answered |
-//! | follower | it has applied what its leader last said was committed, and a majority's nodes answered | the leader's node and a majority's answered |
+//! | leader | now, with a lease and a quorum of live nodes; else its last round trip to a quorum | now, with a quorum of live nodes; else their last ping replies |
+//! | follower | it had applied the leader's commit index, and a majority of nodes answered pings | pings passed to and from the leader's node, and a majority answered |
 //!
-//! Why is a majority asked for where the leader was heard? A leader that was cut off together with a minority goes on talking
-//! to it, while the others have moved on. Whoever hears a majority, though, is asked for its vote before that happens, and
-//! follows the old leader no longer.
+//! Why must a follower that hears its leader also hear a majority? A leader that is cut off with a minority may still
+//! reach it while the others have moved on. A replica that hears a majority is asked for its vote before that happens.
 //!
-//! The time that messages take is not counted.
+//! This is an estimate for choosing a replica, and nothing relies on it for safety. It ignores message delay, and a
+//! deposed leader reports zero until it notices. Linearizable reads use [`Group::linearize`].
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ impl HeardState {
 }
 
 /// One more than the index, so that 0 is nothing.
-fn behind(id: Option<&super::types::LogId>) -> u64 {
+fn next_index(id: Option<&super::types::LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
@@ -77,19 +77,19 @@ impl Group {
             if metrics.vote != request.vote {
                 return;
             }
-            behind(metrics.last_applied.as_ref())
+            next_index(metrics.last_applied.as_ref())
         };
-        let committed = behind(request.leader_commit.as_ref());
+        let committed = next_index(request.leader_commit.as_ref());
         self.heard.note(committed, applied, Instant::now());
     }
 
     /// Whether it has followed a leader since it was opened, and applied what that one said was committed.
     pub(super) fn has_been_up_to_date(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
-        let applied = behind(metrics.last_applied.as_ref());
+        let applied = next_index(metrics.last_applied.as_ref());
         self.heard.up_to_date(applied).is_some()
     }
 
-    /// How long ago this replica last knew that it was up to date; zero on a leader that is sure of it, more than that on every
+    /// How long ago this replica last knew that it was up to date; zero on a leader that reaches a quorum, more than that on every
     /// other replica. `None`: not since it was opened.
     pub fn staleness(&self, peers: &PeerTable) -> Option<Duration> {
         let metrics = self.raft().metrics();
@@ -97,33 +97,24 @@ impl Group {
         let now = Instant::now();
         let age = |then: Instant| now.saturating_duration_since(then);
         let leads = metrics.state == ServerState::Leader;
-        if leads && self.has_lease(&metrics) {
+        let asleep = self.is_asleep();
+        if leads && (asleep || self.has_lease(&metrics)) && self.reaches_quorum(&metrics) {
             return Some(Duration::ZERO);
         }
         let leader = metrics.current_leader?;
         let majority = majority_heard(&metrics, peers, now)?;
-        let heard = match (leads, self.is_asleep()) {
-            (true, true) => return Some(sure_within(peers, age(majority))),
+        let heard = match (leads, asleep) {
+            (true, true) => majority,
             (true, false) => now.checked_sub(metrics.last_quorum_acked?.elapsed())?,
             (false, true) => {
                 let membership = metrics.membership_config.membership();
-                peers.answered(NodeId(membership.get_node(&leader)?.node_id))?
+                peers.in_contact(NodeId(membership.get_node(&leader)?.node_id))?
             }
             (false, false) => self
                 .heard
-                .up_to_date(behind(metrics.last_applied.as_ref()))?,
+                .up_to_date(next_index(metrics.last_applied.as_ref()))?,
         };
-        let least = Duration::from_millis(u64::from(!leads));
-        Some(age(heard.min(majority)).max(least))
-    }
-}
-
-/// A leader that sleeps leads on while a majority is alive: pings come at an interval, not at every moment.
-fn sure_within(peers: &PeerTable, age: Duration) -> Duration {
-    if age < peers.config().liveness_timeout {
-        Duration::ZERO
-    } else {
-        age
+        Some(age(heard.min(majority)).max(Duration::from_millis(1)))
     }
 }
 

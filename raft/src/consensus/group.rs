@@ -7,8 +7,7 @@
 //! * A sleeping (quiesced) group is woken before it is written to or read linearizably.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use imprint_proto::batch::AdmittedBatch;
@@ -17,13 +16,14 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
 use openraft::raft::ReadPolicy;
 use openraft::{Raft, ServerState};
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::freshness::Heard;
 use super::integrity::fitness::Fitness;
 use super::integrity::prove::Disputes;
 use super::keeper::KeeperTask;
+use super::leadership::Sleep;
 use super::machine::GroupMachine;
 use super::snapshot::SnapshotFiles;
 use super::store::{Installing, OnDamage};
@@ -32,6 +32,7 @@ use crate::disk::offloaded;
 use crate::journal::{
     Journal, Judgement, ProducerRefusal, RollSettings, StoredBefore, VoidOutcome,
 };
+use crate::rpc::PeerTable;
 
 pub(crate) type GroupRaft = Raft<TypeConfig, GroupMachine>;
 
@@ -100,6 +101,9 @@ pub struct Group {
     pub(crate) journal: Arc<Journal>,
     pub(crate) commit: watch::Receiver<u64>,
     pub(crate) sleep: Sleep,
+    pub(super) peers: Arc<PeerTable>,
+    /// Bounds the heartbeats that were answered but that openraft has not finished.
+    pub(super) heartbeats: Arc<Semaphore>,
     pub(super) heard: Heard,
     pub(super) installing: Installing,
     /// The log is kept short by snapshots of the state, not by trims.
@@ -124,52 +128,6 @@ pub struct Group {
     pub(crate) again: parking_lot::Mutex<Option<super::groups::GroupSpec>>,
 }
 
-/// Whether the group is quiesced, and since when it could be.
-#[derive(Debug)]
-pub(crate) struct Sleep {
-    asleep: AtomicBool,
-    opened: Instant,
-    /// Milliseconds after `opened` of the last write or wake.
-    active_ms: AtomicU64,
-}
-
-impl Sleep {
-    pub(crate) fn new() -> Self {
-        Sleep {
-            asleep: AtomicBool::new(false),
-            opened: Instant::now(),
-            active_ms: AtomicU64::new(0),
-        }
-    }
-
-    pub(crate) fn is_asleep(&self) -> bool {
-        self.asleep.load(Ordering::Acquire)
-    }
-
-    /// True when this call put it to sleep.
-    pub(crate) fn fall_asleep(&self) -> bool {
-        !self.asleep.swap(true, Ordering::AcqRel)
-    }
-
-    /// True when this call woke it.
-    pub(crate) fn wake(&self) -> bool {
-        self.touch();
-        self.asleep.swap(false, Ordering::AcqRel)
-    }
-
-    pub(crate) fn touch(&self) {
-        let ms = self.opened.elapsed().as_millis() as u64;
-        self.active_ms.store(ms, Ordering::Relaxed);
-    }
-
-    pub(crate) fn idle_for(&self) -> Duration {
-        let now = self.opened.elapsed();
-        now.saturating_sub(Duration::from_millis(
-            self.active_ms.load(Ordering::Relaxed),
-        ))
-    }
-}
-
 impl std::fmt::Debug for Group {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Group")
@@ -179,11 +137,8 @@ impl std::fmt::Debug for Group {
     }
 }
 
-/// A lease that ran out (the group slept, or a voter was slow) is renewed this often before the
-/// proposal is given back.
-pub(super) const LEASE_RETRIES: u32 = 20;
-/// The wait between two of those tries: a heartbeat's round trip takes less.
-const LEASE_RETRY_WAIT: Duration = Duration::from_millis(5);
+/// How often a proposal is retried after the lease was renewed for it.
+const LEASE_RETRIES: u32 = 3;
 
 impl Group {
     /// The group's id: the partition id, or 0 for the controller.
@@ -406,24 +361,21 @@ impl Group {
                 Ok(Err(error)) => error,
                 Err(_) => return Err(ProposeError::Unknown("the deadline passed".into())),
             };
-            if !lease_expired(&error) || tries == LEASE_RETRIES || !self.is_leader() {
+            if !lease_expired(&error) || tries == LEASE_RETRIES || !self.renew_lease(deadline).await
+            {
                 return Err(propose_error(error));
             }
             tries += 1;
-            self.renew_lease().await;
         }
-    }
-
-    pub(super) async fn renew_lease(&self) {
-        // Only a stopped core can't be triggered; the next write says so.
-        let _ = self.raft.trigger().heartbeat().await;
-        tokio::time::sleep(LEASE_RETRY_WAIT).await;
     }
 
     /// Confirms by a round trip to a majority that this replica leads, and waits until everything
     /// acknowledged before the call is visible here.
     pub async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError> {
         self.wake();
+        if self.is_cut_off() {
+            return Err(LinearizeError::Failed("no majority answered".into()));
+        }
         let read = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
         match tokio::time::timeout_at(deadline, read).await {
             Ok(Ok(_)) => Ok(()),
@@ -437,19 +389,6 @@ impl Group {
         }
     }
 
-    /// Asks the replica on `node` to take over. Returns when the request is queued.
-    pub async fn transfer_leader(&self, node: NodeId) -> bool {
-        let members = self.members();
-        let target = members.iter().find(|(_, at, voter)| *at == node && *voter);
-        match target {
-            Some((replica, _, _)) => {
-                self.wake();
-                self.raft.trigger().transfer_leader(*replica).await.is_ok()
-            }
-            None => false,
-        }
-    }
-
     /// Stops the Raft tasks; those that wait for a repair stop waiting.
     pub(crate) async fn stop(&self) {
         self.on_damage.send_replace(OnDamage::Stop);
@@ -460,13 +399,6 @@ impl Group {
         // A snapshot may still be written by a thread that nobody waits for any more.
         let files = Arc::clone(&self.files);
         let _ = offloaded(self.journal.io(), move || files.close()).await;
-    }
-
-    /// Ends a quiesced group's sleep; the first write of a leader then renews its lease.
-    pub(crate) fn wake(&self) {
-        if self.sleep.wake() {
-            self.raft.runtime_config().tick(true);
-        }
     }
 }
 

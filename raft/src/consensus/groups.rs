@@ -20,11 +20,13 @@ use tokio::sync::{Semaphore, watch};
 
 use super::catchup::CatchUpLimit;
 use super::freshness::Heard;
-use super::group::{Group, Sleep};
+use super::group::Group;
+use super::inbound::PENDING_HEARTBEATS;
 use super::integrity::fitness::Fitness;
 use super::integrity::reopen::Missed;
 use super::integrity::suspect::Suspects;
 use super::keeper;
+use super::leadership::Sleep;
 use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
 use super::membership::bootstrap::Bootstrap;
 use super::membership::renewal::Renewal;
@@ -408,6 +410,8 @@ impl Groups {
             journal,
             commit,
             sleep: Sleep::new(),
+            peers: Arc::clone(&self.peers),
+            heartbeats: Arc::new(Semaphore::new(PENDING_HEARTBEATS)),
             heard: Heard::default(),
             installing,
             keeps_state,

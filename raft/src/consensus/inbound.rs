@@ -10,6 +10,8 @@
 //!   queued after it are refused: their predecessor was. Later ones go through a new stream.
 //! * Memory is bounded by the transport's in-flight caps, since a replier holds its permit.
 //! * A lane that has been idle for [`LANE_IDLE`] ends, so dead connections leave nothing behind.
+//!
+//! Heartbeats bypass the lanes: see [`answer_heartbeat`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -27,6 +29,9 @@ use crate::rpc::{Replier, status};
 
 /// How long a lane without requests lives on.
 const LANE_IDLE: Duration = Duration::from_secs(10);
+
+/// Heartbeats that a replica accepts while its disk is stuck: 25 s of them by default. It refuses further ones.
+pub(super) const PENDING_HEARTBEATS: usize = 256;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -63,6 +68,51 @@ impl Lane {
     pub(crate) fn is_closed(&self) -> bool {
         self.queue.is_closed()
     }
+}
+
+/// Whether a request carries no entries and follows an entry that is synced here, so that it depends on no earlier request.
+pub(super) fn is_heartbeat(group: &Group, request: &Request) -> bool {
+    let is_synced = |prev| group.holds(&prev) && group.journal.synced() >= Some(log_pos(&prev));
+    request.entries.is_empty() && request.prev_log_id.is_none_or(is_synced)
+}
+
+/// Answers a heartbeat without waiting for the disk. openraft answers only after syncing all earlier appends, and heartbeats that
+/// wait for a slow disk would fill the urgent connection and block pings and votes.
+///
+/// Why is it safe to acknowledge the leader that the saved vote names? A later vote is saved before it is granted, so this replica
+/// has not helped to elect anybody else.
+pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Replier) {
+    const BUSY: &str = "this replica is waiting for its disk";
+    let Some((request, reply)) = unless_forked(&group, (request, reply)) else {
+        return;
+    };
+    let Ok(pending) = Arc::clone(&group.heartbeats).try_acquire_owned() else {
+        return reply.error(status::NOT_READY, BUSY);
+    };
+    let leader = request.vote.leader_id;
+    let follows = group.journal.vote().is_some_and(|saved| {
+        saved.committed && saved.term == leader.term && saved.voted_for == Some(leader.voted_for)
+    });
+    let mut reply = Some(reply);
+    if follows && !group.has_stopped() {
+        answer(Some(Ok(Ok(request.prev_log_id))), reply.take());
+    }
+    tokio::spawn(async move {
+        let _pending = pending;
+        let results = group
+            .raft()
+            .stream_append(futures_util::stream::iter([request]));
+        futures_util::pin_mut!(results);
+        if let Some(reply) = reply {
+            let patience = Duration::from_millis(group.raft().config().election_timeout_min);
+            if let Ok(result) = tokio::time::timeout(patience, results.next()).await {
+                answer(result, Some(reply));
+                return;
+            }
+            reply.error(status::NOT_READY, BUSY);
+        }
+        results.next().await;
+    });
 }
 
 async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, Replier)>) {

@@ -8,20 +8,18 @@
 //! * Once a proposal is rejected, so are all later ones: see [`Row`].
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::ids::NodeId;
-use openraft::Instant as _;
+use openraft::ServerState;
 use openraft::alias::OneshotReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
-use openraft::{RaftMetrics, ServerState};
 use tokio::time::Instant;
 
-use super::group::{Group, LEASE_RETRIES, ProposeError, Proposed, propose_error, proposed};
+use super::group::{Group, ProposeError, Proposed, propose_error, proposed};
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
 use crate::journal::Row;
 
@@ -96,17 +94,6 @@ impl Group {
         let leader = self.leader().filter(|_| !self.is_leader());
         Standing::Over { leader }
     }
-
-    /// Whether a majority was heard lately. A little stricter than openraft, which looks a moment later.
-    pub(super) fn has_lease(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
-        let membership = metrics.membership_config.membership();
-        if membership.voter_ids().count() == 1 {
-            return true;
-        }
-        let lease = Duration::from_millis(self.raft().config().election_timeout_max);
-        let acked = metrics.last_quorum_acked;
-        acked.is_some_and(|acked| acked.elapsed() < lease * 3 / 4)
-    }
 }
 
 impl Lane {
@@ -159,15 +146,16 @@ impl Lane {
 
     async fn renew(&self, deadline: Instant) -> Result<(), ProposeError> {
         self.group.wake();
-        for _ in 0..LEASE_RETRIES {
-            match self.group.standing(self.term) {
-                Standing::Leads => return Ok(()),
-                Standing::Over { leader } => return Err(ProposeError::NotLeader { leader }),
-                Standing::LeaseRanOut if Instant::now() >= deadline => break,
-                Standing::LeaseRanOut => self.group.renew_lease().await,
-            }
+        let mut standing = self.group.standing(self.term);
+        if standing == Standing::LeaseRanOut {
+            self.group.renew_lease(deadline).await;
+            standing = self.group.standing(self.term);
         }
-        Err(ProposeError::NotLeader { leader: None })
+        match standing {
+            Standing::Leads => Ok(()),
+            Standing::Over { leader } => Err(ProposeError::NotLeader { leader }),
+            Standing::LeaseRanOut => Err(ProposeError::NotLeader { leader: None }),
+        }
     }
 }
 

@@ -27,6 +27,7 @@ mod inbound;
 mod integrity;
 mod keeper;
 mod lane;
+mod leadership;
 mod machine;
 mod membership;
 mod network;

@@ -1,7 +1,7 @@
 //! openraft's network over the internal RPC: one instance per replica that a leader or candidate
 //! talks to.
 //!
-//! Replication is pipelined: several AppendEntries are on the way at once, dispatched in order and
+//! Replication is pipelined: several AppendEntries are in flight at once, dispatched in order and
 //! answered in order; all of one stream stays on one connection, or a commit notice could overtake
 //! the entries it follows. Votes and heartbeats go over the peer's urgent connection, so that bulk
 //! data never delays them. Deadlines are enforced here, since openraft leaves them to the network.
@@ -36,11 +36,13 @@ use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
-/// AppendEntries on the way to one follower at a time (overload: at most 8 of 1 MiB).
+/// AppendEntries in flight to one follower at a time (overload: at most 8 of 1 MiB).
 const APPENDS_IN_FLIGHT: usize = 8;
 
-/// How long one AppendEntries may take before its connection is given up for it.
-const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a follower may take over an append or a snapshot, on top of the time for sending it.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The slowest link that replication waits for: 1 Mbit/s. The transport detects a dead one by itself, and much sooner.
+const SLOWEST_BYTES_PER_MS: usize = 125;
 
 /// Makes the networks of one group.
 pub(crate) struct GroupNetwork {
@@ -57,6 +59,14 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             replica: target,
             node: NodeId(node.node_id),
             peers: Arc::clone(&self.peers),
+            class: Class::Bulk,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, node: &ReplicaNode) -> ReplicaNetwork {
+        ReplicaNetwork {
+            class: Class::Urgent,
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -68,6 +78,8 @@ pub(crate) struct ReplicaNetwork {
     replica: u64,
     node: NodeId,
     peers: Arc<PeerTable>,
+    /// The connection that appends take.
+    class: Class,
 }
 
 impl ReplicaNetwork {
@@ -99,15 +111,31 @@ impl ReplicaNetwork {
         }
     }
 
-    fn start_append(
+    /// Waits for its turn, then dispatches with a timeout that follows the bytes to be sent. The returned future gives the reply.
+    async fn replicate(
         &self,
+        method: u32,
+        parts: Vec<Bytes>,
+    ) -> impl Future<Output = RpcResult<Bytes>> + Send + 'static + use<> {
+        let mut bytes = parts.iter().map(Bytes::len).sum();
+        if let Some(peer) = self.peers.get(self.node) {
+            peer.bulk_turn(bytes).await;
+            bytes += peer.reserved_bytes(self.class);
+        }
+        let sending = Duration::from_millis((bytes / SLOWEST_BYTES_PER_MS) as u64);
+        self.start(method, parts, self.class, REPLICATION_TIMEOUT + sending)
+    }
+
+    /// As [`Self::replicate`].
+    async fn start_append(
+        self,
         request: AppendEntriesRequest<TypeConfig>,
-        class: Class,
-        timeout: Duration,
     ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 'static + use<>
     {
-        let call = encode_append(self.group, self.replica, &request)
-            .map(|parts| self.start(methods::APPEND_ENTRIES, parts, class, timeout));
+        let call = match encode_append(self.group, self.replica, &request) {
+            Ok(parts) => Ok(self.replicate(methods::APPEND_ENTRIES, parts).await),
+            Err(error) => Err(error),
+        };
         async move {
             let reply = call.map_err(codec_error)?.await?;
             decode_append_reply(reply).map_err(codec_error)
@@ -150,19 +178,14 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
         let last = request
             .entries
             .last()
             .map(|e| e.log_id)
             .or(request.prev_log_id);
-        let class = if request.entries.is_empty() {
-            Class::Urgent
-        } else {
-            Class::Bulk
-        };
-        let result = self.start_append(request, class, option.hard_ttl()).await?;
+        let result = self.clone().start_append(request).flatten().await?;
         Ok(match result {
             Ok(matched) if matched == last => AppendEntriesResponse::Success,
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
@@ -181,7 +204,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
     {
         let network = self.clone();
         let replies = input
-            .map(move |request| network.start_append(request, Class::Bulk, APPEND_TIMEOUT))
+            .then(move |request| network.clone().start_append(request))
             .buffered(APPENDS_IN_FLIGHT);
         let stream: BoxStream<'s, _> = Box::pin(replies);
         Box::pin(async move { Ok(stream) })
@@ -208,7 +231,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         vote: Vote,
         snapshot: SnapshotOf,
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let meta = &snapshot.meta;
         let message = SnapshotMessage {
@@ -221,7 +244,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             body: snapshot.snapshot,
         };
         let parts = vec![envelope::encode(&message)];
-        let call = self.start(methods::SNAPSHOT, parts, Class::Bulk, option.hard_ttl());
+        let call = self.replicate(methods::SNAPSHOT, parts).flatten();
         futures_util::pin_mut!(cancel);
         let reply = futures_util::select_biased! {
             closed = cancel.fuse() => return Err(closed.into()),

@@ -1,26 +1,23 @@
-//! Idle groups sleep; nodes watch each other in their place.
+//! Quiescing: idle Raft groups sleep, and pings between their nodes replace their heartbeats.
 //!
-//! A group's heartbeats and election timers cost the same whether anybody writes or not, so a
-//! leader puts a group to sleep once nothing has been written for a while, every follower holds
-//! the whole log and knows that it is committed. A sleeping group has no ticks at all.
+//! Heartbeats and election timers cost the same with or without writes. So a leader puts its group to sleep once it has
+//! been idle for a while and every follower has applied the whole log.
 //!
-//! Liveness is then watched per pair of nodes, by the transport. Rules:
-//!
-//! | event | who | what |
+//! | event | who | action |
 //! |---|---|---|
-//! | idle, all followers equal | leader | asks the followers to sleep, then sleeps itself |
-//! | asked, at exactly that vote and entry | follower | sleeps |
-//! | any append or vote for the group | any | wakes |
-//! | a write or linearizable read | leader | wakes, renews the lease |
-//! | a peer dies or comes back as a new process | follower of a leader there | wakes after a small random delay: its election timer has run out |
-//! | a peer comes back | leader with a replica there | wakes and sends a heartbeat, so that the returning replica doesn't campaign |
-//! | its leader is silent since it was opened, and it may not campaign | any | asks the members how they stand |
-//! | asked how the group stands | leader | wakes and sends a heartbeat |
+//! | idle, all followers caught up | leader | asks the followers to sleep, then sleeps |
+//! | asked at exactly its vote and last entry, by a node that it reaches | follower | sleeps |
+//! | an append or a vote request | any | wakes; a late heartbeat is ignored |
+//! | a write or linearizable read | leader | wakes and renews the lease |
+//! | the leader's node dies or restarts | follower | wakes and fails over |
+//! | a peer comes back | leader with a replica there | wakes and sends a heartbeat |
+//! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
+//! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
-//! A leader may fall asleep on the word of a replica that was closed or lost just then. The one in its place campaigns, which wakes
-//! all; where it may not, it asks.
+//! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
+//! either wakes the leader.
 //!
-//! Sleeping is an optimisation: waking too early or too often is never wrong.
+//! Sleep is an optimisation: waking too often is always safe. [`super::leadership`] keeps it from causing elections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,10 +41,9 @@ const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 const MARKS_INTERVAL: Duration = Duration::from_millis(100);
 /// How many groups one message puts to sleep at most.
 const GROUPS_PER_MESSAGE: usize = 512;
-const QUIESCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Groups {
-    /// Puts idle groups to sleep, wakes them when their leader's node dies, and makes the marks of
+    /// Sends heartbeats, puts idle groups to sleep, fails over when a leader's node dies, and makes the marks of
     /// all groups durable in time. Runs until the peer table closes; spawn it once.
     pub async fn run(self: Arc<Self>) {
         let mut events = self.peers.subscribe();
@@ -56,6 +52,9 @@ impl Groups {
         sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut marks = tokio::time::interval(MARKS_INTERVAL);
         marks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut heartbeats =
+            tokio::time::interval(self.config.heartbeat_interval.max(Duration::from_millis(1)));
+        heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
@@ -63,6 +62,7 @@ impl Groups {
                     Some(event) => self.on_peer_event(event),
                     None => return,
                 },
+                _ = heartbeats.tick() => self.send_heartbeats(),
                 _ = marks.tick() => self.flush_marks(),
                 _ = sweep.tick() => {
                     // Asking the followers takes a while; marks and events don't wait for it.
@@ -84,36 +84,32 @@ impl Groups {
 
     fn on_peer_event(&self, event: PeerEvent) {
         match event {
-            PeerEvent::Down(node) => self.wake_led_by(node),
+            PeerEvent::Down(node) => self.fail_over_from(node),
             PeerEvent::Up { node, new_process } => {
                 if new_process {
-                    self.wake_led_by(node);
+                    self.fail_over_from(node);
                 }
                 self.greet(node);
             }
         }
     }
 
-    /// Wakes the sleeping groups that `node` led, spread over a moment so that a hundred groups
-    /// don't campaign in the same instant.
-    fn wake_led_by(&self, node: NodeId) {
-        let mut delay = Duration::ZERO;
-        for group in self.all() {
-            if group.is_asleep() && group.leader() == Some(node) {
-                delay += Duration::from_millis(1);
-                tokio::spawn(async move {
-                    tokio::time::sleep(delay).await;
-                    group.wake();
-                });
-            }
-        }
-    }
-
-    /// Wakes the sleeping groups that this node leads and that have a replica on `node`.
+    /// Resumes replication to `node` at once in the groups that this node leads.
     fn greet(&self, node: NodeId) {
         for group in self.all() {
-            if group.members().iter().any(|(_, at, _)| *at == node) {
+            let there = group.members().into_iter().find(|(_, at, _)| *at == node);
+            if let Some((replica, ..)) = there
+                && group.is_leader()
+            {
                 group.show_leader();
+                tokio::spawn(async move {
+                    group
+                        .raft()
+                        .trigger()
+                        .reset_backoff([replica])
+                        .await
+                        .is_ok()
+                });
             }
         }
     }
@@ -127,7 +123,7 @@ impl Groups {
                 (group.id, others.filter(|at| *at != self.node_id).collect())
             })
             .collect();
-        ask_group_states(&self.peers, &questions, QUIESCE_TIMEOUT).await;
+        ask_group_states(&self.peers, &questions).await;
     }
 
     async fn put_idle_to_sleep(&self) {
@@ -146,9 +142,8 @@ impl Groups {
         for (group, item) in &idle {
             // Asked again: a write may have come in between.
             let unchanged = group.settled().is_some_and(|now| now.last == item.last);
-            let idle = group.sleep.idle_for() >= self.config.quiesce_after;
-            if !refused.contains(&group.id) && unchanged && idle && group.sleep.fall_asleep() {
-                group.raft().runtime_config().tick(false);
+            if !refused.contains(&group.id) && unchanged {
+                group.fall_asleep(self.config.quiesce_after);
             }
         }
     }
@@ -180,7 +175,7 @@ impl Groups {
         };
         let message = envelope::encode(&QuiesceMessage { groups: items });
         let options = CallOptions {
-            timeout: QUIESCE_TIMEOUT,
+            timeout: self.peers.config().liveness_timeout,
             class: Class::Urgent,
             compress: false,
         };
@@ -222,13 +217,10 @@ impl Group {
     }
 
     /// Wakes a group that sleeps and is led from here, and has its leader heard.
-    pub(super) fn show_leader(self: Arc<Self>) {
+    pub(super) fn show_leader(&self) {
         if self.is_asleep() && self.is_leader() {
-            tokio::spawn(async move {
-                self.wake();
-                // A stopped core needs no greeting.
-                let _ = self.raft().trigger().heartbeat().await;
-            });
+            self.wake();
+            self.send_heartbeat();
         }
     }
 
@@ -261,9 +253,11 @@ impl Group {
                 && m.last_applied == Some(item.last.log_id())
                 && m.last_log_index == Some(item.last.index)
         };
-        if same && item.replica == self.replica && self.sleep.fall_asleep() {
-            self.raft().runtime_config().tick(false);
+        // Only a node that is alive now will be reported dead.
+        let watched = self.leader().is_some_and(|node| self.peers.is_alive(node));
+        if same && watched && item.replica == self.replica {
+            self.fall_asleep(Duration::ZERO);
         }
-        same
+        same && watched
     }
 }

@@ -51,7 +51,14 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
     let ms = |d: Duration| d.as_millis() as u64;
     Config {
         cluster_name: "imprint".into(),
-        heartbeat_interval: ms(config.heartbeat_interval),
+        // `leadership::heartbeat` sends the heartbeats. What is left of this setting is the timeout of each one, and so the
+        // longest round trip: as long as openraft allows. A fifth of it is the resolution of the election timer.
+        heartbeat_interval: ms(config.election_timeout_min)
+            .saturating_sub(1)
+            .max(ms(config.heartbeat_interval)),
+        enable_heartbeat: false,
+        // It would take a quiesced leader for one without a quorum, and silence it as it wakes: see `leadership::heartbeat`.
+        quorum_loss_probe_interval: None,
         election_timeout_min: ms(config.election_timeout_min),
         election_timeout_max: ms(config.election_timeout_max),
         snapshot_policy: SnapshotPolicy::Never,

@@ -3,7 +3,7 @@
 //! | what happens | what follows |
 //! |---|---|
 //! | an answer to a ping | alive |
-//! | `liveness_timeout` without an answer | dead; both connections are hung up, so that nothing waits on a dead socket |
+//! | `liveness_timeout` without an answer | dead; both connections are closed, so that nothing waits on a dead socket |
 //! | half of it without an answer, while the bulk connection brings bytes | the urgent connection alone is dead: pinged on a new one |
 //! | the urgent connection ends | pinged at once on a new one |
 //! | that can't be made, or ends again | dead at once |
@@ -74,6 +74,10 @@ struct PeerState {
     incarnation: Option<u64>,
     /// When it answered last. Changes without anybody being told.
     answered: Option<Instant>,
+    /// When its own last ping arrived. Not an event either.
+    pinged: Option<Instant>,
+    /// Of the latest pings, newest first; zero where there was none yet.
+    round_trips: [Duration; 4],
 }
 
 type States = BTreeMap<NodeId, PeerState>;
@@ -95,6 +99,37 @@ impl Board {
 
     pub(crate) fn answered(&self, node: NodeId) -> Option<Instant> {
         self.look(|states| states.get(&node).and_then(|state| state.answered))
+    }
+
+    pub(crate) fn in_contact(&self, node: NodeId) -> Option<Instant> {
+        self.look(|states| {
+            states
+                .get(&node)
+                .and_then(|state| state.answered.min(state.pinged))
+        })
+    }
+
+    pub(crate) fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.look(|states| states.get(&node)?.round_trips.into_iter().min())
+    }
+
+    pub(crate) fn pinged_by(&self, node: NodeId) {
+        self.note(node, |state| state.pinged = Some(Instant::now()));
+    }
+
+    fn measured(&self, node: NodeId, round_trip: Duration) {
+        self.note(node, |state| {
+            state.round_trips.rotate_right(1);
+            state.round_trips[0] = round_trip;
+        });
+    }
+
+    /// Updates a peer without notifying subscribers.
+    fn note(&self, node: NodeId, update: impl FnOnce(&mut PeerState)) {
+        self.change(|states| {
+            update(states.entry(node).or_default());
+            false
+        });
     }
 
     pub(crate) fn alive(&self) -> Vec<NodeId> {
@@ -332,6 +367,7 @@ impl Watcher {
         };
         let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
         self.peer.stats().ping_us.set(micros);
+        self.board.measured(self.node, begun.elapsed());
         if self.board.up(self.node, answer.incarnation) {
             tracing::info!(peer = %self.node, incarnation = answer.incarnation, "peer is alive");
         }
@@ -341,12 +377,12 @@ impl Watcher {
         Ok(())
     }
 
-    /// Until when the peer has to answer to be, or to become, alive.
+    /// Until when the peer has to answer to be, or to become, alive. Never close to zero: it may be this node that was paused.
     fn time_left(&self, now: Instant) -> Duration {
         let since = self.last_answer.unwrap_or(now);
         (since + self.config.liveness_timeout)
             .saturating_duration_since(now)
-            .max(Duration::from_millis(1))
+            .max(self.config.liveness_timeout / 4)
     }
 
     fn unanswered(&mut self, error: &RpcError) {

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;
@@ -209,6 +210,16 @@ impl PeerTable {
         self.board.answered(node)
     }
 
+    /// When pings last got through in both directions.
+    pub fn in_contact(&self, node: NodeId) -> Option<Instant> {
+        self.board.in_contact(node)
+    }
+
+    /// The network's round-trip time to the peer: the fastest of the last few pings, so that a busy moment does not count.
+    pub fn round_trip(&self, node: NodeId) -> Option<Duration> {
+        self.board.round_trip(node)
+    }
+
     /// The peers that have answered lately, in order.
     pub fn alive(&self) -> Vec<NodeId> {
         self.board.alive()
@@ -315,6 +326,9 @@ impl PeerTable {
     /// node must not keep it from as many as a stranger makes up.
     pub(crate) fn answer_ping(&self, from: NodeId, ping: PingMessage) -> Bytes {
         let known = self.entries.lock().nodes.contains_key(&from);
+        if known {
+            self.board.pinged_by(from);
+        }
         let hook = self.pings.hook().filter(|_| known);
         answer_payload(self.pings.incarnation(), from, ping, hook)
     }

@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
@@ -37,7 +36,6 @@ use crate::disk::{Io, offloaded, read_if_there, replace_file};
 use crate::journal::LogPos;
 
 const MARKER: &str = "suspect";
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 imprint_proto::envelope! {
     /// The marker's contents.
@@ -299,7 +297,7 @@ impl Groups {
     }
 
     async fn is_suspect_on(&self, node: NodeId, group: u64) -> bool {
-        let reply = ask_group_state(&self.peers, node, vec![group], ASK_TIMEOUT).await;
+        let reply = ask_group_state(&self.peers, node, vec![group]).await;
         reply.is_some_and(|reply| reply.suspect.first() == Some(&true))
     }
 }

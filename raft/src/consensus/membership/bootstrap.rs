@@ -19,7 +19,6 @@ use crate::consensus::group::Group;
 use crate::consensus::types::ReplicaNode;
 use crate::rpc::PeerTable;
 
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// The wait between two rounds of asking; doubles up to [`ASK_INTERVAL_MAX`].
 const ASK_INTERVAL: Duration = Duration::from_millis(5);
 const ASK_INTERVAL_MAX: Duration = Duration::from_millis(250);
@@ -66,7 +65,7 @@ impl Bootstrap {
             return true;
         }
         let group = vec![self.group.id()];
-        let reply = ask_group_state(&self.peers, node, group, ASK_TIMEOUT).await;
+        let reply = ask_group_state(&self.peers, node, group).await;
         reply.is_some_and(|reply| reply.open.first() == Some(&true))
     }
 

@@ -28,7 +28,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
@@ -44,7 +43,6 @@ use crate::disk::{Io, offloaded, read_if_there, replace_file};
 use crate::journal::{Journal, VoteRecord};
 
 const MARKER: &str = "renewed";
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
 imprint_proto::envelope! {
     /// The marker's contents.
@@ -356,7 +354,7 @@ impl Groups {
         &self,
         questions: &BTreeMap<u64, Vec<NodeId>>,
     ) -> BTreeMap<(NodeId, u64), u64> {
-        let answers = ask_group_states(&self.peers, questions, ASK_TIMEOUT).await;
+        let answers = ask_group_states(&self.peers, questions).await;
         let terms = answers.into_iter().flat_map(|(node, groups, reply)| {
             let known = groups.into_iter().zip(reply.voted_terms);
             known.filter_map(move |(group, term)| Some(((node, group), term?)))

@@ -40,7 +40,6 @@ pub(crate) use down::{Down, Patient};
 pub(crate) use serve::{ANSWERS_AT_A_TIME, read_cut, read_log, segment_digests};
 pub(crate) use sources::Sources;
 
-use super::asking::ask_group_state;
 use super::group::Group;
 use super::groups::Groups;
 use super::integrity::fitness::Unfit;
@@ -63,8 +62,6 @@ const ROOM_AFTER_MAX: Duration = Duration::from_secs(4);
 pub(super) const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
 /// How long a replica with a hole leaves it to others to lead. A few elections.
 const LEADS_ANYWAY_AFTER: Duration = Duration::from_secs(3);
-/// How long another replica may take to say whether it may lead.
-const ASK_FITNESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An open replica with a hole.
 struct Holed {
@@ -158,18 +155,15 @@ impl Groups {
         let others = group.successors(&self.peers).into_iter();
         let others = others.take_while(|(_, reached)| *reached >= needed);
         let nodes: Vec<NodeId> = others.map(|(node, _)| node).collect();
-        let (group, peers) = (Arc::clone(group), Arc::clone(&self.peers));
+        let group = Arc::clone(group);
         tokio::spawn(async move {
             for node in nodes {
-                let asked = vec![group.id()];
-                let reply = ask_group_state(&peers, node, asked, ASK_FITNESS_TIMEOUT).await;
-                if reply.is_some_and(|reply| reply.unfit.is_empty()) {
+                if group.transfer_leader(node).await {
                     tracing::warn!(
                         group = group.id(),
                         to = node.0,
                         "transferring leadership because the log is damaged"
                     );
-                    group.transfer_leader(node).await;
                     return;
                 }
             }

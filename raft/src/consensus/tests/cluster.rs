@@ -82,8 +82,9 @@ impl TestNode {
         io: Io,
         config: GroupsConfig,
         lost_below: Option<u64>,
+        net: Arc<dyn Net>,
     ) -> TestNode {
-        let listener = TcpNet.listen("127.0.0.1:0").await.expect("a free port");
+        let listener = net.listen("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("bound").to_string();
         let hello = Hello {
             cluster_id: Some([7; 16]),
@@ -99,7 +100,7 @@ impl TestNode {
         };
         let own = hello.clone();
         let peers = PeerTable::new(TableParts {
-            net: Arc::new(TcpNet),
+            net,
             node_id: NodeId(id),
             hello: Arc::new(move || own.clone()),
             check: Arc::new(|_| Ok(())),
@@ -149,6 +150,7 @@ pub(super) struct TestCluster {
     config: GroupsConfig,
     /// Nodes whose volumes take the place of lost ones: see [`Groups::begin`].
     pub(super) lost_below: BTreeMap<u64, u64>,
+    nets: BTreeMap<u64, Arc<dyn Net>>,
     dir: TempDir,
 }
 
@@ -167,12 +169,23 @@ impl TestCluster {
         config: GroupsConfig,
         io: impl Fn(u64) -> Io,
     ) -> TestCluster {
+        Self::start_over(n, config, io, |_| Arc::new(TcpNet)).await
+    }
+
+    /// As [`TestCluster::start_on`], each node on the network that `net` gives for its id.
+    pub(super) async fn start_over(
+        n: u64,
+        config: GroupsConfig,
+        io: impl Fn(u64) -> Io,
+        net: impl Fn(u64) -> Arc<dyn Net>,
+    ) -> TestCluster {
         let dir = TempDir::new().expect("a temporary directory");
         let mut cluster = TestCluster {
             nodes: BTreeMap::new(),
             ios: (1..=n).map(|id| (id, io(id))).collect(),
             config,
             lost_below: BTreeMap::new(),
+            nets: (1..=n).map(|id| (id, net(id))).collect(),
             dir,
         };
         for id in 1..=n {
@@ -191,7 +204,15 @@ impl TestCluster {
         let path = self.dir.path().join(id.to_string());
         let (io, config) = (self.ios[&id].clone(), self.config.clone());
         let lost_below = self.lost_below.get(&id).copied();
-        let node = TestNode::start(id, &path, io, config, lost_below).await;
+        let node = TestNode::start(
+            id,
+            &path,
+            io,
+            config,
+            lost_below,
+            Arc::clone(&self.nets[&id]),
+        )
+        .await;
         self.nodes.insert(id, node);
         self.heal(id);
     }
@@ -236,7 +257,15 @@ impl TestCluster {
     /// Starts a node again on its files.
     pub(super) async fn revive(&mut self, id: u64, io: Io) {
         let path = self.dir.path().join(id.to_string());
-        let node = TestNode::start(id, &path, io, self.config.clone(), None).await;
+        let node = TestNode::start(
+            id,
+            &path,
+            io,
+            self.config.clone(),
+            None,
+            Arc::clone(&self.nets[&id]),
+        )
+        .await;
         for (other, peer) in &self.nodes {
             node.peers.add(NodeId(*other), peer.address.clone());
             peer.peers.add(NodeId(id), node.address.clone());

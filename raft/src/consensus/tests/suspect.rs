@@ -223,8 +223,7 @@ async fn a_suspect_that_comes_back_into_a_sleeping_group_hears_its_leader() {
         .filter(|group| !Arc::ptr_eq(group, follower));
     let reopened = groups.reopen_after(follower, async |_| {
         for group in others {
-            group.sleep.fall_asleep();
-            group.raft().runtime_config().tick(false);
+            group.fall_asleep(Duration::ZERO);
         }
         groups.suspects.begins_anew(&groups.io, GROUP, 2)
     });

@@ -145,6 +145,7 @@ async fn dial(lane: &Lane, peer: &PeerShared) -> Result<(Reader, WriteHalf<BoxSt
         .dial(&address)
         .await
         .map_err(|e| unreachable(&e))?;
+    lane.dialled();
     let stream = match peer.context.net.wrap() {
         Some(wrap) => wrap
             .outgoing(&address, stream)

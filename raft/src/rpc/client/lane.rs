@@ -30,8 +30,14 @@ use crate::rpc::stats::PeerStats;
 use crate::rpc::wire::Encoded;
 use crate::rpc::write::WriteBatch;
 
-/// A dial that is older than this when the peer shows itself is started over: its first packet may be lost.
+/// A dial that is older than this when the peer shows itself is started over: its first packet may be lost. A handshake
+/// never is, or two nodes on a slow link would restart each other's forever.
 const STALE_DIAL: Duration = Duration::from_millis(200);
+
+/// A call of up to this many bytes never waits for a turn.
+const SMALL_CALL_BYTES: usize = 64 << 10;
+/// A larger one waits until fewer bytes than this are queued: enough to keep a fast socket busy, and 170 ms at 100 Mbit/s.
+const SHORT_QUEUE_BYTES: usize = 2 << 20;
 
 /// See the module's head.
 #[derive(Debug)]
@@ -52,6 +58,10 @@ pub(crate) struct Lane {
     pub(crate) kick: Notify,
     /// A connection ended, or the peer was heard of. Only liveness waits for it.
     pub(crate) news: Notify,
+    /// Bytes may have left the queue.
+    drained: Notify,
+    /// Large calls take turns here: see [`Lane::turn`].
+    turns: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
@@ -81,6 +91,8 @@ enum Link {
     Connecting {
         since: Instant,
     },
+    /// Dialled; the hello is in flight.
+    Greeting,
     Up,
     Closed,
 }
@@ -120,6 +132,8 @@ impl Lane {
             work: Notify::new(),
             kick: Notify::new(),
             news: Notify::new(),
+            drained: Notify::new(),
+            turns: tokio::sync::Mutex::default(),
             config,
         })
     }
@@ -130,6 +144,21 @@ impl Lane {
 
     pub(crate) fn stats(&self) -> &PeerStats {
         &self.stats
+    }
+
+    /// Waits, first come first served, until the queue is short enough for a call of this size.
+    pub(crate) async fn turn(&self, bytes: usize) {
+        if bytes <= SMALL_CALL_BYTES {
+            return;
+        }
+        let _first = self.turns.lock().await;
+        loop {
+            let drained = self.drained.notified();
+            if self.reserved_bytes() < SHORT_QUEUE_BYTES || self.is_closed() {
+                return;
+            }
+            drained.await;
+        }
     }
 
     /// Queues a call. Nothing here waits, so calls go out in the order in which they are begun.
@@ -245,6 +274,7 @@ impl Lane {
 
     fn promote(&self, state: &mut State) {
         state.queue.promote(|call| call.shared.end(Phase::Memory));
+        self.drained.notify_waiters();
     }
 
     /// Takes a call out of queue and correlation map, if it's still there. Gives the number of calls that are in flight.
@@ -446,6 +476,11 @@ impl Lane {
         })
     }
 
+    /// The dial succeeded; the handshake follows.
+    pub(crate) fn dialled(&self) {
+        self.state.lock().turn(Link::Greeting);
+    }
+
     /// The hello went well; false if the lane is closed.
     pub(crate) fn connected(&self) -> bool {
         let mut state = self.state.lock();
@@ -527,6 +562,7 @@ impl Lane {
             let _ = reply.send(Err(Failure::Closed));
         }
         self.kick.notify_waiters();
+        self.drained.notify_waiters();
         self.work.notify_one();
     }
 }

@@ -205,6 +205,12 @@ impl RpcPeer {
         self.start(method, payload, options).await
     }
 
+    /// Waits until a bulk call of `bytes` may be started without building up a long queue. A small call does not wait, so it
+    /// overtakes the large ones that do: one busy partition cannot stall the others on a slow link.
+    pub async fn bulk_turn(&self, bytes: usize) {
+        self.bulk.turn(bytes).await;
+    }
+
     /// The node expected here.
     pub fn node(&self) -> Option<NodeId> {
         self.shared.node

@@ -1,0 +1,85 @@
+//! Fast failover: an election as soon as the transport finds the leader's node dead or restarted.
+//!
+//! Each follower drops the leader's lease and starts a pre-vote. Followers that still reach the leader refuse it, so only a
+//! majority that suspects the leader can replace it. No new message is needed; a peer without fast failover just grants later.
+//!
+//! All followers notice a crash at the same moment, so they campaign in turns to avoid a split vote. The order rotates with the
+//! group id, which spreads the dead node's leaderships. If no turn succeeds, the ordinary election timer takes over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use imprint_proto::ids::NodeId;
+use openraft::raft::TransferLeaderRequest;
+use tokio::time::{Instant, sleep};
+
+use crate::consensus::types::Vote;
+use crate::consensus::{Group, Groups};
+
+/// The length of a turn in the first round, besides its round trips: time to sync a vote. It doubles each round.
+const FIRST_TURN: Duration = Duration::from_millis(20);
+
+impl Groups {
+    /// Starts an election in every group that `node` leads.
+    pub(crate) fn fail_over_from(&self, node: NodeId) {
+        for group in self.all() {
+            let vote = group.with_metrics(|m| m.vote);
+            if group.leader() == Some(node) {
+                group.suspect_leader();
+                tokio::spawn(group.replace_leader(vote));
+            }
+        }
+    }
+}
+
+impl Group {
+    async fn replace_leader(self: Arc<Self>, old: Vote) {
+        let leader = old.leader_id.voted_for;
+        // A transfer to any other replica does nothing here but end the lease.
+        let end_lease = TransferLeaderRequest::new(old, leader, None);
+        if leader == self.replica || self.raft.handle_transfer_leader(end_lease).await.is_err() {
+            return;
+        }
+        let Some((before, candidates, mut turn)) = self.turns_after(leader) else {
+            return;
+        };
+        let begun = Instant::now();
+        let (mut term, mut next_campaign) = (old.leader_id.term, begun);
+        while begun.elapsed() < self.lease() {
+            if before > 0 {
+                sleep(turn * before).await;
+            }
+            let (vote, current) = self.with_metrics(|m| (m.vote, m.current_term));
+            if (vote.committed && vote != old) || self.loyal_to(self.replica).is_some() {
+                return;
+            }
+            if current != term {
+                // An election is in progress: it gets time to finish before it counts as a split vote.
+                (term, next_campaign) = (current, Instant::now() + self.lease() / 4);
+            }
+            let is_due = Instant::now() >= next_campaign && self.may_lead();
+            if is_due && self.raft.trigger().elect(true).await.is_err() {
+                return;
+            }
+            sleep(turn * (candidates - before)).await;
+            turn *= 2;
+        }
+    }
+
+    /// How many candidates go before this replica, how many there are, and how long a turn lasts. `None` on a learner.
+    fn turns_after(&self, leader: u64) -> Option<(u32, u32, Duration)> {
+        let mut voters = self.members();
+        voters.retain(|(replica, _, votes)| *votes && *replica != leader);
+        let own = voters
+            .iter()
+            .position(|(replica, ..)| *replica == self.replica)?;
+        // Leaders are placed round robin, so the ids of one node's groups are often that far apart.
+        let rotation = self.id / (voters.len() as u64 + 1);
+        let before = (own as u64 + rotation) % voters.len() as u64;
+        let round_trips = voters
+            .iter()
+            .filter_map(|(_, node, _)| self.peers.round_trip(*node));
+        let turn = FIRST_TURN + round_trips.max().unwrap_or_default() * 2;
+        Some((before as u32, voters.len() as u32, turn))
+    }
+}

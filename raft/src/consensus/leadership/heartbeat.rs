@@ -1,0 +1,69 @@
+//! The leader's heartbeats and its lease.
+//!
+//! One timer per node sends the heartbeats of all Raft groups that are awake. Why not openraft's timer? Its interval is also each
+//! heartbeat's timeout, so a round trip longer than the interval would never renew the lease.
+//!
+//! A leader that cannot reach a quorum sends none. Otherwise it would keep the followers that it does reach from voting, and in
+//! a partial partition the connected majority may need their votes. Pings tell it when to resume.
+
+use futures_util::FutureExt;
+use openraft::{Instant as _, ServerState};
+use tokio::time::Instant;
+
+use super::Metrics;
+use crate::consensus::{Group, Groups};
+
+impl Groups {
+    /// Called once per heartbeat interval.
+    pub(crate) fn send_heartbeats(&self) {
+        for group in self.open.read().values().filter(|group| !group.is_asleep()) {
+            group.resume_election_timer();
+            group.send_heartbeat();
+        }
+    }
+}
+
+impl Group {
+    /// Sends a heartbeat if this replica is a leader that reaches a quorum. Never waits.
+    pub(crate) fn send_heartbeat(&self) {
+        if self.is_leader() && !self.is_cut_off() {
+            // A core that has stopped, or whose queue is full, must not hold up the other groups.
+            let _ = tokio::task::unconstrained(self.raft.trigger().heartbeat()).now_or_never();
+        }
+    }
+
+    /// Whether this is a leader that gets neither acknowledgements nor ping replies from a quorum.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.with_metrics(|m| {
+            m.state == ServerState::Leader && !self.has_lease(m) && !self.reaches_quorum(m)
+        })
+    }
+
+    /// Whether the nodes that answer pings hold a majority of each voter set.
+    pub(crate) fn reaches_quorum(&self, metrics: &Metrics) -> bool {
+        let configs = metrics.membership_config.membership().get_joint_config();
+        configs.iter().all(|voters| {
+            let reached = voters.iter().filter(|id| self.reaches(metrics, **id));
+            reached.count() * 2 > voters.len()
+        })
+    }
+
+    /// Whether a quorum has acknowledged this leader recently. A little stricter than openraft, which checks a moment later.
+    pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
+        let alone = metrics.membership_config.membership().voter_ids().count() == 1;
+        let acked = metrics.last_quorum_acked;
+        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease() * 3 / 4)
+    }
+
+    /// Waits for a quorum to acknowledge a heartbeat, without which openraft takes no proposal; false if none does.
+    pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
+        self.send_heartbeat();
+        let deadline = deadline.min(Instant::now() + self.lease());
+        self.decided(deadline, |m| match m.state {
+            ServerState::Leader if self.has_lease(m) => Some(true),
+            ServerState::Leader if self.reaches_quorum(m) => None,
+            _ => Some(false),
+        })
+        .await
+    }
+}

@@ -1,0 +1,54 @@
+//! When leadership stays and when it moves: the timing around openraft's elections.
+//!
+//! Everything here affects availability only. Safety never depends on a timer or on the leader lease: writes are committed by a
+//! quorum, and linearizable reads confirm leadership with a new round of heartbeats (ReadIndex).
+
+mod failover;
+mod heartbeat;
+mod sleep;
+mod transfer;
+
+use std::time::Duration;
+
+use imprint_proto::ids::NodeId;
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+use tokio::time::{Instant, timeout_at};
+
+use super::group::Group;
+use super::types::TypeConfig;
+
+pub(crate) use sleep::Sleep;
+
+type Metrics = RaftMetrics<TypeConfig>;
+
+impl Group {
+    /// openraft's leader lease: for this long after hearing from the leader, a follower votes for nobody else.
+    fn lease(&self) -> Duration {
+        Duration::from_millis(self.raft.config().election_timeout_max)
+    }
+
+    fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
+        read(&self.raft.metrics().borrow_watched())
+    }
+
+    /// Waits until `decide` gives an answer; false if the deadline passes or Raft stops first.
+    async fn decided(&self, deadline: Instant, decide: impl Fn(&Metrics) -> Option<bool>) -> bool {
+        let mut metrics = self.raft.metrics();
+        loop {
+            if let Some(answer) = decide(&metrics.borrow_watched()) {
+                return answer;
+            }
+            if !matches!(timeout_at(deadline, metrics.changed()).await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+    }
+
+    /// Whether a member is this replica, or on a node that answers pings.
+    fn reaches(&self, metrics: &Metrics, replica: u64) -> bool {
+        let node = metrics.membership_config.membership().get_node(&replica);
+        replica == self.replica
+            || node.is_some_and(|node| self.peers.is_alive(NodeId(node.node_id)))
+    }
+}

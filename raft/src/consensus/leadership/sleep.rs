@@ -1,0 +1,144 @@
+//! One replica's side of quiescing: whether it is asleep, and what that means for elections.
+//!
+//! The lease and the election timer run out during sleep, although the leader is healthy. So a replica that wakes acts as if it
+//! had just heard from its leader: for one lease it neither campaigns nor grants pre-votes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::raft::AppendEntriesRequest;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::consensus::Group;
+use crate::consensus::asking::ask_group_state;
+use crate::consensus::types::{TypeConfig, Vote};
+
+/// openraft's ticks are switched under this lock, so they always agree with the phase.
+#[derive(Debug)]
+pub(crate) struct Sleep(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    phase: Phase,
+    /// The last write, linearizable read or vote.
+    active: Instant,
+    /// The last sign of the leader; `None` once it is suspected.
+    leader_seen: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Phase {
+    Awake,
+    /// Awake, with the election timer off for one lease.
+    Waking {
+        since: Instant,
+    },
+    Asleep {
+        since: Instant,
+    },
+}
+
+impl Sleep {
+    pub(crate) fn new() -> Self {
+        Sleep(Mutex::new(State {
+            phase: Phase::Awake,
+            active: Instant::now(),
+            leader_seen: None,
+        }))
+    }
+
+    pub(crate) fn is_asleep(&self) -> bool {
+        matches!(self.0.lock().phase, Phase::Asleep { .. })
+    }
+
+    pub(crate) fn idle_for(&self) -> Duration {
+        self.0.lock().active.elapsed()
+    }
+}
+
+impl Group {
+    /// Goes to sleep unless it was active within `idle`.
+    pub(crate) fn fall_asleep(&self, idle: Duration) {
+        let mut state = self.sleep.0.lock();
+        if state.active.elapsed() >= idle {
+            state.phase = Phase::Asleep {
+                since: Instant::now(),
+            };
+            self.raft.runtime_config().tick(false);
+        }
+    }
+
+    /// Records activity; true if that woke the replica.
+    pub(crate) fn wake(&self) -> bool {
+        let now = Instant::now();
+        let mut state = self.sleep.0.lock();
+        state.active = now;
+        let slept = matches!(state.phase, Phase::Asleep { .. });
+        if slept {
+            state.phase = Phase::Waking { since: now };
+            state.leader_seen = Some(now);
+        }
+        slept
+    }
+
+    /// Wakes for an append, unless it is a heartbeat that the leader sent while it was putting the group to sleep: nothing would
+    /// follow that one, and this replica would campaign.
+    pub(crate) fn wake_for_append(&self, request: &AppendEntriesRequest<TypeConfig>) {
+        let (vote, applied) = self.with_metrics(|m| (m.vote, m.last_applied));
+        let is_news =
+            !request.entries.is_empty() || request.vote != vote || request.leader_commit > applied;
+        let mut state = self.sleep.0.lock();
+        if request.vote >= vote {
+            state.leader_seen = Some(Instant::now());
+        }
+        let slept_long =
+            matches!(state.phase, Phase::Asleep { since } if since.elapsed() >= self.lease());
+        drop(state);
+        if is_news || slept_long {
+            self.wake();
+        }
+    }
+
+    /// Wakes for a vote request, and wakes the leader too: the candidate may be unable to reach it.
+    pub(crate) fn wake_for_vote(&self) {
+        if self.wake()
+            && let Some(leader) = self.leader()
+        {
+            self.send_heartbeat();
+            let (peers, groups) = (Arc::clone(&self.peers), vec![self.id]);
+            tokio::spawn(async move { ask_group_state(&peers, leader, groups).await });
+        }
+    }
+
+    /// The leader's vote, if this replica believes that leader healthy and so refuses `candidate` a pre-vote. This stands in for
+    /// openraft's lease where sleep has expired it, or a false suspicion has disabled it for the rest of the term.
+    pub(crate) fn loyal_to(&self, candidate: u64) -> Option<Vote> {
+        let seen = self.sleep.0.lock().leader_seen?;
+        self.with_metrics(|m| {
+            let leader = m.current_leader?;
+            let healthy = seen.elapsed() < self.lease() && self.reaches(m, leader);
+            (healthy && leader != candidate).then_some(m.vote)
+        })
+    }
+
+    /// Wakes without loyalty to the leader, and with the election timer off: failover decides when to campaign.
+    pub(super) fn suspect_leader(&self) {
+        let mut state = self.sleep.0.lock();
+        let now = Instant::now();
+        *state = State {
+            phase: Phase::Waking { since: now },
+            active: now,
+            leader_seen: None,
+        };
+        self.raft.runtime_config().tick(false);
+    }
+
+    pub(super) fn resume_election_timer(&self) {
+        let mut state = self.sleep.0.lock();
+        if matches!(state.phase, Phase::Waking { since } if since.elapsed() >= self.lease()) {
+            state.phase = Phase::Awake;
+            self.raft.runtime_config().tick(true);
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Leadership transfer.
+//!
+//! Once openraft has begun a transfer, the leader takes no writes for the rest of its term, whether or not the target campaigns.
+//! So the target is checked first, and a transfer that has not succeeded within one lease ends the term.
+
+use std::time::Duration;
+
+use imprint_proto::ids::NodeId;
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::raft::VoteRequest;
+use tokio::time::Instant;
+
+use crate::consensus::asking::ask_group_state;
+use crate::consensus::group::{Group, GroupRaft};
+use crate::consensus::types::Vote;
+
+impl Group {
+    /// Asks the replica on `node` to take over, and returns once the request is queued. False, with writes undisturbed, if this
+    /// replica is not the leader, or if that one may not campaign or does not catch up within the maximum election timeout.
+    pub async fn transfer_leader(&self, node: NodeId) -> bool {
+        let mut members = self.members().into_iter();
+        let Some((target, ..)) = members.find(|(_, at, voter)| *at == node && *voter) else {
+            return false;
+        };
+        if target == self.replica {
+            return self.is_leader();
+        }
+        self.wake();
+        let (fit, caught_up) = tokio::join!(self.may_lead_on(node), self.catches_up(target));
+        let term = self.epoch();
+        if !fit || !caught_up || self.raft.trigger().transfer_leader(target).await.is_err() {
+            return false;
+        }
+        tokio::spawn(end_failed_transfer(
+            self.raft.clone(),
+            self.id,
+            Vote::new(term + 1, target),
+            self.lease(),
+        ));
+        true
+    }
+
+    async fn may_lead_on(&self, node: NodeId) -> bool {
+        let state = ask_group_state(&self.peers, node, vec![self.id]).await;
+        state.is_some_and(|state| state.unfit.is_empty())
+    }
+
+    /// Waits until `target` has what is committed now. It waits by itself for the entries in flight.
+    async fn catches_up(&self, target: u64) -> bool {
+        let committed = self.with_metrics(|m| m.cluster_committed);
+        // A stopped core shows below.
+        let _ = self.raft.trigger().reset_backoff([target]).await;
+        self.decided(Instant::now() + self.lease(), |m| {
+            match m.replication.as_ref().and_then(|all| all.get(&target)) {
+                Some(matched) => (matched.is_some() && *matched >= committed).then_some(true),
+                None => Some(false),
+            }
+        })
+        .await
+    }
+}
+
+/// Steps down by casting the vote that the target never asked for. An ordinary election follows, which this replica may win.
+async fn end_failed_transfer(raft: GroupRaft, group: u64, vote: Vote, timeout: Duration) {
+    let wait = raft.wait(Some(timeout));
+    let over = wait.metrics(
+        |m| m.state != ServerState::Leader || m.current_term >= vote.leader_id.term,
+        "the transfer ends",
+    );
+    if over.await.is_ok() {
+        return;
+    }
+    tracing::warn!(
+        group,
+        ?timeout,
+        "the leadership transfer timed out; stepping down"
+    );
+    let last_log_id = raft.data_metrics().borrow_watched().last_log;
+    // A core that has stopped no longer leads either.
+    let _ = raft
+        .vote(VoteRequest {
+            vote,
+            last_log_id,
+            leadership_transfer: true,
+        })
+        .await;
+}

@@ -1,0 +1,189 @@
+//! When leadership moves and when it must not. All times are simulated, and node 1 leads first.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use imprint_proto::ids::NodeId;
+use tokio::time::{Instant, sleep};
+
+use super::super::integrity::fitness::Unfit;
+use super::cluster::{batch, deadline, until};
+use super::links::{Fault, Links, Replicas, ms, timing, write};
+
+/// Idle times that leave a group awake, and asleep with its lease expired.
+const AWAKE_AND_ASLEEP: [Duration; 2] = [ms(500), ms(8000)];
+
+/// Waits for a leader other than node 1, writes there, and gives its node.
+async fn successor(replicas: &Replicas) -> u64 {
+    let found = || replicas.range(2..).find(|(_, group)| group.is_leader());
+    until("another replica leads", || found().is_some()).await;
+    let (node, group) = found().expect("just seen");
+    write(group).await;
+    *node
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_leader_is_replaced_in_one_election_as_soon_as_it_is_noticed() {
+    for (nodes, fault, within) in [
+        (3, Fault::Refuse, ms(60)),
+        (5, Fault::Refuse, ms(60)),
+        (3, Fault::Freeze, ms(1200)),
+    ] {
+        for idle in AWAKE_AND_ASLEEP {
+            let links = Links::new(ms(2), 1000);
+            let cluster = links.cluster(nodes, timing()).await;
+            let all = join_all((1..=6).map(|id| cluster.open_group(id))).await;
+            sleep(idle).await;
+            let died = Instant::now();
+            links.cut(1, &[2, 3, 4, 5], fault);
+            let leaders = join_all(all.iter().map(successor)).await;
+            assert!(died.elapsed() < within, "{fault:?}: {:?}", died.elapsed());
+            assert!(leaders.iter().any(|node| *node != leaders[0]), "spread");
+            sleep(ms(3000)).await;
+            assert!(all.iter().all(|replicas| replicas[&2].epoch() == 2));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failover_skips_a_replica_that_lags_or_may_not_campaign() {
+    for (skipped, lags) in [(2, true), (3, true), (2, false), (3, false)] {
+        let links = Links::new(ms(2), 1000);
+        let cluster = links.cluster(3, timing()).await;
+        let replicas = cluster.open_group(5).await;
+        sleep(ms(500)).await;
+        match lags {
+            true => links.block(1, skipped, Fault::Freeze),
+            false => replicas[&skipped].set_unfit(Unfit::Hole, true),
+        }
+        write(&replicas[&1]).await;
+        let died = Instant::now();
+        links.cut(1, &[2, 3], Fault::Refuse);
+        assert_ne!(successor(&replicas).await, skipped);
+        assert!(died.elapsed() < ms(100), "{:?}", died.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn followers_that_suspect_the_leader_one_at_a_time_do_not_unseat_it() {
+    for idle in AWAKE_AND_ASLEEP {
+        let links = Links::new(ms(2), 1000);
+        let cluster = links.cluster(3, timing()).await;
+        let replicas = cluster.open_group(5).await;
+        for (follower, both_ways) in [(2, true), (3, true), (2, false), (3, false)] {
+            sleep(idle).await;
+            links.block(follower, 1, Fault::Refuse);
+            if both_ways {
+                links.block(1, follower, Fault::Refuse);
+            }
+            sleep(ms(12_000)).await;
+            links.heal();
+            sleep(ms(3000)).await;
+            write(&replicas[&1]).await;
+            assert!(replicas.values().all(|group| group.epoch() == 1));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_replaced_within_its_lease_confirms_no_read_and_commits_no_write() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    sleep(ms(500)).await;
+    for follower in [2, 3] {
+        links.block(1, follower, Fault::Freeze);
+        links.block(follower, 1, Fault::Refuse);
+    }
+    successor(&replicas).await;
+    let old = &replicas[&1];
+    assert!(old.is_leader() && !old.is_cut_off(), "it has not noticed");
+    let heal = async {
+        sleep(ms(100)).await;
+        links.heal();
+    };
+    let write = old.propose(batch(5, b"late"), None, deadline());
+    let (read, written, ()) = tokio::join!(old.linearize(deadline()), write, heal);
+    read.expect_err("it lacks an acknowledged write");
+    written.expect_err("its term is over");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connected_majority_elects_though_the_old_leader_reaches_one_of_them() {
+    for idle in AWAKE_AND_ASLEEP {
+        let links = Links::new(ms(2), 1000);
+        let cluster = links.cluster(5, timing()).await;
+        let replicas = cluster.open_group(5).await;
+        sleep(idle).await;
+        links.cut(5, &[1, 2, 3, 4], Fault::Freeze);
+        links.cut(1, &[3, 4], Fault::Freeze);
+        let cut = Instant::now();
+        // Reads must not keep node 2 loyal either.
+        let reads = async {
+            while replicas[&1]
+                .linearize(Instant::now() + ms(50))
+                .await
+                .is_err()
+            {
+                sleep(ms(50)).await;
+            }
+        };
+        tokio::select! {
+            _ = successor(&replicas) => {}
+            () = reads => panic!("a read was confirmed without a quorum"),
+        }
+        assert!(cut.elapsed() < ms(4000), "{:?}", cut.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_follower_that_its_leader_cannot_dial_reports_itself_stale() {
+    for idle in AWAKE_AND_ASLEEP {
+        let links = Links::new(ms(2), 1000);
+        let cluster = links.cluster(3, timing()).await;
+        let replicas = cluster.open_group(5).await;
+        sleep(idle).await;
+        links.block(1, 3, Fault::Refuse);
+        sleep(ms(4000)).await;
+        let staleness = |id| {
+            replicas[&id]
+                .staleness(&cluster.nodes[&id].peers)
+                .expect("known")
+        };
+        assert_eq!(staleness(1), ms(0));
+        assert!(staleness(2) < ms(300) && staleness(3) >= ms(4000));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn leadership_is_not_offered_to_a_replica_that_lags_or_may_not_campaign() {
+    let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    replicas[&2].set_unfit(Unfit::Hole, true);
+    cluster.nodes[&3]
+        .groups
+        .io
+        .space
+        .set_level(crate::disk::SpaceLevel::Full);
+    write(&replicas[&1]).await;
+    for target in [2, 3] {
+        assert!(!replicas[&1].transfer_leader(NodeId(target)).await);
+        write(&replicas[&1]).await;
+    }
+    assert_eq!(replicas[&1].epoch(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_transfer_ends_even_if_only_the_old_leader_can_lead() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    replicas[&3].set_unfit(Unfit::Hole, true);
+    let old = &replicas[&1];
+    assert!(old.transfer_leader(NodeId(2)).await);
+    links.cut(2, &[1, 3], Fault::Refuse);
+    let failed = Instant::now();
+    until("it leads again", || old.is_leader() && old.epoch() > 1).await;
+    write(old).await;
+    assert!(failed.elapsed() < ms(2500), "{:?}", failed.elapsed());
+}

@@ -25,6 +25,19 @@ pub trait Clock: Send + Sync + fmt::Debug + 'static {
     fn steady_micros(&self) -> u64 {
         self.now_micros()
     }
+
+    /// The time by which data may be expired; `None` while it is in doubt.
+    fn expiry_micros(&self) -> Option<u64> {
+        Some(self.now_micros())
+    }
+
+    /// Whether batches may be stamped yet. A clock that depends on other nodes has to hear from them first.
+    fn is_set(&self) -> bool {
+        true
+    }
+
+    /// Reports a timestamp found in a log: evidence that this time has passed.
+    fn observe_stamp(&self, _stamp_us: u64) {}
 }
 
 /// The machine's clock.

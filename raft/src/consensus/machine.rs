@@ -123,6 +123,8 @@ struct MachineState {
     next_offset: u64,
     last_stamp_us: u64,
     grown: Grown,
+    /// A roll entry was applied after the last batch.
+    rolled: bool,
 }
 
 /// What was applied since the last snapshot.
@@ -157,6 +159,7 @@ impl GroupMachine {
             next_offset: journal.start_offset(),
             last_stamp_us: 0,
             grown: Grown::default(),
+            rolled: false,
         };
         let newest = files.newest().map(|place| place.pos);
         let machine = GroupMachine(Arc::new(Core {
@@ -174,6 +177,7 @@ impl GroupMachine {
         } else {
             machine.resume_data(found).await?;
         }
+        journal.io().clock.observe_stamp(journal.last_stamp());
         Ok(machine)
     }
 
@@ -182,6 +186,8 @@ impl GroupMachine {
         let journal = &self.0.journal;
         if let Some((_, snap)) = found.good.first() {
             self.finish_install(snap).await?;
+            // Retention may have deleted every batch.
+            journal.note_stamp(snap.last_stamp_us);
         }
         let committed = journal.committed().max(journal.purged());
         let reader = Arc::clone(journal);
@@ -328,6 +334,10 @@ impl GroupMachine {
                 state.next_offset = batch.next_offset();
                 state.last_stamp_us = batch.base_timestamp();
                 state.grown.bytes += batch.len();
+                // If it was appended before the keeper saw the roll entry, the old segment is still there.
+                if std::mem::take(&mut state.rolled) {
+                    self.note_due();
+                }
                 self.raise_commit(batch.next_offset());
                 Applied::Batch {
                     base_offset: batch.base_offset(),
@@ -335,6 +345,11 @@ impl GroupMachine {
                     base_timestamp_us: batch.base_timestamp(),
                     reply,
                 }
+            }
+            EntryPayload::Normal(AppRecord::Settings(settings)) if settings.rolls_at_once() => {
+                state.rolled = true;
+                self.note_due();
+                Applied::None
             }
             EntryPayload::Normal(AppRecord::Void(outcome)) => Applied::Voided(outcome.clone()),
             // Trimmed, or it would have been waited for.

@@ -173,23 +173,6 @@ fn stage(
     staged
 }
 
-/// Whether a batch opens a segment: a function of the log's content alone, but for the initial settings.
-fn rolls(shape: &Shape, batch: &StampedBatch) -> bool {
-    let Some(active) = shape.segments.back() else {
-        return true;
-    };
-    let (len, first_stamp) = active.with(|body| (body.len, body.first_stamp));
-    let too_long = len > 0 && len.saturating_add(batch.len()) > shape.roll.segment_bytes;
-    let age = batch
-        .base_timestamp()
-        .saturating_sub(first_stamp.unwrap_or(u64::MAX));
-    let too_old = shape.roll.segment_span_us.is_some_and(|span| age >= span);
-    let jumped = shape
-        .jump
-        .is_some_and(|jump| active.name.first_index <= jump);
-    too_long || too_old || jumped
-}
-
 impl Journal {
     /// Appends entries; they are readable when this returns. `done` is called, maybe before this returns, when all of them
     /// are synced. Never blocks on the disk unless the offload runs jobs inline.
@@ -240,7 +223,19 @@ impl Journal {
         }
     }
 
+    /// Saves the producer table once `pos` is committed. Called before a segment is closed: from then on recovery does not
+    /// search it for producers, unless the state log says so.
+    fn checkpoint_producers(&self, inner: &mut Inner, pos: LogPos) {
+        if let Some(record) = inner.keeping.note(&inner.producers, self.group) {
+            inner.queue.push(Work::State(vec![record]));
+        }
+        inner.keeping.save_at(pos.index);
+    }
+
     fn install_control(&self, inner: &mut Inner, pos: LogPos, kind: ControlKind) {
+        if kind.is_roll() {
+            self.checkpoint_producers(inner, pos);
+        }
         let offset = inner.shape.next_offset;
         inner.shape.push_control(pos, kind.clone());
         inner.tail.push(
@@ -264,15 +259,11 @@ impl Journal {
     }
 
     fn install_data(&self, inner: &mut Inner, pos: LogPos, batch: StampedBatch) {
-        let shape = &mut inner.shape;
-        let rolls = rolls(shape, &batch);
+        let rolls = inner.shape.rolls(&batch);
         if inner.keeping.grew(batch.len()) || rolls {
-            // Before the segment is closed: from then on nobody looks into it for producers, unless the state log says so.
-            if let Some(record) = inner.keeping.note(&inner.producers, self.group) {
-                inner.queue.push(Work::State(vec![record]));
-            }
-            inner.keeping.save_at(pos.index);
+            self.checkpoint_producers(inner, pos);
         }
+        let shape = &mut inner.shape;
         if rolls {
             let name = SegmentName {
                 base_offset: batch.base_offset(),

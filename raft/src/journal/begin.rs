@@ -1,8 +1,8 @@
 //! Where a log begins: the cut that a snapshot stands for, found here and put in place elsewhere.
 //!
 //! A cut is an entry and what is known there: everything up to it may be forgotten, the log goes on behind it. In a log of
-//! data it always lies right before a segment's first batch, so that a replica that begins at the cut makes the same segments
-//! as all others.
+//! data it always lies right before a segment's first batch or at a roll entry, so that a replica that begins at the cut makes
+//! the same segments as all others.
 //!
 //! # Why may an installed cut be installed again?
 //!
@@ -76,7 +76,7 @@ pub(super) struct CutPlace {
 
 impl Shape {
     /// The last place where the log may be cut: before the last segment that begins at or below the first kept offset and
-    /// whose first batch was applied, or else where it was cut before.
+    /// whose first batch was applied, or else where it was cut before. A log without messages is cut at its roll entry.
     pub(super) fn cut_place(&self, applied: Option<LogPos>) -> Option<CutPlace> {
         let may_go = |segment: &Arc<Segment>| {
             let name = &segment.name;
@@ -84,8 +84,13 @@ impl Shape {
             name.base_offset <= self.start_offset && is_applied
         };
         let first = self.segments.partition_point(may_go).checked_sub(1);
-        first
-            .and_then(|n| self.cut_before(n))
+        let at_end = self.emptied_at(applied).map(|upto| CutPlace {
+            upto,
+            next_offset: Some(self.next_offset),
+            before: self.segments.back().cloned(),
+        });
+        at_end
+            .or_else(|| self.cut_before(first?))
             .filter(|place| Some(place.upto) > self.purged)
             .or_else(|| {
                 self.purged.map(|upto| CutPlace {
@@ -184,7 +189,14 @@ impl Journal {
         let stamp = place
             .before
             .and_then(|segment| self.end_of_batch(&segment, next_offset).ok())
-            .map_or(0, |(_, stamp)| stamp);
+            .map(|(_, stamp)| stamp);
+        let stamp = stamp.unwrap_or_else(|| {
+            let shape = &self.inner.lock().shape;
+            match next_offset == shape.next_offset {
+                true => shape.last_stamp,
+                false => shape.purged_stamp,
+            }
+        });
         Ok(Some(Cut {
             upto: place.upto,
             next_offset,
@@ -222,6 +234,12 @@ impl Journal {
     pub fn note_stamp(&self, stamp_us: u64) {
         let mut inner = self.inner.lock();
         inner.shape.last_stamp = inner.shape.last_stamp.max(stamp_us);
+        inner.shape.purged_stamp = inner.shape.purged_stamp.max(stamp_us);
+    }
+
+    /// Stamp of the last batch, microseconds; 0 if there never was one.
+    pub(crate) fn last_stamp(&self) -> u64 {
+        self.inner.lock().shape.last_stamp
     }
 
     /// Makes this log begin behind a snapshot's cut. A log that holds the cut's entry already is only purged; any other is
@@ -245,6 +263,7 @@ impl Journal {
             let mut inner = self.inner.lock();
             inner.producers.truncate(0);
             let noted = self.adopt_producers(&mut inner, cut);
+            inner.shape.purged_stamp = cut.last_stamp_us;
             let gone = inner
                 .shape
                 .cut_after(None, cut.next_offset, cut.last_stamp_us);

@@ -50,7 +50,7 @@ impl Journal {
     }
 
     /// Moves the first kept offset up to `upto`, and deletes the whole segments below that are purged too; the active one
-    /// stays. Returns when the new start is durable.
+    /// stays until a roll entry closes it. Returns when the new start is durable.
     pub async fn trim(self: &Arc<Self>, upto: u64) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
             Ok(journal.plan_trim(upto))
@@ -279,6 +279,9 @@ impl Journal {
             let is_there = |base| segments.iter().any(|s| s.name.base_offset == base);
             self.damage
                 .forget_missing_below(inner.shape.start_offset, is_there);
+            if inner.shape.segments.is_empty() && !gone.is_empty() {
+                return self.plan_emptying(&mut inner.shape, gone);
+            }
             (gone, below)
         };
         let remove = move |journal: &Self| {

@@ -35,6 +35,7 @@ pub(crate) mod quarantine;
 mod read;
 pub(crate) mod recovery;
 pub(crate) mod repair;
+mod roll;
 pub(crate) mod scan;
 mod segment;
 mod shape;

@@ -46,6 +46,8 @@ pub struct Shape {
     pub next_offset: u64,
     /// Stamp of the last batch, microseconds.
     pub last_stamp: u64,
+    /// Stamp of a committed batch that is no longer stored: no truncation lowers `last_stamp` below it.
+    pub purged_stamp: u64,
     /// First kept offset.
     pub start_offset: u64,
     /// A purge passed the log's end and took it to this index: a segment that begins at or before it takes no batch behind
@@ -68,6 +70,7 @@ impl Shape {
             purged: None,
             next_offset: 0,
             last_stamp: 0,
+            purged_stamp: 0,
             start_offset: 0,
             jump: None,
             cuts: 0,
@@ -244,8 +247,11 @@ impl Shape {
         within.map(|start| (start.term, start.offset)).collect()
     }
 
-    /// Segments at the front that trim and purge have both passed. The active one never goes.
+    /// Segments at the front that trim and purge have both passed. The last one only after a roll entry.
     pub fn expired(&self) -> usize {
+        if self.emptied_at(self.purged).is_some() {
+            return self.segments.len();
+        }
         let first_kept_index = self.first_index();
         let followers = self.segments.iter().skip(1);
         let gone = |next: &&Arc<Segment>| {
@@ -291,7 +297,7 @@ impl Shape {
         self.cuts += 1;
         self.last = keep;
         self.next_offset = end;
-        self.last_stamp = stamp;
+        self.last_stamp = stamp.max(self.purged_stamp);
         gone
     }
 }

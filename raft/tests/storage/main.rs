@@ -12,6 +12,7 @@ mod journal_reads;
 mod journal_recovery;
 mod journal_recovery_damage;
 mod journal_resources;
+mod journal_roll;
 mod journal_space;
 mod journal_statelog;
 mod journal_strangers;

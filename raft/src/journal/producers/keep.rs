@@ -286,6 +286,9 @@ impl Journal {
     pub(crate) fn first_index_kept(&self) -> u64 {
         let inner = self.inner.lock();
         let shape = &inner.shape;
+        if shape.segments.is_empty() {
+            return shape.first_index();
+        }
         let first = shape.segment_by_offset(shape.start_offset);
         first.map_or(0, |segment| segment.name.first_index)
     }

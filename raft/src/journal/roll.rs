@@ -1,0 +1,98 @@
+//! Where segments end, and how the last one is deleted.
+//!
+//! Boundaries depend on the log's content alone, so all replicas have the same files. Normally the next batch rolls the
+//! segment, by size or by age. An idle partition has no next batch, so its leader appends a *roll entry*: a settings entry
+//! whose span is zero. The batch after it opens a new segment, whatever settings come between. Once the roll entry is purged
+//! and every message is trimmed, the last segment is deleted too, and the state log alone records the end offset.
+
+use std::sync::Arc;
+
+use imprint_proto::batch::StampedBatch;
+
+use super::segment::Segment;
+use super::shape::Shape;
+use super::writer::Work;
+use super::{ControlKind, Journal, LogPos, RollSettings};
+use crate::statelog::{PendingCut, Record};
+
+impl RollSettings {
+    /// Whether an entry with these settings is a roll entry.
+    pub(crate) fn rolls_at_once(self) -> bool {
+        self.segment_span_us == Some(0)
+    }
+}
+
+impl ControlKind {
+    pub(super) fn is_roll(&self) -> bool {
+        matches!(self, Self::Settings(settings) if settings.rolls_at_once())
+    }
+}
+
+impl Shape {
+    /// Whether appending this batch opens a segment.
+    pub(super) fn rolls(&self, batch: &StampedBatch) -> bool {
+        let Some(active) = self.segments.back() else {
+            return true;
+        };
+        let (len, first_stamp) = active.with(|body| (body.len, body.first_stamp));
+        let too_long = len > 0 && len.saturating_add(batch.len()) > self.roll.segment_bytes;
+        let age = batch
+            .base_timestamp()
+            .saturating_sub(first_stamp.unwrap_or(u64::MAX));
+        let too_old = self.roll.segment_span_us.is_some_and(|span| age >= span);
+        let jumped = self
+            .jump
+            .is_some_and(|jump| active.name.first_index <= jump);
+        too_long || too_old || jumped || self.roll_entry().is_some()
+    }
+
+    /// The first roll entry after the last batch.
+    fn roll_entry(&self) -> Option<LogPos> {
+        let controls = self.controls.iter().rev();
+        controls
+            .take_while(|(_, control)| control.offset == self.next_offset)
+            .filter(|(_, control)| control.kind.is_roll())
+            .map(|(index, control)| LogPos {
+                term: control.term,
+                index: *index,
+            })
+            .min()
+    }
+
+    /// The roll entry that closed the last segment, if it is at or before `upto` and every message is trimmed.
+    pub(super) fn emptied_at(&self, upto: Option<LogPos>) -> Option<LogPos> {
+        if self.segments.is_empty() || self.start_offset < self.next_offset {
+            return None;
+        }
+        self.roll_entry().filter(|roll| Some(*roll) <= upto)
+    }
+}
+
+impl Journal {
+    /// The work that deletes `gone`, which were all the segments of `shape`.
+    ///
+    /// It is recorded as a pending cut, which recovery finishes after a crash. Later appends wait in the writer's queue
+    /// until the cut is done, so recovery never takes a new segment for one of these.
+    pub(super) fn plan_emptying(&self, shape: &mut Shape, gone: Vec<Arc<Segment>>) -> Vec<Work> {
+        assert_eq!(shape.start_offset, shape.next_offset, "all is trimmed");
+        shape.cuts += 1;
+        shape.purged_stamp = shape.last_stamp;
+        let group = self.group;
+        let begin = Record::Base {
+            group,
+            purged: shape.purged,
+            start_offset: shape.start_offset,
+            empty_end: shape.next_offset,
+            cut: Some(PendingCut {
+                offset: shape.next_offset,
+                whole: true,
+            }),
+        };
+        let below = shape.useless_controls_below();
+        vec![
+            Work::State(vec![begin, Record::ControlsDropped { group, below }]),
+            Work::Disk(Box::new(move |journal| journal.cut_files(&gone, None, 0))),
+            Work::State(vec![Record::CutDone { group }]),
+        ]
+    }
+}

@@ -40,6 +40,15 @@ impl RaftReplica {
         self.group.journal()
     }
 
+    /// A leader stamps nothing before its node has compared clocks: timestamps never decrease, so a wrong one would stay.
+    /// A sole replica does not wait, since it needs no other node to commit.
+    fn check_clock(&self) -> Result<(), ProposeError> {
+        if !self.io.clock.is_set() && self.is_leader() && self.voter_nodes().len() > 1 {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
+        Ok(())
+    }
+
     /// Runs something that may read the disk.
     async fn off_runtime<T: Send + 'static>(
         &self,
@@ -182,6 +191,7 @@ impl Replica for RaftReplica {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
+        self.check_clock()?;
         let result = self.group.propose(batch, expected_offset, deadline).await;
         result
             .map(proposed)
@@ -189,6 +199,7 @@ impl Replica for RaftReplica {
     }
 
     fn lane(&self) -> Result<Box<dyn Lane>, ProposeError> {
+        self.check_clock()?;
         match self.group.lane() {
             Ok(lane) => Ok(Box::new(lane)),
             Err(error) => Err(propose_error(error, Instant::now())),

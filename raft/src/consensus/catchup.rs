@@ -4,12 +4,27 @@
 //! from far behind go to the disk that appends share; they are paid for here. A reader waits before it reads, so a lagging
 //! follower holds no memory while it waits, and pays afterwards for what it really got. Several readers that wait for the same
 //! moment overdraw by one read each; the debt is worked off before the next.
+//!
+//! The limit is lifted for a Raft group whose quorum needs a lagging replica ([`QuorumWatch`]): its writes wait for that catch-up.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use imprint_proto::ids::NodeId;
+use openraft::RaftMetrics;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::types::TypeConfig;
+use crate::journal::Journal;
+use crate::rpc::PeerTable;
+
+/// How often a throttled read checks whether the quorum needs it.
+const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
+/// An entry that stays uncommitted for this long shows that the in-sync replicas are not enough.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
 
 /// See the module's text.
 #[derive(Debug)]
@@ -52,6 +67,76 @@ impl CatchUpLimit {
         *paid_at = from
             .checked_add(Duration::from_micros(micros))
             .or(Some(from));
+    }
+}
+
+/// Tells a leader whether it can commit without its lagging replicas.
+pub(crate) struct QuorumWatch {
+    metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+    peers: Arc<PeerTable>,
+    /// The index of an uncommitted entry, and when it was first seen.
+    uncommitted: Mutex<Option<(u64, Instant)>>,
+}
+
+impl QuorumWatch {
+    pub(crate) fn new(
+        metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
+        peers: Arc<PeerTable>,
+    ) -> Self {
+        Self {
+            metrics,
+            peers,
+            uncommitted: Mutex::new(None),
+        }
+    }
+
+    /// Completes when the quorum needs a lagging replica.
+    pub(crate) async fn needs_lagging_replica(&self, journal: &Journal) {
+        loop {
+            let metrics = self.metrics.borrow_watched().clone();
+            if !self.has_quorum_in_sync(&metrics, journal) || self.is_stalled(&metrics) {
+                return;
+            }
+            tokio::time::sleep(QUORUM_CHECK_EVERY).await;
+        }
+    }
+
+    /// Whether a majority of each voter set is alive and near the end of the log.
+    fn has_quorum_in_sync(&self, metrics: &RaftMetrics<TypeConfig>, journal: &Journal) -> bool {
+        let membership = metrics.membership_config.membership();
+        let in_sync = |id: &u64| {
+            let matched = metrics.replication.as_ref()?.get(id)?.as_ref()?.index;
+            let near_end =
+                Some(matched) >= metrics.last_log_index || journal.is_near_end(matched + 1);
+            Some(
+                near_end
+                    && self
+                        .peers
+                        .is_alive(NodeId(membership.get_node(id)?.node_id)),
+            )
+        };
+        membership.get_joint_config().iter().all(|voters| {
+            let usable = voters
+                .iter()
+                .filter(|id| **id == metrics.id || in_sync(id) == Some(true));
+            usable.count() > voters.len() / 2
+        })
+    }
+
+    /// A replica can be in sync on a live node and still acknowledge nothing: it is closed, or its disk is full.
+    fn is_stalled(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        let committed = metrics.local_committed.as_ref().map(|id| id.index);
+        let is_pending = |(index, _): &(u64, Instant)| Some(*index) > committed;
+        let last = metrics.last_log_index.map(|index| (index, Instant::now()));
+        let mut uncommitted = self.uncommitted.lock();
+        *uncommitted = uncommitted.filter(is_pending).or(last.filter(is_pending));
+        uncommitted.is_some_and(|(_, since)| since.elapsed() >= STALLED_AFTER)
+    }
+}
+
+impl std::fmt::Debug for QuorumWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("QuorumWatch").finish_non_exhaustive()
     }
 }
 

@@ -18,7 +18,7 @@ use openraft::{Config, Raft};
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
-use super::catchup::CatchUpLimit;
+use super::catchup::{CatchUpLimit, QuorumWatch};
 use super::freshness::Heard;
 use super::group::Group;
 use super::inbound::PENDING_HEARTBEATS;
@@ -398,6 +398,7 @@ impl Groups {
             }
         };
         store.set_open();
+        store.watch_quorum(QuorumWatch::new(raft.metrics(), Arc::clone(&self.peers)));
         on_damage.send_replace(OnDamage::Wait);
         // Before its task has told of itself once, it seems to have no members, and whoever asks them all would ask nobody. One that
         // has ended already tells that, too.

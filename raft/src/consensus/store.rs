@@ -15,8 +15,8 @@
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use futures_util::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
@@ -24,7 +24,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, impls};
 use tokio::sync::watch;
 
-use super::catchup::CatchUpLimit;
+use super::catchup::{CatchUpLimit, QuorumWatch};
 use super::types::{
     AppRecord, Entry, LogId, TypeConfig, Vote, from_journal, log_id, log_pos, to_journal,
 };
@@ -57,6 +57,8 @@ pub(crate) struct LogStore {
     journal: Arc<Journal>,
     on_damage: watch::Receiver<OnDamage>,
     limit: Arc<CatchUpLimit>,
+    /// Set once Raft runs on this store.
+    quorum: Arc<OnceLock<QuorumWatch>>,
     installing: Installing,
     /// Until openraft has found the terms; see [`LogStore::placeholder`].
     opening: Arc<AtomicBool>,
@@ -73,6 +75,7 @@ impl LogStore {
             journal,
             on_damage,
             limit,
+            quorum: Arc::default(),
             installing,
             opening: Arc::default(),
         }
@@ -88,6 +91,18 @@ impl LogStore {
     /// Ends what [`LogStore::without_replay`] began, if openraft did not look for terms.
     pub(crate) fn set_open(&self) {
         self.opening.store(false, Ordering::Release);
+    }
+
+    /// Lets the catch-up limit give way to the quorum.
+    pub(crate) fn watch_quorum(&self, quorum: QuorumWatch) {
+        self.quorum.get_or_init(|| quorum);
+    }
+
+    async fn quorum_needs_lagging_replica(&self) {
+        match self.quorum.get() {
+            Some(quorum) => quorum.needs_lagging_replica(&self.journal).await,
+            None => std::future::pending().await,
+        }
     }
 
     /// Reads entries, or the first of them; waits where they are damaged until they are repaired or trimmed.
@@ -140,7 +155,11 @@ impl LogStore {
         if self.journal.is_near_end(from) {
             return self.read_or_name(from, to, max_bytes).await;
         }
-        self.limit.ready().await;
+        tokio::select! {
+            biased;
+            () = self.quorum_needs_lagging_replica() => return self.read_or_name(from, to, max_bytes).await,
+            () = self.limit.ready() => {}
+        }
         let entries = self.read_or_name(from, to, max_bytes).await?;
         self.limit.charge(entries.iter().map(data_bytes).sum());
         Ok(entries)

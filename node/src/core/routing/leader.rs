@@ -227,19 +227,21 @@ impl Router {
         self.leader_guess(found.group(), &found.nodes(), tries)
     }
 
-    /// Between nodes a replica says "not I", or nothing at all; a client hears that no leader could be reached.
+    /// `NOT_LEADER` and `PEER_UNREACHABLE` are for other nodes; a client gets `NO_LEADER`.
     fn finish(&self, failure: Failure, group: GroupId) -> Failure {
-        match failure.reason {
-            Reason::NotLeader | Reason::PeerUnreachable => Failure {
-                reason: Reason::NoLeader,
-                message: format!(
-                    "{} has no leader: {}",
-                    self.node.label(group),
-                    failure.message
-                ),
-                ..failure
-            },
-            _ => failure,
+        let message = match failure.reason {
+            Reason::NotLeader => format!("{} has no leader", self.node.label(group)),
+            Reason::PeerUnreachable => format!(
+                "{} has no reachable leader: {}",
+                self.node.label(group),
+                failure.message
+            ),
+            _ => return failure,
+        };
+        Failure {
+            reason: Reason::NoLeader,
+            message,
+            ..failure
         }
     }
 }

@@ -59,8 +59,9 @@ impl Health {
             1 => Some("a partition of this node has no leader".to_owned()),
             more => Some(format!("{more} partitions of this node have no leader")),
         };
-        let not_ready = self
-            .readiness()
+        let readiness = self.readiness();
+        let node_ready = Some(readiness.is_ok());
+        let not_ready = readiness
             .err()
             .or_else(|| self.dead_nodes())
             .or_else(leaderless)
@@ -69,7 +70,6 @@ impl Health {
         let controller = self.node.replica(CONTROLLER);
         let own_topics = || state.topics.values().filter(|topic| !topic.is_internal());
         v1::GetStatusResponse {
-            node_ready: None,
             cluster_id: self
                 .node
                 .cluster
@@ -100,6 +100,7 @@ impl Health {
                 .sum(),
             partitions_without_leader: without_leader,
             ready: not_ready.is_none(),
+            node_ready,
             not_ready_reason: not_ready.unwrap_or_default(),
             problems: self.problems(),
         }
@@ -211,6 +212,12 @@ impl Health {
         }
     }
 
+    fn lost_quorum(&self, replica: &dyn Replica) -> bool {
+        let voters = replica.voter_nodes();
+        let alive = voters.iter().filter(|node| self.node.is_alive(**node));
+        !voters.is_empty() && alive.count() <= voters.len() / 2
+    }
+
     fn dead_nodes(&self) -> Option<String> {
         let state = self.node.controller();
         let dead: Vec<String> = state
@@ -267,12 +274,12 @@ impl Health {
             let (open, all) = (groups.len(), state.partitions().filter(own).count());
             return Err(format!("only {open} of {all} replicas are open"));
         }
-        let led = |group: &_| {
-            self.node
-                .replica(*group)
-                .is_some_and(|r| r.leader().is_some())
-        };
-        if !groups.is_empty() && !groups.iter().any(led) {
+        // A partition that lost its quorum to other nodes' failures says nothing about this node.
+        let replicas = groups.iter().filter_map(|group| self.node.replica(*group));
+        let mut electable = replicas
+            .filter(|replica| replica.leader().is_some() || !self.lost_quorum(replica.as_ref()))
+            .peekable();
+        if electable.peek().is_some() && electable.all(|replica| replica.leader().is_none()) {
             return Err("no partition of this node has a leader".into());
         }
         Ok(())

@@ -6,5 +6,7 @@
 )]
 
 mod cluster;
+mod layering;
 mod names;
+mod readiness;
 mod streams;

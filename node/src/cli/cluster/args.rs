@@ -14,8 +14,12 @@ pub struct ClusterArgs {
 pub enum ClusterCommand {
     /// Show nodes, controller and readiness as the answering node sees them; works without a leader
     Status,
-    /// Wait until the cluster is ready; exit status 4 on timeout
-    WaitReady,
+    /// Wait until every node is up and every replica has caught up; exit status 4 on timeout
+    WaitReady {
+        /// Wait only until the node given by --server can serve writes, even if others are down; for health checks
+        #[arg(long)]
+        local: bool,
+    },
     /// Show the logical version, each node's supported versions, the features, and what blocks an upgrade
     Features {
         #[command(subcommand)]

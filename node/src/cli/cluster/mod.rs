@@ -2,6 +2,7 @@
 
 mod args;
 mod features;
+pub(super) mod ready;
 
 pub use args::ClusterArgs;
 
@@ -9,18 +10,8 @@ use self::args::ClusterCommand;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use imprint_client::{ClientError, Code, v1};
+use imprint_client::v1;
 use serde_json::{Value, json};
-use std::time::Duration;
-use tokio::time::{Instant, timeout_at};
-
-/// Time that `wait-ready` waits unless told otherwise.
-const DEFAULT_WAIT: Duration = Duration::from_secs(60);
-/// Pause between two looks.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Topics that are described at a time.
-const TOPICS_AT_ONCE: usize = 8;
 
 /// Runs a cluster command.
 pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
@@ -29,63 +20,12 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
             let status = context.admin().status().await?;
             show(context, &status)
         }
-        ClusterCommand::WaitReady => wait_ready(context).await,
+        ClusterCommand::WaitReady { local: true } => show(context, &ready::node(context).await?),
+        ClusterCommand::WaitReady { local: false } => {
+            show(context, &ready::cluster(context).await?)
+        }
         ClusterCommand::Features { change } => features::run(context, change).await,
     }
-}
-
-async fn wait_ready(context: &Context) -> Result<(), CliError> {
-    let wait = context.timeout.unwrap_or(DEFAULT_WAIT);
-    let deadline = Instant::now() + wait;
-    let mut seen = "no node answered".to_owned();
-    loop {
-        match timeout_at(deadline, context.admin().status()).await {
-            Ok(Ok(status)) if status.ready => {
-                match timeout_at(deadline, closed_replica(context)).await {
-                    Ok(Ok(None)) => return show(context, &status),
-                    Ok(Ok(Some(closed))) => seen = closed,
-                    Ok(Err(error)) if error.is_transient() => seen = error.to_string(),
-                    Ok(Err(error)) => return Err(error.into()),
-                    Err(_) => {}
-                }
-            }
-            Ok(Ok(status)) => {
-                seen = format!("node {}: {}", status.answered_by, status.not_ready_reason);
-            }
-            Ok(Err(error)) if error.is_transient() => seen = error.to_string(),
-            Ok(Err(error)) => return Err(error.into()),
-            Err(_) => {}
-        }
-        if Instant::now() + LOOK_EVERY >= deadline {
-            return Err(CliError::NotInTime(format!(
-                "not ready within {wait:?}: {seen}"
-            )));
-        }
-        tokio::time::sleep(LOOK_EVERY).await;
-    }
-}
-
-/// A replica that can't take part, if there is one: whoever restarts the next node counts on all the others.
-async fn closed_replica(context: &Context) -> Result<Option<String>, ClientError> {
-    let admin = &context.admin();
-    let topics = admin.list_topics().await?;
-    let described = stream::iter(topics).map(|topic| async move {
-        let partitions = match admin.describe_partitions(&topic.name).await {
-            // Deleted since.
-            Err(error) if error.code() == Code::NotFound => return Ok(None),
-            described => described?,
-        };
-        let replicas = partitions.iter().flat_map(|partition| &partition.replicas);
-        let mut closed = replicas.filter(|replica| !replica.error.is_empty());
-        Ok(closed.next().map(|replica| replica.error.clone()))
-    });
-    let mut described = described.buffer_unordered(TOPICS_AT_ONCE);
-    while let Some(closed) = described.try_next().await? {
-        if closed.is_some() {
-            return Ok(closed);
-        }
-    }
-    Ok(None)
 }
 
 fn show(context: &Context, status: &v1::GetStatusResponse) -> Result<(), CliError> {
@@ -182,6 +122,7 @@ fn status_value(status: &v1::GetStatusResponse) -> Value {
         "cluster_id": (!status.cluster_id.is_empty()).then_some(&status.cluster_id),
         "answered_by": status.answered_by,
         "ready": status.ready,
+        "node_ready": status.node_ready,
         "not_ready_reason": (!status.ready).then_some(&status.not_ready_reason),
         "controller_leader": (status.controller_leader != 0).then_some(status.controller_leader),
         "topics": status.topics,

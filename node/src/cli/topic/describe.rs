@@ -1,6 +1,7 @@
 //! `imprint topic describe`.
 
 use super::{options, topic_value};
+use crate::cli::cluster::ready::replica_lag;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
@@ -95,6 +96,7 @@ fn replica_table(partitions: &[v1::PartitionDescription]) -> Table {
         "BYTES",
         "SEGMENTS",
         "EPOCH",
+        "LAG",
         "STATE",
     ]);
     for partition in partitions {
@@ -115,7 +117,8 @@ fn leader(partition: &v1::PartitionDescription) -> String {
 fn replica_row(
     partition: &v1::PartitionDescription,
     replica: &v1::ReplicaDescription,
-) -> [String; 10] {
+) -> [String; 11] {
+    let lag = replica_lag(partition, replica);
     let state = match (replica.reachable, replica.error.as_str()) {
         (true, "") if !replica.damaged.is_empty() => {
             let ranges = replica.damaged.iter();
@@ -124,6 +127,7 @@ fn replica_row(
                 .collect();
             format!("damaged: offsets {}", ranges.join(", "))
         }
+        (true, "") if lag != Some(0) => "lagging".to_owned(),
         (true, "") => "ok".to_owned(),
         (false, "") => "unreachable".to_owned(),
         (_, error) => error.to_owned(),
@@ -142,6 +146,7 @@ fn replica_row(
         position(replica.bytes),
         position(replica.segments.into()),
         partition.leader_epoch.to_string(),
+        lag.map_or("-".to_owned(), |lag| lag.to_string()),
         state,
     ]
 }
@@ -172,7 +177,7 @@ fn partition_value(partition: &v1::PartitionDescription) -> Value {
         "oldest_timestamp_us": partition.oldest_timestamp_us,
         "oldest_time": partition.oldest_timestamp_us.map(format_micros),
         "next_deletion": partition.next_deletion.as_ref().map(next_deletion_value),
-        "replicas": partition.replicas.iter().map(replica_value).collect::<Value>(),
+        "replicas": partition.replicas.iter().map(|replica| replica_value(partition, replica)).collect::<Value>(),
     })
 }
 
@@ -184,7 +189,7 @@ fn damaged_value(range: &v1::DamagedRange) -> Value {
     })
 }
 
-fn replica_value(replica: &v1::ReplicaDescription) -> Value {
+fn replica_value(partition: &v1::PartitionDescription, replica: &v1::ReplicaDescription) -> Value {
     json!({
         "replica_id": replica.replica_id,
         "node_id": replica.node_id,
@@ -193,6 +198,7 @@ fn replica_value(replica: &v1::ReplicaDescription) -> Value {
         "start_offset": replica.start_offset,
         "commit_offset": replica.commit_offset,
         "end_offset": replica.end_offset,
+        "lag_messages": replica_lag(partition, replica),
         "synced_offset": replica.synced_offset,
         "bytes": replica.bytes,
         "segments": replica.segments,

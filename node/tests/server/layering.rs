@@ -1,0 +1,130 @@
+//! No product crate has a dependency cycle between its top-level modules.
+//!
+//! Dependencies are read from the paths in the source. Comments, tests and hidden re-exports of former paths don't count.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::{fs, path::Path};
+
+type Edges = BTreeSet<(String, String)>;
+
+/// The statements of a file's product code, as split at semicolons.
+fn statements(file: &Path) -> Vec<String> {
+    let text = fs::read_to_string(file).expect("a source file");
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or("");
+    let lines: Vec<_> = code
+        .lines()
+        .filter_map(|line| line.split("//").next())
+        .collect();
+    lines.join(" ").split(';').map(str::to_owned).collect()
+}
+
+fn words(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_alphanumeric() && c != '_')
+        .filter(|word| !word.is_empty())
+}
+
+/// The first segments of a path or use tree: `a` and `d` of `{a::{b, c}, d}`.
+fn heads(tree: &str) -> Vec<&str> {
+    let (mut heads, mut depth) = (Vec::from_iter(words(tree).next()), 0);
+    for (at, c) in tree.char_indices() {
+        depth += i32::from(c == '{') - i32::from(c == '}');
+        match (depth, c) {
+            (0, _) => break,
+            (1, ',') => heads.extend(words(tree[at..].split('}').next().unwrap_or("")).next()),
+            _ => {}
+        }
+    }
+    heads
+}
+
+/// The names at the crate root that a module and its submodules use.
+fn used_by(path: &Path, depth: usize, used: &mut BTreeSet<String>) {
+    let name = path.file_stem().expect("a name").to_string_lossy();
+    if name.ends_with("tests") || name == "fake" {
+        return;
+    }
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.for_each(|entry| used_by(&entry.expect("listed").path(), depth + 1, used));
+    }
+    let up_to_root = "super::".repeat(depth - usize::from(name == "mod"));
+    for code in statements(path)
+        .iter()
+        .filter(|code| !code.contains("#[doc(hidden)] pub use"))
+    {
+        let trees = code
+            .split("crate::")
+            .skip(1)
+            .chain(code.split(&up_to_root).skip(1));
+        used.extend(trees.flat_map(heads).map(str::to_owned));
+    }
+}
+
+fn dependencies(src: &Path) -> Edges {
+    let mut modules: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for entry in fs::read_dir(src).expect("a crate") {
+        let path = entry.expect("listed").path();
+        let name = path.file_stem().expect("a name").to_string_lossy().into();
+        used_by(&path, 1, modules.entry(name).or_default());
+    }
+    let root = statements(&src.join("lib.rs"));
+    let exports = || {
+        root.iter()
+            .filter_map(|code| Some(code.split_once("use ")?.1))
+    };
+    // A name that the root re-exports belongs to the last module named before it.
+    let module_of = |name: &str| {
+        if modules.contains_key(name) {
+            return Some(name.to_owned());
+        }
+        let export = exports().find(|export| words(export).any(|word| word == name))?;
+        let before = words(export).take_while(|word| *word != name);
+        before
+            .filter(|word| modules.contains_key(*word))
+            .last()
+            .map(str::to_owned)
+    };
+    let edges = modules.iter().flat_map(|(from, used)| {
+        used.iter()
+            .filter_map(|name| Some((from.clone(), module_of(name)?)))
+    });
+    edges.filter(|(from, to)| from != to).collect()
+}
+
+/// Removes edges from sources and to sinks until only cycles are left.
+fn cycles(mut edges: Edges) -> Edges {
+    loop {
+        let (users, used): (BTreeSet<_>, BTreeSet<_>) = edges.iter().cloned().unzip();
+        let before = edges.len();
+        edges.retain(|(from, to)| used.contains(from) && users.contains(to));
+        if edges.len() == before {
+            return edges;
+        }
+    }
+}
+
+#[test]
+fn no_product_crate_has_a_cycle_between_top_level_modules() {
+    let workspace = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let found = ["proto", "raft", "client", "node"].map(|name| {
+        let edges = dependencies(&workspace.join(name).join("src"));
+        assert!(!edges.is_empty(), "no dependency was found in {name}");
+        (name, cycles(edges))
+    });
+    assert!(found.iter().all(|(_, edges)| edges.is_empty()), "{found:?}");
+}
+
+#[test]
+fn a_cycle_is_found_through_use_trees_relative_paths_and_re_exports() {
+    let src = tempfile::tempdir().expect("dir");
+    for (file, code) in [
+        ("lib.rs", "pub use a::A;"),
+        ("a.rs", "use crate::{d::{c, D}, b::B};"),
+        ("b.rs", "fn f() { super::c::g() }"),
+        ("c.rs", "use crate::A;"),
+        ("d.rs", "// crate::a\n#[doc(hidden)]\npub use crate::b::B;"),
+    ] {
+        fs::write(src.path().join(file), code).expect("written");
+    }
+    let expected = [("a", "b"), ("b", "c"), ("c", "a")].map(|(a, b)| (a.into(), b.into()));
+    assert_eq!(cycles(dependencies(src.path())), Edges::from(expected));
+}

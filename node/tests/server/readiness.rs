@@ -1,0 +1,179 @@
+//! Health checks and rolling restarts, through the command line.
+
+use imprint_node::{
+    config::NodeConfig,
+    dev::{DevCluster, configs, ports},
+    request::CallContext,
+};
+use imprint_proto::v1;
+use serde_json::Value;
+use std::{
+    process::{Command, Output},
+    time::Duration,
+};
+
+fn imprint(node: &NodeConfig, arguments: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_imprint"));
+    command.args(arguments.split(' ')).env_clear();
+    command.args(["--server", &node.listeners[0].listen.to_string()]);
+    command.output().expect("started")
+}
+
+#[track_caller]
+fn succeeds(node: &NodeConfig, arguments: &str) -> String {
+    let output = imprint(node, arguments);
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).expect("text")
+}
+
+/// Runs `wait-ready` until it gives that reason. It must time out every time.
+#[track_caller]
+fn not_ready(node: &NodeConfig, flags: &str, reason: &[&str]) {
+    let mut said = String::new();
+    for _ in 0..20 {
+        let output = imprint(
+            node,
+            format!("cluster wait-ready --timeout 1s {flags}").trim(),
+        );
+        assert_eq!(output.status.code(), Some(4), "{output:?}");
+        said = String::from_utf8(output.stderr).expect("text");
+        if reason.iter().all(|part| said.contains(part)) {
+            return;
+        }
+    }
+    panic!("{reason:?} is not in {said}");
+}
+
+async fn start(nodes: Vec<NodeConfig>) -> DevCluster {
+    DevCluster::start(nodes).await.expect("ready")
+}
+
+async fn until(holds: impl Fn() -> bool) {
+    let waiting = async {
+        while !holds() {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), waiting)
+        .await
+        .expect("in time");
+}
+
+fn context() -> CallContext {
+    CallContext::new("default", Duration::from_secs(30))
+}
+
+async fn write(cluster: &DevCluster) {
+    let message = v1::TextMessage {
+        text: "x".repeat(128 << 10),
+        ..Default::default()
+    };
+    let request = v1::SendTextRequest {
+        topic: "t".into(),
+        messages: vec![message],
+        ..Default::default()
+    };
+    cluster.nodes[0]
+        .core()
+        .send_text(request, &context())
+        .await
+        .expect("committed");
+}
+
+/// Three nodes on which throttled catch-up never finishes.
+fn throttled(data: &tempfile::TempDir) -> Vec<NodeConfig> {
+    let mut nodes = configs(data.path(), &ports(3, true).expect("ports"));
+    for node in &mut nodes {
+        node.storage.catch_up_bytes_per_second = 1;
+        node.storage.tail_cache_bytes = 16 << 10;
+    }
+    nodes
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_local_check_needs_a_usable_cluster_and_tolerates_one_node_down() {
+    let data = tempfile::tempdir().expect("dir");
+    let nodes = configs(data.path(), &ports(3, true).expect("ports"));
+    let first_two = tokio::spawn(start(nodes[..2].to_vec()));
+    not_ready(&nodes[0], "--local", &["isn't formed"]);
+    let third = tokio::spawn(start(nodes[2..].to_vec()));
+    succeeds(&nodes[0], "cluster wait-ready --local");
+    // Its only partition is on nodes 1 and 2, and loses its quorum with either.
+    succeeds(&nodes[0], "topic create t -p 1 -r 2");
+
+    let (mut cluster, third) = (first_two.await.expect("up"), third.await.expect("up"));
+    cluster.nodes.remove(0).shutdown().await;
+    until(|| !cluster.nodes[0].core().status("default").nodes[0].alive).await;
+    not_ready(&nodes[1], "", &["node 1"]);
+    not_ready(&nodes[0], "--local", &["not ready"]);
+    for survivor in &nodes[1..] {
+        succeeds(survivor, "cluster wait-ready --local");
+    }
+
+    third.shutdown().await;
+    until(|| !cluster.nodes[0].core().status("default").nodes[2].alive).await;
+    not_ready(&nodes[1], "--local", &["no majority"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lagging_replica_is_shown_awaited_and_unthrottled_once_the_quorum_needs_it() {
+    let data = tempfile::tempdir().expect("dir");
+    let nodes = throttled(&data);
+    let mut cluster = start(nodes.clone()).await;
+    succeeds(&nodes[0], "topic create t -p 1");
+    cluster.nodes.remove(2).shutdown().await;
+    for _ in 0..48 {
+        write(&cluster).await;
+    }
+    let _returned = start(nodes[2..].to_vec()).await;
+    not_ready(&nodes[0], "", &["t/0: node 3 is", "messages behind"]);
+    assert!(succeeds(&nodes[0], "topic describe t").contains("lagging"));
+    let topic: Value =
+        serde_json::from_str(&succeeds(&nodes[0], "topic describe t -o json")).expect("JSON");
+    let partition = &topic["partitions"][0];
+    for replica in partition["replicas"].as_array().expect("replicas") {
+        let lag = replica["lag_messages"].as_u64().expect("a number");
+        assert_eq!(replica["commit_offset"], 48 - lag);
+        assert_eq!(lag > 0, replica["node_id"] == 3, "{replica}");
+    }
+
+    let follower = usize::from(partition["leader_node"] == 1);
+    cluster.nodes.remove(follower).shutdown().await;
+    write(&cluster).await;
+    let _restarted = start(vec![nodes[follower].clone()]).await;
+    succeeds(&nodes[0], "cluster wait-ready");
+    assert!(!succeeds(&nodes[0], "topic describe t").contains("lagging"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_ready_waits_for_internal_topics() {
+    let data = tempfile::tempdir().expect("dir");
+    let nodes = throttled(&data);
+    let mut cluster = start(nodes.clone()).await;
+    succeeds(&nodes[0], "topic create t -p 8");
+    let core = cluster.nodes[0].core().clone();
+    let commit = async || {
+        let offsets = (0..8).map(|partition| v1::OffsetCommit {
+            topic: "t".into(),
+            partition,
+            next_offset: 0,
+            metadata: "x".repeat(4096),
+        });
+        let request = v1::CommitOffsetsRequest {
+            group: "g".into(),
+            offsets: offsets.collect(),
+            ..Default::default()
+        };
+        core.commit_offsets(request, &context())
+            .await
+            .expect("committed");
+    };
+    commit().await;
+    succeeds(&nodes[0], "cluster wait-ready");
+    cluster.nodes.remove(2).shutdown().await;
+    for _ in 0..100 {
+        commit().await;
+    }
+    let _returned = start(nodes[2..].to_vec()).await;
+    not_ready(&nodes[0], "", &["@groups/", "messages behind"]);
+}

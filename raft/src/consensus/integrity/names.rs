@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::consensus::groups::Groups;
+use crate::datadir::FORMATION;
 use crate::disk::{Io, moved_away, offloaded, read_if_file};
-use crate::offline::check::FORMATION;
 use crate::{identity, version_mark};
 
 /// How often the files that are written are looked for.

@@ -308,7 +308,7 @@ pub const KEYS: &[Key] = &[
         "storage.catch_up_bytes_per_second",
         size(0, 100 * GIB),
         "64MiB",
-        "Disk read rate limit for followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit.",
+        "Disk read rate limit for followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit. It is lifted while the quorum needs that follower.",
     ),
     key(
         "storage.scrub_interval",

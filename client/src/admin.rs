@@ -21,10 +21,10 @@ pub struct Admin {
     client: Client,
 }
 
-/// A topic to be.
+/// A topic to create.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewTopic {
-    /// 1..=249 of `[a-zA-Z0-9._-]`.
+    /// 1 to 249 of `[a-zA-Z0-9._-]`.
     pub name: String,
     /// Number of partitions, at least 1.
     pub partitions: u32,
@@ -34,16 +34,16 @@ pub struct NewTopic {
     pub settings: HashMap<String, String>,
 }
 
-/// What is to be trimmed away.
+/// A trim request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrimTopic {
     /// The topic.
     pub topic: String,
     /// Partitions; empty: all.
     pub partitions: Vec<u32>,
-    /// Messages before it go, in each of the partitions.
+    /// Messages before this position are deleted, in each of the partitions.
     pub before: Position,
-    /// Change nothing, say what would be.
+    /// Report the result without changing anything.
     pub dry_run: bool,
 }
 
@@ -62,7 +62,7 @@ impl Client {
 }
 
 impl Admin {
-    /// Makes a topic; it is usable when this returns.
+    /// Creates a topic; it is usable when this returns.
     pub async fn create_topic(&self, new: NewTopic) -> Result<v1::Topic, ClientError> {
         let request = v1::CreateTopicRequest {
             name: new.name,
@@ -118,7 +118,7 @@ impl Admin {
         }
     }
 
-    /// Sets some settings of a topic, puts others back to their defaults; all or nothing.
+    /// Sets some settings of a topic and resets others to their defaults, atomically.
     pub async fn update_topic(
         &self,
         name: &str,
@@ -141,8 +141,8 @@ impl Admin {
         Ok(reply.topic.unwrap_or_default())
     }
 
-    /// Moves the start of a topic's partitions up to a position in each; what is below is gone for
-    /// good. Each partition succeeds or fails by itself.
+    /// Advances the start offset of a topic's partitions and permanently deletes earlier messages. Each partition succeeds
+    /// or fails independently.
     pub async fn trim_topic(
         &self,
         trim: TrimTopic,
@@ -164,7 +164,7 @@ impl Admin {
         Ok(reply.partitions)
     }
 
-    /// The logical version that the cluster runs, what each node can run, and how the features stand.
+    /// The cluster's logical version, the versions that each node supports, and the state of each feature.
     pub async fn features(&self) -> Result<v1::FeaturesStatus, ClientError> {
         self.call(
             READS,
@@ -194,8 +194,8 @@ impl Admin {
         .await
     }
 
-    /// Retires the volume of a node that is down and lost it, for good; the node may then come back under its id on an empty
-    /// data directory. With `dry_run` nothing is changed, and the answer says what would come of it.
+    /// Permanently retires the lost volume of a node that is down, so that it can rejoin under its id with an empty data
+    /// directory. `dry_run` only reports the result.
     pub async fn replace_volume(
         &self,
         node_id: u64,

@@ -54,7 +54,7 @@ pub struct SendOptions {
 pub enum Position {
     /// At this offset.
     Offset(u64),
-    /// At the first kept offset.
+    /// At the first retained offset.
     First,
     /// This many messages before the commit point; 0 is the commit point.
     Last(u64),
@@ -144,10 +144,10 @@ impl Client {
         self.shared.routes.servers().iter().map(|server| &**server)
     }
 
-    /// Appends one batch. The batch stays the caller's: it is cheap to clone and can be sent again.
+    /// Appends one batch. The batch stays the caller's: it is cheap to clone and can be retried.
     ///
     /// A [`Producer`](crate::Producer) is the better choice for messages: it batches them, keeps many
-    /// batches under way, and stores each once whatever happens.
+    /// batches in flight, and stores each once whatever happens.
     pub async fn send(
         &self,
         topic: &str,
@@ -285,7 +285,7 @@ impl Client {
         self.learn_node(leader.node_id, &leader.address);
     }
 
-    /// Waits for room for one more stream of batches.
+    /// Waits for space for one more stream of batches.
     pub(crate) async fn stream_place(&self) -> Option<OwnedSemaphorePermit> {
         let places = Arc::clone(&self.shared.send_streams);
         // Never closed.

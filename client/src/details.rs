@@ -23,9 +23,9 @@ pub struct FieldViolation {
 /// The leader that a server pointed to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderHint {
-    /// Its node id, 0 if unsaid.
+    /// Its node id, 0 if unknown.
     pub node_id: u64,
-    /// Its client address, `host:port`; empty if unsaid.
+    /// Its client address, `host:port`; empty if unknown.
     pub address: String,
 }
 
@@ -34,7 +34,7 @@ pub struct LeaderHint {
 pub(crate) struct Details {
     pub reason: Option<String>,
     pub leader: Option<LeaderHint>,
-    /// Start (first kept) and end (first unwritten) offset.
+    /// Start (first retained) and end (first unwritten) offset.
     pub offsets: Option<(u64, u64)>,
     pub violations: Vec<FieldViolation>,
     pub retry_after: Option<Duration>,

@@ -40,7 +40,7 @@ struct Inner {
 
 /// Reason given when no server could be reached.
 pub const UNREACHABLE: &str = "UNREACHABLE";
-/// Reason given when a connection broke while a call was under way.
+/// Reason given when a connection broke while a call was in flight.
 pub const CONNECTION_LOST: &str = "CONNECTION_LOST";
 /// Reason given when the time for an attempt was over before an answer came. A server that answers in
 /// time says `DEADLINE_EXCEEDED` (nothing was done) or `OUTCOME_UNKNOWN` instead.
@@ -167,7 +167,7 @@ impl ClientError {
         self.0.details.reason.as_deref()
     }
 
-    /// What happened, for people.
+    /// A human-readable message.
     pub fn message(&self) -> &str {
         &self.0.message
     }
@@ -192,7 +192,7 @@ impl ClientError {
         self.0.details.leader.as_ref()
     }
 
-    /// Start (first kept) and end (first unwritten) offset of the log, when a position was outside it.
+    /// Start (first retained) and end (first unwritten) offset of the log, when a position was outside it.
     pub fn offsets(&self) -> Option<(u64, u64)> {
         self.0.details.offsets
     }

@@ -13,7 +13,7 @@
 //! # }
 //! ```
 //!
-//! Reading what is there and what comes, from any position and any replica:
+//! Consuming, from any position and any replica:
 //!
 //! ```no_run
 //! # async fn example(client: imprint_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -35,7 +35,7 @@
 //! |---|---|
 //! | store messages | [`Client::producer`] |
 //! | read partitions of your choice | [`Client::consumer`] |
-//! | share partitions among processes, and go on where they were | [`Client::group_consumer`], module [`group`] |
+//! | consume in a consumer group, with committed offsets | [`Client::group_consumer`], module [`group`] |
 //! | look up offsets by time or epoch | [`Client::offsets`], [`Client::offsets_for_time`], [`Client::offset_for_epoch`] |
 //! | administer topics and groups | [`Client::admin`], [`Client::groups`] |
 //! | send and read batches yourself | [`Client::send`], [`Client::poll`] |

@@ -7,13 +7,12 @@ use std::time::Duration;
 /// What [`Client::send`](crate::Client::send) does when an attempt ended without an answer, so that the batch may or may not be in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RetryUnknown {
-    /// Give the caller the error, with outcome [`Outcome::Unknown`](crate::Outcome::Unknown). At most once.
+    /// Return the error, with outcome [`Outcome::Unknown`](crate::Outcome::Unknown). At most once.
     #[default]
     No,
-    /// Send again until the deadline. At least once: the batch may end up in the log several times,
-    /// since each attempt that was lost may have been stored. Not so a batch that names its producer
-    /// ([`BatchBuilder::for_producer`](crate::BatchBuilder::for_producer)), and one that is bound to an
-    /// expected offset: there a repetition of what was stored is refused with `OFFSET_MISMATCH`.
+    /// Retry until the deadline. At least once: each unacknowledged attempt may have been stored. The exceptions are a
+    /// batch of an idempotent producer ([`BatchBuilder::for_producer`](crate::BatchBuilder::for_producer)), which is
+    /// deduplicated, and one with an expected offset, whose duplicate is refused with `OFFSET_MISMATCH`.
     Yes,
 }
 
@@ -25,13 +24,14 @@ pub struct ClientOptions {
     /// Longest time for one attempt at one server before another one is tried; a long poll's wait is
     /// added to it. Default 3 s: longer than an election, shorter than a caller's patience.
     pub attempt_timeout: Duration,
-    /// Longest time for a connection to come about. Default 1 s.
+    /// Connect timeout. Default 1 s.
     pub connect_timeout: Duration,
-    /// First pause after all servers were tried; it doubles per round, with jitter of half of it. Default 25 ms.
+    /// Initial back-off after all servers were tried. It doubles per round, except during an election; half of it is
+    /// jitter. Default 25 ms.
     pub backoff_first: Duration,
-    /// Longest such pause. Default 1 s.
+    /// Maximum back-off. Default 1 s.
     pub backoff_max: Duration,
-    /// Silence on a connection with calls under way after which it is probed. Default 5 s.
+    /// Silence on a connection with calls in flight after which it is probed. Default 5 s.
     pub keepalive_interval: Duration,
     /// Time for the answer to a probe before the connection counts as dead. Default 3 s.
     pub keepalive_timeout: Duration,

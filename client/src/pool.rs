@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// Bytes a server may have under way to us per stream before it waits for credit: two of the largest
+/// Bytes a server may have in flight to us per stream before it waits for credit: two of the largest
 /// default poll replies, so that a prefetched reply never stalls on the window.
 const STREAM_WINDOW_BYTES: u32 = 8 << 20;
 /// The same for all streams of a connection together.
@@ -65,7 +65,7 @@ impl Pool {
         Some(Arc::clone(&self.channels.lock().get(address)?.activity))
     }
 
-    /// Forgets the connection to `address`, so that the next call dials anew.
+    /// Forgets the connection to `address`, so that the next call dials again.
     pub fn forget(&self, address: &str) {
         if let Some(entry) = self.channels.lock().get_mut(address) {
             entry.channel = None;

@@ -58,15 +58,15 @@ const TLV_OVERHEAD_BYTES: usize = 5;
 /// So many headers of a message are gathered without an allocation.
 const FEW_HEADERS: usize = 8;
 
-/// What a producer promises about messages whose answer was lost.
+/// A producer's delivery guarantee: what happens when an acknowledgement is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Guarantee {
-    /// They are sent again, and stored once. The cluster keeps account of what each producer sent.
+    /// Idempotent: messages are retried and the cluster deduplicates them.
     #[default]
     ExactlyOnce,
-    /// They are sent again, and may be stored again. For clusters that keep no account yet.
+    /// Messages are retried and may be duplicated. For clusters without idempotent producers.
     AtLeastOnce,
-    /// They fail. One batch is under way at a time, so that no others are in doubt with it.
+    /// Messages fail. One batch is in flight at a time, so that no others are in doubt.
     AtMostOnce,
 }
 
@@ -76,34 +76,33 @@ impl Guarantee {
     }
 }
 
-/// How a producer gathers and sends.
+/// Settings of a [`Producer`].
 #[derive(Debug, Clone)]
 pub struct ProducerOptions {
-    /// What becomes of messages whose answer was lost. Default: sent again, stored once.
+    /// What becomes of messages whose answer was lost. Default: retried, stored once.
     pub guarantee: Guarantee,
-    /// Who produces, over restarts: a producer takes over from the one that had the name before, which the
-    /// cluster refuses from then on (`PRODUCER_FENCED`). Without one, the default, it stands for itself. At
-    /// most 249 bytes; used with [`Guarantee::ExactlyOnce`] only.
+    /// A stable identity across restarts: a new producer fences the previous one of the same name (`PRODUCER_FENCED`).
+    /// Default: none. At most 249 bytes; used with [`Guarantee::ExactlyOnce`] only.
     pub name: String,
-    /// A batch leaves once it holds this many bytes. Default 1 MiB.
+    /// A batch is sent once it holds this many bytes. Default 1 MiB.
     pub batch_bytes: u64,
-    /// A batch leaves once it holds this many messages. Default 100,000.
+    /// A batch is sent once it holds this many messages. Default 100,000.
     pub batch_messages: u32,
-    /// A batch leaves once its first message has waited this long for others; and at once when somebody waits
-    /// for one of its messages while no other batch is under way. At most half of `delivery_timeout`. Default 5 ms.
+    /// A batch is sent once its first message has waited this long for others; and at once when somebody waits
+    /// for one of its messages while no other batch is in flight. At most half of `delivery_timeout`. Default 5 ms.
     pub linger: Duration,
-    /// Batches under way per partition. Their order is kept. Default 5.
+    /// Batches in flight per partition. Their order is kept. Default 5.
     pub in_flight: usize,
-    /// Bytes accepted and not yet answered, over all partitions; [`Producer::send`] waits for room. Default
+    /// Bytes accepted and not yet answered, over all partitions; [`Producer::send`] waits for space. Default
     /// 32 MiB.
     pub buffer_bytes: u32,
-    /// Longest time from the moment a message is accepted to its answer, whatever has to be sent again
+    /// Longest time from the moment a message is accepted to its answer, whatever has to be retried
     /// meanwhile. Default 30 s.
     pub delivery_timeout: Duration,
     /// Whether the first message that fails ends the producer. Then what it stores of a partition has no hole: everything
-    /// behind the failed message fails too. Default: no; later messages are stored though an earlier one failed.
+    /// after the failed message fails too. Default: no; later messages are stored though an earlier one failed.
     pub stop_at_failure: bool,
-    /// Knows the trace that a message belongs to, for the message's headers. Default: nobody.
+    /// Supplies the trace context for each message's headers. Default: none.
     pub trace: Option<Arc<dyn TraceSource>>,
 }
 
@@ -156,7 +155,7 @@ pub enum ProduceError {
     #[error("message refused")]
     Message(#[from] BuildError),
     /// A user header has the name under which producers sign their batches.
-    #[error("the user header {PRODUCER_HEADER_KEY} is the producer's own")]
+    #[error("the user header {PRODUCER_HEADER_KEY} is reserved for idempotent producers")]
     ReservedHeader,
     /// The batch was not stored, or nobody knows.
     #[error(transparent)]
@@ -201,7 +200,7 @@ impl fmt::Display for Delivered {
     }
 }
 
-/// The answer to come for one accepted message. Dropping it loses nothing but the answer.
+/// The pending acknowledgement of one message. Dropping it does not cancel the send.
 #[derive(Debug)]
 #[must_use = "a message counts as stored only once this says so; flush or wait"]
 pub struct Delivery {
@@ -279,8 +278,8 @@ impl Shared {
     }
 }
 
-/// Appends messages to one topic: gathers them into batches, has the partitions' leaders store these, and
-/// says of each message what came of it.
+/// Appends messages to one topic: batches them, sends the batches to the partition leaders, and reports each message's
+/// result.
 ///
 /// ```no_run
 /// # async fn example(client: imprint_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -307,7 +306,7 @@ impl Shared {
 /// For each partition, with [`Guarantee::ExactlyOnce`]:
 ///
 /// 1. What a [`Delivery`] calls stored is in the log once, synced on a majority of replicas.
-/// 2. Messages are stored in the order of their `send` calls, whatever had to be sent again.
+/// 2. Messages are stored in the order of their `send` calls, whatever had to be retried.
 /// 3. Every accepted message is answered within [`delivery_timeout`](ProducerOptions::delivery_timeout).
 /// 4. A message that failed is not sent any more. [`ProduceError::outcome`] says whether it can be stored:
 ///    with `NotSent` and `Refused` it never will be. With `Unknown` nobody can tell yet: it is in the log, or
@@ -317,29 +316,28 @@ impl Shared {
 /// # What happens when something goes wrong?
 ///
 /// * *A connection breaks, a server is silent or says "not now", the leader changes*: everything that has no
-///   answer is sent again, in order and byte for byte, to whoever leads, until it is answered or its time is
+///   answer is retried, in order and byte for byte, to whoever leads, until it is answered or its time is
 ///   over. The cluster recognises what it has stored already. Meanwhile nothing is sent for the first time.
 /// * *The time is over* while nobody knows whether a batch is stored: its messages fail as `Unknown`, and so do
-///   those of the batches that had been sent behind it, at most `in_flight` less one, though their own time
-///   may not be over. They can't be stored without it, and sent anew they might be stored twice.
+///   those of the batches that had been sent after it, at most `in_flight` less one, though their own time
+///   may not be over. They can't be stored without it, and retried they might be stored twice.
 /// * *`max_batch_bytes` was lowered*: waiting batches are split, and later ones stay within the new limit. A single message
 ///   over the limit fails, and so does a batch that an earlier attempt may have stored.
 /// * *A batch is refused for another permanent reason*: it fails alone.
 /// * *Another producer of the same name* appears: everything fails from then on (`PRODUCER_FENCED`).
 /// * *A message of a named producer fails*, for whatever reason: so does everything after it
-///   (`PRODUCER_ENDED`). To go on, make the producer anew, which takes the name over: it can't do that by
+///   (`PRODUCER_ENDED`). To continue, create a new producer, which takes the name over: it can't do that by
 ///   itself, since by then the name may be somebody else's.
 /// * *The topic is deleted and re-created*: unacknowledged and later messages go to the new topic, partitioned by its
 ///   partition count. A moved message may wait until the timeout of the newest one that moved with it.
 ///
-/// Without a name, later messages are stored though an earlier one failed. Who needs the order across failures has the
-/// producer end at the first one: [`stop_at_failure`](ProducerOptions::stop_at_failure).
+/// Without a name, later messages are stored even if an earlier one failed. To avoid such gaps, set
+/// [`stop_at_failure`](ProducerOptions::stop_at_failure).
 ///
 /// # How fast is it?
 ///
-/// Batches grow by themselves: what arrives while others are under way shares the next one. Who waits for a
-/// message gets it sent at once if nothing else is under way, so a single waiting caller is held up by nothing
-/// but the cluster. For a high rate don't wait for each message: keep the deliveries and wait later, or only
+/// Messages that arrive while batches are in flight share the next batch. Awaiting a delivery sends its batch at once if
+/// nothing is in flight, so a lone caller does not pay the linger. For throughput, await deliveries later or only
 /// [`flush`](Producer::flush).
 ///
 /// Each message carries the time of its `send` call. Beyond some 16,000 a second, sixteen in a row share the time of
@@ -394,9 +392,9 @@ impl Producer {
         &self.shared.limits
     }
 
-    /// Accepts a message, waiting for room in the buffer if need be.
+    /// Accepts a message, waiting for space in the buffer if need be.
     ///
-    /// Is this safe to cancel? Yes: a message is either not accepted or accepted whole.
+    /// Cancellation safe: a message is either not accepted or accepted whole.
     ///
     /// # Errors
     /// The message was not accepted, and nothing else is touched by that.

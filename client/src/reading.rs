@@ -16,7 +16,7 @@ const ROUND_TRIPS: u32 = 3;
 /// Longest time for all of them, with the connection.
 const ROUND_TRIPS_WITHIN: Duration = Duration::from_secs(1);
 
-/// Replies of one partition that come by themselves, one behind the other.
+/// Replies of one partition that come by themselves, one after the other.
 #[derive(Debug)]
 pub(crate) struct Subscription {
     first: Option<v1::PollResponse>,
@@ -80,8 +80,8 @@ impl Client {
     /// Where a leader epoch of a partition ended: the last epoch not above the asked one, and the first
     /// offset of a later one, or the end of the log.
     ///
-    /// Who read up to an offset in an epoch, and finds here that the epoch ended below it, read something
-    /// that is no longer there. A [`Consumer`](crate::Consumer) looks by itself.
+    /// If an epoch ended below an offset that was read in it, the log was truncated. A [`Consumer`](crate::Consumer) checks
+    /// this itself.
     pub async fn offset_for_epoch(
         &self,
         topic: &str,

@@ -5,9 +5,9 @@
 //!
 //! * *Leader*: where the last append of a partition was served, or where an error said its leader is.
 //! * *Reader*: which replica answered the last poll of a partition.
-//! * *Sick*: an address that could not be reached is passed over for a while that doubles with each
+//! * *Sick*: an address that could not be reached is skipped for a while that doubles with each
 //!   failure. This is also what makes an advertised address that only works inside the cluster
-//!   harmless: it is tried, passed over, and the given servers forward.
+//!   harmless: it is tried, skipped, and the given servers forward.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Time for which an address is passed over after its first failure.
+/// Time for which an address is skipped after its first failure.
 const SICK_FIRST: Duration = Duration::from_millis(500);
 /// Longest such time: a server that came back is found again within it.
 const SICK_MAX: Duration = Duration::from_secs(10);

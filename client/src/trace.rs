@@ -44,7 +44,7 @@ pub struct TraceContext {
 /// A text that is no `traceparent`.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
-    "{given:?} is no traceparent: 00-, 32 digits of the trace, -, 16 of the span, -, 2 of flags; hex in lower case, \
+    "{given:?} is not a traceparent: 00-, 32 digits of the trace, -, 16 of the span, -, 2 of flags; hex in lower case, \
      neither id zero"
 )]
 pub struct BadTraceparent {
@@ -189,7 +189,7 @@ fn read(text: &str) -> Option<TraceContext> {
     let trace_id = hex(parts.next()?, 32)?;
     let span_id = u64::try_from(hex(parts.next()?, 16)?).ok()?;
     let flags = u8::try_from(hex(parts.next()?, 2)?).ok()?;
-    // 255 is no version; what later ones add stands behind another hyphen.
+    // 255 is no version; what later ones add stands after another hyphen.
     let ends = version > 0 || parts.next().is_none();
     let context = TraceContext::new(trace_id, span_id, flags)?;
     (version != 255 && ends).then_some(context)

@@ -49,7 +49,7 @@ pub const MAX_TOPIC_NAME_BYTES: u32 = 249;
 pub const MAX_PARTITIONS_PER_TOPIC: u32 = 1000;
 
 /// Batches of an idempotent producer that a partition remembers: a repeat of one of them is answered with its offsets. More
-/// than any client has under way at a time.
+/// than any client has in flight at a time.
 pub const REMEMBERED_BATCHES: usize = 32;
 
 /// Bytes that a partition's memory of producers takes, on each replica: some 900 busy ones, or 4,000 that wrote a batch each.

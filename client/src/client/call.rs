@@ -4,7 +4,7 @@
 //! over. Each attempt goes where `routes` says and is judged by `retry`; this module only carries the
 //! decisions out.
 //!
-//! What is cancelled when the future of a call is dropped? The attempt under way: its stream is
+//! What is cancelled when the future of a call is dropped? The attempt in flight: its stream is
 //! reset, and a write that was sent may still be stored.
 
 use super::{Client, Shared, timed};

@@ -44,24 +44,24 @@ pub enum ConsumeError {
         /// The offset that came.
         got: u64,
     },
-    /// The topic was deleted and made anew since reading began: the same offsets are those of other messages.
-    #[error("topic {topic} was deleted and made anew while it was read")]
+    /// The topic was deleted and re-created since reading began: the same offsets are those of other messages.
+    #[error("topic {topic} was deleted and re-created while it was read")]
     Replaced {
         /// The topic.
         topic: String,
     },
-    /// Messages that were read are no longer in the log: it was cut back after a loss that no majority
+    /// Messages that were read are no longer in the log: it was truncated after a loss that no majority
     /// survived, and may have grown other messages at those offsets since. What was done with them is
     /// the caller's to judge; seeking to `from` reads what is there now.
     #[error(
-        "partition {partition}: what was read at offsets {from}..{read_to} in epoch {epoch} is no longer in the log, which was cut back"
+        "partition {partition}: what was read at offsets {from}..{read_to} in epoch {epoch} is no longer in the log, which was truncated"
     )]
     Truncated {
         /// The partition.
         partition: u32,
         /// The first offset that holds something else now, or nothing.
         from: u64,
-        /// The offset behind the last one that was read.
+        /// The offset after the last one that was read.
         read_to: u64,
         /// The leader epoch it was read in.
         epoch: u64,
@@ -69,7 +69,7 @@ pub enum ConsumeError {
 }
 
 impl ConsumeError {
-    /// Whether reading may go on later from the same place.
+    /// Whether reading may continue later from the same place.
     pub fn is_transient(&self) -> bool {
         match self {
             ConsumeError::Call(error) => error.is_transient(),

@@ -16,13 +16,13 @@ use std::time::Duration;
 pub struct Fetched {
     /// The partition.
     pub partition: u32,
-    /// First kept offset of the partition.
+    /// First retained offset of the partition.
     pub start_offset: u64,
     /// First offset not committed, as the replica that answered knows.
     pub commit_offset: u64,
-    /// Where the partition is read on.
+    /// The next offset to read.
     pub next_offset: u64,
-    /// Node that answered, 0 if unsaid.
+    /// Node that answered, 0 if unknown.
     pub served_by: u64,
     /// How long ago that node last knew that it was up to date: what was acknowledged since may be
     /// missing. Zero from a leader.
@@ -30,7 +30,7 @@ pub struct Fetched {
     /// The leader epochs of the batches, oldest first, each with the first offset here that was
     /// written in it.
     pub epochs: Vec<v1::EpochRange>,
-    /// Offsets passed over just before these records, because they were trimmed away.
+    /// Offsets skipped just before these records, because they were trimmed.
     pub skipped: u64,
     /// The offsets that were asked for.
     pub(super) wanted: Range<u64>,
@@ -58,12 +58,12 @@ impl<'a> Record<'a> {
         self.payload
     }
 
-    /// The producer's id.
+    /// The message id, chosen by the producer.
     pub fn id(&self) -> u128 {
         self.id
     }
 
-    /// Key and value of each user header, those aside by which batches name their producers.
+    /// Key and value of each user header, except the producer header.
     pub fn headers(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         self.typed_headers()
             .map(|header| (header.key, header.value))
@@ -143,7 +143,7 @@ pub(super) struct Origin<'a> {
     pub server: &'a str,
 }
 
-/// Cuts and checks the batches of a reply: checksums, the partition's number, and that offsets go on
+/// Cuts and checks the batches of a reply: checksums, the partition's number, and that offsets continue
 /// without a gap from the one that was asked for.
 pub(super) fn checked(
     batches: Bytes,

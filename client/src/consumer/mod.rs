@@ -1,7 +1,7 @@
 //! Reads a topic's partitions from a position on.
 //!
 //! One task per partition reads and checks what it got while the caller works on what came before: one
-//! reply waits, one is under way. Batches are handed on as they came; walking their records copies
+//! reply waits, one is in flight. Batches are handed on as they came; walking their records copies
 //! nothing.
 //!
 //! * Records of a partition come in offset order without gaps. Between partitions there is no order.
@@ -37,23 +37,22 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Calls under way when the same is asked of many partitions.
+/// Calls in flight when the same is asked of many partitions.
 const ASK_AT_ONCE: usize = 16;
 
-/// What a consumer does where the messages that come next for it were trimmed away meanwhile, or were
-/// gone already when it began at an offset.
+/// What a consumer does when its next offset is below the log's start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum OnTrimmed {
-    /// Ends with the error, which has the offsets that are there.
+    /// Fails with an error that carries the start and end offsets.
     #[default]
     Fail,
-    /// Goes on with the first kept message.
+    /// Continues with the first retained message.
     Start,
-    /// Goes on behind what is there.
+    /// Continues at the end of the log.
     End,
 }
 
-/// From whom messages are read, and how many at a time.
+/// Replica selection and fetch sizes.
 #[derive(Debug, Clone)]
 pub struct ReadOptions {
     /// Which replica answers. Default: any.
@@ -82,15 +81,15 @@ impl Default for ReadOptions {
 pub struct ConsumerOptions {
     /// Partitions to read; empty: all.
     pub partitions: Vec<u32>,
-    /// Where each of them starts, unless `from_each` says otherwise. Default: at the first kept message.
+    /// Where each of them starts, unless `from_each` says otherwise. Default: at the first retained message.
     pub from: Position,
     /// Where single partitions start.
     pub from_each: BTreeMap<u32, Position>,
-    /// Where each of them ends: the first offset not read. A partition that is not named goes on for ever.
+    /// Where each of them ends: the first offset not read. A partition that is not named continues forever.
     pub until: BTreeMap<u32, u64>,
     /// What to do about messages that are gone. Default: fail.
     pub on_trimmed: OnTrimmed,
-    /// From whom, and how many at a time.
+    /// Replica selection and fetch sizes.
     pub reading: ReadOptions,
 }
 
@@ -123,7 +122,7 @@ struct Part {
 enum State {
     Reading,
     Paused,
-    /// Read to its end, or failed for good.
+    /// Read to its end, or failed permanently.
     Ended,
 }
 
@@ -187,7 +186,7 @@ impl Client {
             .collect())
     }
 
-    /// The offset behind the last message acknowledged before this call, per partition.
+    /// The offset after the last message acknowledged before this call, per partition.
     ///
     /// The leaders confirm that they lead, so nothing acknowledged is missed; a partition without a
     /// leader is an error.
@@ -216,15 +215,15 @@ impl Consumer {
     /// The next reply with records, or one that says how far the replica is; `None` when every
     /// partition is read to its `until`. While all that is left is paused, it waits.
     ///
-    /// After a passing failure the partition is tried again by a later call; after a final one it is
-    /// left out, until [`Consumer::seek`] sets it going again.
+    /// After a transient failure a later call retries the partition; after a permanent one it is skipped until
+    /// [`Consumer::seek`].
     ///
-    /// Is this safe to cancel? Yes: nothing is lost by it.
+    /// Cancellation safe: nothing is lost by it.
     pub async fn next(&mut self) -> Option<Result<Fetched, ConsumeError>> {
         std::future::poll_fn(|context| self.poll_reply(context)).await
     }
 
-    /// Reads a partition on from elsewhere, also back. Replies that were on their way are dropped.
+    /// Seeks a partition, forwards or backwards. Prefetched replies are dropped.
     pub fn seek(&mut self, partition: u32, to: Position) -> Result<(), ConsumeError> {
         let part = self.part(partition)?;
         (part.next, part.held) = (to, None);
@@ -238,8 +237,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Gives nothing of a partition until [`Consumer::resume`]; the others go on. One reply of it is
-    /// held meanwhile at most.
+    /// Pauses a partition until [`Consumer::resume`]. At most one of its replies stays buffered.
     pub fn pause(&mut self, partition: u32) -> Result<(), ConsumeError> {
         let part = self.part(partition)?;
         if part.state == State::Reading {
@@ -248,7 +246,7 @@ impl Consumer {
         Ok(())
     }
 
-    /// Goes on with a paused partition where it was.
+    /// Resumes a paused partition.
     pub fn resume(&mut self, partition: u32) -> Result<(), ConsumeError> {
         let part = self.part(partition)?;
         if part.state != State::Paused {
@@ -304,7 +302,7 @@ impl Consumer {
         }
     }
 
-    /// The reply that a resumed partition was paused with; its reader goes on behind it.
+    /// The reply that a resumed partition was paused with; its reader continues after it.
     fn take_held(&mut self) -> Option<Fetched> {
         while let Some(partition) = self.resumed.pop_front() {
             let part = self.parts.get_mut(&partition)?;

@@ -1,7 +1,7 @@
 //! Which replica a partition is read from.
 //!
 //! A named node is an order: it answers or nobody does. The leader and the nearest replica are wishes:
-//! a node that does not answer in time is passed over for a while, and in the end whoever answers will
+//! a node that does not answer in time is skipped for a while, and in the end whoever answers will
 //! do, since all replicas hold the same bytes.
 //!
 //! How is nearness measured? By the round trip of a small call to each node's advertised address, the
@@ -44,7 +44,7 @@ pub(super) struct Choice {
 const LEADERS_KNOWN_FOR: Duration = Duration::from_secs(1);
 /// How long replicas and round trips are.
 const REPLICAS_KNOWN_FOR: Duration = Duration::from_secs(60);
-/// How long a node that did not answer is passed over.
+/// How long a node that did not answer is skipped.
 const PASSED_OVER_FOR: Duration = Duration::from_secs(10);
 /// A node this much farther than the nearest counts as equally near: half of the nearest's round trip
 /// and a constant that hides the noise of a local network.

@@ -1,6 +1,6 @@
 //! The task of one partition: asks, checks what came, and hands it on.
 //!
-//! It works ahead by one reply: while the consumer works on one, the next is under way. That one is handed on
+//! It works ahead by one reply: while the consumer works on one, the next is in flight. That one is handed on
 //! only when the consumer is done with the first ([`Turn`]), so that a partition with much to read never stands
 //! in the way of the others. What a reader has not got rid of for a while costs it its subscription: one that
 //! stands still holds nothing of the server's and of the connection's, which other calls go over too.
@@ -21,7 +21,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Code;
 
-/// How long a reply may wait for the consumer before the subscription behind it is given up.
+/// How long a reply may wait for the consumer before the subscription after it is given up.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// What a reader is to read.
@@ -31,7 +31,7 @@ pub(crate) struct Assignment {
     /// What stands in the header of each of its batches.
     pub partition_id: u64,
     pub position: Position,
-    /// The first offset not read; `None`: for ever.
+    /// The first offset not read; `None`: forever.
     pub until: Option<u64>,
     pub on_trimmed: OnTrimmed,
 }
@@ -201,7 +201,7 @@ impl Reader {
         }
     }
 
-    /// Goes on elsewhere if what comes next was trimmed away, and says how much is passed over.
+    /// Continues elsewhere if what comes next was trimmed, and says how much is skipped.
     async fn elsewhere(&mut self, error: ClientError) -> Result<Fetched, ConsumeError> {
         let (Position::Offset(from), Some((start, end))) =
             (self.assignment.position, error.offsets())
@@ -212,7 +212,7 @@ impl Reader {
             });
         };
         if from >= start {
-            // Above the log nothing was trimmed: it is another one, it was cut back, or the position is wrong.
+            // Above the log nothing was trimmed: it is another one, it was truncated, or the position is wrong.
             let error = self.or_replaced(error.into()).await;
             if !matches!(error, ConsumeError::Replaced { .. }) {
                 let partition = &self.assignment.partition;

@@ -1,6 +1,6 @@
 //! The readers of a consumer: partitions come and go, their replies meet in one place.
 //!
-//! A partition that is started again goes on under a new number, and what its former reader had still
+//! A partition that is started again continues under a new number, and what its former reader had still
 //! said is dropped: after a `start` comes only what was asked for by it.
 
 use super::reader::{Assignment, Read, Reader, Said};
@@ -45,7 +45,7 @@ impl Readers {
         }
     }
 
-    /// Starts to read a partition; one that is being read goes on as now told.
+    /// Starts to read a partition; one that is being read continues as now told.
     pub fn start(&mut self, assignment: Assignment) {
         self.starts += 1;
         let start = self.starts;
@@ -77,8 +77,8 @@ impl Readers {
         self.running.is_empty()
     }
 
-    /// The next thing that a reader says. A reader that is done or failed for good has ended with it.
-    /// Pending for ever while nothing is read.
+    /// The next thing that a reader says. A reader that is done or failed permanently has ended with it.
+    /// Pending forever while nothing is read.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<(TopicPartition, Read)> {
         loop {
             let Poll::Ready(Some(said)) = self.replies.poll_recv(context) else {

@@ -1,11 +1,11 @@
 //! Where a reader's replies come from: a subscription while there may be one, polls otherwise.
 //!
 //! A subscription is one call that lasts: the server sends on as long as the reader takes. It ends for
-//! many passing reasons (a node stops, a connection breaks, the reader was slow), after which the next
+//! many transient reasons (a node stops, a connection breaks, the reader was slow), after which the next
 //! one begins where the last reply ended.
 //!
 //! When are there polls instead? When the server does not know subscriptions, and when this client has
-//! as many of them as fit on a connection beside its other calls: a server bounds the calls under way
+//! as many of them as fit on a connection beside its other calls: a server bounds the calls in flight
 //! on each.
 
 use super::place::{Choice, Places};
@@ -69,7 +69,7 @@ impl Shared {
 impl ReadOptions {
     /// What each of so many partitions asks for.
     ///
-    /// Servers bound the calls under way on a connection. Polls that wait take one each, so the more
+    /// Servers bound the calls in flight on a connection. Polls that wait take one each, so the more
     /// partitions there are, the shorter each waits: otherwise those behind the bound would starve.
     fn share(&self, readers: u32) -> PollOptions {
         let readers = readers.max(1);
@@ -127,7 +127,7 @@ impl Source {
         }
     }
 
-    /// Ends the subscription, if there is one: what comes next is asked for anew.
+    /// Ends the subscription, if there is one: what comes next is asked for again.
     pub fn close(&mut self) {
         self.open = None;
     }
@@ -182,7 +182,7 @@ impl Source {
         }
     }
 
-    /// The next reply of the open subscription; `None` if there is none, or it ended for a passing reason.
+    /// The next reply of the open subscription; `None` if there is none, or it ended for a transient reason.
     async fn next_subscribed(&mut self) -> Result<Option<v1::PollResponse>, ClientError> {
         let Some(open) = &mut self.open else {
             return Ok(None);

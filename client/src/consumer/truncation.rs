@@ -1,14 +1,14 @@
 //! Notices when what was read is no longer in the log.
 //!
-//! Only committed messages are served, and what is committed stays. A log is cut back all the same when
+//! Only committed messages are served, and what is committed stays. A log is truncated all the same when
 //! a majority of its replicas lost their disks, or old copies of them were put back. A reader that went
 //! on as if nothing had happened would leave its caller with messages that nobody else ever sees.
 //!
 //! How is it seen? Every offset was written in a leader's epoch, and within an epoch a log only grows. So
-//! as long as replies go on in the epoch that the last one ended in, nothing can be gone. When another
+//! as long as replies continue in the epoch that the last one ended in, nothing can be gone. When another
 //! epoch begins, the cluster is asked where the last one ended: at or above what was read, all is well.
 //! Below it, one confirmed look at the last offset read decides, since a node that is behind may answer
-//! as well: the offset holds a message of the same epoch, or the log was cut back.
+//! as well: the offset holds a message of the same epoch, or the log was truncated.
 
 use super::ConsumeError;
 use crate::client::{Client, PollOptions, Position};
@@ -63,7 +63,7 @@ impl LastRead {
     }
 
     /// Whether the last offset read holds a message of the epoch it was read in, as a confirmed leader
-    /// has it. One that was trimmed away since counts as there: nothing speaks against it.
+    /// has it. One that was trimmed since counts as there: nothing speaks against it.
     async fn is_there(
         &self,
         client: &Client,

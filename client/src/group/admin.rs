@@ -28,7 +28,7 @@ pub struct Groups {
     coordinator: Arc<AtomicU64>,
 }
 
-/// Where a group is to go on.
+/// A reset of a consumer group's offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeekGroup {
     /// The group.
@@ -39,7 +39,7 @@ pub struct SeekGroup {
     pub partitions: Vec<u32>,
     /// The next message to read, in each of the partitions.
     pub to: Position,
-    /// Change nothing, say what would be.
+    /// Report the result without changing anything.
     pub dry_run: bool,
 }
 
@@ -75,7 +75,7 @@ impl Groups {
         }
     }
 
-    /// Members, owners, committed offsets and how far behind they are.
+    /// Members, assignments, committed offsets and lag.
     pub async fn describe(&self, group: &str) -> Result<v1::GroupDescription, ClientError> {
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
@@ -86,8 +86,8 @@ impl Groups {
         .await
     }
 
-    /// Puts committed offsets elsewhere, also back. Each partition succeeds or fails by itself; one that a
-    /// member owns is refused.
+    /// Resets committed offsets, forwards or backwards. Each partition succeeds or fails independently; one that a member
+    /// owns is refused.
     pub async fn seek(&self, seek: SeekGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
         let named = |partition: &u32| v1::TopicPartition {
             topic: seek.topic.clone(),
@@ -109,7 +109,7 @@ impl Groups {
         Ok(reply.results)
     }
 
-    /// Forgets a group and its offsets. Refused while it has members.
+    /// Deletes a consumer group and its offsets. Refused while it has members.
     pub async fn delete(&self, group: &str) -> Result<(), ClientError> {
         let request = v1::DeleteGroupRequest {
             group: group.to_owned(),

@@ -1,8 +1,8 @@
 //! Commits: how far each partition is finished, and how far the group knows.
 //!
 //! The consumer marks; a task of its own commits what is new at every interval, and the consumer does
-//! when it lets a partition go or is asked to. One commit is under way at a time, so that an older one
-//! never arrives behind a newer.
+//! when it lets a partition go or is asked to. One commit is in flight at a time, so that an older one
+//! never arrives after a newer.
 //!
 //! Marks only move on. A member that seeks back reads messages again, and what it commits stands still
 //! until it is past the old mark.

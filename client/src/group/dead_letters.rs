@@ -25,7 +25,7 @@ pub const DEAD_LETTER_HEADERS: &str = "imprint.dead.";
 /// When a message is given up, and where it goes then.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetters {
-    /// Times that a message is handed out before it is given up, at least 1.
+    /// Times that a message is delivered before it is given up, at least 1.
     ///
     /// Handlers that fail count, and processes that die with a message. The first death in a partition is
     /// not counted, since nobody can tell which message it was.
@@ -54,7 +54,7 @@ struct Posted {
     delivery: Delivery,
 }
 
-/// Where a message is, and its id: a topic that is made anew has others at the same places.
+/// Where a message is, and its id: a topic that is re-created has others at the same places.
 type Original = (TopicPartition, u64, u128);
 
 impl Office {
@@ -74,7 +74,7 @@ impl Office {
         })
     }
 
-    /// Stores a copy; returns when it is safe. Can be cancelled: the next call for the same message goes on.
+    /// Stores a copy; returns when it is safe. Can be cancelled: the next call for the same message continues.
     pub async fn take(&mut self, message: &Received, why: &str) -> Result<(), GroupError> {
         let original = (message.partition.clone(), message.offset, message.id());
         let posted = self.posted.take_if(|posted| posted.original != original);

@@ -24,14 +24,14 @@ pub enum GroupError {
     },
     /// Another member joined under the same static name and took this one's place.
     #[error(
-        "another process joined as {static_name:?} and took this one's place; each needs a static name of its own"
+        "fenced: another process joined as {static_name:?}; each needs a static name of its own"
     )]
     Fenced {
         /// The name.
         static_name: String,
     },
-    /// The group refused an offset: mostly because the partition is somebody else's by now, who gets the
-    /// messages behind the last committed one again.
+    /// A commit was refused, usually because the partition was reassigned. Its new owner starts at the last committed
+    /// offset.
     #[error("{partition}: offset {next_offset} was not committed: {message} (reason {reason})")]
     NotCommitted {
         /// Which one.
@@ -40,7 +40,7 @@ pub enum GroupError {
         next_offset: u64,
         /// The stable reason.
         reason: String,
-        /// For people.
+        /// A human-readable message.
         message: String,
     },
     /// A message that is given up could not be put into the dead-letter topic. It stays the next one.
@@ -58,8 +58,8 @@ pub enum GroupError {
 }
 
 impl GroupError {
-    /// Whether it may pass by itself. A consumer goes on by itself after such an error and only mentions
-    /// it; see [`GroupEvents::trouble`](crate::GroupEvents::trouble).
+    /// Whether the error is transient. A consumer retries after such an error and only reports it to
+    /// [`GroupEvents::trouble`](crate::GroupEvents::trouble).
     pub fn is_transient(&self) -> bool {
         match self {
             GroupError::Call(error) => error.is_transient(),

@@ -7,31 +7,31 @@ use crate::partition::TopicPartition;
 use futures_util::future::BoxFuture;
 use std::ops::Range;
 
-/// Hears what happens to a member of a group. Every method does nothing unless it is written.
+/// Callbacks for rebalances and other events of a member. Each does nothing by default.
 ///
 /// All of them run inside of `next` and `close`, on the caller's task: never while a message is being
 /// handled, and reading waits for them.
 pub trait GroupEvents: Send + Sync + 'static {
-    /// These are read from now on, the others as before.
+    /// These partitions were added to the assignment.
     fn assigned(&self, partitions: &[TopicPartition]) {
         let _ = partitions;
     }
 
-    /// These go to other members when this returns; nothing more of them is handed out. What is finished
-    /// is committed right after. Who keeps results of its own writes them out here, and may commit by
-    /// hand with [`Revoked::commit`]. Called again if `next` was cancelled meanwhile.
+    /// These partitions are revoked: no more of their messages are delivered, and finished ones are committed when this
+    /// returns. Flush your own state here; [`Revoked::commit`] commits manually. Called again if `next` was cancelled
+    /// meanwhile.
     fn revoked<'a>(&'a self, revoked: Revoked<'a>) -> BoxFuture<'a, ()> {
         let _ = revoked;
         Box::pin(std::future::ready(()))
     }
 
-    /// These are other members' already: the session ended before this one could let go. Messages behind
-    /// the last committed offset are handed out there again.
+    /// These partitions were lost: the session expired before they were released. Their new owners start at the last
+    /// committed offset.
     fn lost(&self, partitions: &[TopicPartition]) {
         let _ = partitions;
     }
 
-    /// These offsets were trimmed away before the group had read them.
+    /// These offsets were trimmed before the group had read them.
     fn skipped(&self, partition: &TopicPartition, offsets: Range<u64>) {
         let _ = (partition, offsets);
     }
@@ -41,7 +41,7 @@ pub trait GroupEvents: Send + Sync + 'static {
         let _ = (message, why);
     }
 
-    /// Something hinders reading that should pass. The consumer goes on trying.
+    /// A transient error occurred. The consumer keeps retrying.
     fn trouble(&self, error: &GroupError) {
         let _ = error;
     }
@@ -53,7 +53,7 @@ pub(super) struct Nobody;
 
 impl GroupEvents for Nobody {}
 
-/// Partitions on their way to other members.
+/// Partitions that are being revoked.
 #[derive(Debug, Clone, Copy)]
 pub struct Revoked<'a> {
     /// Which ones.

@@ -15,7 +15,7 @@ use futures_util::FutureExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The pause after a passing failure, unless the share changes before.
+/// The pause after a transient failure, unless the assignment changes before.
 const TROUBLE_PAUSE: Duration = Duration::from_millis(200);
 /// Why a message is given up that nobody lived to complain about.
 const DIED: &str = "the process that handled it ended";
@@ -37,12 +37,12 @@ impl GroupConsumer {
         tracing::warn!(group = %self.group, %error, "trying again");
         self.options.events.trouble(&error);
         self.unsettled = true;
-        // Either is a reason to go on.
+        // Either is a reason to continue.
         let _ = timeout(TROUBLE_PAUSE, self.share.changed()).await;
         Ok(None)
     }
 
-    /// Does what has to be done before a message can be handed out; says whether one can be now.
+    /// Does what has to be done before a message can be delivered; says whether one can be now.
     async fn advance(&mut self, until: Option<Instant>) -> Result<bool, GroupError> {
         self.settle().await?;
         if self.start_untold {
@@ -59,7 +59,7 @@ impl GroupConsumer {
         Ok(false)
     }
 
-    /// A partition with much to read goes on only after those that have something by now.
+    /// A partition with much to read continues only after those that have something by now.
     fn let_others_in(&mut self) -> Result<(), GroupError> {
         self.read_due();
         while let Some((partition, read)) = self.readers.next().now_or_never() {
@@ -99,13 +99,13 @@ impl GroupConsumer {
         let fetched = match reply {
             Ok(fetched) => fetched,
             Err(ConsumeError::Replaced { .. }) => {
-                // The group hears of it as well, and the share that comes names the new topic.
+                // The group hears of it as well, and the assignment that comes names the new topic.
                 held.state = State::WaitsUntil(Instant::now() + self.options.retry_after);
                 return Ok(());
             }
             Err(error) => {
                 if !error.is_transient() {
-                    // Its reader has ended; who goes on after the error tries again.
+                    // Its reader has ended; who continues after the error tries again.
                     held.state = State::WaitsUntil(Instant::now() + self.options.retry_after);
                 }
                 return Err(GroupError::Read { partition, error });
@@ -228,7 +228,7 @@ impl GroupConsumer {
     }
 }
 
-/// The group refused what this member did, mostly because its share has changed: the next look at the share
+/// The group refused what this member did, mostly because its assignment has changed: the next look at the assignment
 /// shows it.
 fn is_refusal(error: &GroupError) -> bool {
     matches!(error, GroupError::NotCommitted { .. })

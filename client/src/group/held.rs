@@ -15,12 +15,12 @@ pub(super) enum State {
 /// A partition that a member owns.
 #[derive(Debug)]
 pub(super) struct Held {
-    /// A topic that is made anew under the same name has another one.
+    /// A topic that is re-created under the same name has another one.
     pub topic_id: u64,
     pub partition_id: u64,
     /// The next message to hand out; `None` until the group's first start in the partition is found.
     pub next: Option<u64>,
-    /// Behind the last message that was handed out and is not finished.
+    /// After the last message that was delivered and is not finished.
     pub handed: Option<u64>,
     pub state: State,
     pub tries: Tries,

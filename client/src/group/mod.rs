@@ -1,11 +1,11 @@
 //! Reads topics together with the other members of a group.
 //!
-//! The group gives each partition to one member and keeps in mind how far it was read. Members come and
-//! go; partitions move one by one, and whatever moves, the others are read on.
+//! A consumer group assigns each partition to one member and stores its committed offset. Rebalancing is cooperative:
+//! partitions that do not move are read without a pause.
 //!
 //! # What is finished?
 //!
-//! Only what is finished is committed, and after a crash everything behind the last commit is handed out
+//! Only what is finished is committed, and after a crash everything after the last commit is delivered
 //! again: *at least once*. A message is finished
 //!
 //! * when the next one is asked for: [`GroupConsumer::next`], [`GroupConsumer::next_batch`], the stream;
@@ -13,13 +13,12 @@
 //! * in [`GroupConsumer::run`], when the handler returned `Ok`;
 //! * when it was given up and lies in the dead-letter topic.
 //!
-//! It is *not* finished by closing or dropping the consumer while it is in hand. Who handles several
-//! messages at once asks for the next one too early for this rule: turn `commit_every` off and commit by
-//! hand with [`GroupConsumer::commit_offsets`].
+//! Closing or dropping the consumer does *not* finish the current message. To process several messages concurrently, turn
+//! `commit_every` off and commit manually with [`GroupConsumer::commit_offsets`].
 //!
 //! # What happens when?
 //!
-//! Changes of the share, callbacks and reading happen in `next`, on the caller's task, never while a message
+//! Changes of the assignment, callbacks and reading happen in `next`, on the caller's task, never while a message
 //! is being handled. Heartbeats (`session`) and commits (`commits`) have tasks of their own. So a partition
 //! that is to move waits for the message in hand, `max_handling` at most.
 
@@ -65,7 +64,7 @@ use tokio_util::task::AbortOnDropHandle;
 use tries::WINDOW;
 use turns::Turns;
 
-/// Messages handed out at once where deliveries are counted: with as many finished and not committed, all
+/// Messages delivered at once where deliveries are counted: with as many finished and not committed, all
 /// are within the window that a successor looks through.
 const COUNTED_AT_ONCE: u64 = WINDOW / 2;
 
@@ -86,12 +85,12 @@ pub struct GroupConsumer {
     commits: Arc<Commits>,
     readers: Readers,
     held: BTreeMap<TopicPartition, Held>,
-    /// The replies that are being handed out.
+    /// The replies that are being delivered.
     turns: Turns,
-    /// Whose message was handed out last.
+    /// Whose message was delivered last.
     last: Option<TopicPartition>,
     membership: u64,
-    /// Whether the share has to be looked at though it has not changed since.
+    /// Whether the assignment has to be looked at though it has not changed since.
     unsettled: bool,
     skipped: u64,
     /// Whether the group was not told yet where it starts in some partition.
@@ -194,15 +193,14 @@ fn own_name() -> String {
 }
 
 impl GroupConsumer {
-    /// The next message. Whatever was handed out before is finished with this call, unless commits are by
+    /// The next message. Whatever was delivered before is finished with this call, unless commits are by
     /// hand.
     ///
-    /// Waits for as long as it takes: for messages, for a share, for a cluster that is away. What hinders it
-    /// meanwhile is told to [`GroupEvents::trouble`]. An error is something that does not pass by itself;
-    /// a later call tries again all the same.
+    /// Waits indefinitely for messages, an assignment or an unavailable cluster, and reports transient errors to
+    /// [`GroupEvents::trouble`]. A returned error is permanent, though a later call tries again.
     ///
-    /// Is this safe to cancel? Yes: no message is lost by it. But calls to the cluster that were under way
-    /// begin anew, so that a time limit shorter than those never gets anywhere; there is
+    /// Cancellation safe: no message is lost by it. But calls to the cluster that were in flight
+    /// begin again, so that a time limit shorter than those never gets anywhere; there is
     /// [`next_batch_within`](GroupConsumer::next_batch_within).
     pub async fn next(&mut self) -> Result<Received, GroupError> {
         self.finish_last();
@@ -220,8 +218,7 @@ impl GroupConsumer {
         Ok(self.with_more(first, most))
     }
 
-    /// The same, and nothing if no message comes within `patience`. What the group needs to be settled is
-    /// waited for beyond that.
+    /// The same, but empty if no message arrives within `patience`. A rebalance in progress may take longer.
     pub async fn next_batch_within(
         &mut self,
         most: usize,
@@ -239,7 +236,7 @@ impl GroupConsumer {
         }
     }
 
-    /// The messages behind the one that was just handed out, as far as they are there.
+    /// The messages after the one that was just delivered, as far as they are there.
     fn with_more(&mut self, first: Received, most: usize) -> Vec<Received> {
         let alone = self.office.is_some() && self.is_careful(&first);
         let most = match (alone, &self.office) {
@@ -258,7 +255,7 @@ impl GroupConsumer {
     }
 
     /// The messages as a stream, with the rules of [`GroupConsumer::next`]: one is finished when the stream
-    /// is asked for the next. It goes on after errors; end it at the first one that matters.
+    /// is asked for the next. It continues after errors; end it at the first one that matters.
     pub fn stream(&mut self) -> impl Stream<Item = Result<Received, GroupError>> + '_ {
         stream::unfold(self, async |group| {
             let next = group.next().await;
@@ -266,7 +263,7 @@ impl GroupConsumer {
         })
     }
 
-    /// Hands every message to `handler`, one after the other, until something fails that does not pass.
+    /// Calls `handler` with each message in turn, until a permanent error occurs.
     ///
     /// A message is finished when the handler returns `Ok`. After an `Err` it comes again, `retry_after`
     /// later, and is given up after `max_deliveries` if there is a dead-letter topic. To stop, drop the
@@ -286,7 +283,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Everything that was handed out so far is finished.
+    /// Everything that was delivered so far is finished.
     pub fn done(&mut self) {
         self.last = None;
         self.busy.set(None);
@@ -295,8 +292,8 @@ impl GroupConsumer {
         }
     }
 
-    /// This message could not be handled. What was handed out of its partition before it is finished; it and
-    /// what is behind it comes again, `retry_after` later.
+    /// This message could not be handled. What was delivered of its partition before it is finished; it and
+    /// what is after it comes again, `retry_after` later.
     pub fn failed(&mut self, message: &Received, why: &str) {
         self.busy.set(None);
         let Some(held) = self.held.get_mut(&message.partition) else {
@@ -320,15 +317,14 @@ impl GroupConsumer {
         self.stop_reading(&message.partition);
     }
 
-    /// Commits now: everything that was handed out so far is finished.
+    /// Commits now: everything that was delivered so far is finished.
     pub async fn commit(&mut self) -> Result<(), GroupError> {
         self.done();
         self.commits.flush().await
     }
 
-    /// Commits exactly this, per partition the next offset to read: after the message at offset 41, 42.
-    /// Offsets only move on; back goes `imprint group seek`, or [`Groups::seek`] while nobody owns the
-    /// partition.
+    /// Commits the given offsets, each the next one to read: 42 after the message at offset 41. Committed offsets only
+    /// advance; to rewind, use `imprint group seek` or [`Groups::seek`] while the partition has no owner.
     pub async fn commit_offsets(
         &self,
         offsets: &[(TopicPartition, u64)],
@@ -336,7 +332,7 @@ impl GroupConsumer {
         self.commits.commit(offsets).await
     }
 
-    /// The partitions that this member owns, each with the next offset that it hands out, if that is known
+    /// The partitions that this member owns, each with the next offset that it delivers, if that is known
     /// yet.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Option<u64>)> {
         self.held
@@ -344,26 +340,25 @@ impl GroupConsumer {
             .map(|(partition, held)| (partition, held.next))
     }
 
-    /// Whether the member has its whole share, as far as it knows.
+    /// Whether the member has its whole assignment, as far as it knows.
     pub fn is_settled(&self) -> bool {
         let share = self.share.borrow();
         !self.unsettled && !share.more_to_come && share.partitions.len() == self.held.len()
     }
 
-    /// Offsets that were passed over because they were trimmed away before the group had read them.
+    /// Offsets that were skipped because they were trimmed before the group had read them.
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// Hands out nothing of a partition until [`resume`](GroupConsumer::resume) or until it is somebody
-    /// else's. The member goes on owning it.
+    /// Pauses a partition until [`resume`](GroupConsumer::resume) or until it is reassigned. The member keeps it.
     pub fn pause(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
         self.owned(partition)?.state = State::Paused;
         self.stop_reading(partition);
         Ok(())
     }
 
-    /// Goes on with a paused partition where it was.
+    /// Resumes a paused partition.
     pub fn resume(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
         if self.owned(partition)?.state == State::Paused {
             self.read_on(partition);
@@ -371,7 +366,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Reads a partition on from another offset. What was committed stays until finished messages pass it.
+    /// Seeks a partition. Its committed offset stays until finished messages pass it.
     pub fn seek(&mut self, partition: &TopicPartition, next: u64) -> Result<(), GroupError> {
         let held = self.owned(partition)?;
         (held.next, held.handed) = (Some(next), None);
@@ -385,9 +380,9 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Commits what is finished and leaves. The message handed out last is not finished by this; see
+    /// Commits what is finished and leaves. The message delivered last is not finished by this; see
     /// [`done`](GroupConsumer::done). A member with a static name stays a member until its session ends, so
-    /// that it finds its share again.
+    /// that it finds its assignment again.
     pub async fn close(mut self) -> Result<(), GroupError> {
         let all: Vec<TopicPartition> = self.held.keys().cloned().collect();
         let committed = self.let_go(all).await;
@@ -399,7 +394,7 @@ impl GroupConsumer {
         committed
     }
 
-    /// Unless commits are by hand, asking for the next message is how the last one is finished.
+    /// Unless commits are manual, asking for the next message is how the last one is finished.
     fn finish_last(&mut self) {
         if self.options.commit_every.is_some()
             && let Some(partition) = self.last.take()
@@ -423,7 +418,7 @@ impl GroupConsumer {
     }
 }
 
-/// What was handed out of a partition is done with.
+/// What was delivered of a partition is done with.
 fn finish(commits: &Commits, partition: &TopicPartition, held: &mut Held) {
     if let Some(next) = held.handed.take() {
         commits.finish(partition, next, held.tries.while_reading(next));

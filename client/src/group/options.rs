@@ -11,35 +11,32 @@ use std::time::Duration;
 /// How a member reads in its group.
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
-    /// Where a partition starts of which the group has committed nothing. Default: at the first kept
-    /// message.
+    /// Where to start in a partition without a committed offset. Default: at the first retained message.
     pub start: Position,
-    /// What to do where the next messages were trimmed away before the group had read them. Default: go on
-    /// at the first kept one, and count ([`GroupConsumer::skipped`](crate::GroupConsumer::skipped)).
+    /// What to do where the next messages were trimmed before the group had read them. Default: continue
+    /// at the first retained one, and count ([`GroupConsumer::skipped`](crate::GroupConsumer::skipped)).
     pub on_trimmed: OnTrimmed,
-    /// How often what is finished is committed. `None`: only when the caller commits by hand. Default 1 s:
-    /// after a crash so much is handed out again at most.
+    /// The auto-commit interval, which bounds redelivery after a crash. `None`: manual commits only. Default 1 s.
     pub commit_every: Option<Duration>,
-    /// How long a member may go unheard before its share goes to others. Default 10 s; at least 1 s, at
-    /// most 30 min.
+    /// Time without a heartbeat after which the member's partitions are reassigned. Default 10 s; 1 s to 30 min.
     pub session_timeout: Duration,
-    /// How long one message (or batch) may take. It may well outlast the session, since heartbeats go on by
-    /// themselves; beyond this the member leaves, so that a stuck one doesn't keep its partitions for ever.
+    /// How long one message (or batch) may take. It may well outlast the session, since heartbeats continue by
+    /// themselves; beyond this the member leaves, so that a stuck one doesn't keep its partitions forever.
     /// Default 5 min.
     pub max_handling: Duration,
-    /// The pause before a message that failed is handed out again. The other partitions go on. Default 1 s.
+    /// The pause before a message that failed is redelivered. The other partitions continue. Default 1 s.
     pub retry_after: Duration,
-    /// When messages are given up, and where they go. Default: never; a message that fails is handed out
+    /// When messages are given up, and where they go. Default: never; a message that fails is delivered
     /// until it does not.
     pub dead_letters: Option<DeadLetters>,
-    /// A name of this member's own, which keeps its share for it while it restarts, until its session ends.
-    /// Each process needs another one.
+    /// Static membership: the member keeps its assignment across a restart, until its session times out. Unique per
+    /// process.
     pub static_name: Option<String>,
     /// What `imprint group describe` shows of this member. Default: the program's name and process id.
     pub name: Option<String>,
-    /// Hears what happens beside the messages.
+    /// Callbacks for rebalances and other events.
     pub events: Arc<dyn GroupEvents>,
-    /// From whom messages are read, and how many at a time.
+    /// Replica selection and fetch sizes.
     pub reading: ReadOptions,
 }
 

@@ -1,4 +1,4 @@
-//! A message that a group consumer hands out, owned by whoever got it.
+//! A message that a group consumer delivers, owned by whoever got it.
 //!
 //! Nothing is copied: payload and headers are parts of the batch they came in, which stays in memory as
 //! long as one of them does.
@@ -21,7 +21,7 @@ pub struct Received {
     pub origin_timestamp_us: u64,
     /// The bytes.
     pub payload: Bytes,
-    /// How often it was handed out, as far as this member knows: 1 for the first time, more after a
+    /// How often it was delivered, as far as this member knows: 1 for the first time, more after a
     /// failure.
     pub deliveries: u32,
     /// The group's generation in which this member owned the partition.
@@ -63,7 +63,7 @@ impl Received {
         self.record().header(name)
     }
 
-    /// The producer's id.
+    /// The message id, chosen by the producer.
     pub fn id(&self) -> u128 {
         self.id
     }
@@ -77,13 +77,13 @@ impl Received {
 /// not be too small; messages are larger than what they point to, so that it must not be all.
 const PIECE: usize = 4096;
 
-/// The rest of a reply that is being handed out.
+/// The rest of a reply that is being delivered.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub partition: TopicPartition,
     pub generation: u64,
     fetched: Fetched,
-    /// Behind the last offset taken out.
+    /// After the last offset taken out.
     next: u64,
     piece: VecDeque<Received>,
     _turn: Turn,

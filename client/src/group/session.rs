@@ -1,19 +1,19 @@
-//! Membership: one task that joins, is heard in time, and learns what the member's share is.
+//! Membership: one task that joins, is heard in time, and learns what the member's assignment is.
 //!
 //! It runs beside the consumer, so that a message may take longer than a session lasts. The two meet in
 //! two places, and neither waits for the other:
 //!
 //! * [`Share`], from the task: what the group wants this member to read.
-//! * [`Wishes`], from the consumer: what it has not let go of yet, though it is no longer in its share.
+//! * [`Wishes`], from the consumer: what it has not released yet, though it is no longer in its assignment.
 //!
-//! What is new in a share counts as held at once, whether the consumer has begun to read it or not. What
-//! has left the share counts as held until the consumer says otherwise; only then does the next owner get
+//! What is new in an assignment counts as held at once, whether the consumer has begun to read it or not. What
+//! has left the assignment counts as held until the consumer says otherwise; only then does the next owner get
 //! it. So a change is one answer and, where something is let go, one heartbeat more.
 //!
 //! When is a member in doubt? When no heartbeat was answered for as long as its session lasts: the group
-//! may have given its share to others. The consumer hands out nothing more until an answer comes. If
-//! that says that all is as before, it goes on where it was; if the member is unknown by now, everything
-//! it held is lost and it joins anew.
+//! may have given its assignment to others. The consumer delivers nothing more until an answer comes. If
+//! that says that all is as before, it continues where it was; if the member is unknown by now, everything
+//! it held is lost and it rejoins.
 
 use super::admin::Groups;
 use super::error::GroupError;
@@ -34,17 +34,17 @@ const MEMBER_FENCED: &str = "MEMBER_FENCED";
 /// What the group wants this member to read.
 #[derive(Debug, Clone)]
 pub(super) struct Share {
-    /// Rises each time the member had to join anew: what it held before is lost.
+    /// Rises each time the member had to rejoin: what it held before is lost.
     pub membership: u64,
     pub generation: u64,
     /// With the ids of their topics.
     pub partitions: BTreeMap<TopicPartition, u64>,
-    /// More of the share comes when others have let go of it.
+    /// More of the assignment comes when others have released it.
     pub more_to_come: bool,
     /// When the last heartbeat left that was answered.
     heard: Instant,
     session: Duration,
-    /// The member has left because a message took too long, and joins anew when it is wanted.
+    /// The member has left because a message took too long, and rejoins when it is wanted.
     pub is_away: bool,
     /// What hinders the heartbeats now.
     pub trouble: Option<GroupError>,
@@ -53,7 +53,7 @@ pub(super) struct Share {
 }
 
 impl Share {
-    /// Whether others may have been given this share.
+    /// Whether others may have been given this assignment.
     pub fn in_doubt(&self, now: Instant) -> bool {
         now.saturating_duration_since(self.heard) > self.session
     }
@@ -82,7 +82,7 @@ impl Share {
 /// What the consumer tells the task.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wishes {
-    /// Partitions that it has not let go of.
+    /// Partitions that it has not released.
     pub held: BTreeSet<TopicPartition>,
     /// Rises when the consumer is back from a message that took too long.
     pub returns: u64,
@@ -150,7 +150,7 @@ impl Member {
         };
         share.take(&answer, sent);
         let (share, share_seen) = watch::channel(share);
-        // The first share is news too.
+        // The first assignment is news too.
         let mut share_seen = share_seen;
         share_seen.mark_changed();
         let (wishes, wishes_seen) = watch::channel(Wishes::default());
@@ -176,12 +176,12 @@ pub(super) struct Session {
     share: watch::Sender<Share>,
     wishes: watch::Receiver<Wishes>,
     interval: Duration,
-    /// Times that it joined anew without a heartbeat answered in between.
+    /// Times that it rejoined without a heartbeat answered in between.
     joins: u32,
 }
 
 impl Session {
-    /// Keeps the member in its group until the consumer is gone or the group refuses it for good.
+    /// Keeps the member in its group until the consumer is gone or the group refuses it permanently.
     pub async fn run(mut self) {
         loop {
             let over = match self.heartbeats().await {
@@ -209,7 +209,7 @@ impl Session {
             let sent = Instant::now();
             let answer = tokio::select! {
                 answer = self.member.groups.heartbeat(request) => answer,
-                // Something was let go of: said at once, since somebody waits for it.
+                // Something was released: said at once, since somebody waits for it.
                 changed = self.wishes.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return Gone::Closed,
@@ -260,7 +260,7 @@ impl Session {
         tokio::select! {
             () = sleep(early) => Ok(()),
             changed = self.wishes.changed() => {
-                // Seen here, so the next heartbeat has to carry it, and it does: it reads the wishes anew.
+                // Seen here, so the next heartbeat has to carry it, and it does: it reads the wishes again.
                 changed
             }
         }
@@ -275,7 +275,7 @@ impl Session {
             "a message took too long to handle: its partition goes to another member"
         );
         let returns = self.wishes.borrow().returns;
-        // First: the consumer must not go on with what others get by this.
+        // First: the consumer must not continue with what others get by this.
         self.share.send_modify(|share| share.is_away = true);
         // If it fails, the session ends by itself.
         let _ = self.member.groups.leave(&join.group, &join.member_id).await;

@@ -1,7 +1,7 @@
-//! How a consumer follows its share: lets partitions go, takes others over, and hears that some are lost.
+//! How a consumer follows its assignment: releases partitions, takes others over, and hears that some are lost.
 //!
 //! Every step can be cancelled with the `next` that it runs in. What was not carried to its end is done
-//! again by the next call, since the difference between share and partitions held is still there.
+//! again by the next call, since the difference between assignment and partitions held is still there.
 
 use super::GroupConsumer;
 use super::error::GroupError;
@@ -29,7 +29,7 @@ impl GroupConsumer {
             if !self.unsettled && !self.share.borrow().in_doubt(Instant::now()) {
                 return Ok(());
             }
-            // The task says how it ended in the share, so there is something to see in either case.
+            // The task says how it ended in the assignment, so there is something to see in either case.
             let _ = self.share.changed().await;
             self.unsettled = true;
         }
@@ -57,7 +57,7 @@ impl GroupConsumer {
         let gone: Vec<TopicPartition> = self.held.iter().filter_map(gone).collect();
         for partition in &gone {
             if share.partitions.contains_key(partition) {
-                // The topic was deleted and made anew: what was read means nothing there.
+                // The topic was deleted and re-created: what was read means nothing there.
                 self.commits.forget(partition);
             }
         }
@@ -159,7 +159,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// The cluster-wide numbers of partitions, which may have changed with a topic that was made anew.
+    /// The cluster-wide numbers of partitions, which may have changed with a topic that was re-created.
     async fn ids_of(&self, partitions: &[TopicPartition]) -> Result<Vec<u64>, GroupError> {
         let mut topics: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
         let mut ids = Vec::with_capacity(partitions.len());
@@ -182,7 +182,7 @@ impl GroupConsumer {
         Ok(ids)
     }
 
-    /// Tells the session what is held: what is in no share any more and not here either goes on.
+    /// Tells the session what is held: what is in no assignment any more and not here either continues.
     fn say_held(&self) {
         let held = self.held.keys().cloned().collect();
         self.wishes.send_modify(|wishes| wishes.held = held);

@@ -18,7 +18,7 @@ const FOUND_WITHIN: Duration = Duration::from_secs(2);
 const ASK_AT_ONCE: usize = 16;
 
 /// The first offset to read of each partition, as its leader knows it. Those that did not answer are left out, as are all if
-/// `start` is the first kept message, which is the same for whoever follows.
+/// `start` is the first retained message, which is the same for whoever follows.
 pub(super) async fn find(
     client: &Client,
     partitions: Vec<TopicPartition>,

@@ -1,7 +1,7 @@
-//! Counts how often the next message of a partition was handed out, over members that died with it.
+//! Counts how often the next message of a partition was delivered, over members that died with it.
 //!
 //! A handler that fails says so, and its member counts. A message that takes the whole process down
-//! leaves nobody to count, so it is written down *before* such a message is handed out, in the metadata
+//! leaves nobody to count, so it is written down *before* such a message is delivered, in the metadata
 //! that goes with each committed offset ([`Note`]). Doing that for every message would cost a commit
 //! each. Instead:
 //!
@@ -10,14 +10,14 @@
 //! 2. Who finds `open` knows that a member died within the next [`WINDOW`] messages, since a member
 //!    commits at least that often. It goes *carefully* through them: before each message it notes how
 //!    often that one was begun.
-//! 3. Who finds such a count goes on counting, and gives the message up once it was begun too often.
+//! 3. Who finds such a count continues counting, and gives the message up once it was begun too often.
 //!
 //! So no message is given up for its neighbour's fault, and the first death is not counted, because
 //! nobody can tell yet whose fault it was.
 //!
 //! Plain values and decisions; what sends them is `commits`.
 
-/// Messages that may be handed out beyond the committed offset, where deliveries are counted.
+/// Messages that may be delivered beyond the committed offset, where deliveries are counted.
 pub(super) const WINDOW: u64 = 2000;
 
 /// What goes with a committed offset.
@@ -60,11 +60,11 @@ pub(super) struct Tries {
     /// The message that `count` is about.
     at: u64,
     count: u32,
-    /// Up to here each message is noted before it is handed out.
+    /// Up to here each message is noted before it is delivered.
     careful_below: u64,
     /// Whether `open` has been noted.
     opened: bool,
-    /// Whether the message at `at` was handed out and has not failed.
+    /// Whether the message at `at` was delivered and has not failed.
     in_hand: bool,
 }
 
@@ -85,12 +85,12 @@ impl Tries {
         if self.at == offset { self.count } else { 0 }
     }
 
-    /// Whether messages are to be handed out one at a time.
+    /// Whether messages are to be delivered one at a time.
     pub fn is_careful(&self, offset: u64) -> bool {
         offset < self.careful_below
     }
 
-    /// What has to be committed before the message is handed out, if something has.
+    /// What has to be committed before the message is delivered, if something has.
     pub fn before(&self, offset: u64) -> Option<Note> {
         let tries = match self.is_careful(offset) {
             true => self.of(offset) + 1,
@@ -100,7 +100,7 @@ impl Tries {
         Some(Note { open: true, tries })
     }
 
-    /// The message is handed out; says for which time.
+    /// The message is delivered; says for which time.
     pub fn begin(&mut self, offset: u64) -> u32 {
         self.count = self.of(offset) + 1;
         self.at = offset;
@@ -108,7 +108,7 @@ impl Tries {
         self.count
     }
 
-    /// The message failed, and may have been handed out among others.
+    /// The message failed, and may have been delivered among others.
     pub fn failed(&mut self, offset: u64) {
         self.count = self.of(offset).max(1);
         (self.at, self.in_hand) = (offset, false);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     /// Members that die at `poison`, one after the other, committing every `every` messages. Gives how
-    /// often each message was handed out until the poison is given up at `most` counted deliveries.
+    /// often each message was delivered until the poison is given up at `most` counted deliveries.
     fn die_until_given_up(poison: u64, every: u64, most: u32) -> Vec<u32> {
         let (mut committed, mut found) = (0, Note::default());
         let mut handed = vec![0; poison as usize + 1];

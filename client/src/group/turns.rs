@@ -1,6 +1,6 @@
-//! The replies that are being handed out: one of each partition at most, in turns.
+//! The replies that are being delivered: one of each partition at most, in turns.
 //!
-//! A reply may hold thousands of messages, and handling one may take long. So a partition is handed out for
+//! A reply may hold thousands of messages, and handling one may take long. So a partition is delivered for
 //! a moment, and then the next one that has something, each in its own order.
 
 use super::received::{Pending, Received};

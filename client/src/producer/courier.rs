@@ -21,7 +21,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// A stream without anything under way is given back after this long: opening one takes a round trip or two.
+/// A stream without anything in flight is given back after this long: opening one takes a round trip or two.
 const IDLE_STREAM: Duration = Duration::from_secs(1);
 /// The same where few are left, and how long a busy one is kept where none is.
 const SHORTEST_LEASE: Duration = Duration::from_millis(100);
@@ -83,7 +83,7 @@ impl Courier {
         let (options, client) = (&lane.shared.options, &lane.shared.client);
         let key = partition_key(&lane.shared.topic, lane.partition);
         let repeats = options.guarantee != Guarantee::AtMostOnce;
-        // Behind a batch that may not be sent again, none can be in doubt.
+        // After a batch that may not be retried, none can be in doubt.
         let most = if repeats { options.in_flight } else { 1 };
         Courier {
             client: client.clone(),
@@ -361,7 +361,7 @@ impl Courier {
     async fn stream_failed(&mut self, error: ClientError) {
         self.link = None;
         let verdict = match Verdict::of(&error) {
-            // A name's epochs are the cluster's to give, so its numbers can't begin anew.
+            // A name's epochs are the cluster's to give, so its numbers can't begin again.
             Verdict::Gap if !self.lane.shared.options.name.is_empty() => Verdict::Later,
             verdict => verdict,
         };

@@ -3,17 +3,17 @@
 //! Decisions alone: no network, no clock. `courier` carries them out.
 //!
 //! * Batches are numbered when they are sent first, in the order in which they gathered, and keep number and
-//!   bytes however often they are sent again.
+//!   bytes however often they are retried.
 //! * A stream carries them in order from the first one without an answer. So its failure, which is about that
 //!   one, never needs more than to begin again there.
-//! * Behind a failure, and on a new stream, nothing is sent for the first time before an answer has come.
+//! * After a failure, and on a new stream, nothing is sent for the first time before an answer has come.
 //!   An outage then leaves few batches in doubt. And a log that doesn't know the producer takes any number
 //!   for its first: it mustn't be shown the second batch while the first may be refused.
 //! * A batch that will never be stored would leave a gap that no later one gets past. So the producer begins
 //!   a new epoch there, in which numbers begin at 0, and the cluster refuses what may still be on its way under
 //!   the old one.
-//! * What becomes of the batches that were sent behind such a one? If it certainly isn't stored, neither are
-//!   they, and they take new numbers. If nobody knows, nobody can tell about them either: sent again under
+//! * What becomes of the batches that were sent after such a one? If it certainly isn't stored, neither are
+//!   they, and they take new numbers. If nobody knows, nobody can tell about them either: retried under
 //!   new numbers they might be stored twice. They are given up with it.
 
 use super::identity::{PRODUCER_ENDED, Who};
@@ -35,7 +35,7 @@ pub(super) enum Verdict {
     StoredBefore,
     /// Something is missing before it.
     Gap,
-    /// It is over with the producer: another one has taken over, or it can't go on.
+    /// It is over with the producer: another one has taken over, or it can't continue.
     Over,
     /// It will never be stored.
     Refused,
@@ -89,7 +89,7 @@ impl<T> Sent<T> {
 /// What a failed stream means for the oldest batch.
 #[derive(Debug)]
 pub(super) enum Then<T> {
-    /// It is sent again, with all behind it.
+    /// It is retried, with all after it.
     Again,
     /// It is stored after all.
     Stored(Sent<T>),
@@ -110,7 +110,7 @@ pub(super) enum Room {
 
 #[derive(Debug)]
 enum Numbering {
-    /// Batches name no producer: what is sent again may be stored again.
+    /// Batches name no producer: what is retried may be stored again.
     Off,
     /// Nothing can be sent before there is an identity, another one than the last.
     Wanted {
@@ -131,9 +131,9 @@ pub(super) struct Flight<T> {
     /// So many of them, from the oldest, are on the present stream.
     on_stream: usize,
     bytes_on_stream: u64,
-    /// Most batches under way.
+    /// Most batches in flight.
     limit: usize,
-    /// Whether a batch in doubt may be sent again.
+    /// Whether a batch in doubt may be retried.
     repeats: bool,
     /// Whether the present stream has brought an answer.
     settled: bool,
@@ -188,7 +188,7 @@ impl<T> Flight<T> {
             sent.batch = sent.batch.restamped(who.stamp(next))?;
             next = sequence_after(next, sent.messages);
         }
-        // More under way than the cluster remembers, and a repeated one might not be recognised.
+        // More in flight than the cluster remembers, and a repeated one might not be recognised.
         self.limit = self.limit.min(who.remembered.max(1) as usize);
         self.numbering = Numbering::Running { who, next };
         Ok(())
@@ -211,10 +211,10 @@ impl<T> Flight<T> {
         self.settled || self.on_stream == 0
     }
 
-    /// Numbers a batch and puts it behind the others.
+    /// Numbers a batch and puts it after the others.
     ///
     /// # Errors
-    /// It can't be built; the row goes on as if it had never been there.
+    /// It can't be built; the row continues as if it had never been there.
     pub fn add(&mut self, builder: BatchBuilder, cargo: T) -> Result<(), (T, BuildError)> {
         let messages = builder.count();
         let built = match &self.numbering {
@@ -295,7 +295,7 @@ impl<T> Flight<T> {
     }
 
     /// Everything before the oldest batch is stored, and yet a log lacks it: that log is another one, of a topic that was made
-    /// anew, or one whose leader is none any more. Nothing of what is under way is in it or will be, so it takes new numbers.
+    /// again, or one whose leader is none any more. Nothing of what is in flight is in it or will be, so it takes new numbers.
     fn begin_anew(&mut self) {
         if let Numbering::Running { who, .. } = self.numbering {
             self.numbering = Numbering::Wanted { last: Some(who) };
@@ -318,7 +318,7 @@ impl<T> Flight<T> {
             .collect()
     }
 
-    /// Gives up the oldest batch, and with it those behind it that nobody can tell about without it.
+    /// Gives up the oldest batch, and with it those after it that nobody can tell about without it.
     pub fn give_up(&mut self) -> impl Iterator<Item = Sent<T>> {
         self.leave_stream(false);
         let in_doubt = self.oldest().is_some_and(|oldest| oldest.in_doubt);
@@ -328,7 +328,7 @@ impl<T> Flight<T> {
         };
         if let Numbering::Running { who, .. } = self.numbering {
             self.numbering = Numbering::Wanted { last: Some(who) };
-            // Behind a gap nothing is stored.
+            // After a gap nothing is stored.
             let behind = self.sent.iter_mut().skip(gone);
             behind.for_each(|sent| sent.in_doubt = false);
         }
@@ -336,7 +336,7 @@ impl<T> Flight<T> {
     }
 
     /// No answer comes any more for what was on the stream; gives how many batches that were. If the server
-    /// refused the oldest, it certainly isn't stored. Of those behind it the refusal says nothing.
+    /// refused the oldest, it certainly isn't stored. Of those after it the refusal says nothing.
     fn leave_stream(&mut self, refused: bool) -> usize {
         let known = usize::from(refused);
         let on_stream = std::mem::take(&mut self.on_stream);

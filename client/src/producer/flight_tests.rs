@@ -405,7 +405,7 @@ fn a_batch_made_ready_goes_on_a_new_stream_only_behind_an_answer() {
     for _ in 0..TOLD {
         world.happens(GOOD);
     }
-    // The first one is refused, and the others begin anew: all that had been sent, and not the last.
+    // The first one is refused, and the others begin again: all that had been sent, and not the last.
     world.happens(Event::Arrives);
     world.happens(Event::Hears);
     assert_eq!(world.stream.arriving.len(), TOLD as usize - 1);

@@ -1,7 +1,7 @@
 //! Who a producer is to the cluster: an id that nobody else has, and epochs that only rise.
 //!
 //! Partitions count epochs for themselves, so each of a producer's lanes may be at another one. A lane takes
-//! a new epoch when a batch was given up, since its numbers would leave a gap for ever.
+//! a new epoch when a batch was given up, since its numbers would leave a gap forever.
 //!
 //! * Without a name nobody else has the id, so the next epoch is taken without asking anybody.
 //! * With a name the cluster gives the epochs out: that is how a successor is told from its predecessor. Who
@@ -16,7 +16,7 @@ use imprint_proto::v1;
 use std::time::Duration;
 use tonic::Code;
 
-/// Reason given where a named producer can't go on.
+/// Reason given where a named producer can't continue.
 pub const PRODUCER_ENDED: &str = "PRODUCER_ENDED";
 
 /// Id and epoch.
@@ -37,7 +37,7 @@ impl Who {
         }
     }
 
-    /// Whether a lane that was `other` may go on as this one.
+    /// Whether a lane that was `other` may continue as this one.
     fn follows(self, other: Who) -> bool {
         self.producer_id != other.producer_id || self.epoch > other.epoch
     }
@@ -48,7 +48,7 @@ impl Who {
 pub(super) struct Identities {
     client: Client,
     name: String,
-    /// The longest time that a batch may be sent again.
+    /// The longest time that a batch may be retried.
     repeats_for: Duration,
     latest: tokio::sync::Mutex<Option<Who>>,
 }
@@ -108,8 +108,9 @@ impl Identities {
 
     fn over(&self) -> ClientError {
         let name = &self.name;
-        let message =
-            format!("an earlier message of producer {name:?} failed; make it anew to go on");
+        let message = format!(
+            "an earlier message of producer {name:?} failed; create a new producer to continue"
+        );
         ClientError::local(
             Code::FailedPrecondition,
             PRODUCER_ENDED,
@@ -127,7 +128,7 @@ impl Identities {
                 granted.epoch
             )));
         }
-        // A batch that is sent again after the cluster forgot its producer would be stored twice.
+        // A batch that is retried after the cluster forgot its producer would be stored twice.
         let forgotten_after = Duration::from_millis(granted.expires_after_ms);
         if self.repeats_for >= forgotten_after {
             return Err(unusable(format!(

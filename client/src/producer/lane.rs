@@ -314,7 +314,7 @@ impl Lane {
         state.closed && state.full.is_empty() && state.open.is_none()
     }
 
-    /// The next batch that is complete or has waited long enough. If nothing is under way, somebody who waits
+    /// The next batch that is complete or has waited long enough. If nothing is in flight, somebody who waits
     /// for one of its messages is reason enough.
     pub fn next_batch(&self, now: Instant, idle: bool) -> Option<Gathering> {
         let mut state = self.state.lock();
@@ -380,7 +380,7 @@ impl Lane {
         drop(state);
         for ack in unanswered.iter().filter(|ack| !ack.is_given()) {
             ack.give(Err(ProduceError::Closed));
-            // Whoever waits for room waits for nothing.
+            // Whoever waits for space waits for nothing.
             self.shared.budget.close();
         }
     }

@@ -20,7 +20,7 @@ pub(super) struct Link {
     pub topic_id: u64,
     batches: mpsc::Sender<v1::SendStreamRequest>,
     answers: Streaming<v1::SendStreamResponse>,
-    /// Bytes that the server lets be under way.
+    /// Bytes that the server lets be in flight.
     pub window_bytes: u64,
     /// The leader that the server named last; 0: none.
     leader: u64,
@@ -125,7 +125,7 @@ impl Opening<'_> {
         channel: Channel,
         place: Option<OwnedSemaphorePermit>,
     ) -> Result<(Link, v1::NodeRef), ClientError> {
-        // Never full: one for the first message, and one for each batch that may be under way.
+        // Never full: one for the first message, and one for each batch that may be in flight.
         let (batches, queue) = mpsc::channel(self.most + 1);
         let first = v1::SendStreamRequest {
             topic: self.key.topic.to_string(),

@@ -21,11 +21,11 @@
 //! | 13 | the producer that the first frame names, if it does, is well formed |
 //!
 //! Rule 12 comes last, since only a right checksum tells a batch that was already stamped (and is
-//! being sent again by mistake) from a damaged one.
+//! being retried by mistake) from a damaged one.
 //!
 //! # How is that one pass?
 //!
-//! The walk over the frames applies rules 6, 7, 8 and 10 to each frame in turn and goes on after a
+//! The walk over the frames applies rules 6, 7, 8 and 10 to each frame in turn and continues after a
 //! fault of a later rule, to see whether an earlier rule is broken further on. It keeps the fault
 //! with the lowest number and skips the checks that could only find a higher one.
 
@@ -188,7 +188,7 @@ impl AdmittedBatch {
     }
 
     /// The checksum that [`AdmittedBatch::stamp`] would close the batch with: equal to a stored batch's at that place if and
-    /// only if this is the same batch, sent again.
+    /// only if this is the same batch, retried.
     pub fn checksum_at(&self, base_offset: u64, base_timestamp: u64) -> u64 {
         self.seal.checksum_under(&BatchHeader {
             base_offset,

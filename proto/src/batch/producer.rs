@@ -1,4 +1,4 @@
-//! Who made a batch and which in their row it is: what lets a log store a batch once, however often it is sent.
+//! The producer header: the id, epoch and sequence by which a log deduplicates retried batches.
 //!
 //! The batch header has no room for it, so it travels as a user header, [`PRODUCER_HEADER_KEY`], on the first frame: the
 //! producer sets it, the frame's checksum covers it, and every replica keeps and gives out the same bytes. Field widths and
@@ -37,7 +37,7 @@ pub(super) const VALUE_LEN: usize = 6 + 8 + 2 + 4 + 1;
 pub struct ProducerStamp {
     /// Given out by the cluster, never twice.
     pub producer_id: u64,
-    /// Rises when another one takes the id over, or when the same begins anew. At most [`MAX_PRODUCER_EPOCH`].
+    /// Rises when another one takes the id over, or when the same begins again. At most [`MAX_PRODUCER_EPOCH`].
     pub epoch: u16,
     /// At most [`MAX_SEQUENCE`].
     pub first_sequence: u32,
@@ -58,7 +58,7 @@ pub enum ProducerHeaderError {
     Flags { flags: u8 },
 }
 
-/// The sequence after `messages` messages that begin at `first`: it counts to [`MAX_SEQUENCE`] and goes on at 0.
+/// The sequence after `messages` messages that begin at `first`: it counts to [`MAX_SEQUENCE`] and continues at 0.
 pub const fn sequence_after(first: u32, messages: u32) -> u32 {
     let sum = first as u64 + messages as u64;
     (sum % (MAX_SEQUENCE as u64 + 1)) as u32

@@ -4,7 +4,7 @@ use super::*;
 use tokio::time::timeout;
 
 /// A client whose timeouts and back-off outlast any test, so that only failure detection moves it.
-fn patient(servers: &[Fake]) -> Client {
+fn patient(servers: &[Fake], first: usize) -> Client {
     let long = PATIENCE * 10;
     let options = ClientOptions {
         deadline: long,
@@ -14,7 +14,8 @@ fn patient(servers: &[Fake]) -> Client {
         backoff_max: long,
         ..options()
     };
-    let addresses: Vec<_> = servers.iter().map(|server| &server.address).collect();
+    let mut addresses: Vec<_> = servers.iter().map(|server| &server.address).collect();
+    addresses.rotate_left(first);
     Client::connect(&addresses, options).unwrap()
 }
 
@@ -31,15 +32,21 @@ fn report(log: &Mutex<Log>, servers: &[Fake], alive: [bool; 3]) {
 struct Pair(Producer, Consumer);
 
 impl Pair {
-    async fn start(servers: &[Fake]) -> Pair {
-        let producer = patient(servers)
+    async fn start(servers: &[Fake], log: &Mutex<Log>) -> Pair {
+        let producer = patient(servers, 0)
             .producer("t", ProducerOptions::default())
             .await;
         let options = ConsumerOptions {
             from: Position::Offset(0),
             ..ConsumerOptions::default()
         };
-        let consumer = patient(servers).consumer("t", options).await;
+        // A server that refuses subscriptions passes the turn to the next.
+        let first = if log.lock().unwrap().subscriptions.known {
+            0
+        } else {
+            2
+        };
+        let consumer = patient(servers, first).consumer("t", options).await;
         let mut pair = Pair(producer.unwrap(), consumer.unwrap());
         assert_eq!(pair.pass_message().await, 1);
         pair
@@ -67,7 +74,7 @@ async fn a_frozen_server_is_left_once_the_cluster_reports_it_dead() {
     for subscriptions in [true, false] {
         let (servers, _, log) = fakes::<3>().await;
         log.lock().unwrap().subscriptions.known = subscriptions;
-        let mut pair = Pair::start(&servers).await;
+        let mut pair = Pair::start(&servers, &log).await;
         let _frozen = servers[0].freeze();
         report(&log, &servers, [false, true, true]);
         assert_eq!(pair.pass_message().await, 2);
@@ -79,7 +86,7 @@ async fn a_silent_server_that_the_cluster_reports_alive_is_kept() {
     let (servers, _, log) = fakes::<3>().await;
     log.lock().unwrap().subscriptions.known = true;
     report(&log, &servers, [true; 3]);
-    let mut pair = Pair::start(&servers).await;
+    let mut pair = Pair::start(&servers, &log).await;
     let frozen = servers[0].freeze();
     let thaw = async {
         until(&log, |_| servers[1].calls() >= 4).await;
@@ -94,7 +101,7 @@ async fn a_silent_server_that_the_cluster_reports_alive_is_kept() {
 async fn a_killed_server_is_left_without_back_off() {
     let (servers, _, log) = fakes::<3>().await;
     log.lock().unwrap().subscriptions.known = true;
-    let mut pair = Pair::start(&servers).await;
+    let mut pair = Pair::start(&servers, &log).await;
     let [first, _others @ ..] = servers;
     drop(first);
     assert_eq!(pair.pass_message().await, 2);
@@ -105,7 +112,7 @@ async fn readers_leave_a_replica_that_is_cut_off() {
     for subscriptions in [true, false] {
         let (servers, _, log) = fakes::<3>().await;
         log.lock().unwrap().subscriptions.known = subscriptions;
-        let mut pair = Pair::start(&servers).await;
+        let mut pair = Pair::start(&servers, &log).await;
         log.lock().unwrap().cut_off = Some(1);
         assert_eq!(pair.pass_message().await, 2);
     }

@@ -152,7 +152,6 @@ pub fn run(args: DevArgs) -> ExitCode {
         format: LogFormat::Text,
         level: args.log_level.clone(),
     });
-    file_limit::raise();
     if let Some(data) = &args.data {
         crate::config::warn_if_unexpanded(data);
     }
@@ -188,7 +187,15 @@ async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
         Ok(ports) => ports,
         Err(error) => return complain(&format!("no free ports: {error}")),
     };
-    let starting = DevCluster::start(configs(&data.path, &ports));
+    let mut configs = configs(&data.path, &ports);
+    // The nodes share one process.
+    let open_files = file_limit::raise().map(|limit| limit / u64::from(args.nodes.max(1)));
+    for config in &mut configs {
+        let replicas = file_limit::Need::of(&RealDisk, &config.data_dir, 0).replicas;
+        config.limits.max_connections =
+            file_limit::client_connections(open_files, replicas, config.limits.max_connections);
+    }
+    let starting = DevCluster::start(configs);
     let cluster = tokio::select! {
         cluster = starting => cluster,
         () = stop.asked() => return ExitCode::SUCCESS,

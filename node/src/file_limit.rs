@@ -1,8 +1,8 @@
-//! The open-file limit: raised to the hard limit, and compared with what the node needs before it touches its data.
+//! The open-file limit: raised to the hard limit, and divided between storage, peers, probes and clients.
 //!
-//! A node keeps each replica's active segment open, and a fixed number of recently read sealed segments; the other
-//! descriptors are connections. Running out fails appends, so a node that could not open all its replicas refuses to
-//! start, and one that could run out under full load logs a warning.
+//! A node keeps one file open per replica (the active segment) and a fixed number of recently read segments; the rest are
+//! connections. Running out of descriptors fails an append, which stops the node. So a node refuses to start if it cannot open
+//! its logs, and clients get only the descriptors that nothing else needs.
 
 use std::path::Path;
 
@@ -13,6 +13,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const OWN: u64 = 64;
 /// Connections with which a node can still be run: a few clients and two per peer.
 const FEWEST_CONNECTIONS: u64 = 32;
+/// Connections to the HTTP port; one more closes the oldest.
+pub(crate) const HTTP_CONNECTIONS: usize = 32;
+/// Connections to and from peers, those in their handshake included.
+const PEER_CONNECTIONS: u64 = 96;
+/// Client connections that are allowed however low the limit is.
+const FEWEST_CLIENTS: u64 = 16;
 
 /// What a node needs, in files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +51,7 @@ impl Need {
 /// Fewer files may be open than the node has to open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "at most {limit} files may be open, and {least} are needed: {replicas} for as many replicas, {rest} for the rest; raise the \
+    "at most {limit} files may be open, and {least} are needed: {replicas} for replicas, {rest} for the rest; raise the \
      limit (`ulimit -n`, LimitNOFILE= of a service, `ulimits` of a container) to {full} or more"
 )]
 pub struct TooFew {
@@ -75,7 +81,7 @@ pub fn raise() -> Option<u64> {
     }
 }
 
-/// Holds a limit against the need: an error below the least, a warning in the log below what full load may take.
+/// Fails if the node cannot open its logs within the limit, and warns if full load would exceed it.
 pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
     let Some(limit) = limit else { return Ok(()) };
     let (least, full) = (need.least(), need.full());
@@ -100,6 +106,27 @@ pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
     Ok(())
 }
 
+/// How many of the `configured` client connections fit within the limit. A quarter of the spare descriptors stays reserved for
+/// replicas that are created later.
+pub(crate) fn client_connections(limit: Option<u64>, replicas: u64, configured: usize) -> usize {
+    let Some(limit) = limit else {
+        return configured;
+    };
+    let reserved =
+        OWN + PEER_CONNECTIONS + (DEFAULT_WARM_FILES + HTTP_CONNECTIONS) as u64 + replicas;
+    let spare = limit.saturating_sub(reserved);
+    let allowed = usize::try_from((spare - spare / 4).max(FEWEST_CLIENTS)).unwrap_or(usize::MAX);
+    if allowed < configured {
+        tracing::warn!(
+            limit,
+            configured,
+            allowed,
+            "limits.max_connections is lowered to fit the open-file limit"
+        );
+    }
+    allowed.min(configured)
+}
+
 #[cfg(test)]
 mod tests {
     use imprint_raft::disk::sim::SimDisk;
@@ -121,6 +148,15 @@ mod tests {
             text.contains("at most 595") && text.contains("to 1692"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn clients_get_only_spare_descriptors() {
+        assert_eq!(client_connections(None, 4, 1024), 1024);
+        assert_eq!(client_connections(Some(2048), 4, 1024), 1024);
+        assert_eq!(client_connections(Some(1024), 4, 1024), 525);
+        assert_eq!(client_connections(Some(1024), 604, 1024), 75);
+        assert_eq!(client_connections(Some(256), 4, 1024), 16);
     }
 
     #[test]

@@ -105,7 +105,7 @@ fn watch_for_stuck_disk(io: Io, limit: Duration) -> io::Result<()> {
     thread.spawn(watch).map(drop)
 }
 
-async fn serve(config: NodeConfig) -> ExitCode {
+async fn serve(mut config: NodeConfig) -> ExitCode {
     let mut stop = match StopSignals::listen() {
         Ok(stop) => stop,
         Err(error) => {
@@ -122,10 +122,13 @@ async fn serve(config: NodeConfig) -> ExitCode {
     let seams = seams();
     let connections = config.limits.max_connections + RpcConfig::default().max_connections;
     let need = Need::of(seams.io.disk.as_ref(), &config.data_dir, connections);
-    if let Err(error) = file_limit::check(file_limit::raise(), need) {
+    let open_files = file_limit::raise();
+    if let Err(error) = file_limit::check(open_files, need) {
         tracing::error!(%error, "the node is exiting");
         return ExitCode::from(EXIT_CONFIG);
     }
+    config.limits.max_connections =
+        file_limit::client_connections(open_files, need.replicas, config.limits.max_connections);
     if let Err(error) = watch_for_stuck_disk(seams.io.clone(), config.storage.stuck_sync) {
         tracing::error!(%error, "can't start the disk watchdog");
         return ExitCode::from(EXIT_FAILED);

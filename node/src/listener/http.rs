@@ -1,10 +1,11 @@
-//! Pages for machines that watch: `/metrics`, `/livez`, `/readyz`.
+//! Monitoring endpoints: `/metrics`, `/livez`, `/readyz`.
 //!
 //! `/livez` answers as long as the process serves anything: restarting on it helps only where the
 //! process hangs. `/readyz` is 200 only when a write through this node would work, else 503 with
 //! the reason as text.
 
-use crate::{core::Core, metrics::CONTENT_TYPE};
+use super::evict::Evicting;
+use crate::{core::Core, file_limit::HTTP_CONNECTIONS, metrics::CONTENT_TYPE};
 use axum::{
     Router,
     extract::State,
@@ -35,14 +36,15 @@ pub async fn serve(
     listener: Box<dyn Listener>,
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
-    let served = axum::serve(Pages(listener), pages(core)).with_graceful_shutdown(stop);
+    let listener = Pages(listener, Evicting::new(HTTP_CONNECTIONS));
+    let served = axum::serve(listener, pages(core)).with_graceful_shutdown(stop);
     if let Err(error) = served.await {
         tracing::error!(%error, "the HTTP server ended");
     }
 }
 
 /// A listener of the network seam, as axum takes it.
-struct Pages(Box<dyn Listener>);
+struct Pages(Box<dyn Listener>, Evicting);
 
 impl axum::serve::Listener for Pages {
     type Io = BoxStream;
@@ -51,7 +53,7 @@ impl axum::serve::Listener for Pages {
     async fn accept(&mut self) -> (BoxStream, SocketAddr) {
         loop {
             match self.0.accept().await {
-                Ok(accepted) => return accepted,
+                Ok((stream, from)) => return (self.1.admit(stream).await, from),
                 Err(error) => {
                     tracing::warn!(%error, "an HTTP connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;

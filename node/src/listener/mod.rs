@@ -3,5 +3,6 @@
 //! A listener decodes a request, describes its [`crate::request::Caller`], calls [`crate::core::Core`] and encodes the result.
 
 mod accept;
+mod evict;
 pub mod grpc;
 pub mod http;

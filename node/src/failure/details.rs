@@ -1,82 +1,53 @@
 //! From a [`Failure`] to the status on the wire: canonical code, `google.rpc.Status` details, and
 //! the essentials again as text metadata for clients that don't decode details.
-//!
-//! The few messages of `google.rpc` that are needed are declared here; their field numbers are
-//! those of the published definitions.
 
 use super::{DOMAIN, Failure};
-use bytes::Bytes;
 use imprint_proto::ids::NodeId;
 use prost::Message;
+use prost_types::Any;
 use std::collections::BTreeMap;
 use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic_types::{BadRequest, ErrorInfo, RetryInfo, pb};
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RpcStatus {
-    #[prost(int32, tag = "1")]
-    pub code: i32,
-    #[prost(string, tag = "2")]
-    pub message: String,
-    #[prost(message, repeated, tag = "3")]
-    pub details: Vec<AnyMessage>,
-}
+/// Clients accept 8 KiB of metadata by default. The message is in it up to three times: once percent-encoded, twice in base64.
+const MAX_MESSAGE_BYTES: usize = 1000;
+/// Enough for any valid name.
+const MAX_FACT_BYTES: usize = 256;
 
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct AnyMessage {
-    #[prost(string, tag = "1")]
-    pub type_url: String,
-    #[prost(bytes = "bytes", tag = "2")]
-    pub value: Bytes,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct ErrorInfo {
-    #[prost(string, tag = "1")]
-    pub reason: String,
-    #[prost(string, tag = "2")]
-    pub domain: String,
-    #[prost(btree_map = "string, string", tag = "3")]
-    pub metadata: BTreeMap<String, String>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct RetryInfo {
-    #[prost(message, optional, tag = "1")]
-    pub retry_delay: Option<WireDuration>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct WireDuration {
-    #[prost(int64, tag = "1")]
-    pub seconds: i64,
-    #[prost(int32, tag = "2")]
-    pub nanos: i32,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct BadRequest {
-    #[prost(message, repeated, tag = "1")]
-    pub field_violations: Vec<FieldViolation>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct FieldViolation {
-    #[prost(string, tag = "1")]
-    pub field: String,
-    #[prost(string, tag = "2")]
-    pub description: String,
-}
-
-fn any(name: &str, message: &impl Message) -> AnyMessage {
-    AnyMessage {
-        type_url: format!("type.googleapis.com/google.rpc.{name}"),
-        value: message.encode_to_vec().into(),
+/// Cuts the middle out of a text that echoes an overlong input: its end usually names the limit.
+fn shortened(text: &str, limit: usize) -> String {
+    if text.len() <= limit {
+        return text.to_owned();
     }
+    let head = text.floor_char_boundary(limit / 4);
+    let tail = text.ceil_char_boundary(text.len() - limit / 4);
+    format!(
+        "{}[{} bytes omitted]{}",
+        &text[..head],
+        tail - head,
+        &text[tail..]
+    )
+}
+
+fn any(type_url: &str, value: Vec<u8>) -> Any {
+    let type_url = type_url.to_owned();
+    Any { type_url, value }
+}
+
+/// `ErrorInfo` holds a hash map, whose random order would make simulations unrepeatable. Concatenated protobuf messages merge,
+/// so each fact is encoded by itself, in order.
+fn error_info(reason: &str, facts: BTreeMap<String, String>) -> Any {
+    let head = ErrorInfo::new(reason, DOMAIN, []);
+    let facts = facts.into_iter().map(|fact| ErrorInfo::new("", "", [fact]));
+    let parts = std::iter::once(head).chain(facts);
+    let bytes = parts.flat_map(|part| pb::ErrorInfo::from(part).encode_to_vec());
+    any(ErrorInfo::TYPE_URL, bytes.collect())
 }
 
 /// Facts by name, as they stand in ErrorInfo and, prefixed, in the metadata.
 fn facts(failure: &Failure, leader_address: Option<&str>) -> BTreeMap<String, String> {
-    let mut facts: BTreeMap<String, String> = failure.facts.iter().cloned().collect();
+    let short = |(name, value): &(String, String)| (name.clone(), shortened(value, MAX_FACT_BYTES));
+    let mut facts: BTreeMap<String, String> = failure.facts.iter().map(short).collect();
     if let Some(leader) = failure.leader {
         facts.insert("leader-node".into(), leader.0.to_string());
     }
@@ -124,34 +95,28 @@ pub(super) fn status(
     let leader_address = failure.leader.and_then(address);
     let facts = facts(&failure, leader_address.as_deref());
     let metadata = metadata(failure.reason.name(), &facts);
-    let mut details = vec![any(
-        "ErrorInfo",
-        &ErrorInfo {
-            reason: failure.reason.name().to_string(),
-            domain: DOMAIN.to_string(),
-            metadata: facts,
-        },
-    )];
-    if let Some(delay) = failure.retry_after {
-        let retry_delay = WireDuration {
-            seconds: i64::try_from(delay.as_secs()).unwrap_or(i64::MAX),
-            nanos: i32::try_from(delay.subsec_nanos()).unwrap_or(0),
-        };
-        let retry_delay = Some(retry_delay);
-        details.push(any("RetryInfo", &RetryInfo { retry_delay }));
+    let mut details = vec![error_info(failure.reason.name(), facts)];
+    if failure.retry_after.is_some() {
+        let retry = pb::RetryInfo::from(RetryInfo::new(failure.retry_after));
+        details.push(any(RetryInfo::TYPE_URL, retry.encode_to_vec()));
     }
-    if let Some((field, description)) = failure.field.map(|field| *field) {
-        let field_violations = vec![FieldViolation { field, description }];
-        details.push(any("BadRequest", &BadRequest { field_violations }));
+    if let Some((field, problem)) = failure.field.as_deref() {
+        let (field, problem) = (
+            shortened(field, MAX_FACT_BYTES),
+            shortened(problem, MAX_MESSAGE_BYTES),
+        );
+        let bad = pb::BadRequest::from(BadRequest::with_violation(field, problem));
+        details.push(any(BadRequest::TYPE_URL, bad.encode_to_vec()));
     }
+    let message = shortened(&failure.message, MAX_MESSAGE_BYTES);
     let code = failure.reason.code();
-    let body = RpcStatus {
+    let body = pb::Status {
         code: code as i32,
-        message: failure.message.clone(),
+        message: message.clone(),
         details,
     };
     let body = body.encode_to_vec().into();
-    tonic::Status::with_details_and_metadata(code, failure.message, body, metadata)
+    tonic::Status::with_details_and_metadata(code, message, body, metadata)
 }
 
 #[cfg(test)]
@@ -160,8 +125,8 @@ mod tests {
     use super::*;
     use tonic::Code;
 
-    fn decode(status: &tonic::Status) -> RpcStatus {
-        RpcStatus::decode(status.details()).expect("details")
+    fn decode(status: &tonic::Status) -> pb::Status {
+        pb::Status::decode(status.details()).expect("details")
     }
 
     #[test]
@@ -182,7 +147,7 @@ mod tests {
             body.details[0].type_url,
             "type.googleapis.com/google.rpc.ErrorInfo"
         );
-        let info = ErrorInfo::decode(body.details[0].value.clone()).expect("info");
+        let info = pb::ErrorInfo::decode(&*body.details[0].value).expect("info");
         assert_eq!(
             (info.reason.as_str(), info.domain.as_str()),
             ("OFFSET_OUT_OF_RANGE", "imprint")
@@ -200,8 +165,30 @@ mod tests {
             metadata.get("imprint-leader-address").expect("address"),
             "host-2:7460"
         );
-        let retry = RetryInfo::decode(decode(&status).details[1].value.clone()).expect("retry");
+        let retry = pb::RetryInfo::decode(&*decode(&status).details[1].value).expect("retry");
         assert_eq!(retry.retry_delay.expect("delay").nanos, 100_000_000);
+    }
+
+    #[test]
+    fn an_echo_of_any_length_fits_a_clients_metadata_limit() {
+        for length in (0..600).chain([5000]) {
+            let input = "ë".repeat(length);
+            let failure = Failure::field(
+                Reason::InvalidArgument,
+                "name",
+                format!("{input}: at most 249"),
+            );
+            let status = failure.with_fact("topic", &input).into_status(|_| None);
+            assert!(
+                status.message().starts_with("name: ") && status.message().ends_with("at most 249")
+            );
+            let response = status.into_http::<()>();
+            let sizes = response
+                .headers()
+                .iter()
+                .map(|(name, value)| name.as_str().len() + value.len() + 32);
+            assert!(sizes.sum::<usize>() < 7 << 10, "{length}");
+        }
     }
 
     #[test]
@@ -213,7 +200,7 @@ mod tests {
         );
         let status = failure.into_status(|_| None);
         let body = decode(&status);
-        let bad = BadRequest::decode(body.details[1].value.clone()).expect("violations");
+        let bad = pb::BadRequest::decode(&*body.details[1].value).expect("violations");
         assert_eq!(bad.field_violations[0].field, "partitions");
         assert_eq!(status.message(), "partitions: 0 is not in 1..=1000");
     }

@@ -1,8 +1,8 @@
-//! The one error type that callers hear of, and the one place where it becomes a gRPC status.
+//! The one error type that clients see, and the one place where it becomes a gRPC status.
 //!
 //! Operations below have their own error enums; at the edge of a service each becomes a [`Failure`]:
-//! a stable [`Reason`], a text for people, and the facts that a client can act on. A `Failure` also
-//! travels between nodes when a call was forwarded, so that the client hears the same whichever node
+//! a stable [`Reason`], a human-readable message, and the facts that a client can act on. A `Failure` also
+//! travels between nodes when a call was forwarded, so that the client gets the same error whichever node
 //! it asked.
 
 mod details;
@@ -90,10 +90,7 @@ impl Failure {
     }
 
     pub fn no_leader(what: impl std::fmt::Display) -> Self {
-        Self::new(
-            Reason::NoLeader,
-            format!("{what} has no leader that this node knows of"),
-        )
+        Self::new(Reason::NoLeader, format!("{what} has no leader"))
     }
 
     pub fn outcome_unknown(detail: impl std::fmt::Display) -> Self {

@@ -60,41 +60,41 @@ reasons! {
     TopicNotFound = 1, "TOPIC_NOT_FOUND", NotFound, No;
     /// The topic has fewer partitions.
     PartitionNotFound = 2, "PARTITION_NOT_FOUND", NotFound, No;
-    /// A topic of that name is there already.
+    /// A topic of that name already exists.
     TopicExists = 3, "TOPIC_EXISTS", AlreadyExists, No;
-    /// A request field is outside of what is allowed.
+    /// A request field is invalid, or the request is too large.
     InvalidArgument = 4, "INVALID_ARGUMENT", InvalidArgument, No;
-    /// The batch or one message of it is over a limit.
+    /// The batch or one of its messages exceeds a limit, usually `limits.max_batch_bytes` or the topic's `max_batch_bytes`.
     BatchTooLarge = 5, "BATCH_TOO_LARGE", InvalidArgument, No;
-    /// The bytes are not a producer batch; the facts name the rule.
+    /// The bytes are not a valid producer batch; `rule` in the details names the failed check.
     BatchMalformed = 6, "BATCH_MALFORMED", InvalidArgument, No;
-    /// A checksum of the batch doesn't fit its bytes.
+    /// A checksum in the batch does not match its bytes.
     BatchChecksum = 7, "BATCH_CHECKSUM_MISMATCH", InvalidArgument, No;
-    /// A batch that a server has already stamped was sent as a producer's.
+    /// The batch already has a partition id, offset or server timestamp; a producer must leave them zero.
     BatchStamped = 8, "BATCH_ALREADY_STAMPED", InvalidArgument, No;
-    /// The position is outside of the log; the range says what is there.
+    /// The position is outside the log; the details give the start and end offsets.
     OffsetOutOfRange = 9, "OFFSET_OUT_OF_RANGE", OutOfRange, No;
-    /// The next offset isn't the expected one.
+    /// The log's next offset is not `expected_offset`.
     OffsetMismatch = 10, "OFFSET_MISMATCH", FailedPrecondition, No;
-    /// The append refused the batch.
+    /// The leader refused to append the batch; the message says why.
     AppendRefused = 11, "APPEND_REFUSED", FailedPrecondition, No;
-    /// The node asked for has no replica of the partition.
+    /// The requested node has no replica of the partition.
     NotAReplica = 12, "NOT_A_REPLICA", FailedPrecondition, No;
-    /// Too few nodes for the replication asked for.
+    /// The replication factor exceeds the number of nodes.
     NotEnoughNodes = 13, "NOT_ENOUGH_NODES", FailedPrecondition, No;
-    /// No leader is known.
+    /// The partition or the controller has no reachable leader.
     NoLeader = 14, "NO_LEADER", Unavailable, Safe;
     /// The cluster hasn't formed, or this node isn't part of it yet.
     NotReady = 15, "NOT_READY", Unavailable, Safe;
-    /// The replica isn't open here (yet).
+    /// The replica is not open on this node yet.
     ReplicaNotOpen = 16, "REPLICA_NOT_OPEN", Unavailable, Safe;
     /// The node is shutting down.
     ShuttingDown = 17, "SHUTTING_DOWN", Unavailable, Safe;
     /// A peer that is needed can't be reached; nothing was done.
     PeerUnreachable = 18, "PEER_UNREACHABLE", Unavailable, Safe;
-    /// A write that may or may not be in the log.
+    /// The write may or may not be committed.
     OutcomeUnknown = 19, "OUTCOME_UNKNOWN", Unavailable, Unknown;
-    /// A write that the deadline overtook; it may or may not be in the log.
+    /// The deadline passed during the write; it may or may not be committed.
     OutcomeUnknownDeadline = 20, "OUTCOME_UNKNOWN", DeadlineExceeded, Unknown;
     /// The deadline passed before anything was done.
     DeadlineExceeded = 21, "DEADLINE_EXCEEDED", DeadlineExceeded, Safe;
@@ -102,65 +102,65 @@ reasons! {
     OverloadedBytes = 22, "OVERLOADED_BYTES", ResourceExhausted, Safe;
     /// Too many calls in flight.
     OverloadedCalls = 23, "OVERLOADED_CALLS", ResourceExhausted, Safe;
-    /// Stored bytes don't check.
+    /// Stored data failed its integrity check.
     Corrupt = 24, "STORED_DATA_CORRUPT", DataLoss, No;
     /// Leadership could not be confirmed.
     NotConfirmed = 25, "LEADERSHIP_NOT_CONFIRMED", Unavailable, Safe;
-    /// A change was committed, and its effect isn't there by the deadline.
+    /// The change is committed, but had not taken effect by the deadline.
     NotUsableYet = 26, "NOT_USABLE_YET", DeadlineExceeded, Unknown;
-    /// A fault of the server.
+    /// An internal server error.
     Internal = 27, "INTERNAL", Internal, Unknown;
-    /// Not known to this version.
+    /// This version does not support the request.
     Unsupported = 28, "UNSUPPORTED", Unimplemented, No;
-    /// The replica asked does not lead; between nodes only.
+    /// The replica is not the leader. Used between nodes only.
     NotLeader = 29, "NOT_LEADER", Unavailable, Safe;
-    /// Too few replicas of the partition have room on their disks; the facts name a node, what it has free and its floor.
+    /// Too few replicas of the partition have disk space; the details name a node, its free space and its floor.
     DiskLow = 30, "DISK_LOW", ResourceExhausted, Safe;
-    /// The leader's disk is short of room and leadership is about to move.
+    /// The leader is low on disk space and is about to transfer leadership.
     DiskLowHere = 31, "DISK_LOW", ResourceExhausted, Safe;
     /// No node of that id is registered.
     NodeNotFound = 32, "NODE_NOT_FOUND", NotFound, No;
-    /// The node answers, so nothing of it was lost.
+    /// The node is up, so its volume cannot be replaced.
     NodeAlive = 33, "NODE_ALIVE", FailedPrecondition, No;
-    /// The node's volume is another one than the one meant.
+    /// The node's volume has changed since the request was made.
     VolumeChanged = 34, "VOLUME_CHANGED", FailedPrecondition, No;
     /// There is no feature of that name.
     FeatureNotFound = 35, "FEATURE_NOT_FOUND", NotFound, No;
     /// The feature is not active at the cluster's logical version, or can't be switched.
     FeatureInactive = 36, "FEATURE_INACTIVE", FailedPrecondition, No;
-    /// What the command is about has changed meanwhile.
+    /// A concurrent change made the command obsolete.
     Stale = 37, "STALE", FailedPrecondition, No;
-    /// The producer is in a later epoch by now: somebody took its name over, or it began anew.
+    /// The producer id has a newer epoch: another producer took over the name, or this one restarted its sequence.
     ProducerFenced = 38, "PRODUCER_FENCED", FailedPrecondition, No;
-    /// Batches of the producer are missing before this one; the facts name the sequence that is expected. Send those first.
+    /// Earlier batches of the producer are missing; the details name the expected sequence. Send those first.
     SequenceGap = 39, "SEQUENCE_GAP", Aborted, Safe;
-    /// The producer has used the batch's sequences for other messages.
+    /// The producer has already used these sequence numbers for other messages.
     SequenceReused = 40, "SEQUENCE_REUSED", FailedPrecondition, No;
-    /// The batch was stored before, too long ago to say at which offsets: as good as stored now.
+    /// The batch is already stored, but its offsets are no longer known. Treat this as success.
     DuplicateSequence = 41, "DUPLICATE_SEQUENCE", AlreadyExists, No;
     /// No consumer group of that name.
     GroupNotFound = 45, "GROUP_NOT_FOUND", NotFound, No;
-    /// Not a member of the group, or not any more: it has to join again, and owns nothing until then.
+    /// Not a member of the consumer group. It must rejoin, and owns no partitions until then.
     UnknownMember = 46, "UNKNOWN_MEMBER", NotFound, No;
-    /// Another member has joined with the same static name and has the share now. Joining again would take it back.
+    /// Another member joined with the same static name and has the assignment now. Rejoining would fence that member.
     MemberFenced = 47, "MEMBER_FENCED", FailedPrecondition, No;
-    /// The partition has changed hands since the generation that the call names.
+    /// The partition was reassigned after the generation in the request.
     StaleGeneration = 48, "STALE_GENERATION", FailedPrecondition, No;
     /// The member does not own the partition.
     NotOwner = 49, "NOT_OWNER", FailedPrecondition, No;
-    /// The group has members; only an empty one can be deleted.
+    /// The consumer group has members; only an empty one can be deleted.
     GroupHasMembers = 50, "GROUP_HAS_MEMBERS", FailedPrecondition, No;
-    /// The offset is above the partition's commit point; the range says what is there.
+    /// The offset is above the partition's commit point; the details give the valid range.
     CommitOutOfRange = 51, "COMMIT_OUT_OF_RANGE", OutOfRange, No;
-    /// The group has committed a later offset already; only a seek goes back.
+    /// The consumer group has already committed a later offset; only a seek can rewind it.
     CommitBehind = 52, "COMMIT_BEHIND", FailedPrecondition, No;
     /// A member owns the partition, and it alone may commit.
     PartitionOwned = 53, "PARTITION_OWNED", FailedPrecondition, No;
-    /// Consumer groups may have no more of something; the message says what.
+    /// A limit on consumer groups is reached; the message names it.
     GroupLimit = 54, "GROUP_LIMIT", ResourceExhausted, No;
-    /// The topic is the cluster's own: clients can't make, change or write it.
+    /// The topic is internal: clients cannot create, change or write to it.
     InternalTopic = 55, "INTERNAL_TOPIC", FailedPrecondition, No;
-    /// The client took nothing from its stream for too long; it can go on from the last `next_offset`.
+    /// The client did not read its stream for `limits.slow_reader`. Resume from the last `next_offset`.
     SlowConsumer = 61, "SLOW_CONSUMER", Aborted, Safe;
 }
 
@@ -197,7 +197,7 @@ pub fn reference() -> String {
          `grpc-status-details-bin` a `google.rpc.Status` with `ErrorInfo` (domain `imprint`, the reason below), \
          `RetryInfo` where a retry helps and `BadRequest` for bad arguments. The metadata keys `imprint-reason`, \
          `imprint-leader-node`, `imprint-leader-address`, `imprint-start-offset` and `imprint-end-offset` repeat the \
-         essentials as text.\n\n\
+         essentials as text. Messages over 1000 bytes are shortened.\n\n\
          Retry: *safe* means that nothing was done; *unknown* that something may have been, so that only an idempotent \
          producer may repeat a write; *no* that the same call fails the same way.\n\n\
          | reason | code | retry | meaning |\n|---|---|---|---|\n",

@@ -18,16 +18,29 @@ use std::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::{Instant, Sleep},
+    time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 use tonic::transport::server::Connected;
 
 /// After a failed accept (out of file descriptors, say) the next one waits this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// A full node says so in its log this often.
 const SAY_FULL_EVERY: Duration = Duration::from_secs(60);
-/// A client that says nothing at all for this long is no client, but takes the place of one.
+/// A connection that sends nothing for this long after it was accepted is closed.
 const SILENT_AT_FIRST: Duration = Duration::from_secs(10);
+const SILENT_WHEN_STOPPING: Duration = Duration::from_millis(100);
+
+type Silence = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
+
+/// Completes when a connection that has sent nothing yet must be closed. It must not hold up a shutdown.
+fn silence(stopping: CancellationToken) -> Silence {
+    Box::pin(async move {
+        let _ = tokio::time::timeout(SILENT_AT_FIRST, stopping.cancelled()).await;
+        // A probe that has only just connected still gets its reply.
+        tokio::time::sleep(SILENT_WHEN_STOPPING).await;
+    })
+}
 
 /// Where a call came from: an extension of each request.
 #[derive(Debug, Clone)]
@@ -44,7 +57,7 @@ pub struct ClientStream {
     arrival: Arrival,
     metrics: Arc<Metrics>,
     /// Until the first byte has come.
-    silence: Option<Pin<Box<Sleep>>>,
+    silence: Option<Silence>,
     _place: OwnedSemaphorePermit,
 }
 
@@ -74,6 +87,7 @@ impl AsyncRead for ClientStream {
         } else if let Some(silence) = &mut self.silence
             && silence.as_mut().poll(cx).is_ready()
         {
+            self.silence = None;
             self.metrics.refused("silent_connections");
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -118,11 +132,13 @@ pub(super) fn connections(
     places: Arc<Semaphore>,
     connection_bytes: u64,
     metrics: Arc<Metrics>,
+    stopping: CancellationToken,
 ) -> impl Stream<Item = io::Result<ClientStream>> + Send + 'static {
     let name: Arc<str> = name.into();
     futures_util::stream::unfold((listener, None), move |(mut listener, mut said_full)| {
         let (name, places, metrics) =
             (Arc::clone(&name), Arc::clone(&places), Arc::clone(&metrics));
+        let stopping = stopping.clone();
         async move {
             let accepted = next(listener.as_mut(), &name, &places, &metrics, &mut said_full);
             let (stream, from, place) = accepted.await;
@@ -135,7 +151,7 @@ pub(super) fn connections(
                     connection: Budget::new(connection_bytes),
                 },
                 metrics,
-                silence: Some(Box::pin(tokio::time::sleep(SILENT_AT_FIRST))),
+                silence: Some(silence(stopping)),
                 _place: place,
             };
             Some((Ok(stream), (listener, said_full)))
@@ -189,7 +205,7 @@ mod tests {
                 connection: Budget::new(1),
             },
             metrics: Metrics::new("test"),
-            silence: Some(Box::pin(tokio::time::sleep(SILENT_AT_FIRST))),
+            silence: Some(silence(CancellationToken::new())),
             _place: places.try_acquire_owned().expect("there is one"),
         }
     }

@@ -22,18 +22,18 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Streaming, transport::Channel};
 use tonic_prost::ProstCodec;
 
-struct Nodes {
-    cluster: DevCluster,
-    ports: Vec<Ports>,
+pub struct Nodes {
+    pub cluster: DevCluster,
+    pub ports: Vec<Ports>,
     _data: TempDir,
 }
 
 impl Nodes {
-    async fn start(nodes: u16) -> Self {
+    pub async fn start(nodes: u16) -> Self {
         Self::start_with(nodes, |_| {}).await
     }
 
-    async fn start_with(nodes: u16, change: impl Fn(&mut NodeConfig)) -> Self {
+    pub async fn start_with(nodes: u16, change: impl Fn(&mut NodeConfig)) -> Self {
         let data = tempfile::tempdir().expect("dir");
         let ports = ports(nodes, true).expect("ports");
         let mut configs = configs(data.path(), &ports);
@@ -46,17 +46,17 @@ impl Nodes {
         }
     }
 
-    async fn channel(&self, node: usize) -> Channel {
+    pub async fn channel(&self, node: usize) -> Channel {
         let url = format!("http://127.0.0.1:{}", self.ports[node].client);
         let channel = Channel::from_shared(url).expect("url").connect().await;
         channel.expect("connected")
     }
 
-    async fn log(&self, node: usize) -> LogServiceClient<Channel> {
+    pub async fn log(&self, node: usize) -> LogServiceClient<Channel> {
         LogServiceClient::new(self.channel(node).await).max_decoding_message_size(64 << 20)
     }
 
-    async fn create(&self, name: &str) {
+    pub async fn create(&self, name: &str) {
         let request = v1::CreateTopicRequest {
             name: name.into(),
             partitions: 1,
@@ -101,7 +101,7 @@ async fn the_server_has_every_method_of_the_contract() {
     nodes.cluster.shutdown().await;
 }
 
-fn batch(payload: &[u8]) -> Bytes {
+pub fn batch(payload: &[u8]) -> Bytes {
     let mut builder = BatchBuilder::new(BatchLimits::default());
     let message = Message {
         id: 1,
@@ -295,3 +295,4 @@ async fn a_client_that_takes_nothing_costs_little_and_is_told() {
     assert_eq!(first.position_offset, next, "it goes on where it was");
     nodes.cluster.shutdown().await;
 }
+mod rust_client;

@@ -1,30 +1,27 @@
 //! `grpc.health.v1`: serving means that a write through this node would work.
 
 use crate::core::Core;
-use imprint_proto::v1::{
-    admin_service_server::AdminServiceServer, log_service_server::LogServiceServer,
-};
+use imprint_proto::v1::{admin_service_server, group_service_server, log_service_server};
 use std::{sync::Arc, time::Duration};
-use tonic::server::NamedService;
+use tokio_util::sync::CancellationToken;
 use tonic_health::{ServingStatus, server::HealthReporter};
-
-use super::services::{Admin, Log};
 
 /// How often readiness is looked at; more often while somebody may wait for it.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 const LOOK_EVERY_UNREADY: Duration = Duration::from_millis(10);
 
-/// Keeps the reporter up to date until the node stops; ends with everything "not serving".
-pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter) {
+/// Keeps the reporter up to date until the node stops; then reports NOT_SERVING and cancels `stopped`.
+pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter, stopped: CancellationToken) {
     let services = [
         "",
-        LogServiceServer::<Log>::NAME,
-        AdminServiceServer::<Admin>::NAME,
+        log_service_server::SERVICE_NAME,
+        admin_service_server::SERVICE_NAME,
+        group_service_server::SERVICE_NAME,
     ];
     let mut told = None;
     loop {
-        let readiness = core.readiness();
         let stopping = core.is_stopping();
+        let readiness = core.readiness();
         if told != Some(readiness.is_ok()) {
             match &readiness {
                 Ok(()) => tracing::info!("ready: writes through this node work"),
@@ -40,7 +37,7 @@ pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter) {
             told = Some(status == ServingStatus::Serving);
         }
         if stopping {
-            return;
+            return stopped.cancel();
         }
         tokio::time::sleep(match told {
             Some(true) => LOOK_EVERY,

@@ -10,6 +10,7 @@ mod outbox;
 mod readers;
 mod server;
 mod services;
+mod until_stop;
 
 use super::accept;
 pub use accept::{Arrival, ClientStream};

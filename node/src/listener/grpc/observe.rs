@@ -3,6 +3,10 @@
 //! Over the bound a call is refused at once, with a retry delay: waiting in a queue would only move
 //! the deadline closer. Health checks pass, so that an overloaded node isn't taken for a dead one.
 
+use super::{
+    services::{is_size_limit, undecodable},
+    until_stop::until_stop,
+};
 use crate::{
     failure::{Failure, Reason},
     metrics::Metrics,
@@ -17,8 +21,9 @@ use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
     time::Instant,
 };
+use tokio_util::sync::CancellationToken;
 use tonic::{
-    Code,
+    Code, Status,
     body::Body,
     codegen::http::{HeaderMap, Request, Response},
 };
@@ -26,12 +31,18 @@ use tower::{Layer, Service};
 
 /// Calls of this service are never refused.
 const HEALTH: &str = "/grpc.health.v1.Health/";
+/// The standard services: health and reflection.
+const STANDARD: &str = "/grpc.";
+/// The calls that carry a batch.
+const SEND: &str = "/imprint.v1.LogService/Send";
 
 /// Wraps every service of the node.
 #[derive(Debug, Clone)]
 pub(super) struct Observe {
     pub metrics: Arc<Metrics>,
     pub places: Arc<Semaphore>,
+    pub max_batch_bytes: u64,
+    pub stopping: CancellationToken,
 }
 
 impl<S> Layer<S> for Observe {
@@ -87,7 +98,7 @@ where
             metrics.refused("calls");
             let failure = Failure::new(
                 Reason::OverloadedCalls,
-                "this node serves as many calls as it may at a time",
+                "too many calls in flight on this node (limits.max_calls)",
             );
             let refusal = failure.into_status(|_| None).into_http();
             return Box::pin(async move { Ok(refusal) });
@@ -102,8 +113,17 @@ where
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
         let answer = inner.call(request);
+        let batch_limit = path
+            .starts_with(SEND)
+            .then_some(self.observe.max_batch_bytes);
+        let stopping = path
+            .starts_with(STANDARD)
+            .then(|| self.observe.stopping.clone());
         Box::pin(async move {
-            let answer = answer.await?;
+            let mut answer = with_reason(answer.await?, batch_limit);
+            if let Some(stopping) = stopping {
+                answer = answer.map(|body| until_stop(body, stopping));
+            }
             let code = code_of(answer.headers());
             let method = if code == Code::Unimplemented {
                 "unknown"
@@ -117,6 +137,20 @@ where
             Ok(answer)
         })
     }
+}
+
+/// tonic refuses an oversized request before any handler sees it; this gives that refusal a reason.
+fn with_reason(answer: Response<Body>, batch_limit: Option<u64>) -> Response<Body> {
+    let headers = answer.headers();
+    if is_size_limit(code_of(headers))
+        && !headers.contains_key("imprint-reason")
+        && let Some(status) = Status::from_header_map(headers)
+    {
+        return undecodable(&status, batch_limit)
+            .into_status(|_| None)
+            .into_http();
+    }
+    answer
 }
 
 /// A failed call has its code in the head; a successful one in the trailers, which come later.

@@ -27,7 +27,7 @@ use std::{
 use tonic::{
     Request, Status, Streaming,
     body::Body,
-    codec::Codec,
+    codec::{Codec, CompressionEncoding},
     codegen::{BoxFuture, http},
     server::NamedService,
 };
@@ -66,31 +66,47 @@ where
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let (core, max) = (Arc::clone(&self.core), self.max_request);
-        // The service inside knows how to refuse a compressed request.
-        let method = match request.headers().contains_key("grpc-encoding") {
-            true => "",
-            false => request.uri().path(),
+        let encoding = match request
+            .headers()
+            .get("grpc-encoding")
+            .map(|name| name.as_bytes())
+        {
+            None | Some(b"identity") => None,
+            Some(b"gzip") => Some(CompressionEncoding::Gzip),
+            Some(b"zstd") => Some(CompressionEncoding::Zstd),
+            // The inner service refuses it and lists the accepted encodings.
+            Some(_) => return Box::pin(self.inner.call(request)),
         };
-        match method {
-            POLL => Box::pin(async move { Ok(answer(poll(core, read(request, max)).await)) }),
+        match request.uri().path() {
+            POLL => {
+                Box::pin(async move { Ok(answer(poll(core, read(request, encoding, max)).await)) })
+            }
             POLL_STREAM => {
-                let outbox = poll_stream(&core, read(request, max));
+                let outbox = poll_stream(&core, read(request, encoding, max));
                 Box::pin(async move { Ok(answer(outbox)) })
             }
             SUBSCRIBE => {
-                Box::pin(async move { Ok(answer(subscribe(core, read(request, max)).await)) })
+                Box::pin(
+                    async move { Ok(answer(subscribe(core, read(request, encoding, max)).await)) },
+                )
             }
             _ => Box::pin(self.inner.call(request)),
         }
     }
 }
 
-fn read<T>(request: http::Request<Body>, max: usize) -> Request<Streaming<T>>
+fn read<T>(
+    request: http::Request<Body>,
+    encoding: Option<CompressionEncoding>,
+    max: usize,
+) -> Request<Streaming<T>>
 where
     T: prost::Message + Default + Send + 'static,
 {
     let decoder = ProstCodec::<(), T>::default().decoder();
-    Request::from_http(request.map(|body| Streaming::new_request(decoder, body, None, Some(max))))
+    Request::from_http(
+        request.map(|body| Streaming::new_request(decoder, body, encoding, Some(max))),
+    )
 }
 
 /// The only message of a request.
@@ -152,7 +168,7 @@ fn poll_stream(
 ) -> Result<Outbox, Status> {
     let caller = caller(&request);
     let listener = Arc::clone(&caller.listener);
-    let items = core.poll_stream(messages(request), caller);
+    let items = core.poll_stream(messages(request, None), caller);
     many(core, listener, items, framed_one)
 }
 

@@ -14,8 +14,8 @@ use imprint_proto::v1::{
 use imprint_raft::seams::Listener;
 use std::{future::Future, sync::Arc, time::Duration};
 use tokio::sync::Semaphore;
-use tokio_util::task::AbortOnDropHandle;
-use tonic::transport::Server;
+use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
+use tonic::{codec::CompressionEncoding, transport::Server};
 
 /// Room beside the batch in a message: names, numbers, the field's own header.
 const WRAPPER_BYTES: u64 = 64 << 10;
@@ -29,6 +29,15 @@ const HEADER_LIST_BYTES: u32 = 8 << 10;
 /// A silent client is asked for a sign of life this often, and cut when it gives none in time.
 const KEEPALIVE_EVERY: Duration = Duration::from_secs(20);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Lets a service read compressed requests; its size limit applies after decompression too. The generated servers share no trait.
+macro_rules! decompressing {
+    ($service:expr) => {
+        $service
+            .accept_compressed(CompressionEncoding::Gzip)
+            .accept_compressed(CompressionEncoding::Zstd)
+    };
+}
 
 /// What serving one listener needs; the semaphores are shared by all listeners of a node.
 pub struct ServerParts {
@@ -46,21 +55,27 @@ pub async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let limits = parts.core.limits().clone();
     let metrics = Arc::clone(parts.core.metrics());
+    let stopping = CancellationToken::new();
     let connections = accept::connections(
         listener,
         name,
         parts.connections,
         limits.connection_bytes,
         Arc::clone(&metrics),
+        stopping.clone(),
     );
     let (reporter, health) = tonic_health::server::health_reporter();
-    let following = tokio::spawn(health::follow(Arc::clone(&parts.core), reporter));
+    let following = tokio::spawn(health::follow(
+        Arc::clone(&parts.core),
+        reporter,
+        stopping.clone(),
+    ));
     // Ends with this listener, however that ends.
     let _following = AbortOnDropHandle::new(following);
     let take = message_bytes(limits.max_batch_bytes);
     let give = message_bytes(limits.max_poll_bytes.max(limits.max_batch_bytes));
     let log = Readers {
-        inner: LogServiceServer::new(Log(Arc::clone(&parts.core)))
+        inner: decompressing!(LogServiceServer::new(Log(Arc::clone(&parts.core))))
             .max_decoding_message_size(take)
             .max_encoding_message_size(give),
         core: Arc::clone(&parts.core),
@@ -71,15 +86,19 @@ pub async fn serve(
     let observe = Observe {
         metrics,
         places: parts.calls,
+        max_batch_bytes: limits.max_batch_bytes,
+        stopping,
     };
     let mut server = tuned(&limits)
         .layer(observe)
         .add_service(log)
-        .add_service(admin)
-        .add_service(groups)
-        .add_service(health);
+        .add_service(decompressing!(admin))
+        .add_service(decompressing!(groups))
+        .add_service(decompressing!(health));
     if let (Ok(v1), Ok(v1alpha)) = (reflection().build_v1(), reflection().build_v1alpha()) {
-        server = server.add_service(v1).add_service(v1alpha);
+        server = server
+            .add_service(decompressing!(v1))
+            .add_service(decompressing!(v1alpha));
     }
     server.serve_with_incoming_shutdown(connections, stop).await
 }
@@ -93,6 +112,7 @@ fn reflection<'a>() -> tonic_reflection::server::Builder<'a> {
     tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)
         .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+        .register_encoded_file_descriptor_set(tonic_types::pb::FILE_DESCRIPTOR_SET)
 }
 
 fn tuned(limits: &Limits) -> Server {

@@ -57,19 +57,31 @@ pub(super) fn caller<T>(request: &Request<T>) -> Caller {
 /// The messages of a stream; one that can't be read is the client's mistake.
 pub(super) fn messages<T: 'static>(
     request: Request<Streaming<T>>,
+    batch_limit: Option<u64>,
 ) -> impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static
 where
     Streaming<T>: Send,
 {
-    request.into_inner().map(|message| {
-        message.map_err(|status| {
-            let reason = match status.code() {
-                Code::OutOfRange => Reason::BatchTooLarge,
-                _ => Reason::InvalidArgument,
-            };
-            Failure::new(reason, status.message())
-        })
-    })
+    let messages = request.into_inner();
+    messages.map(move |message| message.map_err(|status| undecodable(&status, batch_limit)))
+}
+
+/// The codes with which tonic's decoder refuses a message that is too large, before and after decompression.
+pub(super) fn is_size_limit(code: Code) -> bool {
+    matches!(code, Code::OutOfRange | Code::ResourceExhausted)
+}
+
+/// Why tonic could not decode a request. `batch_limit` is set for the calls that carry a batch.
+pub(super) fn undecodable(status: &Status, batch_limit: Option<u64>) -> Failure {
+    let Some(limit) = batch_limit.filter(|_| is_size_limit(status.code())) else {
+        return Failure::new(Reason::InvalidArgument, status.message());
+    };
+    // The decoder gives up at twice the limit.
+    let problem = format!(
+        "more than {} bytes, the limit is {limit} (limits.max_batch_bytes)",
+        limit.saturating_mul(2)
+    );
+    Failure::field(Reason::BatchTooLarge, "batch", problem).with_fact("limit", limit)
 }
 
 impl Core {
@@ -147,7 +159,8 @@ impl LogService for Log {
         let listener = Arc::clone(&caller.listener);
         let core = Arc::clone(&self.0);
         let status = move |failure| core.status_of(failure, &listener);
-        match self.0.send_stream(messages(request), caller) {
+        let requests = messages(request, Some(self.0.limits().max_batch_bytes));
+        match self.0.send_stream(requests, caller) {
             Ok(answers) => Ok(Response::new(
                 answers.map(move |answer| answer.map_err(&status)).boxed(),
             )),

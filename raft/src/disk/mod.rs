@@ -18,6 +18,7 @@ pub mod sim;
 mod space;
 mod warm;
 mod watched;
+mod window;
 
 use std::fmt;
 use std::io;
@@ -32,6 +33,7 @@ pub use sim::SimDisk;
 pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
 pub use warm::{Cooling, DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
+pub(crate) use window::{SCAN_BYTES, Window, is_lost, scan_len, unless_lost};
 
 use crate::seams::Clock;
 use end::End;

@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 
 use super::config::ReadError;
-use super::integrity::damage::{BadRange, DamageKind};
-use super::scan::walk::{Check, Walked, walk_segment};
+use super::integrity::damage::BadRange;
+use super::scan::walk::{Check, walk_segment};
 use super::segment::Segment;
 use super::{Inner, Journal};
 use crate::disk::{DiskFile, OpenMode};
@@ -75,13 +75,18 @@ impl Journal {
     /// Walks a segment's headers and keeps its index.
     pub(super) fn load(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
         let file = self.readable(segment)?;
-        let index_of = |from, _| Ok(self.inner.lock().index_of(from));
-        let first = (segment.name.first_index, segment.name.base_offset);
+        let index_of = |from, _: &_| Ok(self.inner.lock().index_of(from));
         let mut end = self.inner.lock().readable_end(segment);
         if end.sealed {
             end.offset = self.sealed_end(segment);
         }
-        let mut walked = walk_segment(file.as_ref(), self.group, first, Check::Headers, &index_of)?;
+        let mut walked = walk_segment(
+            file.as_ref(),
+            self.group,
+            segment.name,
+            Check::Headers,
+            index_of,
+        )?;
         let ends_well = match end.sealed {
             true => walked.bad.is_none() && walked.next_offset == end.offset,
             // Behind that the writer may be at work.
@@ -91,7 +96,7 @@ impl Journal {
         let marks = self.damage.of_segment(segment.name.base_offset);
         let known = |range: &BadRange| range.from_offset <= walked.next_offset;
         if !ends_well && !marks.iter().any(known) {
-            return Err(ReadError::Corrupt(bad_range(segment, &walked, end.offset)));
+            return Err(ReadError::Corrupt(walked.bad_range(segment, end.offset)));
         }
         if end.sealed && marks.is_empty() {
             self.hold_against_sealed(segment, end.offset, &walked)?;
@@ -111,23 +116,5 @@ impl Journal {
             self.keep_warm(segment);
         }
         Ok(())
-    }
-}
-
-/// What a walk found wrong, for the error.
-pub(super) fn bad_range(segment: &Segment, walked: &Walked, to_offset: u64) -> BadRange {
-    let (kind, found) = match &walked.bad {
-        Some(bad) => (DamageKind::Bytes, bad.found.clone()),
-        None => (DamageKind::Missing, "the batches end".to_owned()),
-    };
-    BadRange {
-        path: segment.path(),
-        segment_base: segment.name.base_offset,
-        from_byte: walked.end,
-        to_byte: None,
-        from_offset: walked.next_offset,
-        to_offset: walked.must_reach(to_offset),
-        kind,
-        found,
     }
 }

@@ -11,9 +11,9 @@ use xxhash_rust::xxh3::Xxh3;
 use super::config::ReadError;
 use super::integrity::check::CheckError;
 use super::integrity::damage::{BadRange, DamageKind};
-use super::scan::walk::Window;
 use super::segment::{Seek, Segment, Spot};
 use super::{Journal, StoredEntry};
+use crate::disk::Window;
 
 /// XXH3-64 over one segment's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,11 +8,12 @@ use std::collections::BTreeMap;
 
 use super::LogPos;
 use super::shape::TermStart;
-use crate::statelog::Control;
+use crate::journal::segment::SegmentName;
+use crate::statelog::{Control, GroupState};
 
 /// See the module's text.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Places {
+pub(crate) struct Places {
     /// Control entries by index.
     pub controls: BTreeMap<u64, Control>,
     /// Rising in every field.
@@ -20,6 +21,34 @@ pub(super) struct Places {
 }
 
 impl Places {
+    /// Collects the term changes from control entries, segment names and the purged position, for a log that ends at `end_offset`.
+    pub fn new(kept: &GroupState, names: &[SegmentName], end_offset: u64) -> Self {
+        let controls = kept.controls.iter().map(|(i, c)| (*i, c.term, c.offset));
+        let segments = names.iter().map(|n| (n.first_index, n.term, n.base_offset));
+        let purged = kept.purged.map(|pos| {
+            let next = names.iter().find(|name| name.first_index > pos.index);
+            (
+                pos.index,
+                pos.term,
+                next.map_or(end_offset, |name| name.base_offset),
+            )
+        });
+        let mut all: Vec<_> = controls.chain(segments).chain(purged).collect();
+        all.sort_by_key(|(index, term, _)| (*index, *term));
+        let mut terms: Vec<TermStart> = Vec::new();
+        for (index, term, offset) in all {
+            if terms.last().is_none_or(|last| last.term < term) {
+                terms.push(TermStart {
+                    term,
+                    index,
+                    offset,
+                });
+            }
+        }
+        let controls = kept.controls.clone();
+        Self { controls, terms }
+    }
+
     /// The place of the data batch at `offset`, from the first index that it may have.
     pub fn of(&self, from: u64, offset: u64) -> Result<LogPos, String> {
         let index = index_of(&self.controls, from, offset)?;

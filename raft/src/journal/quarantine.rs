@@ -7,8 +7,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::scan::walk::Window;
-use crate::disk::{self, Disk, DiskFile, OpenMode};
+use crate::disk::{self, Disk, DiskFile, OpenMode, Window};
 
 /// Why bytes were set aside; part of the name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

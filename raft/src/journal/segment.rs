@@ -17,7 +17,7 @@ use std::sync::atomic::AtomicU64;
 
 use parking_lot::Mutex;
 
-use crate::disk::{Cooling, DiskFile};
+use crate::disk::{Cooling, Disk, DiskFile};
 
 /// Bytes between two entries of the index, at least. A lookup walks that far and one batch more.
 pub const INDEX_STEP: u64 = 64 << 10;
@@ -43,6 +43,14 @@ impl SegmentName {
             "{:020}-{:020}-{:020}.seg",
             self.base_offset, self.first_index, self.term
         )
+    }
+
+    /// The segments in a directory, in order.
+    pub(crate) fn list(disk: &dyn Disk, dir: &Path) -> std::io::Result<Vec<Self>> {
+        let files = disk.list(dir)?;
+        let mut names: Vec<_> = files.iter().filter_map(|file| Self::parse(file)).collect();
+        names.sort_unstable();
+        Ok(names)
     }
 
     /// From a file name; `None` if it is not a segment's.
@@ -93,8 +101,7 @@ pub struct Body {
     pub len: u64,
     /// Stamp of the first batch, if known.
     pub first_stamp: Option<u64>,
-    /// Stamp of the last batch when the segment was opened for writing.
-    pub last_stamp: u64,
+
     /// Entries in order; `None` until loaded.
     pub index: Option<Vec<Spot>>,
     /// Open while the segment is active or warm.

@@ -65,6 +65,12 @@ impl<T: Into<Field>> From<Option<T>> for Field {
     }
 }
 
+/// All fields on one line.
+pub(super) fn in_words(fields: &Fields) -> String {
+    let words = fields.iter().map(|(name, field)| format!("{name} {field}"));
+    words.collect::<Vec<_>>().join(", ")
+}
+
 /// Lower-case hex.
 pub fn hex(bytes: &[u8]) -> String {
     bytes

@@ -13,10 +13,14 @@ pub mod check;
 pub mod fields;
 pub mod kind;
 pub mod repair;
-mod resync;
-pub mod segment;
+
 pub mod small;
 pub mod statelog;
 
 pub use fields::{Field, Fields};
 pub use kind::{FileKind, recognise};
+
+/// Reads one segment file with the journal's scanner.
+pub mod segment {
+    pub use crate::journal::scan::reader::{Damage, Piece, SegmentReader, Start};
+}

@@ -16,6 +16,7 @@
 //!
 //! `scan` says how damage is told from a torn tail. It must not know segments or openraft.
 
+pub(crate) mod frames;
 pub(crate) mod open;
 pub mod record;
 pub(crate) mod scan;

@@ -101,8 +101,7 @@ impl StateLog {
             ));
         }
         let scan = scan::scan(&same_generation(&copies)).map_err(|e| refused(dir, e))?;
-        let mut state = NodeState::default();
-        scan.records.iter().for_each(|record| state.apply(record));
+        let state = scan.state();
         let data = disk::parent(dir).map_err(wrap)?;
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
         let files = mend(disk.as_ref(), &quarantine, dir, &copies, &scan).map_err(wrap)?;

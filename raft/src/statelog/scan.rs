@@ -15,10 +15,12 @@
 
 use bytes::Bytes;
 
-use super::record::{self, FRAME_OVERHEAD, MAGIC, Record, RecordError};
+use super::NodeState;
+use super::frames::{Frame, FrameReader};
+use super::record::{self, FRAME_OVERHEAD, Record, RecordError};
 
 /// What was found.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Scan {
     /// Rewriting that the file comes from.
     pub generation: u64,
@@ -26,6 +28,15 @@ pub struct Scan {
     pub records: Vec<Record>,
     /// The good bytes; what a copy holds beyond or in place of them is bad.
     pub good: Bytes,
+}
+
+impl Scan {
+    /// The state after all records.
+    pub fn state(&self) -> NodeState {
+        let mut state = NodeState::default();
+        self.records.iter().for_each(|record| state.apply(record));
+        state
+    }
 }
 
 /// Why the copies can't be read.
@@ -47,7 +58,7 @@ pub enum ScanError {
 
 /// The generation that a copy's front names, if it is good.
 pub fn generation(copy: &Bytes) -> Option<u64> {
-    match frame_at(copy, 0)?.1 {
+    match record::decode(FrameReader::in_memory(copy).frame_at(0).ok()?.ok()?) {
         Ok(Record::Head { generation }) => Some(generation),
         _ => None,
     }
@@ -55,97 +66,46 @@ pub fn generation(copy: &Bytes) -> Option<u64> {
 
 /// Reads copies of the same generation together. A missing copy is an empty one.
 pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
-    let mut found = Scan {
-        generation: 0,
-        records: Vec::new(),
-        good: Bytes::new(),
-    };
-    let mut pos = 0;
-    let mut good = Vec::new();
-    while let Some((copy, len, record)) = best_frame(copies, pos)? {
-        match record {
-            Ok(Record::Head { generation }) => found.generation = generation,
-            Ok(record) => found.records.push(record),
-            Err(source) => {
-                return Err(ScanError::NotUnderstood {
-                    pos: pos as u64,
-                    source,
-                });
-            }
+    let mut readers = copies.each_ref().map(|copy| FrameReader::in_memory(copy));
+    let (mut found, mut good) = (Scan::default(), Vec::new());
+    let pos = loop {
+        let pos = good.len() as u64;
+        let (copy, payload) = match readers.each_mut().map(|copy| copy.frame_at(pos).ok()?.ok()) {
+            [Some(a), Some(b)] if a != b => return Err(ScanError::Contradiction { pos }),
+            [Some(a), _] => (&copies[0], a),
+            [None, Some(b)] => (&copies[1], b),
+            [None, None] => break pos,
+        };
+        good.extend_from_slice(&copy[good.len()..][..FRAME_OVERHEAD + payload.len()]);
+        match record::decode(payload).map_err(|source| ScanError::NotUnderstood { pos, source })? {
+            Record::Head { generation } => found.generation = generation,
+            record => found.records.push(record),
         }
-        good.extend_from_slice(&copy[pos..pos + len]);
-        pos += len;
-    }
+    };
     if pos == 0 {
         return Err(ScanError::NoHead);
     }
-    let synced_len = copies
-        .iter()
-        .map(|copy| synced_beyond(copy, pos))
-        .max()
-        .unwrap_or(0);
-    if synced_len > pos as u64 {
-        return Err(ScanError::Damaged {
-            pos: pos as u64,
-            synced_len,
-        });
+    let [a, b] = readers.map(|copy| synced_after(copy, pos));
+    let synced_len = a.max(b);
+    if synced_len > pos {
+        return Err(ScanError::Damaged { pos, synced_len });
     }
     found.good = good.into();
     Ok(found)
 }
 
-/// A copy, and the length and record of the frame in it.
-type FrameIn<'a> = (&'a Bytes, usize, Result<Record, RecordError>);
-
-/// The good frame of either copy at a position; else one that only a newer version understands.
-fn best_frame(copies: &[Bytes; 2], pos: usize) -> Result<Option<FrameIn<'_>>, ScanError> {
-    let frames = copies
-        .iter()
-        .filter_map(|copy| frame_at(copy, pos).map(|(len, record)| (copy, len, record)));
-    let frames: Vec<FrameIn<'_>> = frames.collect();
-    if let [(a, a_len, _), (b, b_len, _)] = &frames[..]
-        && a[pos..pos + a_len] != b[pos..pos + b_len]
-    {
-        return Err(ScanError::Contradiction { pos: pos as u64 });
-    }
-    Ok(frames
-        .into_iter()
-        .min_by_key(|(_, _, record)| record.is_err()))
-}
-
-/// Length and record of the frame at `pos`, if its checksum is good.
-fn frame_at(copy: &Bytes, pos: usize) -> Option<(usize, Result<Record, RecordError>)> {
-    let front = copy.get(pos..pos + FRAME_OVERHEAD)?;
-    let len = record::payload_len(front)?;
-    let start = pos + FRAME_OVERHEAD;
-    if len > copy.len() - start {
-        return None;
-    }
-    let payload = copy.slice(start..start + len);
-    record::is_intact(front, &payload).then(|| (FRAME_OVERHEAD + len, record::decode(payload)))
-}
-
-/// The greatest synced length that any good frame behind a bad spot tells of.
-fn synced_beyond(copy: &Bytes, bad: usize) -> u64 {
+/// The greatest synced length that a valid frame after `pos` records.
+fn synced_after(mut copy: FrameReader<'_>, pos: u64) -> u64 {
     let mut synced = 0;
-    let mut pos = bad;
-    while pos + FRAME_OVERHEAD <= copy.len() {
-        match frame_at(copy, pos) {
-            Some((len, record)) => {
-                if let Ok(Record::Flush { synced_len }) = record {
-                    synced = synced.max(synced_len);
-                }
-                pos += len;
-            }
-            None => pos = next_magic(copy, pos + 1),
+    copy.start_at(pos);
+    while let Ok(Some(frame)) = copy.next_frame() {
+        if let Frame::Record {
+            record: Ok(Record::Flush { synced_len }),
+            ..
+        } = frame
+        {
+            synced = synced.max(synced_len);
         }
     }
     synced
-}
-
-/// The next position at which a frame may begin, or the end.
-fn next_magic(copy: &Bytes, from: usize) -> usize {
-    let rest = copy.get(from..).unwrap_or_default();
-    let found = rest.windows(MAGIC.len()).position(|window| window == MAGIC);
-    found.map_or(copy.len(), |skip| from + skip)
 }

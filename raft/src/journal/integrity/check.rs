@@ -7,11 +7,11 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::disk::OpenMode;
+use crate::disk::{OpenMode, is_lost};
 use crate::journal::config::ReadError;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, is_lost, lost_range};
+use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, lost_range};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::scan::survey::{Order, Pace, Piece, SurveyError, Surveyed, survey};
+use crate::journal::scan::survey::{Order, Pace, Piece, Surveyed, survey_paced};
 use crate::journal::scan::walk::Walked;
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
@@ -55,15 +55,6 @@ pub enum CheckError {
     /// The disk, in a way that says nothing of the segment.
     #[error("checking a segment")]
     Io(#[from] io::Error),
-}
-
-impl From<SurveyError> for CheckError {
-    fn from(error: SurveyError) -> Self {
-        match error {
-            SurveyError::Stopped => Self::Stopped,
-            SurveyError::Io(error) => Self::Io(error),
-        }
-    }
 }
 
 /// A sealed segment, as it was when a check began.
@@ -323,11 +314,11 @@ impl Journal {
         let order = Order {
             path: &segment.path(),
             group: self.group,
-            base_offset: segment.name.base_offset,
-            end_offset,
+            offsets: segment.name.base_offset..end_offset,
             sealed: true,
         };
-        Ok(survey(file.as_ref(), &order, pace)?)
+        let pace = |bytes| pace(bytes).then_some(()).ok_or(CheckError::Stopped);
+        survey_paced(file.as_ref(), &order, pace)
     }
 
     /// A file that can't even be opened is damage, unless it went in good order meanwhile.
@@ -429,7 +420,7 @@ fn has_other_stamps(surveyed: &Surveyed, sealed: &SealedDigest) -> bool {
         || last.is_some_and(|run| run.last_stamp_us != sealed.last_stamp_us)
 }
 
-fn unlike(found: &SealedDigest, kept: &SealedDigest) -> String {
+pub(crate) fn unlike(found: &SealedDigest, kept: &SealedDigest) -> String {
     format!(
         "old or foreign content: {} bytes of hash {:016x}, sealed were {} of {:016x}",
         found.bytes, found.xxh3, kept.bytes, kept.xxh3
@@ -438,14 +429,10 @@ fn unlike(found: &SealedDigest, kept: &SealedDigest) -> String {
 
 /// A whole segment of which nothing is trusted.
 fn foreign(segment: &Segment, end_offset: u64, found: String) -> BadRange {
-    BadRange {
-        path: segment.path(),
-        segment_base: segment.name.base_offset,
-        from_byte: 0,
-        to_byte: None,
-        from_offset: segment.name.base_offset,
-        to_offset: end_offset,
-        kind: DamageKind::Foreign,
+    BadRange::whole(
+        segment.path(),
+        segment.name.base_offset..end_offset,
+        DamageKind::Foreign,
         found,
-    }
+    )
 }

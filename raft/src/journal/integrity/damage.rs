@@ -22,7 +22,7 @@ use imprint_proto::envelope;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::disk::{self, Cooling, Disk};
+use crate::disk::{self, Cooling, Disk, is_lost};
 use crate::journal::Journal;
 use crate::journal::config::ReadError;
 use crate::journal::scan::survey;
@@ -83,6 +83,25 @@ pub struct BadRange {
 }
 
 impl BadRange {
+    /// A range that begins at a segment's first byte.
+    pub(crate) fn whole(
+        path: impl Into<PathBuf>,
+        offsets: std::ops::Range<u64>,
+        kind: DamageKind,
+        found: impl Into<String>,
+    ) -> Self {
+        Self {
+            path: path.into(),
+            segment_base: offsets.start,
+            from_byte: 0,
+            to_byte: None,
+            from_offset: offsets.start,
+            to_offset: offsets.end,
+            kind,
+            found: found.into(),
+        }
+    }
+
     /// Whether an offset lies in it.
     pub fn holds(&self, offset: u64) -> bool {
         (self.from_offset..self.to_offset).contains(&offset)
@@ -187,7 +206,7 @@ impl Companion {
 
 /// All marks of a journal, by the base offset of their segment.
 #[derive(Debug)]
-pub(in crate::journal) struct DamageBook {
+pub(crate) struct DamageBook {
     marks: Mutex<BTreeMap<u64, Vec<BadRange>>>,
     /// Whether there are any: reads ask this first.
     any: AtomicBool,
@@ -395,23 +414,6 @@ impl DamageBook {
     }
 }
 
-/// Whether an error says that the medium or the file is bad, not that the process lacks something for the moment.
-pub(in crate::journal) fn is_lost(error: &io::Error) -> bool {
-    const EIO: i32 = 5;
-    const EBADMSG: i32 = 74;
-    const EUCLEAN: i32 = 117;
-    let by_number = matches!(error.raw_os_error(), Some(EIO | EBADMSG | EUCLEAN));
-    let by_kind = matches!(
-        error.kind(),
-        io::ErrorKind::PermissionDenied
-            | io::ErrorKind::NotFound
-            | io::ErrorKind::UnexpectedEof
-            | io::ErrorKind::IsADirectory
-            | io::ErrorKind::NotADirectory
-    );
-    by_number || by_kind
-}
-
 /// What an error says about a segment's file.
 pub(in crate::journal) fn lost_range(
     segment: &Segment,
@@ -423,16 +425,12 @@ pub(in crate::journal) fn lost_range(
     } else {
         DamageKind::Unreadable
     };
-    BadRange {
-        path: segment.path(),
-        segment_base: segment.name.base_offset,
-        from_byte: 0,
-        to_byte: None,
-        from_offset: segment.name.base_offset,
-        to_offset: end_offset,
+    BadRange::whole(
+        segment.path(),
+        segment.name.base_offset..end_offset,
         kind,
-        found: error.to_string(),
-    }
+        error.to_string(),
+    )
 }
 
 impl Journal {
@@ -562,11 +560,10 @@ impl Journal {
         let order = survey::Order {
             path: &segment.path(),
             group: self.group,
-            base_offset: segment.name.base_offset,
-            end_offset,
+            offsets: segment.name.base_offset..end_offset,
             sealed: false,
         };
-        match survey::survey(file.as_ref(), &order, &mut |_| true) {
+        match survey::survey(file.as_ref(), &order) {
             Ok(surveyed) => surveyed.bad().cloned().collect(),
             Err(error) => {
                 tracing::warn!(path = %segment.path().display(), %error, "a damaged segment can't be surveyed");

@@ -1,185 +1,145 @@
-//! The segment that was written last: what a walk over it finds, and what follows from that.
-//!
-//! Looking comes first and changes nothing; only when all of it ends well are torn tails cut and empty segments removed.
+//! Examines the segments at the end of a log, and truncates a torn tail.
 
 use std::io;
 use std::sync::Arc;
 
-use super::{OpenError, Opening};
-use crate::disk::{DiskFile, OpenMode};
-use crate::journal::files::bad_range;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, is_lost};
-use crate::journal::places::index_of;
+use super::Opening;
+use crate::disk::{DiskFile, OpenMode, Window, is_lost};
+use crate::journal::integrity::damage::{BadRange, Companion, DamageKind};
 use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::scan::synced::{ends_as_synced, is_as_synced};
-use crate::journal::scan::walk::{Check, Walked, Window, last_nonzero, walk_segment};
-use crate::journal::segment::{Segment, SegmentName};
+use crate::journal::recovery::verdict::{TailVerdict, judge};
+use crate::journal::scan::walk::{Check, Walked, walk_log};
+use crate::journal::segment::Segment;
 
-/// What follows from a walk over the active segment; see the table.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
-    Good,
-    Torn,
-    Corrupt,
-}
-
-pub(super) fn judge(walked: &Walked, must_have: u64) -> Verdict {
-    match (
-        walked.next_offset >= walked.must_reach(must_have),
-        &walked.bad,
-    ) {
-        (true, None) => Verdict::Good,
-        (true, Some(_)) => Verdict::Torn,
-        (false, _) => Verdict::Corrupt,
-    }
-}
-
-/// The active segment after recovery.
-pub(super) struct Active {
+/// A segment at the end of the log, and the verdict on it.
+pub(crate) struct Examined {
+    pub segment: Arc<Segment>,
     pub walked: Walked,
-    pub file: Arc<dyn DiskFile>,
-    /// Walked by headers only.
+    pub verdict: TailVerdict,
+    /// Only headers were read.
     pub trusted: bool,
+    /// Why the file can't be read; it is then judged as if it were empty.
+    pub unreadable: Option<io::Error>,
+    /// Everything below this offset was synced.
+    pub synced: u64,
 }
 
-/// A segment at the end of the log, as a walk found it.
-pub(super) struct Examined {
-    segment: Arc<Segment>,
-    file: Arc<dyn DiskFile>,
-    walked: Walked,
-    /// Walked by headers only, because a clean stop tells where it ends.
-    trusted: bool,
-    verdict: Verdict,
+impl Examined {
+    /// What has to come from another replica.
+    pub fn damage(&self) -> Option<BadRange> {
+        match self.verdict {
+            TailVerdict::Intact | TailVerdict::Torn => None,
+            TailVerdict::Corrupt { to_offset } => {
+                Some(self.walked.bad_range(&self.segment, to_offset))
+            }
+            TailVerdict::Foreign => Some(BadRange::whole(
+                self.segment.path(),
+                self.segment.name.base_offset..self.synced,
+                DamageKind::Foreign,
+                "lacks the last synced batch: an older copy, or another log's segment",
+            )),
+        }
+    }
 }
 
 impl Opening<'_> {
-    /// Walks segments from the last one on until one holds a batch. Changes nothing.
-    pub(super) fn examine(
+    /// Judges segments from the last one backwards, until one holds a batch or is damaged. Changes nothing.
+    pub(crate) fn examine(
         &self,
         segments: &[Arc<Segment>],
-        must_have: u64,
-    ) -> Result<Vec<Examined>, OpenError> {
-        let mut must_have = must_have;
-        let mut examined = Vec::new();
-        for (n, segment) in segments.iter().enumerate().rev() {
-            let file = self
-                .disk
-                .open(&segment.path(), OpenMode::Write)
-                .map_err(|e| self.io(e))?;
-            let (walked, trusted) = self.walk_active(segment, file.as_ref())?;
-            let verdict = judge(&walked, must_have);
-            if verdict == Verdict::Corrupt {
-                return Err(OpenError::Corrupt(bad_range(segment, &walked, must_have)));
-            }
-            let is_own = is_as_synced(file.as_ref(), segment.name, &self.kept.marks, &walked);
-            if !is_own.map_err(|e| self.io(e))? {
-                return Err(OpenError::Corrupt(BadRange {
-                    path: segment.path(),
-                    segment_base: segment.name.base_offset,
-                    from_byte: 0,
-                    to_byte: None,
-                    from_offset: segment.name.base_offset,
-                    to_offset: must_have,
-                    kind: DamageKind::Foreign,
-                    found:
-                        "an older or another log's segment: it lacks the batch that was synced last"
-                            .to_owned(),
-                }));
-            }
-            let holds_data = walked.last.is_some();
-            examined.push(Examined {
+        mut synced: u64,
+    ) -> io::Result<Vec<Examined>> {
+        let mut tail = Vec::new();
+        for segment in segments.iter().rev() {
+            let next_offset = segment.name.base_offset;
+            let (walked, check, unreadable) = match self.walk(segment) {
+                Ok((walked, check)) => (walked, check, None),
+                Err(error) if is_lost(&error) => {
+                    let empty = Walked {
+                        next_offset,
+                        ..Walked::default()
+                    };
+                    (empty, Check::Full, Some(error))
+                }
+                Err(error) => return Err(error),
+            };
+            let found = Examined {
                 segment: Arc::clone(segment),
-                file,
+                verdict: judge(&walked, synced),
                 walked,
-                trusted,
-                verdict,
-            });
-            if holds_data {
+                trusted: check == Check::Headers,
+                unreadable,
+                synced,
+            };
+            let is_active = found.walked.last.is_some() || found.damage().is_some();
+            tail.push(found);
+            if is_active {
                 break;
             }
-            if n > 0 {
-                must_have = must_have.max(segment.name.base_offset);
-            }
+            // A segment is created only after the one before it was synced.
+            synced = synced.max(next_offset);
         }
-        Ok(examined)
+        Ok(tail)
     }
 
-    /// Cuts what is torn and removes those at the end that hold nothing. `None` if no segment is left.
-    pub(super) fn settle(
-        &self,
-        segments: &mut Vec<Arc<Segment>>,
-        examined: Vec<Examined>,
-    ) -> io::Result<Option<Active>> {
-        for found in examined {
-            if found.verdict == Verdict::Torn {
-                self.cut_torn(&found.segment, found.file.as_ref(), &found.walked)?;
-            }
-            if found.walked.last.is_some() {
-                if !found.trusted {
-                    // What a killed process wrote may still be in the page cache only.
-                    found.file.sync_all()?;
-                    self.disk.sync_dir(self.dir)?;
-                }
-                return Ok(Some(Active {
-                    walked: found.walked,
-                    file: found.file,
-                    trusted: found.trusted,
-                }));
-            }
-            Companion::remove_all(self.disk, &found.segment.path())?;
-            self.disk.remove_file(&found.segment.path())?;
-            self.disk.sync_dir(self.dir)?;
-            segments.pop();
+    /// Walks a segment. A node reads only the headers if they end where a clean shutdown recorded.
+    pub(crate) fn walk(&self, segment: &Segment) -> io::Result<(Walked, Check)> {
+        let file = self.disk.open(&segment.path(), OpenMode::Read)?;
+        let walk = |check| walk_log(file.as_ref(), self.group, segment.name, self.kept, check);
+        if let Some(check) = self.offline {
+            return Ok((walk(check)?, check));
         }
-        Ok(None)
-    }
-
-    /// Walks by headers if a clean stop says where the end is and it is there, else with the full check.
-    pub(super) fn walk_active(
-        &self,
-        segment: &Segment,
-        file: &dyn DiskFile,
-    ) -> Result<(Walked, bool), OpenError> {
-        let first = (segment.name.first_index, segment.name.base_offset);
-        let index_of = |from: u64, offset: u64| index_of(&self.kept.controls, from, offset);
-        let walk =
-            |check| walk_segment(file, self.group, first, check, &index_of).map_err(|e| self.io(e));
-        if let Some(stop) = self
-            .clean
-            .filter(|stop| stop.segment == segment.name.base_offset)
-            .filter(|_| self.damage.of_segment(segment.name.base_offset).is_empty())
+        let base = segment.name.base_offset;
+        if let Some(stop) = self.clean
+            && stop.segment == base
+            && self.damage.of_segment(base).is_empty()
         {
             let walked = walk(Check::Headers)?;
             if walked.bad.is_none()
                 && (walked.end, walked.next_offset) == (stop.len, stop.next_offset)
             {
-                return Ok((walked, true));
+                return Ok((walked, Check::Headers));
             }
         }
-        // What the process before read or wrote may be in memory otherwise than on the medium.
-        file.drop_cached().map_err(|e| self.io(e))?;
-        Ok((walk(Check::Full)?, false))
+        // The page cache may hold bytes that never reached the disk.
+        file.drop_cached()?;
+        Ok((walk(Check::Full)?, Check::Full))
     }
 
-    /// Whether a segment holds the batch that was synced here last, as far as that can be told.
-    pub(super) fn ends_as_synced(&self, name: SegmentName) -> Result<bool, OpenError> {
-        let path = self.dir.join(name.file_name());
-        let file = match self.disk.open(&path, OpenMode::Read) {
-            Err(error) if is_lost(&error) => return Ok(true),
-            opened => opened.map_err(|e| self.io(e))?,
-        };
-        // A header may have changed in what only the whole batch tells: then it is damaged, and was written here.
-        let marks = &self.kept.marks;
-        match ends_as_synced(file.as_ref(), self.group, name, marks, Check::Full) {
-            Err(error) if is_lost(&error) => Ok(true),
-            found => found.map_err(|e| self.io(e)),
+    /// Acts on the verdict: truncates a torn tail, then removes the segment if it is empty, or else opens it for writing.
+    pub(super) fn apply(&self, found: Examined) -> io::Result<()> {
+        debug_assert!(found.damage().is_none());
+        let (segment, walked) = (found.segment, found.walked);
+        let file = self.disk.open(&segment.path(), OpenMode::Write)?;
+        if found.verdict == TailVerdict::Torn {
+            self.cut_torn(&segment, file.as_ref(), &walked)?;
         }
+        if walked.last.is_none() {
+            Companion::remove_all(self.disk, &segment.path())?;
+            self.disk.remove_file(&segment.path())?;
+            return self.disk.sync_dir(self.dir);
+        }
+        if !found.trusted {
+            // What a killed process wrote may still be in the page cache only.
+            file.sync_all()?;
+            self.disk.sync_dir(self.dir)?;
+        }
+        let zeroed_end = file.len()?.max(walked.end);
+        {
+            let mut extent = segment.extent.lock();
+            (extent.frontier, extent.zeroed_end) = (walked.end, zeroed_end);
+        }
+        segment.with(|body| {
+            (body.len, body.first_stamp) = (walked.end, walked.first_stamp);
+            (body.index, body.file) = (Some(walked.index), Some(file));
+        });
+        self.acquit(&segment)
     }
 
     /// Row c.
     fn cut_torn(&self, segment: &Segment, file: &dyn DiskFile, walked: &Walked) -> io::Result<()> {
-        let file_len = file.len()?;
-        let end = last_nonzero(&mut Window::new(file), walked.end, file_len)?.unwrap_or(walked.end);
+        let end = Window::new(file).nonzero_end(walked.end, walked.file_len)?;
+        let end = end.unwrap_or(walked.end);
         tracing::warn!(
             path = %segment.path().display(), from = walked.end, to = end, bad = ?walked.bad,
             "a torn tail is cut off and kept in quarantine"

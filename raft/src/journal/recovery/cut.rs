@@ -1,64 +1,53 @@
 //! A cut that a crash interrupted: row a of the table.
 
+use std::sync::Arc;
+
 use super::{OpenError, Opening};
 use crate::disk::OpenMode;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
-use crate::journal::scan::walk::Window;
+use crate::journal::integrity::damage::{BadRange, Companion, DamageBook};
+use crate::journal::scan::walk::walk_below;
 use crate::journal::segment::Segment;
 use crate::statelog::PendingCut;
 
 impl Opening<'_> {
     /// Row a. Finds the cut by walking, since nothing is known of the segments yet.
     pub(super) fn finish_cut(&self, cut: PendingCut) -> Result<(), OpenError> {
-        let segments = self.segments()?;
-        let (kept, gone): (Vec<_>, Vec<_>) = segments
-            .iter()
-            .partition(|segment| !cut.whole && segment.name.base_offset < cut.offset);
-        for segment in gone.iter().rev() {
-            Companion::remove_all(self.disk, &segment.path()).map_err(|e| self.io(e))?;
-            self.disk
-                .remove_file(&segment.path())
-                .map_err(|e| self.io(e))?;
-        }
-        self.disk.sync_dir(self.dir).map_err(|e| self.io(e))?;
-        let Some(segment) = kept.last() else {
-            return Ok(());
-        };
-        self.uncover(segment, cut.offset).map_err(|e| self.io(e))?;
-        let file = self
-            .disk
-            .open(&segment.path(), OpenMode::Write)
+        let damage = self
+            .truncate(&self.segments()?, cut)
             .map_err(|e| self.io(e))?;
-        let mut pos = 0;
-        let mut offset = segment.name.base_offset;
-        let mut window = Window::new(file.as_ref());
-        while offset < cut.offset {
-            let bytes = window
-                .get(pos, imprint_proto::batch::HEADER_LEN, 16 << 10)
-                .map_err(|e| self.io(e))?;
-            let header = imprint_proto::batch::BatchHeader::decode_checked(bytes)
-                .and_then(|header| header.verify_chain(offset, 0).map(|()| header))
-                .map_err(|e| {
-                    let path = segment.path();
-                    let found = e.to_string();
-                    let range = BadRange {
-                        path,
-                        segment_base: segment.name.base_offset,
-                        from_byte: pos,
-                        to_byte: None,
-                        from_offset: offset,
-                        to_offset: cut.offset,
-                        kind: DamageKind::Bytes,
-                        found,
-                    };
-                    OpenError::Corrupt(range)
-                })?;
-            pos += header.batch_length;
-            offset = header.next_offset().unwrap_or(u64::MAX);
+        damage.map_or(Ok(()), |range| Err(OpenError::Corrupt(range)))
+    }
+
+    /// Returns the damage that hides the byte to truncate at, if there is any.
+    fn truncate(
+        &self,
+        segments: &[Arc<Segment>],
+        cut: PendingCut,
+    ) -> std::io::Result<Option<BadRange>> {
+        let kept = segments.partition_point(|s| !cut.whole && s.name.base_offset < cut.offset);
+        for segment in segments[kept..].iter().rev() {
+            Companion::remove_all(self.disk, &segment.path())?;
+            self.disk.remove_file(&segment.path())?;
         }
-        file.set_len(pos)
-            .and_then(|()| file.sync_all())
-            .map_err(|e| self.io(e))
+        self.disk.sync_dir(self.dir)?;
+        let Some(segment) = segments[..kept].last() else {
+            return Ok(None);
+        };
+        self.uncover(segment, cut.offset)?;
+        let file = self.disk.open(&segment.path(), OpenMode::Write)?;
+        let walked = walk_below(
+            file.as_ref(),
+            self.group,
+            segment.name,
+            self.kept,
+            cut.offset,
+        )?;
+        if walked.next_offset < cut.offset {
+            return Ok(Some(walked.bad_range(segment, cut.offset)));
+        }
+        file.set_len(walked.end)?;
+        file.sync_all()?;
+        Ok(None)
     }
 
     /// What is beside the segment that will be written again must not tell of what is cut off.

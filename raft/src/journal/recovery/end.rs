@@ -2,8 +2,7 @@
 
 use super::{OpenError, Opening};
 use crate::journal::LogPos;
-use crate::journal::segment::SegmentName;
-use crate::journal::shape::{Shape, TermStart};
+use crate::journal::shape::Shape;
 
 impl Opening<'_> {
     /// Finds the last entry: rows j, l and m.
@@ -55,48 +54,4 @@ impl Opening<'_> {
         );
         Ok(())
     }
-}
-
-/// The changes of term that control entries, segment names and the purged position tell of.
-pub(super) fn terms(shape: &Shape) -> Vec<TermStart> {
-    let controls = shape.controls.iter();
-    let mut all: Vec<_> = controls
-        .map(|(i, c)| TermStart {
-            term: c.term,
-            index: *i,
-            offset: c.offset,
-        })
-        .collect();
-    all.extend(shape.segments.iter().map(|segment| {
-        let SegmentName {
-            base_offset: offset,
-            first_index: index,
-            term,
-        } = segment.name;
-        TermStart {
-            term,
-            index,
-            offset,
-        }
-    }));
-    all.extend(shape.purged.map(|pos| {
-        let behind = shape
-            .segments
-            .iter()
-            .find(|segment| segment.name.first_index > pos.index);
-        let offset = behind.map_or(shape.next_offset, |segment| segment.name.base_offset);
-        TermStart {
-            term: pos.term,
-            index: pos.index,
-            offset,
-        }
-    }));
-    all.sort_unstable_by_key(|start| (start.index, start.term));
-    let mut rising: Vec<TermStart> = Vec::new();
-    for start in all {
-        if rising.last().is_none_or(|last| last.term < start.term) {
-            rising.push(start);
-        }
-    }
-    rising
 }

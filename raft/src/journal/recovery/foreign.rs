@@ -6,19 +6,16 @@
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 
 use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
-use super::{OpenError, Opening};
-use crate::disk::ClusterMark;
-use crate::disk::{Disk, OpenMode};
-use crate::journal::integrity::damage::{Companion, is_lost};
-use crate::journal::integrity::digest::SealedDigest;
+use super::Opening;
+use crate::disk::{OpenMode, unless_lost};
+use crate::journal::integrity::damage::Companion;
 use crate::journal::places::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::repair::read_batch;
-use crate::journal::scan::walk::{Check, walk_segment};
+use crate::journal::scan::reader::SegmentReader;
+use crate::journal::scan::walk::{Check, is_foreign, walk_log};
 use crate::journal::segment::SegmentName;
 use crate::statelog::{CleanStop, GroupState};
 
@@ -46,14 +43,6 @@ pub(super) fn first_unbegun(names: &[SegmentName], kept: &GroupState) -> Option<
     None
 }
 
-/// The files of one group.
-pub(crate) struct Files<'a> {
-    pub disk: &'a dyn Disk,
-    pub dir: &'a Path,
-    pub group: u64,
-    pub cluster: ClusterMark,
-}
-
 /// The last segment, if it was not there when the log was closed: it had been cut off, and somebody has put it back.
 fn behind_the_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<SegmentName> {
     let last = names.last()?;
@@ -64,7 +53,7 @@ fn behind_the_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<Seg
 
 /// Names that can't be right where the others are, whatever their files begin with. Without a state log, terms tell nothing.
 pub(crate) fn misnamed(
-    files: &Files<'_>,
+    files: &Opening<'_>,
     names: &[SegmentName],
     digests: &BTreeSet<SegmentName>,
     kept: Option<&GroupState>,
@@ -141,8 +130,8 @@ pub(crate) enum Belongs {
 
 impl Opening<'_> {
     /// The segments by their names, in order, whatever they are, and those that a digest lies there for.
-    fn names_there(&self) -> Result<(Vec<SegmentName>, BTreeSet<SegmentName>), OpenError> {
-        let names = self.disk.list(self.dir).map_err(|e| self.io(e))?;
+    fn names_there(&self) -> io::Result<(Vec<SegmentName>, BTreeSet<SegmentName>)> {
+        let names = self.disk.list(self.dir)?;
         let mut segments: Vec<_> = names.iter().filter_map(|n| SegmentName::parse(n)).collect();
         segments.sort_unstable();
         let companions = names.iter().filter_map(|name| Companion::parse(name));
@@ -152,7 +141,7 @@ impl Opening<'_> {
 
     /// Whether names and digests tell of a file that is not where it was: a digest has lost its segment, a segment that was never
     /// checked begins inside of one that was, the last one is no file, or begins behind the log's end.
-    pub(super) fn suspects_strangers(&self) -> Result<bool, OpenError> {
+    pub(super) fn suspects_strangers(&self) -> io::Result<bool> {
         let (segments, digests) = self.names_there()?;
         let has_lost = |digest| segments.binary_search(digest).is_err();
         let is_no_file = |name: &SegmentName| self.is_no_file(*name);
@@ -162,23 +151,19 @@ impl Opening<'_> {
         {
             return Ok(true);
         }
-        let files = self.files();
-        let inside = files.inside_another(&segments, &digests);
-        Ok(inside.map_err(|e| self.io(e))?.is_some())
+        Ok(self.inside_another(&segments, &digests)?.is_some())
     }
 
     /// Sets aside what is no file, every segment that begins with a good batch of another place than its name says, or of another
     /// log, and every one whose name alone keeps the others from following on each other. Says whether there was one.
-    pub(super) fn set_strangers_aside(&self) -> Result<bool, OpenError> {
+    pub(super) fn set_strangers_aside(&self) -> io::Result<bool> {
         let (segments, digests) = self.names_there()?;
         let mut any = false;
         let mut kept = Vec::new();
         let last = segments.last().copied();
         for name in segments {
             let belongs_to = match self.belongs_to(name)? {
-                Belongs::Here if Some(name) == last && !self.ends_as_synced(name)? => {
-                    Belongs::ToNoLog
-                }
+                Belongs::Here if Some(name) == last && self.is_foreign(name)? => Belongs::ToNoLog,
                 belongs_to => belongs_to,
             };
             if belongs_to == Belongs::Here {
@@ -191,8 +176,8 @@ impl Opening<'_> {
             self.set_aside(name)?;
             any = true;
         }
-        let odd = misnamed(&self.files(), &kept, &digests, Some(self.kept), self.clean);
-        for odd in odd.map_err(|e| self.io(e))? {
+        let odd = misnamed(self, &kept, &digests, Some(self.kept), self.clean);
+        for odd in odd? {
             self.forget_companions(odd)?;
             self.set_aside(odd)?;
             any = true;
@@ -200,26 +185,18 @@ impl Opening<'_> {
         Ok(any)
     }
 
-    fn files(&self) -> Files<'_> {
-        let Self {
-            disk,
-            dir,
-            group,
-            cluster,
-            ..
-        } = *self;
-        Files {
-            disk,
-            dir,
-            group,
-            cluster,
-        }
+    /// What lies beside a segment says nothing of the one that has the name.
+    fn forget_companions(&self, name: SegmentName) -> io::Result<()> {
+        let path = self.dir.join(name.file_name());
+        Companion::remove_all(self.disk, &path)
     }
 
-    /// What lies beside a segment says nothing of the one that has the name.
-    fn forget_companions(&self, name: SegmentName) -> Result<(), OpenError> {
-        let path = self.dir.join(name.file_name());
-        Companion::remove_all(self.disk, &path).map_err(|e| self.io(e))
+    fn is_foreign(&self, name: SegmentName) -> io::Result<bool> {
+        let file = self
+            .disk
+            .open(&self.dir.join(name.file_name()), OpenMode::Read);
+        let found = file.and_then(|file| is_foreign(&*file, self.group, name, self.kept.marks));
+        Ok(unless_lost(found)? == Some(true))
     }
 
     fn is_no_file(&self, name: SegmentName) -> bool {
@@ -227,30 +204,20 @@ impl Opening<'_> {
         is_file.is_ok_and(|is_file| !is_file)
     }
 
-    fn set_aside(&self, name: SegmentName) -> Result<(), OpenError> {
+    fn set_aside(&self, name: SegmentName) -> io::Result<()> {
         let path = self.dir.join(name.file_name());
         tracing::warn!(path = %path.display(), "this is no segment of the log, whatever its name says: it is kept in quarantine");
         Quarantine::of(self.disk, self.dir, self.group)
             .and_then(|quarantine| quarantine.take(Reason::Foreign, &path))
             .and_then(|()| self.disk.sync_dir(self.dir))
-            .map_err(|e| self.io(e))
     }
 
-    fn belongs_to(&self, name: SegmentName) -> Result<Belongs, OpenError> {
+    /// Where a file's first batch says that it belongs, if that is a good one. One that can't be read belongs where it is.
+    pub fn belongs_to(&self, name: SegmentName) -> io::Result<Belongs> {
         if self.is_no_file(name) {
             return Ok(Belongs::ToNoLog);
         }
-        self.files().belongs_to(name).map_err(|e| self.io(e))
-    }
-}
-
-impl Files<'_> {
-    /// Where a file's first batch says that it belongs, if that is a good one. One that can't be read belongs where it is.
-    pub fn belongs_to(&self, name: SegmentName) -> io::Result<Belongs> {
-        match self.first_belongs_to(name) {
-            Err(error) if is_lost(&error) => Ok(Belongs::Here),
-            looked => looked,
-        }
+        Ok(unless_lost(self.first_belongs_to(name))?.unwrap_or(Belongs::Here))
     }
 
     /// The first segment without a digest that begins inside of what the digest before it covers. Never the last one: without
@@ -266,13 +233,8 @@ impl Files<'_> {
             let Some(before) = digests.range(..name).next_back() else {
                 continue;
             };
-            let path = self.dir.join(before.file_name());
-            let digest = SealedDigest::read_any(self.disk, self.cluster, &path)?;
-            let of_it = |d: &SealedDigest| {
-                (d.group, d.base_offset) == (self.group, before.base_offset)
-                    && d.end_offset > name.base_offset
-            };
-            if digest.as_ref().is_some_and(of_it) {
+            let digest = self.digest_of(*before)?;
+            if digest.is_some_and(|digest| digest.end_offset > name.base_offset) {
                 return Ok(Some(*name));
             }
         }
@@ -293,7 +255,7 @@ impl Files<'_> {
             (true, _) => Belongs::Elsewhere,
             (false, _) => Belongs::ToNoLog,
         };
-        let batch = read_batch(file.as_ref(), 0, header.partition_id)?;
+        let batch = SegmentReader::new(file.as_ref(), None, None)?.next_batch()?;
         Ok(batch.map_or(Belongs::Here, |_| seems))
     }
 
@@ -348,18 +310,13 @@ impl Files<'_> {
 
     /// Index and offset of the batch that follows on a segment, if its headers are good.
     fn place_behind(&self, name: SegmentName, kept: &GroupState) -> io::Result<Option<(u64, u64)>> {
-        let file = match self
-            .disk
-            .open(&self.dir.join(name.file_name()), OpenMode::Read)
-        {
-            Err(error) if is_lost(&error) => return Ok(None),
-            opened => opened?,
+        let path = self.dir.join(name.file_name());
+        let Some(file) = unless_lost(self.disk.open(&path, OpenMode::Read))? else {
+            return Ok(None);
         };
-        let first = (name.first_index, name.base_offset);
-        let places = |from: u64, offset: u64| index_of(&kept.controls, from, offset);
-        let walked = walk_segment(file.as_ref(), self.group, first, Check::Headers, &places)?;
+        let walked = walk_log(file.as_ref(), self.group, name, kept, Check::Headers)?;
         let last = walked.last.filter(|_| walked.bad.is_none());
-        let next = last.map(|last| places(last.index + 1, walked.next_offset));
+        let next = last.map(|last| index_of(&kept.controls, last.index + 1, walked.next_offset));
         Ok(next
             .and_then(Result::ok)
             .map(|index| (index, walked.next_offset)))

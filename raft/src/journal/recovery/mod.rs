@@ -54,13 +54,14 @@
 //! A test checks that every row has a test of its letter. Both orders of a crash between any two writes are tested by power
 //! cuts before each change of the disk, for appends, truncations, purges and trims, mends and rescues.
 
-mod active;
+pub(crate) mod active;
 mod cut;
 mod end;
 pub(crate) mod foreign;
 mod rescue;
 mod sealed;
 mod sidecars;
+pub(crate) mod verdict;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -74,27 +75,32 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::config::{JournalConfig, OpenError};
-use super::integrity::damage::{BadRange, DamageBook, DamageKind};
+use super::integrity::damage::DamageBook;
 use super::integrity::proof::Unproved;
+use super::places::Places;
 use super::producers::{Keeping, ProducerTable, SpareTables};
 use super::quarantine::{Quarantine, Reason};
 use super::shape::Shape;
 use super::tail::TailCache;
 use super::writer::{Queue, Work};
 use super::{Inner, Journal, RollSettings};
-use crate::disk::ClusterMark;
-use crate::disk::{Disk, Io};
+use crate::disk::{ClusterMark, Disk, Io};
+use crate::journal::recovery::active::Examined;
+use crate::journal::scan::walk::Check;
+use crate::journal::segment::Segment;
 use crate::statelog::{CleanStop, GroupState, Record, StateLog};
 
-/// Everything that opening looks at.
-struct Opening<'a> {
-    disk: &'a dyn Disk,
-    dir: &'a Path,
-    group: u64,
-    kept: &'a GroupState,
+/// One Raft group's files, and what the state log says about them.
+pub(crate) struct Opening<'a> {
+    pub disk: &'a dyn Disk,
+    pub dir: &'a Path,
+    pub group: u64,
+    pub kept: &'a GroupState,
     clean: Option<CleanStop>,
     damage: &'a DamageBook,
     cluster: ClusterMark,
+    /// How closely an offline tool reads; `None` in a node.
+    offline: Option<Check>,
 }
 
 /// What opening made of the files.
@@ -147,6 +153,7 @@ impl Journal {
             clean,
             damage: &damage,
             cluster: io.cluster(),
+            offline: None,
         };
         if disk.is_file(&dir).map_err(wrap)? {
             let quarantine = Quarantine::of(disk.as_ref(), &dir, group);
@@ -168,8 +175,8 @@ impl Journal {
             // Closed earlier in this run: what was recorded then is no promise for the next run.
             state.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
-        if opening.suspects_strangers()? {
-            opening.set_strangers_aside()?;
+        if opening.suspects_strangers().map_err(wrap)? {
+            opening.set_strangers_aside().map_err(wrap)?;
         }
         let Recovered {
             mut shape,
@@ -178,7 +185,7 @@ impl Journal {
             unproved,
         } = match opening.recover(cfg.initial_roll()) {
             Err(OpenError::Corrupt(_) | OpenError::Inconsistent { .. })
-                if opening.set_strangers_aside()? =>
+                if opening.set_strangers_aside().map_err(wrap)? =>
             {
                 opening.recover(cfg.initial_roll())?
             }
@@ -247,7 +254,28 @@ impl Journal {
     }
 }
 
-impl Opening<'_> {
+impl<'a> Opening<'a> {
+    /// For the offline tools, which use only the methods that change no file.
+    pub(crate) fn offline(
+        disk: &'a dyn Disk,
+        dir: &'a Path,
+        group: u64,
+        kept: &'a GroupState,
+        damage: &'a DamageBook,
+        check: Check,
+    ) -> Self {
+        Self {
+            disk,
+            dir,
+            group,
+            kept,
+            clean: kept.clean,
+            damage,
+            cluster: ClusterMark::default(),
+            offline: Some(check),
+        }
+    }
+
     fn io(&self, source: io::Error) -> OpenError {
         OpenError::Io {
             path: self.dir.to_owned(),
@@ -262,74 +290,70 @@ impl Opening<'_> {
         }
     }
 
-    fn missing(&self, from_offset: u64, to_offset: u64) -> OpenError {
-        OpenError::Corrupt(BadRange {
-            path: self.dir.to_owned(),
-            segment_base: from_offset,
-            from_byte: 0,
-            to_byte: None,
-            from_offset,
-            to_offset,
-            kind: DamageKind::Missing,
-            found: "segments are missing".to_owned(),
-        })
-    }
-
-    /// Rows b to p.
+    /// Rows b to p. No file changes until everything has been judged.
     fn recover(&self, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
-        let mut segments = self.segments()?;
-        segments
-            .iter()
-            .try_for_each(|segment| self.check_name(&segment.name))?;
-        self.check_terms(&segments)?;
-        let first_base = segments.first().map(|segment| segment.name.base_offset);
-        if let Some(base) = first_base.filter(|base| *base > self.kept.start_offset) {
-            return Err(self.missing(self.kept.start_offset, base));
+        let wrap = |error| self.io(error);
+        let segments = self.segments()?;
+        self.check_names(&segments)?;
+        self.load_marks(&segments).map_err(wrap)?;
+        let synced = self.must_have(&segments);
+        if let Some(range) = self.missing_front(&segments, synced) {
+            return Err(OpenError::Corrupt(range));
         }
-        self.load_marks(&segments)?;
-        let must_have = self.must_have(&segments);
-        let examined = self.examine(&segments, must_have)?;
-        let active = self
-            .settle(&mut segments, examined)
-            .map_err(|e| self.io(e))?;
-        if let Some(last) = segments.last().filter(|_| active.is_some()) {
-            self.acquit(last)?;
+        let mut tail = self.examine(&segments, synced).map_err(wrap)?;
+        if let Some(error) = tail.iter_mut().find_map(|found| found.unreadable.take()) {
+            return Err(wrap(error));
         }
-        let end = match &active {
-            Some(active) => active.walked.next_offset,
-            None => first_base.unwrap_or(self.kept.empty_end),
-        };
-        if end < must_have {
-            return Err(self.missing(end, must_have));
+        let shape = self.shape(&segments, &tail, initial_roll)?;
+        let active = tail.last().filter(|found| found.walked.last.is_some());
+        let names_producer = active.is_some_and(|active| active.walked.names_producer);
+        let unread = active.filter(|active| active.trusted);
+        let unread =
+            unread.map(|active| active.segment.name.base_offset..active.walked.next_offset);
+        for found in tail {
+            self.apply(found).map_err(wrap)?;
         }
-        let names_producer = active.as_ref().is_some_and(|a| a.walked.names_producer);
-        let unread = active.as_ref().filter(|active| active.trusted);
-        let unread = unread.and_then(|_| Some(segments.last()?.name.base_offset..end));
-        let last_data = active
-            .as_ref()
-            .and_then(|active| active.walked.last)
-            .map(|spot| spot.index);
-        self.describe(&segments, active)?;
-        let mut shape = Shape {
-            controls: self.kept.controls.clone(),
-            purged: self.kept.purged,
-            next_offset: end,
-            start_offset: self.kept.start_offset.max(first_base.unwrap_or(0)),
-            last_stamp: segments
-                .last()
-                .map_or(0, |segment| segment.with(|body| body.last_stamp)),
-            segments: segments.into(),
-            ..Shape::new(initial_roll)
-        };
-        shape.terms = end::terms(&shape);
-        shape.find_roll();
-        self.place_end(&mut shape, last_data)?;
-        let unproved = self.tidy(&shape)?;
+        self.measure_sealed(&shape).map_err(wrap)?;
+        let unproved = self.tidy(&shape).map_err(wrap)?;
         Ok(Recovered {
             shape,
             names_producer,
             unread,
             unproved,
         })
+    }
+
+    /// The log that these segments and findings amount to, or why a start refuses them. Does no I/O.
+    pub(crate) fn shape(
+        &self,
+        segments: &[Arc<Segment>],
+        tail: &[Examined],
+        initial_roll: RollSettings,
+    ) -> Result<Shape, OpenError> {
+        if let Some(range) = tail.iter().find_map(Examined::damage) {
+            return Err(OpenError::Corrupt(range));
+        }
+        let first_base = segments.first().map_or(0, |first| first.name.base_offset);
+        let end = tail
+            .last()
+            .map_or(self.kept.empty_end, |found| found.walked.next_offset);
+        let last_batch = tail.last().and_then(|found| found.walked.last);
+        let empty = tail.iter().filter(|found| found.walked.last.is_none());
+        let segments = &segments[..segments.len() - empty.count()];
+        let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
+        let Places { controls, terms } = Places::new(self.kept, &names, end);
+        let mut shape = Shape {
+            controls,
+            terms,
+            purged: self.kept.purged,
+            next_offset: end,
+            start_offset: self.kept.start_offset.max(first_base),
+            last_stamp: last_batch.map_or(0, |spot| spot.stamp),
+            segments: segments.iter().cloned().collect(),
+            ..Shape::new(initial_roll)
+        };
+        shape.find_roll();
+        self.place_end(&mut shape, last_batch.map(|spot| spot.index))?;
+        Ok(shape)
     }
 }

@@ -14,18 +14,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::active::{Verdict, judge};
-use super::{OpenError, Opening, end};
-use crate::disk::{Io, OpenMode};
-use crate::journal::files::bad_range;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind, is_lost};
+use super::{OpenError, Opening};
+use crate::disk::{Io, OpenMode, is_lost, unless_lost};
+use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
 use crate::journal::places::Places;
 use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch, read_batch};
-use crate::journal::scan::walk::Walked;
+use crate::journal::repair::accept::Acceptor;
+use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch};
+use crate::journal::scan::reader::SegmentReader;
 use crate::journal::segment::{Segment, SegmentName};
-use crate::journal::shape::Shape;
-use crate::journal::{JournalConfig, LogPos, RollSettings};
+use crate::journal::{LogPos, RollSettings};
 use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, StateLog};
 
 /// Why a rescue could not do what it was asked for.
@@ -128,9 +126,11 @@ impl Rescue {
             cursor: Mutex::default(),
         };
         let segments = rescue.opening().segments()?;
-        rescue.opening().load_marks(&segments)?;
-        rescue.places = rescue.places_of(&segments);
-        rescue.gaps = rescue.find_gaps(&segments)?;
+        let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
+        rescue.places = Places::new(&rescue.kept, &names, rescue.kept.must_have());
+        rescue.gaps = rescue
+            .find_gaps(&segments)
+            .map_err(|e| rescue.opening().io(e))?;
         rescue.segments = segments;
         Ok(rescue)
     }
@@ -144,117 +144,47 @@ impl Rescue {
             clean: None,
             damage: &self.marks,
             cluster: self.io.cluster(),
+            offline: None,
         }
     }
 
-    fn places_of(&self, segments: &[Arc<Segment>]) -> Places {
-        let shape = Shape {
-            controls: self.kept.controls.clone(),
-            purged: self.kept.purged,
-            next_offset: self.kept.must_have(),
-            segments: segments.iter().cloned().collect(),
-            ..Shape::new(JournalConfig::default().initial_roll())
-        };
-        Places {
-            terms: end::terms(&shape),
-            controls: shape.controls,
-        }
-    }
-
-    /// The same looks as opening takes, noting what it refuses.
-    fn find_gaps(&self, segments: &[Arc<Segment>]) -> Result<Vec<Gap>, OpenError> {
+    /// Collects what a start refuses.
+    fn find_gaps(&self, segments: &[Arc<Segment>]) -> io::Result<Vec<Gap>> {
         let opening = self.opening();
-        let cut = self.kept.cut;
-        if cut.is_some_and(|cut| cut.whole) {
-            return Ok(Vec::new());
-        }
-        let behind =
-            |segment: &Arc<Segment>| cut.is_none_or(|c| segment.name.base_offset < c.offset);
-        let segments: Vec<Arc<Segment>> = segments.iter().filter(|s| behind(s)).cloned().collect();
-        let must_have = cut.map_or_else(|| opening.must_have(&segments), |cut| cut.offset);
-        let log_end = if cut.is_some() {
-            Ending::Cut
-        } else {
-            Ending::Log
+        opening.load_marks(segments)?;
+        let (segments, synced, mut ending) = match self.kept.cut {
+            Some(cut) if cut.whole => return Ok(Vec::new()),
+            Some(cut) => {
+                let kept = segments.partition_point(|s| s.name.base_offset < cut.offset);
+                (&segments[..kept], cut.offset, Ending::Cut)
+            }
+            None => (segments, opening.must_have(segments), Ending::Log),
         };
-        let start = self.kept.start_offset;
-        let mut gaps = Vec::new();
-        let Some(first) = segments.first().map(|segment| segment.name) else {
-            if must_have > start.max(self.empty_end()) {
-                gaps.push(self.gap_without_file(start, must_have, log_end));
+        let front = opening.missing_front(segments, synced);
+        let front = front.filter(|range| range.from_offset < range.to_offset);
+        let mut gaps = Vec::from_iter(front.map(|range| {
+            Gap {
+                name: None,
+                ending: segments
+                    .first()
+                    .map_or(ending, |first| Ending::before(first.name)),
+                range,
             }
-            return Ok(gaps);
-        };
-        if first.base_offset > start {
-            let ending = Ending::Segment {
-                first_index: first.first_index,
-            };
-            gaps.push(self.gap_without_file(start, first.base_offset, ending));
-        }
-        let (mut must_have, mut ending) = (must_have, log_end);
-        for (n, segment) in segments.iter().enumerate().rev() {
-            let walked = self.walk(segment)?;
-            if judge(&walked, must_have) == Verdict::Corrupt {
-                gaps.push(Gap {
-                    name: Some(segment.name),
-                    ending,
-                    range: bad_range(segment, &walked, must_have),
-                });
-                break;
-            }
-            if walked.last.is_some() {
-                break;
-            }
-            if n > 0 {
-                must_have = must_have.max(segment.name.base_offset);
-                ending = Ending::Segment {
-                    first_index: segment.name.first_index,
-                };
-            }
+        }));
+        for found in opening.examine(segments, synced)? {
+            // A start moves a foreign segment to quarantine; its offsets are then missing.
+            let damage = found
+                .damage()
+                .filter(|range| range.kind != DamageKind::Foreign);
+            let name = Some(found.segment.name);
+            gaps.extend(damage.map(|range| Gap {
+                name,
+                ending,
+                range,
+            }));
+            ending = Ending::before(found.segment.name);
         }
         Ok(gaps)
-    }
-
-    /// Where a log without segments ends.
-    fn empty_end(&self) -> u64 {
-        match self.kept.start_offset == self.kept.empty_end {
-            true => self.kept.empty_end,
-            false => self.kept.start_offset,
-        }
-    }
-
-    fn walk(&self, segment: &Segment) -> Result<Walked, OpenError> {
-        let nothing = Walked {
-            next_offset: segment.name.base_offset,
-            ..Walked::default()
-        };
-        let opened = self.io.disk.open(&segment.path(), OpenMode::Read);
-        match opened {
-            Ok(file) => match self.opening().walk_active(segment, file.as_ref()) {
-                Ok((walked, _)) => Ok(walked),
-                Err(OpenError::Io { source, .. }) if is_lost(&source) => Ok(nothing),
-                Err(error) => Err(error),
-            },
-            Err(error) if is_lost(&error) => Ok(nothing),
-            Err(error) => Err(self.opening().io(error)),
-        }
-    }
-
-    fn gap_without_file(&self, from: u64, to: u64, ending: Ending) -> Gap {
-        Gap {
-            name: None,
-            ending,
-            range: BadRange {
-                path: self.dir.to_path_buf(),
-                segment_base: from,
-                from_byte: 0,
-                to_byte: None,
-                from_offset: from,
-                to_offset: to,
-                kind: DamageKind::Missing,
-                found: "segments are missing".to_owned(),
-            },
-        }
     }
 
     /// What keeps the journal from opening, and what is marked besides.
@@ -298,14 +228,15 @@ impl Rescue {
             disk: Arc::clone(&self.io.disk),
             cluster: self.io.cluster(),
             dir: Arc::clone(&self.dir),
-            group: self.group,
             name: gap.name,
-            base,
             may_begin_below: gap.name.is_none() && base > 0,
-            first_index,
-            end: gap.range.to_offset,
-            ending: gap.ending,
-            places: self.places.clone(),
+            range: Acceptor::new(
+                self.group,
+                base..gap.range.to_offset,
+                first_index,
+                gap.ending,
+                self.places.clone(),
+            ),
             trusted: marks.iter().all(|range| range.kind != DamageKind::Foreign),
         };
         Mend::begin(plan, None)
@@ -376,31 +307,19 @@ impl Rescue {
         let known =
             known.filter(|c| c.segment_base == segment.name.base_offset && c.offset <= from);
         let mut cursor = known.unwrap_or_else(|| Self::begin_of(segment));
-        let file = match self.io.disk.open(&segment.path(), OpenMode::Read) {
-            Ok(file) => file,
-            Err(error) if is_lost(&error) => return Ok(()),
-            Err(error) => return Err(error.into()),
+        let Some(file) = unless_lost(self.io.disk.open(&segment.path(), OpenMode::Read))? else {
+            return Ok(());
         };
+        let offsets = cursor.offset..u64::MAX;
+        let mut reader =
+            SegmentReader::resume(&*file, self.group, cursor.byte, offsets, cursor.stamp)?;
         loop {
             *self.cursor.lock() = Some(cursor);
-            let batch = match read_batch(file.as_ref(), cursor.byte, self.group) {
-                Ok(Ok(batch)) => batch,
-                Ok(Err(_)) => return Ok(()),
-                Err(error) if is_lost(&error) => return Ok(()),
-                Err(error) => return Err(error.into()),
-            };
-            let follows = batch.verify_chain(cursor.offset, cursor.stamp).is_ok();
-            // Any other mark is of bytes that were mended since, or the batch would not check.
-            let marked = self.marks.at(cursor.offset);
-            let marked = marked.is_some_and(|range| range.kind == DamageKind::Foreign);
+            // Any other mark covers bytes that were repaired since, or the batch would not verify.
+            let mark = self.marks.at(cursor.offset);
+            let is_foreign = mark.is_some_and(|range| range.kind == DamageKind::Foreign);
             let place = self.places.of(cursor.index, cursor.offset);
-            let Ok(pos) = place
-                .map_err(drop)
-                .and_then(|pos| match follows && !marked {
-                    true => Ok(pos),
-                    false => Err(()),
-                })
-            else {
+            let (Ok(batch), Ok(pos), false) = (reader.next_batch()?, place, is_foreign) else {
                 return Ok(());
             };
             if batch.next_offset() > from {

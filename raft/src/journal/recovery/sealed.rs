@@ -3,21 +3,17 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::active::Active;
 use super::foreign::{first_unbegun, follow};
 use super::{OpenError, Opening};
-use crate::journal::integrity::damage::{is_lost, lost_range};
+use crate::disk::is_lost;
+use crate::journal::integrity::damage::{BadRange, DamageKind, lost_range};
 use crate::journal::segment::{Segment, SegmentName};
+use crate::journal::shape::Shape;
 
 impl Opening<'_> {
     /// The segments by their names, in order.
     pub(super) fn segments(&self) -> Result<Vec<Arc<Segment>>, OpenError> {
-        let names = self.disk.list(self.dir).map_err(|e| self.io(e))?;
-        let mut found: Vec<SegmentName> = names
-            .iter()
-            .filter_map(|name| SegmentName::parse(name))
-            .collect();
-        found.sort_unstable();
+        let found = SegmentName::list(self.disk, self.dir).map_err(|e| self.io(e))?;
         for pair in found.windows(2) {
             let [before, after] = pair else { continue };
             if !follow(pair) {
@@ -27,16 +23,20 @@ impl Opening<'_> {
                 );
             }
         }
-        let dir: Arc<Path> = self.dir.into();
-        Ok(found
-            .into_iter()
-            .map(|name| Arc::new(Segment::new(&dir, name)))
-            .collect())
+        Ok(self.named(&found))
     }
 
-    /// Whether every term was begun by something before its first segment: row ab.
-    pub(super) fn check_terms(&self, segments: &[Arc<Segment>]) -> Result<(), OpenError> {
+    /// Segments of which only the names are known.
+    pub(crate) fn named(&self, names: &[SegmentName]) -> Vec<Arc<Segment>> {
+        let dir: Arc<Path> = self.dir.into();
+        let segment = |name: &SegmentName| Arc::new(Segment::new(&dir, *name));
+        names.iter().map(segment).collect()
+    }
+
+    /// Compares the segments' names with the state log: rows j and ab.
+    pub(crate) fn check_names(&self, segments: &[Arc<Segment>]) -> Result<(), OpenError> {
         let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
+        names.iter().try_for_each(|name| self.check_name(name))?;
         match first_unbegun(&names, self.kept) {
             None => Ok(()),
             Some(name) => {
@@ -47,7 +47,7 @@ impl Opening<'_> {
     }
 
     /// Whether a segment's name fits between the control entries around its first batch.
-    pub(super) fn check_name(&self, name: &SegmentName) -> Result<(), OpenError> {
+    fn check_name(&self, name: &SegmentName) -> Result<(), OpenError> {
         let controls = &self.kept.controls;
         let before = controls.range(..name.first_index).next_back();
         let behind = controls.range(name.first_index..).next();
@@ -63,45 +63,34 @@ impl Opening<'_> {
         Err(self.inconsistent(&self.dir.join(name.file_name()), found))
     }
 
-    /// Notes what is known of each segment.
-    pub(super) fn describe(
-        &self,
-        segments: &[Arc<Segment>],
-        active: Option<Active>,
-    ) -> Result<(), OpenError> {
-        let Some((last, sealed)) = segments.split_last() else {
-            return Ok(());
-        };
-        for (n, segment) in sealed.iter().enumerate() {
+    /// The offsets that should be in segments before the first one, or in any if there is none: rows h and i.
+    pub(crate) fn missing_front(&self, segments: &[Arc<Segment>], synced: u64) -> Option<BadRange> {
+        let start = self.kept.start_offset;
+        let end = match segments.first() {
+            Some(first) => Some(first.name.base_offset).filter(|base| *base > start),
+            None => Some(synced).filter(|synced| *synced > self.kept.empty_end),
+        }?;
+        Some(BadRange::whole(
+            self.dir,
+            start..end,
+            DamageKind::Missing,
+            "segments are missing",
+        ))
+    }
+
+    /// Notes the length of each sealed segment. One that can't be read is marked: row ac.
+    pub(super) fn measure_sealed(&self, shape: &Shape) -> std::io::Result<()> {
+        for segment in shape.segments.iter().rev().skip(1) {
             let len = match self.disk.file_len(&segment.path()) {
-                Ok(len) => len,
-                // The range is excluded; the rest of the log is as good as before.
                 Err(error) if is_lost(&error) => {
-                    let behind = segments.get(n + 1);
-                    let end = behind.map_or(u64::MAX, |next| next.name.base_offset);
-                    let range = lost_range(segment, end, &error);
+                    let range = lost_range(segment, shape.end_of(segment), &error);
                     self.damage.set(segment.name.base_offset, vec![range]);
                     0
                 }
-                Err(error) => return Err(self.io(error)),
+                len => len?,
             };
             segment.with(|body| (body.len, body.sealed) = (len, true));
         }
-        let Some(Active { walked, file, .. }) = active else {
-            return Ok(());
-        };
-        let file_len = file.len().map_err(|e| self.io(e))?;
-        {
-            let mut extent = last.extent.lock();
-            (extent.frontier, extent.zeroed_end) = (walked.end, file_len.max(walked.end));
-        }
-        last.with(|body| {
-            body.len = walked.end;
-            body.first_stamp = walked.first_stamp;
-            body.last_stamp = walked.last.map_or(0, |spot| spot.stamp);
-            body.index = Some(walked.index);
-            body.file = Some(file);
-        });
         Ok(())
     }
 }

@@ -2,17 +2,18 @@
 //! that the segment is missing. All from the names in the directory; only what has no segment is read.
 
 use std::collections::BTreeSet;
+use std::io;
 use std::sync::Arc;
 
-use super::{OpenError, Opening};
+use super::Opening;
 use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::shape::Shape;
 
 impl Opening<'_> {
-    fn companions(&self) -> Result<Vec<(SegmentName, Companion, String)>, OpenError> {
-        let names = self.disk.list(self.dir).map_err(|e| self.io(e))?;
+    fn companions(&self) -> io::Result<Vec<(SegmentName, Companion, String)>> {
+        let names = self.disk.list(self.dir)?;
         let found = names.into_iter().filter_map(|name| {
             let (segment, kind) = Companion::parse(&name)?;
             Some((segment, kind, name))
@@ -21,7 +22,7 @@ impl Opening<'_> {
     }
 
     /// Loads the marks of all segments, also of those that are missing.
-    pub(super) fn load_marks(&self, segments: &[Arc<Segment>]) -> Result<(), OpenError> {
+    pub(crate) fn load_marks(&self, segments: &[Arc<Segment>]) -> io::Result<()> {
         let there: BTreeSet<SegmentName> = segments.iter().map(|segment| segment.name).collect();
         for (name, kind, _) in self.companions()? {
             let path = self.dir.join(name.file_name());
@@ -43,29 +44,31 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// A digest without its segment.
-    fn gone(&self, name: SegmentName) -> Result<Vec<BadRange>, OpenError> {
+    /// The digest stored for a segment, unless it is another segment's.
+    pub(crate) fn digest_of(&self, name: SegmentName) -> io::Result<Option<SealedDigest>> {
         let path = self.dir.join(name.file_name());
-        let digest =
-            SealedDigest::read_any(self.disk, self.cluster, &path).map_err(|e| self.io(e))?;
-        let of_this = digest
-            .filter(|digest| (digest.group, digest.base_offset) == (self.group, name.base_offset));
-        let range = of_this.map(|digest| BadRange {
-            path,
-            segment_base: name.base_offset,
-            from_byte: 0,
-            to_byte: None,
-            from_offset: name.base_offset,
-            to_offset: digest.end_offset,
-            kind: DamageKind::Missing,
-            found: "the segment's file is gone, its digest is there".to_owned(),
+        let digest = SealedDigest::read_any(self.disk, self.cluster, &path)?;
+        Ok(digest.filter(|d| (d.group, d.base_offset) == (self.group, name.base_offset)))
+    }
+
+    /// A digest without its segment.
+    fn gone(&self, name: SegmentName) -> io::Result<Vec<BadRange>> {
+        let path = self.dir.join(name.file_name());
+        let of_this = self.digest_of(name)?;
+        let range = of_this.map(|digest| {
+            BadRange::whole(
+                path,
+                name.base_offset..digest.end_offset,
+                DamageKind::Missing,
+                "the segment's file is gone, its digest is there",
+            )
         });
         Ok(range.into_iter().collect())
     }
 
     /// All data below this offset must be there: what the state log says, and what was found damaged in the last segment
     /// after it was synced.
-    pub(super) fn must_have(&self, segments: &[Arc<Segment>]) -> u64 {
+    pub(crate) fn must_have(&self, segments: &[Arc<Segment>]) -> u64 {
         let last = segments.last();
         let marked = last.map(|last| self.damage.of_segment(last.name.base_offset));
         let ends = marked.iter().flatten().map(|range| range.to_offset);
@@ -77,7 +80,7 @@ impl Opening<'_> {
     /// The active segment was walked in full and all that has to be there is good. What was marked in it is so too then: the disk
     /// had given back something else, or somebody has put it right. Nobody else would find out, since only sealed segments are
     /// checked and mended while the journal is open.
-    pub(super) fn acquit(&self, active: &Segment) -> Result<(), OpenError> {
+    pub(super) fn acquit(&self, active: &Segment) -> io::Result<()> {
         let (base, path) = (active.name.base_offset, active.path());
         let marked = self.damage.of_segment(base);
         // Old or foreign content is good by itself.
@@ -86,15 +89,14 @@ impl Opening<'_> {
             return Ok(());
         }
         self.damage.set(base, Vec::new());
-        let saved = self.damage.save(self.disk, &path, base, self.group);
-        saved.map_err(|e| self.io(e))?;
+        self.damage.save(self.disk, &path, base, self.group)?;
         tracing::warn!(group = self.group, path = %path.display(), "what was marked as damaged is good after all");
         Ok(())
     }
 
     /// Removes what belongs to no segment of this log, or was not finished, and takes marks back to the log. Gives the first
     /// offsets of the sealed segments that have no digest.
-    pub(super) fn tidy(&self, shape: &Shape) -> Result<BTreeSet<u64>, OpenError> {
+    pub(super) fn tidy(&self, shape: &Shape) -> io::Result<BTreeSet<u64>> {
         let inside = shape.start_offset..shape.next_offset;
         let there: BTreeSet<SegmentName> = shape.segments.iter().map(|s| s.name).collect();
         let sealed = shape.segments.iter().filter(|s| s.with(|body| body.sealed));
@@ -112,7 +114,7 @@ impl Opening<'_> {
             let unfinished = matches!(kind, Companion::Mend | Companion::Unfinished);
             if unfinished || !wanted {
                 let path = self.dir.join(file);
-                self.disk.remove_file(&path).map_err(|e| self.io(e))?;
+                self.disk.remove_file(&path)?;
                 removed = true;
             }
             if !wanted {
@@ -120,7 +122,7 @@ impl Opening<'_> {
             }
         }
         if removed {
-            self.disk.sync_dir(self.dir).map_err(|e| self.io(e))?;
+            self.disk.sync_dir(self.dir)?;
         }
         for range in self.damage.all() {
             tracing::error!(

@@ -1,7 +1,7 @@
 //! Copying the good runs of the old file, each batch checked once more on its way.
 
-use super::{Ending, Mend, read_batch};
-use crate::journal::integrity::damage::is_lost;
+use super::{Ending, Mend};
+use crate::journal::scan::reader::SegmentReader;
 use crate::journal::scan::survey::GoodRun;
 
 impl Mend {
@@ -9,13 +9,13 @@ impl Mend {
     /// then.
     pub(super) fn copy_runs(&mut self) -> std::io::Result<()> {
         while let Some(run) = self.runs.front().copied() {
-            let behind = self.offset >= self.plan.end && self.plan.ending != Ending::Log;
-            if behind || run.from_offset < self.offset {
+            let behind = self.range.offset >= self.range.end && self.range.ending != Ending::Log;
+            if behind || run.from_offset < self.range.offset {
                 self.runs.pop_front();
                 continue;
             }
-            if run.from_offset > self.offset {
-                if self.offset >= self.plan.end {
+            if run.from_offset > self.range.offset {
+                if self.range.offset >= self.range.end {
                     // Behind all that must be there, and behind a hole: it goes with the torn tail.
                     self.runs.clear();
                 }
@@ -31,24 +31,18 @@ impl Mend {
         let Some(source) = self.source.clone() else {
             return Ok(());
         };
-        let mut at = run.from_byte;
-        while at < run.to_byte {
-            if self.plan.ending == Ending::Cut && self.offset >= self.plan.end {
+        let (group, stamp) = (self.range.group, self.range.stamp);
+        let offsets = run.from_offset..run.to_offset;
+        let mut reader = SegmentReader::resume(&*source, group, run.from_byte, offsets, stamp)?;
+        while reader.position() < run.to_byte {
+            if self.range.ending == Ending::Cut && self.range.offset >= self.range.end {
                 return Ok(());
             }
-            let batch = match read_batch(source.as_ref(), at, self.plan.group) {
-                Ok(Ok(batch)) => batch,
-                Ok(Err(_)) => return Ok(()),
-                Err(error) if is_lost(&error) => return Ok(()),
-                Err(error) => return Err(error),
-            };
-            let follows = batch.verify_chain(self.offset, self.stamp).is_ok();
-            let Some(Ok(pos)) = self.expected().filter(|_| follows) else {
+            let (Ok(batch), Some(Ok(pos))) = (reader.next_batch()?, self.range.expected()) else {
                 return Ok(());
             };
             self.write(pos, &batch)?;
-            at += batch.len();
-            self.copied_to = at;
+            self.copied_to = reader.position();
         }
         Ok(())
     }

@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{Ending, Mend, Output};
+use crate::disk::{Window, unless_lost};
 use crate::journal::integrity::check::sealed_digest;
 use crate::journal::integrity::damage::{Companion, DamageKind};
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::scan::survey::{Order, SurveyError, survey};
+use crate::journal::scan::survey::{Order, survey};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
@@ -82,7 +83,7 @@ impl Mend {
         if let Some(wanted) = self.wanted() {
             return Err(MendError::NotWhole(wanted.offset));
         }
-        self.check_junction()?;
+        self.range.check_junction()?;
         self.put_in_place()
     }
 
@@ -104,7 +105,7 @@ impl Mend {
         self.made.clear();
         for one in &proved {
             tracing::warn!(
-                group = self.plan.group, path = %one.path.display(), bytes = one.output.len,
+                group = self.range.group, path = %one.path.display(), bytes = one.output.len,
                 fetched = self.fetched_batches, "mended"
             );
         }
@@ -124,44 +125,24 @@ impl Mend {
         name.map_or_else(String::new, |name| name.file_name())
     }
 
-    /// Indexes that were counted here have to meet those that follow.
-    fn check_junction(&self) -> Result<(), MendError> {
-        let Ending::Segment {
-            first_index: expected,
-        } = self.plan.ending
-        else {
-            return Ok(());
-        };
-        let found = self.expected().and_then(Result::ok).map(|pos| pos.index);
-        if found == Some(expected) {
-            return Ok(());
-        }
-        Err(MendError::Junction { expected, found })
-    }
-
     /// Syncs the new files and reads them back from the medium.
     fn prove(&mut self) -> Result<Vec<Proved>, MendError> {
         let outputs = std::mem::take(&mut self.outputs);
         let mut proved = Vec::with_capacity(outputs.len());
         let bases: Vec<u64> = outputs.iter().map(|out| out.name.base_offset).collect();
         for (n, output) in outputs.into_iter().enumerate() {
-            let end_offset = bases.get(n + 1).copied().unwrap_or(self.offset);
+            let end_offset = bases.get(n + 1).copied().unwrap_or(self.range.offset);
             let path = self.plan.dir.join(output.name.file_name());
             output.file.sync_all()?;
             output.file.drop_cached()?;
-            let (group, base_offset) = (self.plan.group, output.name.base_offset);
+            let (group, base_offset) = (self.range.group, output.name.base_offset);
             let order = Order {
                 path: &path,
                 group,
-                base_offset,
-                end_offset,
+                offsets: base_offset..end_offset,
                 sealed: true,
             };
-            let surveyed = match survey(output.file.as_ref(), &order, &mut |_| true) {
-                Ok(surveyed) => surveyed,
-                Err(SurveyError::Io(error)) => return Err(error.into()),
-                Err(SurveyError::Stopped) => return Err(MendError::Recheck(path)),
-            };
+            let surveyed = survey(output.file.as_ref(), &order)?;
             let digest = sealed_digest(group, base_offset, end_offset, &surveyed)
                 .filter(|digest| digest.bytes == output.len)
                 .ok_or_else(|| MendError::Recheck(path.clone()))?;
@@ -210,10 +191,10 @@ impl Mend {
         };
         let disk = self.plan.disk.as_ref();
         let path = self.plan.dir.join(name.file_name());
-        let quarantine = Quarantine::of(disk, &self.plan.dir, self.plan.group)?;
+        let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
         let file_len = source.len()?;
         // The tail of a segment that was still written: what is behind the last batch kept.
-        let tail = match (kept_from, self.plan.ending) {
+        let tail = match (kept_from, self.range.ending) {
             (Some(kept_from), _) => kept_from,
             (None, Ending::Segment { .. }) => file_len,
             (None, Ending::Log | Ending::Cut) => self.copied_to,
@@ -231,7 +212,7 @@ impl Mend {
         if kept_from.is_some() {
             return Ok(());
         }
-        let reason = match self.plan.ending {
+        let reason = match self.range.ending {
             Ending::Cut => Reason::CutBegun,
             _ => Reason::TornTail,
         };
@@ -246,7 +227,7 @@ impl Mend {
     fn replace(&self, proved: &[Proved]) -> io::Result<()> {
         let disk = self.plan.disk.as_ref();
         let at_begin = self.plan.may_begin_below || self.plan.name.is_none();
-        let backwards = at_begin && matches!(self.plan.ending, Ending::Segment { .. });
+        let backwards = at_begin && matches!(self.range.ending, Ending::Segment { .. });
         let mut order: Vec<&Proved> = proved.iter().collect();
         if backwards {
             order.reverse();
@@ -256,7 +237,7 @@ impl Mend {
             match disk.rename(&filled, &one.path) {
                 // Something that is no file has the segment's name.
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
-                    let quarantine = Quarantine::of(disk, &self.plan.dir, self.plan.group)?;
+                    let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
                     quarantine.take(Reason::Foreign, &one.path)?;
                     disk.rename(&filled, &one.path)?;
                 }
@@ -266,7 +247,7 @@ impl Mend {
         }
         for (n, one) in proved.iter().enumerate() {
             let last = n + 1 == proved.len();
-            let written_on = last && !matches!(self.plan.ending, Ending::Segment { .. });
+            let written_on = last && !matches!(self.range.ending, Ending::Segment { .. });
             if written_on || !one.as_sealed {
                 Companion::Digest.remove(disk, &one.path)?;
             }
@@ -281,10 +262,10 @@ impl Mend {
     /// As [`Mend::replace`], while a journal serves the log: nobody else changes the segment's files meanwhile, and the
     /// journal knows the new ones at once. Who still reads the old file finishes with it.
     fn replace_in(&self, journal: &Arc<Journal>, proved: &[Proved]) -> Result<(), MendError> {
-        let base = self.plan.base;
+        let base = self.range.base;
         let known: Vec<Arc<Segment>> = {
             let inner = journal.inner.lock();
-            let inside = |s: &&Arc<Segment>| (base..self.plan.end).contains(&s.name.base_offset);
+            let inside = |s: &&Arc<Segment>| (base..self.range.end).contains(&s.name.base_offset);
             inner
                 .shape
                 .segments
@@ -301,7 +282,7 @@ impl Mend {
                 version
             })
             .collect();
-        if !journal.still_there(base, self.plan.end, &known) {
+        if !journal.still_there(base, self.range.end, &known) {
             return Err(MendError::Changed(base));
         }
         self.set_aside(None)?;
@@ -347,11 +328,7 @@ pub(super) fn nonzero_end(
     from: u64,
     file_len: u64,
 ) -> io::Result<Option<u64>> {
-    let mut window = crate::journal::scan::walk::Window::new(file);
-    match crate::journal::scan::walk::last_nonzero(&mut window, from, file_len) {
-        Err(error) if crate::journal::integrity::damage::is_lost(&error) => Ok(None),
-        other => other,
-    }
+    Ok(unless_lost(Window::new(file).nonzero_end(from, file_len))?.flatten())
 }
 
 impl Journal {

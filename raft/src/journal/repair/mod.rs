@@ -20,6 +20,7 @@
 //!
 //! Memory is bounded by one batch and the list of runs, whatever the segment's size.
 
+pub(crate) mod accept;
 mod copy;
 mod finish;
 mod online;
@@ -31,16 +32,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use imprint_proto::batch::{BatchError, StampedBatch};
 
-use super::integrity::damage::{BadRange, Companion, DamageKind, is_lost};
-use super::places::Places;
-use super::scan::survey::{GoodRun, Order, Piece, SurveyError, survey};
+use super::integrity::damage::{BadRange, Companion, DamageKind};
+use super::scan::survey::{GoodRun, Order, Piece, survey};
 use super::segment::SegmentName;
 use super::{Journal, LogPos};
-use crate::disk::ClusterMark;
-use crate::disk::{Disk, DiskFile, OpenMode};
+use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, is_lost};
+use crate::journal::repair::accept::Acceptor;
 
 pub use finish::{MendError, Mended};
 
@@ -119,36 +118,37 @@ pub enum OfferError {
 
 /// What is to be mended: decided by whoever knows the log.
 #[derive(Clone)]
-pub(super) struct Plan {
+pub(crate) struct Plan {
     pub disk: Arc<dyn Disk>,
     pub cluster: ClusterMark,
     pub dir: Arc<Path>,
-    pub group: u64,
+
     /// The damaged segment, or a missing one whose name is known.
     pub name: Option<SegmentName>,
-    /// First offset.
-    pub base: u64,
+    /// The range to fill.
+    pub range: Acceptor,
     /// Whether the segment may begin below `base`: only for what is missing at the log's begin.
     pub may_begin_below: bool,
-    /// The index that the first batch may have at least; `None` if nothing tells it.
-    pub first_index: Option<u64>,
-    /// Offset that has to be reached.
-    pub end: u64,
-    pub ending: Ending,
-    pub places: Places,
     /// Valid batches of the old file are used.
     pub trusted: bool,
 }
 
 /// What comes behind the range that is mended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Ending {
+pub(crate) enum Ending {
     /// Another segment, which begins with this index.
     Segment { first_index: u64 },
     /// The end of the log: what follows on is kept, and the next opening judges what is behind that.
     Log,
     /// A cut that was begun: what is behind goes.
     Cut,
+}
+
+impl Ending {
+    pub fn before(next: SegmentName) -> Self {
+        let first_index = next.first_index;
+        Self::Segment { first_index }
+    }
 }
 
 /// A segment that is being written.
@@ -169,10 +169,7 @@ pub struct Mend {
     outputs: Vec<Output>,
     /// Files that are removed again unless they are put in place.
     made: Vec<PathBuf>,
-    offset: u64,
-    /// The index that the next batch may have at least.
-    next_index: Option<u64>,
-    stamp: u64,
+    range: Acceptor,
     fetched_batches: u64,
     fetched_bytes: u64,
     /// Byte of the old file behind the last one copied.
@@ -186,26 +183,24 @@ pub struct Mend {
 impl std::fmt::Debug for Mend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mend")
-            .field("group", &self.plan.group)
-            .field("base", &self.plan.base)
-            .field("end", &self.plan.end)
-            .field("at", &self.offset)
+            .field("group", &self.range.group)
+            .field("base", &self.range.base)
+            .field("end", &self.range.end)
+            .field("at", &self.range.offset)
             .finish_non_exhaustive()
     }
 }
 
 impl Mend {
     /// Looks at what is there and begins. Blocks; reads the whole segment.
-    pub(super) fn begin(plan: Plan, journal: Option<Arc<Journal>>) -> Result<Self, MendError> {
+    pub(crate) fn begin(plan: Plan, journal: Option<Arc<Journal>>) -> Result<Self, MendError> {
         let mut mend = Self {
             source: None,
             runs: VecDeque::new(),
             bad: Vec::new(),
             outputs: Vec::new(),
             made: Vec::new(),
-            offset: plan.base,
-            next_index: plan.first_index,
-            stamp: 0,
+            range: plan.range.clone(),
             fetched_batches: 0,
             fetched_bytes: 0,
             copied_to: 0,
@@ -238,7 +233,7 @@ impl Mend {
 
     /// First offset of what is mended.
     pub fn base_offset(&self) -> u64 {
-        self.plan.base
+        self.range.base
     }
 
     /// Finds the good runs of the old file.
@@ -253,20 +248,14 @@ impl Mend {
             Err(error) => return Err(error.into()),
         };
         file.drop_cached()?;
-        let sealed = matches!(self.plan.ending, Ending::Segment { .. });
+        let sealed = matches!(self.range.ending, Ending::Segment { .. });
         let order = Order {
             path: &path,
-            group: self.plan.group,
-            base_offset: name.base_offset,
-            end_offset: if sealed { self.plan.end } else { u64::MAX },
+            group: self.range.group,
+            offsets: name.base_offset..if sealed { self.range.end } else { u64::MAX },
             sealed,
         };
-        let surveyed = match survey(file.as_ref(), &order, &mut |_| true) {
-            Ok(surveyed) => surveyed,
-            Err(SurveyError::Io(error)) => return Err(error.into()),
-            Err(SurveyError::Stopped) => return Ok(()),
-        };
-        for piece in surveyed.pieces {
+        for piece in survey(file.as_ref(), &order)?.pieces {
             match piece {
                 Piece::Good(run) if self.plan.trusted => self.runs.push_back(run),
                 Piece::Good(_) => {}
@@ -274,37 +263,27 @@ impl Mend {
             }
         }
         if !self.plan.trusted {
-            self.bad = vec![BadRange {
+            self.bad = vec![BadRange::whole(
                 path,
-                segment_base: name.base_offset,
-                from_byte: 0,
-                to_byte: Some(surveyed.file_len),
-                from_offset: name.base_offset,
-                to_offset: self.plan.end,
-                kind: DamageKind::Foreign,
-                found: "old or foreign content".to_owned(),
-            }];
+                name.base_offset..self.range.end,
+                DamageKind::Foreign,
+                "old or foreign content",
+            )];
         }
         self.source = Some(file);
         Ok(())
     }
 
-    /// The place of the next batch, if it is known.
-    fn expected(&self) -> Option<Result<LogPos, String>> {
-        let next = self.next_index?;
-        Some(self.plan.places.of(next, self.offset))
-    }
-
     /// What is needed next; `None` when nothing is, and [`Mend::finish`] can be called.
     pub fn wanted(&self) -> Option<Wanted> {
-        if self.offset >= self.plan.end {
+        if self.range.offset >= self.range.end {
             return None;
         }
         let next_run = self.runs.front().map_or(u64::MAX, |run| run.from_offset);
         Some(Wanted {
-            from: self.expected().and_then(Result::ok),
-            offset: self.offset,
-            upto_offset: next_run.min(self.plan.end),
+            from: self.range.expected().and_then(Result::ok),
+            offset: self.range.offset,
+            upto_offset: next_run.min(self.range.end),
         })
     }
 
@@ -314,19 +293,21 @@ impl Mend {
             return Err(OfferError::NotWanted);
         }
         self.find_begin(&offered)?;
-        self.check_place(&offered)?;
-        self.check_segment(&offered)?;
+        let checked = self.range.check(&offered);
+        self.is_contradicted = self.copied_to > 0
+            && matches!(
+                checked,
+                Err(OfferError::Batch {
+                    source: BatchError::TimeBackwards { .. },
+                    ..
+                })
+            );
+        checked?;
         let RepairBatch {
             pos,
             segment_base,
             batch,
         } = offered;
-        let wrap = |source| OfferError::Batch { pos, source };
-        let batch = StampedBatch::verify(batch.to_contiguous(), self.plan.group).map_err(wrap)?;
-        let follows = batch.verify_chain(self.offset, self.stamp);
-        self.is_contradicted =
-            self.copied_to > 0 && matches!(follows, Err(BatchError::TimeBackwards { .. }));
-        follows.map_err(wrap)?;
         // While good runs follow in the same file no segment can end.
         let begins = segment_base == batch.base_offset() && self.runs.is_empty();
         if begins && self.outputs.last().is_some_and(|out| out.len > 0) {
@@ -343,72 +324,27 @@ impl Mend {
     fn find_begin(&mut self, offered: &RepairBatch) -> Result<(), OfferError> {
         let segment_base = offered.segment_base;
         let fresh = self.outputs.is_empty() && self.plan.may_begin_below;
-        if !fresh || segment_base > self.plan.base {
+        if !fresh || segment_base > self.range.base {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.offset, segment_base);
-        self.plan.base = segment_base;
+        let before = std::mem::replace(&mut self.range.offset, segment_base);
+        self.range.base = segment_base;
         if before > segment_base && offered.batch.base_offset() != segment_base {
             return Err(OfferError::BeginsEarlier { segment_base });
         }
         Ok(())
     }
 
-    fn check_place(&self, offered: &RepairBatch) -> Result<(), OfferError> {
-        let (found, offset) = (offered.pos, offered.batch.base_offset());
-        let wrong = |expected: String| OfferError::WrongPlace {
-            expected,
-            found,
-            offset,
-        };
-        if offset != self.offset {
-            return Err(wrong(format!("offset {}", self.offset)));
-        }
-        let places = &self.plan.places;
-        // Where nothing tells the index the offered one must at least not contradict anything that is known.
-        let expected = match self.expected() {
-            Some(expected) => expected,
-            None => places.of(found.index, offset),
-        };
-        let known_term = places.knows_term(found.index) || self.next_index.is_some();
-        match expected {
-            Ok(expected) if expected.index == found.index => {
-                if known_term && expected.term != found.term {
-                    return Err(wrong(format!("entry {expected}")));
-                }
-                Ok(())
-            }
-            Ok(expected) => Err(wrong(format!("entry {expected}"))),
-            Err(contradiction) => Err(wrong(contradiction)),
-        }
-    }
-
-    fn check_segment(&self, offered: &RepairBatch) -> Result<(), OfferError> {
-        let (from_offset, to_offset) = (offered.batch.base_offset(), offered.batch.next_offset());
-        let segment_base = offered.segment_base;
-        let too_long = self.plan.ending != Ending::Log && to_offset > self.plan.end;
-        if segment_base <= from_offset && !too_long {
-            return Ok(());
-        }
-        Err(OfferError::WrongSegment {
-            from_offset,
-            to_offset,
-            segment_base,
-            base: self.plan.base,
-            end: self.plan.end,
-        })
-    }
-
     fn begin_output(&mut self, pos: LogPos) -> io::Result<()> {
         let fresh = SegmentName {
-            base_offset: self.offset,
+            base_offset: self.range.offset,
             first_index: pos.index,
             term: pos.term,
         };
         let named = self
             .plan
             .name
-            .filter(|name| name.base_offset == self.offset);
+            .filter(|name| name.base_offset == self.range.offset);
         let name = named.unwrap_or(fresh);
         let path = Companion::Mend.path(&self.plan.dir.join(name.file_name()));
         // Whoever took the files may have taken the directory too.
@@ -429,29 +365,7 @@ impl Mend {
             out.file.write_all_at(&[header, blob], out.len)?;
             out.len += batch.len();
         }
-        self.offset = batch.next_offset();
-        self.stamp = batch.base_timestamp();
-        self.next_index = Some(pos.index + 1);
+        self.range.advance(pos, batch);
         Ok(())
     }
-}
-
-/// A batch read back from a file, fully checked.
-pub(super) fn read_batch(
-    file: &dyn DiskFile,
-    pos: u64,
-    group: u64,
-) -> io::Result<Result<StampedBatch, String>> {
-    let mut header = [0; imprint_proto::batch::HEADER_LEN];
-    if file.read_at(&mut header, pos)? < header.len() {
-        return Ok(Err("the file ends".to_owned()));
-    }
-    let len = match imprint_proto::batch::peek_length(&header) {
-        Ok(len) => usize::try_from(len).map_err(io::Error::other)?,
-        Err(error) => return Ok(Err(error.to_string())),
-    };
-    let mut bytes = vec![0; len];
-    let got = file.read_at(&mut bytes, pos)?;
-    bytes.truncate(got);
-    Ok(StampedBatch::verify(Bytes::from(bytes), group).map_err(|error| error.to_string()))
 }

@@ -3,15 +3,15 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::disk::OpenMode;
+use crate::disk::{OpenMode, Window};
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::DamageKind;
 use crate::journal::lookup::{Located, corrupt, header_at};
 use crate::journal::places::{Places, index_of};
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::read::{Budget, Run};
+use crate::journal::repair::accept::Acceptor;
 use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch};
-use crate::journal::scan::walk::Window;
 use crate::journal::segment::{Seek, Segment, SegmentName};
 use crate::journal::{Inner, Journal, LogPos, StoredEntry};
 
@@ -74,19 +74,18 @@ impl Journal {
                 disk: Arc::clone(&self.io.disk),
                 cluster: self.io.cluster(),
                 dir: Arc::clone(&self.dir),
-                group: self.group,
                 name: Some(name),
-                base: base_offset,
                 may_begin_below: false,
-                first_index: Some(name.first_index),
-                end: next.base_offset,
-                ending: Ending::Segment {
-                    first_index: next.first_index,
-                },
-                places: Places {
-                    controls: shape.controls.clone(),
-                    terms: shape.terms.clone(),
-                },
+                range: Acceptor::new(
+                    self.group,
+                    base_offset..next.base_offset,
+                    Some(name.first_index),
+                    Ending::before(next),
+                    Places {
+                        controls: shape.controls.clone(),
+                        terms: shape.terms.clone(),
+                    },
+                ),
                 trusted: marks.iter().all(|range| range.kind != DamageKind::Foreign),
             }
         };

@@ -11,8 +11,7 @@ use std::io;
 
 use super::finish::nonzero_end;
 use super::{Ending, Mend, MendError, Output};
-use crate::disk::in_parts;
-use crate::journal::integrity::damage::is_lost;
+use crate::disk::{in_parts, is_lost};
 
 impl Mend {
     /// Keeps what was fetched though more is wanted. Says whether there was anything to keep; always of a log that is closed. Blocks.
@@ -29,7 +28,7 @@ impl Mend {
     /// Whether the old file's end stays.
     pub(super) fn keeps_rest(&self) -> bool {
         let is_old = self.plan.name.is_some() && self.source.is_some() && self.plan.trusted;
-        let is_written = self.plan.ending == Ending::Log && self.journal.is_none();
+        let is_written = self.range.ending == Ending::Log && self.journal.is_none();
         is_old && is_written && self.outputs.len() <= 1
     }
 

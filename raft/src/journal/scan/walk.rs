@@ -1,59 +1,17 @@
-//! Walking over the batches of a segment file, by headers or with the full check.
-//!
-//! A walk begins at a batch whose place is known and goes on until the bytes end, a limit is reached or something is wrong.
-//! What is wrong is reported, never judged: recovery and readers do that, each by its own rules.
+//! The valid prefix of a segment: where it ends, its sparse index, and what comes after it.
 
 use std::io;
 
 use bytes::Bytes;
-use imprint_proto::batch::{BatchError, BatchHeader, HEADER_LEN, StampedBatch, whole_frames};
+use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch, whole_frames};
+use xxhash_rust::xxh3::Xxh3;
 
-use crate::disk::DiskFile;
-use crate::journal::segment::{Spot, index_push};
-
-/// Bytes read at a time.
-const WINDOW: usize = 256 << 10;
-
-/// A file seen through a buffer that moves forward.
-#[derive(Debug)]
-pub struct Window<'a> {
-    file: &'a dyn DiskFile,
-    buf: Vec<u8>,
-    at: u64,
-}
-
-impl<'a> Window<'a> {
-    /// Nothing is read yet.
-    pub fn new(file: &'a dyn DiskFile) -> Self {
-        Self {
-            file,
-            buf: Vec::new(),
-            at: 0,
-        }
-    }
-
-    /// The bytes at `pos`: `len` of them, or as many as the file has.
-    pub fn get(&mut self, pos: u64, len: usize, read_ahead: usize) -> io::Result<&[u8]> {
-        let inside = pos.checked_sub(self.at);
-        let inside = inside.and_then(|skip| usize::try_from(skip).ok());
-        let inside = inside.filter(|skip| *skip <= self.buf.len());
-        if let Some(skip) = inside
-            && self.buf.len() - skip >= len
-        {
-            return Ok(&self.buf[skip..skip + len]);
-        }
-        // What is there of it already is not read again.
-        self.buf.drain(..inside.unwrap_or(self.buf.len()));
-        self.at = pos;
-        let kept = self.buf.len();
-        self.buf.resize(len.max(read_ahead).max(kept), 0);
-        let read = self.file.read_at(&mut self.buf[kept..], pos + kept as u64);
-        self.buf
-            .truncate(kept + read.as_ref().map_or(0, |read| *read));
-        read?;
-        Ok(&self.buf[..self.buf.len().min(len)])
-    }
-}
+use crate::disk::{DiskFile, Window};
+use crate::journal::integrity::damage::{BadRange, DamageKind};
+use crate::journal::places::index_of;
+use crate::journal::scan::reader::SegmentReader;
+use crate::journal::segment::{Segment, SegmentName, Spot, index_push};
+use crate::statelog::{GroupState, Marks};
 
 /// How closely a walk looks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,15 +20,6 @@ pub enum Check {
     Headers,
     /// Everything, for what may be torn or rotten.
     Full,
-}
-
-/// Something that is not a batch in its place.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Bad {
-    /// Where.
-    pub pos: u64,
-    /// What.
-    pub found: String,
 }
 
 /// What a walk over a whole segment found.
@@ -87,79 +36,135 @@ pub struct Walked {
     /// Stamp of the first.
     pub first_stamp: Option<u64>,
     /// What comes next, unless it is zeros to the end.
-    pub bad: Option<Bad>,
+    pub bad: Option<String>,
     /// Whether that was written in full and changed afterwards; see [`is_rotten`]. Only a full check looks.
     pub rotten: bool,
     /// Whether one of them names its producer. Only a full check looks.
     pub names_producer: bool,
+    /// Whether another batch stands where the last synced one should be. Only [`walk_log`] looks.
+    pub foreign: bool,
+    /// How many valid batches there are.
+    pub batches: u64,
+    /// XXH3-64 of them. Only a full check computes it.
+    pub xxh3: u64,
+    /// The file's length.
+    pub file_len: u64,
 }
 
 impl Walked {
-    /// What has to be there at least, given what is known otherwise: also a batch that was there.
-    pub fn must_reach(&self, must_have: u64) -> u64 {
-        match self.rotten {
-            true => must_have.max(self.next_offset.saturating_add(1)),
-            false => must_have,
+    /// The range from the end of the valid prefix to `to_offset`.
+    pub fn bad_range(&self, segment: &Segment, to_offset: u64) -> BadRange {
+        let (kind, found) = match &self.bad {
+            Some(found) => (DamageKind::Bytes, found.clone()),
+            None => (DamageKind::Missing, "the batches end".to_owned()),
+        };
+        BadRange {
+            from_byte: self.end,
+            from_offset: self.next_offset,
+            ..BadRange::whole(
+                segment.path(),
+                segment.name.base_offset..to_offset,
+                kind,
+                found,
+            )
         }
     }
 }
 
-/// A problem with the bytes rather than with reading them.
-enum Stop {
-    End,
-    Bad(String),
-}
-
-impl From<BatchError> for Stop {
-    fn from(error: BatchError) -> Self {
-        Self::Bad(error.to_string())
-    }
-}
-
-/// Walks a segment from its first batch to the end of the file. `index_of` gives the index of the next data batch, from the
-/// first one that it may have and its offset, or says what contradicts it.
+/// Walks a segment up to the first invalid batch. `index_of` is given the lowest index that a batch may have and its header, and
+/// returns its index or what contradicts it.
 pub fn walk_segment(
     file: &dyn DiskFile,
     group: u64,
-    first: (u64, u64),
+    name: SegmentName,
     check: Check,
-    index_of: &dyn Fn(u64, u64) -> Result<u64, String>,
+    mut index_of: impl FnMut(u64, &BatchHeader) -> Result<u64, String>,
 ) -> io::Result<Walked> {
-    let file_len = file.len()?;
-    let mut window = Window::new(file);
-    let (mut next_index, next_offset) = first;
+    let mut reader = SegmentReader::new(file, Some(name), Some(group))?;
+    let (mut hash, file_len) = (Xxh3::new(), reader.file_len());
     let mut walked = Walked {
-        next_offset,
+        next_offset: name.base_offset,
+        file_len,
         ..Walked::default()
     };
-    loop {
-        match step(&mut window, group, file_len, &mut walked, check)? {
-            Ok(header) => {
-                let index = match index_of(next_index, header.base_offset) {
-                    Ok(index) => index,
-                    Err(found) => {
-                        walked.bad = Some(Bad {
-                            pos: walked.end,
-                            found,
-                        });
-                        return Ok(walked);
-                    }
-                };
-                next_index = index + 1;
-                push(&mut walked, index, &header);
+    walked.bad = loop {
+        let next = match check {
+            Check::Headers => reader.next_header()?,
+            Check::Full => reader.next_batch()?.map(|batch| {
+                walked.names_producer |= batch.producer().is_some();
+                hash.update(batch.parts().0);
+                hash.update(batch.parts().1);
+                *batch.header()
+            }),
+        };
+        let header = match next {
+            Ok(header) => header,
+            Err(_) if reader.window.is_zero(walked.end, file_len)? => break None,
+            Err(found) => {
+                walked.rotten = check == Check::Full
+                    && is_rotten(&mut reader.window, group, file_len, &walked)?;
+                break Some(found);
             }
-            Err(Stop::End) => return Ok(walked),
-            Err(Stop::Bad(found)) => {
-                walked.rotten =
-                    check == Check::Full && is_rotten(&mut window, group, file_len, &walked)?;
-                walked.bad = Some(Bad {
-                    pos: walked.end,
-                    found,
-                });
-                return Ok(walked);
-            }
+        };
+        let from = walked.last.map_or(name.first_index, |last| last.index + 1);
+        match index_of(from, &header) {
+            Ok(index) => push(&mut walked, index, &header),
+            Err(found) => break Some(found),
         }
-    }
+    };
+    walked.xxh3 = hash.digest();
+    Ok(walked)
+}
+
+/// Walks a segment and compares it with the state log: its control entries, and its hash of the last synced batch. The active
+/// segment has no digest, so only that hash distinguishes it from an older copy or another log's segment.
+pub fn walk_log(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    kept: &GroupState,
+    check: Check,
+) -> io::Result<Walked> {
+    let (synced, mut foreign) = (kept.marks.synced_offset, false);
+    let walked = walk_segment(file, group, name, check, |from, header| {
+        if header.base_offset < synced && header.next_offset() >= Some(synced) {
+            let found = hash_of_header(&header.encode());
+            foreign = kept.marks.last_header.is_some_and(|hash| hash != found);
+        }
+        index_of(&kept.controls, from, header.base_offset)
+    })?;
+    Ok(Walked { foreign, ..walked })
+}
+
+/// Walks the headers of the batches that begin below `offset`: finds the byte and the index at which to truncate.
+pub fn walk_below(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    kept: &GroupState,
+    offset: u64,
+) -> io::Result<Walked> {
+    walk_segment(file, group, name, Check::Headers, |from, header| {
+        if header.base_offset >= offset {
+            return Err("after the truncation point".to_owned());
+        }
+        index_of(&kept.controls, from, header.base_offset)
+    })
+}
+
+/// [`Walked::foreign`], whatever the control entries say.
+pub fn is_foreign(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    marks: Marks,
+) -> io::Result<bool> {
+    let kept = GroupState {
+        marks,
+        ..GroupState::default()
+    };
+    // In full: a batch whose header was changed is corrupt, not foreign.
+    Ok(marks.last_header.is_some() && walk_log(file, group, name, &kept, Check::Full)?.foreign)
 }
 
 fn push(walked: &mut Walked, index: u64, header: &BatchHeader) {
@@ -174,47 +179,7 @@ fn push(walked: &mut Walked, index: u64, header: &BatchHeader) {
     walked.end += header.batch_length;
     walked.next_offset = header.next_offset().unwrap_or(u64::MAX);
     walked.last = Some(spot);
-}
-
-fn step(
-    window: &mut Window<'_>,
-    group: u64,
-    file_len: u64,
-    walked: &mut Walked,
-    check: Check,
-) -> io::Result<Result<BatchHeader, Stop>> {
-    let pos = walked.end;
-    let ahead = WINDOW.min(usize::try_from(file_len.saturating_sub(pos)).unwrap_or(WINDOW));
-    let front = window.get(pos, HEADER_LEN, ahead)?;
-    if front.iter().all(|byte| *byte == 0) {
-        let behind = last_nonzero(window, pos, file_len)?;
-        return Ok(Err(behind.map_or(Stop::End, |end| {
-            Stop::Bad(format!("zeros, then other bytes up to {end}"))
-        })));
-    }
-    let header = match BatchHeader::decode_checked(front) {
-        Ok(header) => header,
-        Err(error) => return Ok(Err(error.into())),
-    };
-    if header.batch_length > file_len - pos {
-        return Ok(Err(Stop::Bad(format!(
-            "a batch of {} bytes, the file ends before",
-            header.batch_length
-        ))));
-    }
-    let last_stamp = walked.last.map_or(0, |spot| spot.stamp);
-    if let Err(error) = header.verify_chain(walked.next_offset, last_stamp) {
-        return Ok(Err(error.into()));
-    }
-    if check == Check::Full {
-        let len = usize::try_from(header.batch_length).map_err(io::Error::other)?;
-        let bytes = Bytes::copy_from_slice(window.get(pos, len, ahead.max(len))?);
-        match StampedBatch::verify(bytes, group) {
-            Ok(batch) => walked.names_producer |= batch.producer().is_some(),
-            Err(error) => return Ok(Err(error.into())),
-        }
-    }
-    Ok(Ok(header))
+    walked.batches += 1;
 }
 
 /// What the state log keeps of the last synced batch: XXH3-64 over its header, which holds the checksums of all the rest.
@@ -230,21 +195,6 @@ const HEADER_FIELDS: u64 = 52;
 
 /// So many zeros at its end show an unfinished batch wherever they begin: not every file system keeps to sectors.
 const ZEROS_AT_END: usize = 16;
-
-/// As [`Walked::rotten`], where a walk over the good batches of the segment that is written ended at byte `end`.
-pub fn ends_rotten(
-    file: &dyn DiskFile,
-    group: u64,
-    end: u64,
-    next_offset: u64,
-) -> io::Result<bool> {
-    let walked = Walked {
-        end,
-        next_offset,
-        ..Walked::default()
-    };
-    is_rotten(&mut Window::new(file), group, file.len()?, &walked)
-}
 
 /// Whether what stands behind the good batches is one that was written in full and changed later. Then it may have been
 /// acknowledged, other than a write that was never finished.
@@ -297,24 +247,4 @@ fn holds_something_everywhere(bytes: &[u8], pos: u64) -> bool {
     let (first, others) = bytes.split_at(first.min(bytes.len()));
     let mut sectors = std::iter::once(first).chain(others.chunks(SECTOR as usize));
     sectors.all(|sector| sector.iter().any(|byte| *byte != 0))
-}
-
-/// End of the last byte at or behind `pos` that is not zero.
-pub fn last_nonzero(window: &mut Window<'_>, pos: u64, file_len: u64) -> io::Result<Option<u64>> {
-    let mut at = pos;
-    let mut last = None;
-    while at < file_len {
-        let bytes = window.get(
-            at,
-            WINDOW.min(usize::try_from(file_len - at).unwrap_or(WINDOW)),
-            WINDOW,
-        )?;
-        if bytes.is_empty() {
-            break;
-        }
-        let behind = bytes.iter().rposition(|byte| *byte != 0);
-        last = behind.map_or(last, |n| Some(at + n as u64 + 1));
-        at += bytes.len() as u64;
-    }
-    Ok(last)
 }

@@ -3,9 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::group::Known;
-use super::{Checker, Failed, Fix, Item, Verdict};
-use crate::disk::ClusterMark;
-use crate::journal::{Belongs, Files, SegmentName, follow, misnamed};
+use super::{Checker, Failed, Fix, Verdict};
+use crate::journal::{Belongs, SegmentName, follow, misnamed};
 
 impl Checker<'_> {
     /// Those of the names that are files.
@@ -16,7 +15,7 @@ impl Checker<'_> {
     ) -> Result<Vec<SegmentName>, Failed> {
         let mut files = Vec::with_capacity(names.len());
         for name in names {
-            let path = known.dir.join(name.file_name());
+            let path = known.log.dir.join(name.file_name());
             match self.disk.is_file(&path).map_err(|e| (path, e))? {
                 true => files.push(*name),
                 false => self.misplaced(known, name, "it has a segment's name and is no file"),
@@ -42,24 +41,24 @@ impl Checker<'_> {
                 }
             }
         }
-        let files = self.group_files(known);
+
         let odd = misnamed(
-            &files,
+            &known.log,
             &left,
             digests,
-            known.by_state.then_some(known.kept),
-            known.kept.clean,
+            known.by_state.then_some(known.log.kept),
+            known.log.kept.clean,
         );
-        for name in odd.map_err(|e| (known.dir.to_owned(), e))? {
+        for name in odd.map_err(|e| (known.log.dir.to_owned(), e))? {
             let found = "its name can't be right among the others: a copy, or renamed";
             self.misplaced(known, &name, found);
             left.retain(|other| *other != name);
         }
         while let Some(pair) = left.windows(2).find(|pair| !follow(pair)) {
             let [before, after] = [pair[0], pair[1]];
-            let path = known.dir.join(after.file_name());
+            let path = known.log.dir.join(after.file_name());
             let found = format!("its name does not follow {}", before.file_name());
-            let item = Item::new("segment", Some(known.group), &path, Verdict::Damaged, found);
+            let item = known.item("segment", &path, Verdict::Damaged, found);
             self.push(
                 item.todo("find out which of the two belongs here, and move the other one away"),
             );
@@ -70,23 +69,14 @@ impl Checker<'_> {
 
     /// Whether a segment holds what belongs elsewhere, and no digest says that one of its name belongs here.
     fn is_elsewhere(&self, known: &Known<'_>, name: &SegmentName) -> Result<bool, Failed> {
-        let belongs = self.group_files(known).belongs_to(*name);
-        let belongs = belongs.map_err(|e| (known.dir.join(name.file_name()), e))?;
-        Ok(belongs != Belongs::Here && self.digest_of(known, name)?.is_none())
-    }
-
-    fn group_files<'b>(&'b self, known: &Known<'b>) -> Files<'b> {
-        Files {
-            disk: self.disk,
-            dir: known.dir,
-            group: known.group,
-            cluster: ClusterMark::default(),
-        }
+        let belongs = known.log.belongs_to(*name);
+        let belongs = belongs.map_err(|e| (known.log.dir.join(name.file_name()), e))?;
+        Ok(belongs != Belongs::Here && !matches!(known.log.digest_of(*name), Ok(Some(_))))
     }
 
     fn misplaced(&mut self, known: &Known<'_>, name: &SegmentName, found: &str) {
-        let path = known.dir.join(name.file_name());
-        let item = Item::new("segment", Some(known.group), &path, Verdict::Mends, found);
+        let path = known.log.dir.join(name.file_name());
+        let item = known.item("segment", &path, Verdict::Mends, found);
         let todo = "nothing: the next start moves it to quarantine; so does a repair";
         self.push(item.todo(todo).fix(Fix::SetAside(path)));
     }

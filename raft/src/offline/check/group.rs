@@ -1,18 +1,13 @@
 //! One group: its segments in order, held against each other and against what the state log says of the group.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::super::segment::Damage;
-use super::look::{Look, Order, glance, look};
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
-use crate::disk::OpenMode;
-use crate::journal::integrity::damage::Companion;
-use crate::journal::places::index_of;
-use crate::journal::scan::synced::ends_as_synced;
-use crate::journal::scan::walk::{Check, ends_rotten};
+use crate::journal::integrity::damage::{BadRange, Companion, DamageBook};
+use crate::journal::recovery::Opening;
+use crate::journal::scan::walk::Check;
 use crate::journal::{SegmentName, producers};
-use crate::offline::fields::{Field, Fields};
+use crate::offline::fields::{Field, Fields, in_words};
 use crate::offline::small;
 use crate::statelog::{GroupState, NodeState};
 
@@ -25,21 +20,46 @@ const AT_START: &str = "nothing: the next start does it; so does a repair";
 
 /// A group's directory sorted by what is in it.
 #[derive(Default)]
-struct Names {
-    segments: Vec<SegmentName>,
-    beside: Vec<(SegmentName, Companion, String)>,
+pub(super) struct Names {
+    pub segments: Vec<SegmentName>,
+    pub beside: Vec<(SegmentName, Companion, String)>,
     snapshots: Vec<String>,
     producers: bool,
     other: Vec<String>,
 }
 
-/// What is known of a group before its segments are read.
+/// What is known of a Raft group before its segments are read.
 pub(super) struct Known<'a> {
-    pub group: u64,
-    pub dir: &'a Path,
-    pub kept: &'a GroupState,
-    /// Whether `kept` comes from a state log.
+    pub log: Opening<'a>,
+    /// Whether there is a state log to compare with.
     pub by_state: bool,
+}
+
+impl Known<'_> {
+    pub fn item(
+        &self,
+        area: &'static str,
+        path: &Path,
+        verdict: Verdict,
+        found: impl Into<String>,
+    ) -> Item {
+        Item::new(area, Some(self.log.group), path, verdict, found)
+    }
+
+    /// Damage in a segment.
+    pub fn damaged(&self, segment: SegmentName, range: &BadRange) -> Item {
+        let group = self.log.group;
+        let item = self.item("segment", &range.path, Verdict::Damaged, &range.found);
+        item.at(Range::of(range))
+            .todo(FETCH)
+            .fix(Fix::Fill { group, segment })
+    }
+
+    /// Something that recovery resolves.
+    pub fn at_start(&self, area: &'static str, path: &Path, found: impl Into<String>) -> Item {
+        let item = self.item(area, path, Verdict::Mends, found);
+        item.todo(AT_START).fix(Fix::Recover(self.log.group))
+    }
 }
 
 impl Checker<'_> {
@@ -74,11 +94,21 @@ impl Checker<'_> {
             self.push(item.todo(todo).fix(Fix::SetAside(dir.to_owned())));
             return Ok(());
         }
-        let nothing = GroupState::default();
+        let (nothing, marks) = (GroupState::default(), DamageBook::default());
+        let check = if self.options.quick {
+            Check::Headers
+        } else {
+            Check::Full
+        };
         let known = Known {
-            group,
-            dir,
-            kept: kept.unwrap_or(&nothing),
+            log: Opening::offline(
+                self.disk,
+                dir,
+                group,
+                kept.unwrap_or(&nothing),
+                &marks,
+                check,
+            ),
             by_state: kept.is_some(),
         };
         let first = self.items.len();
@@ -119,309 +149,12 @@ impl Checker<'_> {
         Ok(names)
     }
 
-    /// Looks at each segment; returns the offset after the last good batch.
-    fn segments(&mut self, known: &Known<'_>, names: &Names) -> Result<u64, Failed> {
-        let Known { dir, kept, .. } = *known;
-        let files = self.files(known, &names.segments)?;
-        let digests = names.beside.iter();
-        let digests = digests.filter(|(_, kind, _)| matches!(kind, Companion::Digest));
-        let segments = self.in_place(known, &files, &digests.map(|(of, ..)| *of).collect())?;
-        let first = segments.first().map(|name| name.base_offset);
-        let begin = first.unwrap_or(kept.empty_end);
-        if known.by_state && first.is_some_and(|first| first > kept.start_offset) {
-            self.push(lost(known, dir, kept.start_offset, begin));
-        }
-        let mut end = begin;
-        for (n, name) in segments.iter().enumerate() {
-            let next = segments.get(n + 1);
-            let trimmed =
-                next.filter(|next| known.by_state && next.base_offset <= known.kept.start_offset);
-            if let Some(next) = trimmed {
-                let path = dir.join(name.file_name());
-                let found = "trimmed: it goes once no replica needs it any more, whatever it holds";
-                self.push(Item::new(
-                    "segment",
-                    Some(known.group),
-                    &path,
-                    Verdict::Note,
-                    found,
-                ));
-                end = next.base_offset;
-                continue;
-            }
-            end = self.segment(known, name, next)?;
-            let beside = names.beside.iter().filter(|(of, _, _)| of == name);
-            for (_, kind, file) in beside {
-                if matches!(kind, Companion::Mend | Companion::Unfinished) {
-                    self.unfinished(Some(known.group), &dir.join(file));
-                }
-            }
-        }
-        self.orphans(known, &files, &names.beside)?;
-        let has_damage = self
-            .items
-            .iter()
-            .any(|item| item.group == Some(known.group) && item.verdict == Verdict::Damaged);
-        if segments.is_empty() && end < kept.must_have() && !has_damage {
-            self.push(lost(known, dir, end, kept.must_have()));
-        }
-        Ok(end)
-    }
-
-    /// One segment and what lies beside it; returns the offset after it.
-    fn segment(
-        &mut self,
-        known: &Known<'_>,
-        name: &SegmentName,
-        next: Option<&SegmentName>,
-    ) -> Result<u64, Failed> {
-        let path = known.dir.join(name.file_name());
-        let no_controls = BTreeMap::new();
-        let order = Order {
-            group: known.group,
-            name: *name,
-            end_offset: next.map(|next| next.base_offset),
-            controls: if known.by_state {
-                &known.kept.controls
-            } else {
-                &no_controls
-            },
-        };
-        let opened = self.disk.open(&path, OpenMode::Read);
-        let looked = opened.and_then(|file| match self.options.quick {
-            true => glance(file.as_ref(), &order),
-            false => look(file.as_ref(), &order, self.options.progress),
-        });
-        let looked = match looked {
-            Ok(looked) => looked,
-            Err(error) => {
-                let found = format!("can't be read: {error}");
-                let item = Item::new("segment", Some(known.group), &path, Verdict::Damaged, found);
-                self.push(item.todo(FETCH));
-                return Ok(next.map_or(name.base_offset, |next| next.base_offset));
-            }
-        };
-        let count = self.items.len();
-        match next {
-            Some(next) => self.sealed(known, &path, name, next, &looked),
-            None if self.is_stranger(known, &path, name, &looked)? => {}
-            None => self.active(known, &path, name, &looked),
-        }
-        self.beside(known, &path, name, next, &looked)?;
-        if self.items.len() == count {
-            let zeros = match looked.zeros {
-                0 => String::new(),
-                zeros => format!(", {zeros} zeros ahead"),
-            };
-            let found = format!(
-                "offsets {}..{}, {} batches, {} bytes{zeros}",
-                name.base_offset, looked.next_offset, looked.batches, looked.end_byte
-            );
-            self.push(Item::new(
-                "segment",
-                Some(known.group),
-                &path,
-                Verdict::Ok,
-                found,
-            ));
-        }
-        Ok(next.map_or(looked.next_offset, |next| next.base_offset))
-    }
-
-    fn damaged(
-        &mut self,
-        known: &Known<'_>,
-        path: &Path,
-        name: &SegmentName,
-        damage: &Damage,
-        to: Option<u64>,
-    ) {
-        let range = Range {
-            from_byte: damage.from_byte,
-            to_byte: Some(damage.to_byte),
-            from_offset: damage.from_offset,
-            to_offset: damage.to_offset.or(to),
-        };
-        let fix = Fix::Fill {
-            group: known.group,
-            segment: *name,
-        };
-        let item = Item::new(
-            "segment",
-            Some(known.group),
-            path,
-            Verdict::Damaged,
-            damage.found.clone(),
-        );
-        self.push(item.at(range).todo(FETCH).fix(fix));
-    }
-
-    /// A segment that another one follows: all of it was synced.
-    fn sealed(
-        &mut self,
-        known: &Known<'_>,
-        path: &Path,
-        name: &SegmentName,
-        next: &SegmentName,
-        looked: &Look,
-    ) {
-        for damage in &looked.damage {
-            self.damaged(known, path, name, damage, Some(next.base_offset));
-        }
-        let last = looked.damage.last();
-        if last.is_some_and(|last| last.to_byte > looked.end_byte) {
-            return;
-        }
-        if looked.next_offset < next.base_offset && looked.zeros == 0 {
-            // The file ends at the end of a batch, as a whole segment does.
-            self.push(lost(known, known.dir, looked.next_offset, next.base_offset));
-            return;
-        }
-        if last.is_some() {
-            return;
-        }
-        if looked.next_offset != next.base_offset || looked.zeros > 0 {
-            let found = match looked.zeros {
-                0 => format!(
-                    "ends at offset {}, the next segment begins at {}",
-                    looked.next_offset, next.base_offset
-                ),
-                zeros => format!("zeros in place of batches: {zeros} bytes"),
-            };
-            let missing = Damage {
-                from_byte: looked.end_byte,
-                to_byte: looked.file_len,
-                from_offset: Some(looked.next_offset),
-                to_offset: None,
-                stamp_before: 0,
-                found,
-                header: None,
-            };
-            self.damaged(known, path, name, &missing, Some(next.base_offset));
-            return;
-        }
-        if let Some(found) = index_problem(known, next, looked) {
-            let path = known.dir.join(next.file_name());
-            let item = Item::new("segment", Some(known.group), &path, Verdict::Damaged, found);
-            self.push(item.todo(
-                "its name and the state log contradict each other: one of them is of another time",
-            ));
-        }
-    }
-
-    /// The last segment has no digest yet, but the state log knows the batch that was synced last.
-    fn is_stranger(
-        &mut self,
-        known: &Known<'_>,
-        path: &Path,
-        name: &SegmentName,
-        looked: &Look,
-    ) -> Result<bool, Failed> {
-        let marks = &known.kept.marks;
-        if self.options.quick || !looked.damage.is_empty() {
-            return Ok(false);
-        }
-        let file = self.disk.open(path, OpenMode::Read);
-        let is_own = file.and_then(|file| {
-            ends_as_synced(file.as_ref(), known.group, *name, marks, Check::Headers)
-        });
-        if is_own.map_err(|e| (path.to_owned(), e))? {
-            return Ok(false);
-        }
-        let whole = Damage {
-            from_byte: 0,
-            to_byte: looked.file_len,
-            from_offset: Some(name.base_offset),
-            to_offset: None,
-            stamp_before: 0,
-            found: "does not hold the batch that was synced last: an older copy, or another log's"
-                .to_owned(),
-            header: None,
-        };
-        self.damaged(known, path, name, &whole, Some(known.kept.must_have()));
-        Ok(true)
-    }
-
-    /// The last segment: what lies above the synced mark may be torn.
-    fn active(&mut self, known: &Known<'_>, path: &Path, name: &SegmentName, looked: &Look) {
-        let must_have = known.kept.must_have();
-        let good_to = looked.damage.first().map_or(looked.next_offset, |damage| {
-            damage.from_offset.unwrap_or(name.base_offset)
-        });
-        if good_to < must_have {
-            let short = Damage {
-                from_byte: looked.end_byte,
-                to_byte: looked.file_len,
-                from_offset: Some(good_to),
-                to_offset: None,
-                stamp_before: 0,
-                found: format!("ends at offset {good_to}, {must_have} were synced"),
-                header: None,
-            };
-            let all = match looked.damage.as_slice() {
-                [] => vec![short],
-                some => some.to_vec(),
-            };
-            for damage in &all {
-                self.damaged(known, path, name, damage, Some(must_have));
-            }
-            return;
-        }
-        let Some(damage) = looked.damage.first() else {
-            if looked.batches == 0 {
-                let found = "holds nothing: it is removed";
-                self.at_start(known, path, found, None);
-            }
-            return;
-        };
-        if self.ends_rotten(known, path, damage.from_byte, good_to) {
-            // It may have been acknowledged.
-            return self.damaged(known, path, name, damage, Some(good_to.saturating_add(1)));
-        }
-        let end = looked.file_len - looked.zeros;
-        let range = Range {
-            from_byte: damage.from_byte,
-            to_byte: Some(end),
-            from_offset: damage.from_offset,
-            to_offset: None,
-        };
-        let found = format!(
-            "torn: {} bytes behind offset {good_to} go to quarantine: {}",
-            end - damage.from_byte,
-            damage.found
-        );
-        if known.by_state {
-            self.at_start(known, path, found, Some(range));
-        } else {
-            let item = Item::new("segment", Some(known.group), path, Verdict::Note, found);
-            self.push(item.at(range));
-        }
-    }
-
-    fn ends_rotten(&self, known: &Known<'_>, path: &Path, end: u64, next_offset: u64) -> bool {
-        let file = self.disk.open(path, OpenMode::Read);
-        let rotten = file.and_then(|file| ends_rotten(&*file, known.group, end, next_offset));
-        rotten.unwrap_or(false)
-    }
-
-    fn at_start(
-        &mut self,
-        known: &Known<'_>,
-        path: &Path,
-        found: impl Into<String>,
-        range: Option<Range>,
-    ) {
-        let mut item = Item::new("segment", Some(known.group), path, Verdict::Mends, found)
-            .todo(AT_START)
-            .fix(Fix::Recover(known.group));
-        item.range = range;
-        self.push(item);
-    }
-
     fn begun_cut(&mut self, known: &Known<'_>) {
-        let Some(cut) = known.kept.cut else { return };
+        let Some(cut) = known.log.kept.cut else {
+            return;
+        };
         // What lies behind the cut is not the log's any more, so nothing of it counts as damage.
-        let own = |item: &Item| item.group == Some(known.group);
+        let own = |item: &Item| item.group == Some(known.log.group);
         let behind = |item: &Item| {
             let from = item.range.and_then(|range| range.from_offset);
             cut.whole || from.is_some_and(|from| from >= cut.offset)
@@ -429,76 +162,57 @@ impl Checker<'_> {
         self.items
             .retain(|item| !(own(item) && item.verdict >= Verdict::Mends && behind(item)));
         let found = format!("a cut at offset {} was begun and not finished", cut.offset);
-        let item = Item::new("group", Some(known.group), known.dir, Verdict::Mends, found);
-        self.push(item.todo(AT_START).fix(Fix::Recover(known.group)));
+        self.push(known.at_start("group", known.log.dir, found));
     }
 
     /// The log is purged up to the older of two snapshots only, so one that is bad costs nothing as long as the other is good,
     /// or as long as there never were two.
     fn snapshots(&mut self, known: &Known<'_>, names: &[String]) {
         let read = names.iter().map(|name| {
-            let path = known.dir.join(name);
-            let bytes = small::read_small(self.disk, &path).map_err(|e| e.to_string());
-            let fields = bytes.and_then(|b| small::snapshot(b).map_err(|e| e.to_string()));
-            let fields = fields.and_then(|fields| of_group(known.group, fields));
+            let path = known.log.dir.join(name);
+            let fields = self.decode(&path, small::snapshot);
+            let fields = fields.and_then(|fields| of_group(known.log.group, fields));
             (path, fields)
         });
         let read: Vec<_> = read.collect();
         let is_needed = read.len() == SNAPSHOTS.len()
             && read.iter().all(|(_, fields)| fields.is_err())
-            && known.kept.purged.is_some();
+            && known.log.kept.purged.is_some();
         for (path, fields) in read {
             let item = match fields {
-                Ok(fields) => {
-                    let words: Vec<String> = fields
-                        .iter()
-                        .map(|(name, field)| format!("{name} {field}"))
-                        .collect();
-                    let found = words.join(", ");
-                    Item::new("snapshot", Some(known.group), &path, Verdict::Ok, found)
-                }
-                Err(found) if is_needed => {
-                    Item::new("snapshot", Some(known.group), &path, Verdict::Damaged, found)
+                Ok(fields) => known.item("snapshot", &path, Verdict::Ok, in_words(&fields)),
+Err(found) if is_needed => {
+                    known.item("snapshot", &path, Verdict::Damaged, found)
                         .todo("restore one of the two from a copy; another replica sends one to a running node")
                 }
-                Err(found) => Item::new("snapshot", Some(known.group), &path, Verdict::Mends, found)
+                Err(found) => known.item("snapshot", &path, Verdict::Mends, found)
                     .todo("nothing: the log or the other snapshot has it all, and a good one takes its place"),
             };
             self.push(item);
         }
     }
-}
 
-impl Checker<'_> {
     /// The table of producers: whatever is wrong with it, the log has it all.
     fn producers(&mut self, known: &Known<'_>, is_there: bool) {
-        let path = known.dir.join(producers::FILE_NAME);
-        let item = |verdict, found: String| {
-            Item::new("producers", Some(known.group), &path, verdict, found)
-        };
+        let path = known.log.dir.join(producers::FILE_NAME);
+        let item = |verdict, found: String| known.item("producers", &path, verdict, found);
         let todo = "nothing: the next start makes it again from a snapshot or the log";
         if !is_there {
-            if known.kept.producers {
+            if known.log.kept.producers {
                 let found = "producers wrote here, and their table was not saved".to_owned();
                 self.push(item(Verdict::Mends, found).todo(todo));
             }
             return;
         }
-        let read = small::read_small(self.disk, &path).map_err(|e| e.to_string());
-        let read = read.and_then(|b| {
-            producers::record::check(&b)
-                .map(|()| b)
-                .map_err(|e| e.to_string())
+        let fields = self.decode(&path, |bytes| {
+            producers::record::check(&bytes).map_err(|e| e.to_string())?;
+            small::producers(bytes).map_err(|e| e.to_string())
         });
-        let fields = read.and_then(|b| small::producers(b).map_err(|e| e.to_string()));
-        let fields = fields.and_then(|fields| of_group(known.group, fields));
+        let fields = fields.and_then(|fields| of_group(known.log.group, fields));
         let checked = match fields {
-            Ok(fields) => {
-                let plain = fields.iter().filter(|(name, _)| *name != "producers");
-                let words: Vec<String> = plain
-                    .map(|(name, field)| format!("{name} {field}"))
-                    .collect();
-                item(Verdict::Ok, words.join(", "))
+            Ok(mut fields) => {
+                fields.retain(|(name, _)| *name != "producers");
+                item(Verdict::Ok, in_words(&fields))
             }
             Err(found) => item(Verdict::Mends, found)
                 .todo(todo)
@@ -517,47 +231,8 @@ fn of_group(group: u64, fields: Fields) -> Result<Fields, String> {
     }
 }
 
-/// Whether the next segment's first index follows on this one's last, control entries counted.
-fn index_problem(known: &Known<'_>, next: &SegmentName, looked: &Look) -> Option<String> {
-    if !known.by_state {
-        return None;
-    }
-    let last = looked.last_index?;
-    // A purge beyond the log's end leaves out indexes.
-    let purged = known.kept.purged.map_or(0, |purged| purged.index);
-    if next.first_index <= purged + 1 {
-        return None;
-    }
-    match index_of(&known.kept.controls, last + 1, next.base_offset) {
-        Ok(index) if index == next.first_index => None,
-        Ok(index) => Some(format!(
-            "its name says index {}, the segment before ends so that it is {index}",
-            next.first_index
-        )),
-        Err(found) => Some(found),
-    }
-}
-
-fn lost(known: &Known<'_>, path: &Path, from: u64, to: u64) -> Item {
-    let range = Range {
-        from_byte: 0,
-        to_byte: None,
-        from_offset: Some(from),
-        to_offset: Some(to),
-    };
-    let found = format!("offsets {from}..{to} are missing");
-    Item::new("gap", Some(known.group), path, Verdict::Damaged, found)
-        .at(range)
-        .todo(FETCH)
-        .fix(Fix::FillGap {
-            group: known.group,
-            from_offset: from,
-            to_offset: to,
-        })
-}
-
 fn summary(known: &Known<'_>, names: &Names, end: u64) -> Item {
-    let kept = known.kept;
+    let kept = known.log.kept;
     let start = names
         .segments
         .first()
@@ -584,5 +259,5 @@ fn summary(known: &Known<'_>, names: &Names, end: u64) -> Item {
             },
         ));
     }
-    Item::new("group", Some(known.group), known.dir, Verdict::Ok, found)
+    known.item("group", known.log.dir, Verdict::Ok, found)
 }

@@ -12,8 +12,8 @@
 
 mod foreign;
 mod group;
-mod look;
 mod root;
+mod segments;
 mod sidecars;
 
 use std::cell::OnceCell;
@@ -27,6 +27,7 @@ use crate::datadir::identity::{self, IdentityError};
 pub(crate) use crate::datadir::{FORMATION, GROUPS, QUARANTINE, RENEWED, RESERVE, STATE, SUSPECT};
 use crate::disk::{Disk, FileId};
 use crate::journal::SegmentName;
+use crate::journal::integrity::damage::BadRange;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
 
@@ -65,6 +66,17 @@ pub struct Range {
     pub from_offset: Option<u64>,
     /// First offset behind, if it is known.
     pub to_offset: Option<u64>,
+}
+
+impl Range {
+    fn of(range: &BadRange) -> Self {
+        Self {
+            from_byte: range.from_byte,
+            to_byte: range.to_byte,
+            from_offset: Some(range.from_offset),
+            to_offset: Some(range.to_offset),
+        }
+    }
 }
 
 /// What a repair does about an item.
@@ -315,9 +327,5 @@ pub(crate) type Failed = (PathBuf, io::Error);
 /// What the state log keeps, if it can be read.
 pub(crate) fn kept_state(disk: &dyn Disk, data: &Path) -> io::Result<Option<NodeState>> {
     let examined = crate::statelog::open::examine(disk, &data.join(STATE))?;
-    Ok(examined.scan.ok().map(|scan| {
-        let mut state = NodeState::default();
-        scan.records.iter().for_each(|record| state.apply(record));
-        state
-    }))
+    Ok(examined.scan.ok().map(|scan| scan.state()))
 }

@@ -10,14 +10,13 @@ use super::{
     Verdict, group_id,
 };
 use crate::consensus::types::decode_membership;
-use crate::datadir::identity;
-use crate::datadir::meta_number;
-use crate::datadir::version_mark;
+use crate::datadir::{identity, meta_number, version_mark};
 use crate::disk::FileId;
 use crate::journal::{SegmentName, group_dir};
+use crate::offline::fields::{Fields, in_words};
 use crate::offline::small;
 use crate::statelog::open::{COPIES, Examined, examine};
-use crate::statelog::{ControlKind, NodeState, Record};
+use crate::statelog::{ControlKind, NodeState};
 
 /// What a person is told to do about a file that nothing else has a copy of.
 const RESTORE: &str = "restore it from a copy of this directory; without one, retire the volume with `imprint member \
@@ -25,6 +24,15 @@ const RESTORE: &str = "restore it from a copy of this directory; without one, re
 
 const NO_DIRECTORY: &str = "if its disk is not mounted, mount it; else move away what has this name, and a running node fetches all of \
                             it from the others";
+
+const CATCH_UP: &str =
+    "nothing: it is removed once these Raft groups (all, if it can't be read) have caught up";
+
+const REPLACE_AGAIN: &str =
+    "restore the file from a backup, or replace the volume again: `imprint member replace`";
+
+const COPY_VERSION: &str =
+    "restore the file from a backup, or copy it from another node of the cluster";
 
 const ASK_A_SEED: &str = "nothing: the next start asks a seed for it";
 
@@ -53,82 +61,48 @@ impl Checker<'_> {
         if has(QUARANTINE) {
             self.quarantine()?;
         }
-        self.suspect()?;
-        self.renewed()?;
-        self.version()?;
+        self.marker(SUSPECT, small::suspect, [Verdict::Note; 2], CATCH_UP)?;
+        let required = [Verdict::Ok, Verdict::Damaged];
+        self.marker(RENEWED, small::renewed, required, REPLACE_AGAIN)?;
+        self.marker(
+            version_mark::FILE_NAME,
+            small::version,
+            required,
+            COPY_VERSION,
+        )?;
         self.strangers(&names);
         Ok(())
     }
 
-    /// The mark of the logical version.
-    fn version(&mut self) -> Result<(), Failed> {
-        let path = self.data.join(version_mark::FILE_NAME);
-        if !self.exists(&path)? {
-            return Ok(());
+    /// An optional small file, with the verdicts for when it can and can't be read.
+    fn marker<E: ToString>(
+        &mut self,
+        name: &'static str,
+        decode: fn(Bytes) -> Result<Fields, E>,
+        [readable, unreadable]: [Verdict; 2],
+        todo: &'static str,
+    ) -> Result<(), Failed> {
+        let path = self.data.join(name);
+        if self.exists(&path)? {
+            let (verdict, found) = match self.decode(&path, decode) {
+                Ok(fields) => (readable, in_words(&fields)),
+                Err(error) => (unreadable, format!("can't be read: {error}")),
+            };
+            let mut item = Item::new(name, None, &path, verdict, found);
+            item.todo = (verdict != Verdict::Ok).then_some(todo);
+            self.push(item);
         }
-        let read = small::read_small(self.disk, &path).map_err(|e| e.to_string());
-        let item = match read.and_then(small::version) {
-            Ok(fields) => {
-                let found = fields.iter().map(|(name, field)| format!("{name} {field}"));
-                let found = found.collect::<Vec<_>>().join(", ");
-                Item::new("version", None, &path, Verdict::Ok, found)
-            }
-            Err(error) => {
-                let found = format!("can't be read: {error}");
-                Item::new("version", None, &path, Verdict::Damaged, found)
-                    .todo("put the file back: from a backup, or from another node of the same cluster, where it is the same")
-            }
-        };
-        self.push(item);
         Ok(())
     }
 
-    /// The marker of a volume that took a lost one's place.
-    fn renewed(&mut self) -> Result<(), Failed> {
-        let path = self.data.join(RENEWED);
-        if !self.exists(&path)? {
-            return Ok(());
-        }
-        let read = small::read_small(self.disk, &path).map_err(|e| e.to_string());
-        let item = match read.and_then(|bytes| small::renewed(bytes).map_err(|e| e.to_string())) {
-            Ok(fields) => {
-                let found = fields.iter().map(|(name, field)| format!("{name} {field}"));
-                let found = found.collect::<Vec<_>>().join(", ");
-                Item::new("renewed", None, &path, Verdict::Ok, found)
-            }
-            Err(error) => {
-                let found = format!("can't be read: {error}");
-                Item::new("renewed", None, &path, Verdict::Damaged, found)
-                    .todo("put the file back from a copy, or have the volume replaced again: `imprint member replace`")
-            }
-        };
-        self.push(item);
-        Ok(())
-    }
-
-    /// The marker of a run that ended because the disk failed.
-    fn suspect(&mut self) -> Result<(), Failed> {
-        let path = self.data.join(SUSPECT);
-        if !self.exists(&path)? {
-            return Ok(());
-        }
-        let read = small::read_small(self.disk, &path).map_err(|e| e.to_string());
-        let decoded = read.and_then(|bytes| small::suspect(bytes).map_err(|e| e.to_string()));
-        let found = match decoded {
-            Ok(fields) => fields
-                .iter()
-                .map(|(name, field)| format!("{name} {field}"))
-                .collect::<Vec<_>>()
-                .join(", "),
-            Err(error) => format!("can't be read, so every group counts as suspect: {error}"),
-        };
-        let item = Item::new("suspect", None, &path, Verdict::Note, found);
-        self.push(
-            item.todo(
-                "nothing: it goes once leaders have brought these groups past their old ends",
-            ),
-        );
-        Ok(())
+    /// Reads and decodes a small file.
+    pub(super) fn decode<T, E: ToString>(
+        &self,
+        path: &Path,
+        decode: impl Fn(Bytes) -> Result<T, E>,
+    ) -> Result<T, String> {
+        let bytes = small::read_small(self.disk, path).map_err(|error| error.to_string())?;
+        decode(bytes).map_err(|error| error.to_string())
     }
 
     pub(super) fn list(&self, dir: &Path) -> Result<Vec<String>, Failed> {
@@ -258,11 +232,7 @@ impl Checker<'_> {
             );
             self.items.push(item);
         }
-        let mut state = NodeState::default();
-        scan.records
-            .iter()
-            .for_each(|record: &Record| state.apply(record));
-        Ok(Some(state))
+        Ok(Some(scan.state()))
     }
 
     /// A state log that somebody took from another node checks by itself; but the memberships in it say where its replicas live.

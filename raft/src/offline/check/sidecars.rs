@@ -5,53 +5,48 @@ use std::path::Path;
 use imprint_proto::envelope;
 
 use super::group::{FETCH, Known};
-use super::look::Look;
 use super::{Checker, Failed, Fix, Item, NewDigest, Range, Verdict};
 use crate::journal::SegmentName;
-use crate::journal::integrity::damage::{Companion, DamageKind, DamageRecord};
+use crate::journal::integrity::check::unlike;
+use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, DamageRecord};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::offline::small::read_small;
+use crate::journal::scan::walk::Walked;
+use crate::journal::segment::Segment;
 
 impl Checker<'_> {
-    /// The digest and the marks of a segment, after the segment itself was looked at.
-    pub(super) fn beside(
+    /// A segment's digest and damage marks. `verified` is its walk, if that was a full one and found nothing wrong.
+    pub(super) fn sidecars(
         &mut self,
         known: &Known<'_>,
-        segment: &Path,
-        name: &SegmentName,
-        next: Option<&SegmentName>,
-        looked: &Look,
+        segment: &Segment,
+        sealed: bool,
+        verified: Option<&Walked>,
     ) -> Result<(), Failed> {
-        let trusted = self.digest(known, segment, name, next.is_some(), looked)?;
-        self.marks(known, segment, name, looked, trusted)
+        let (path, name) = (segment.path(), &segment.name);
+        let found = verified.and_then(|walked| {
+            Some(SealedDigest {
+                group: known.log.group,
+                base_offset: name.base_offset,
+                bytes: walked.end,
+                end_offset: walked.next_offset,
+                first_stamp_us: walked.first_stamp?,
+                last_stamp_us: walked.last?.stamp,
+                xxh3: walked.xxh3,
+                cluster: 0,
+            })
+        });
+        let trusted = self.digest(known, &path, name, sealed, found)?;
+        self.marks(known, &path, name, found, trusted)
     }
 
-    /// What a file beside a segment says; `None` if there is none.
+    /// What a sidecar file says; `None` if there is none.
     fn read_beside<T: envelope::Envelope>(
         &self,
         path: &Path,
     ) -> Result<Option<Result<T, String>>, Failed> {
-        if !self.exists(path)? {
-            return Ok(None);
-        }
-        let read = read_small(self.disk, path).map_err(|error| format!("can't be read: {error}"));
-        Ok(Some(read.and_then(|bytes| {
-            envelope::decode_checked::<T>(bytes).map_err(|error| error.to_string())
-        })))
-    }
-
-    /// The digest that lies there for a segment, if it is of that one.
-    pub(super) fn digest_of(
-        &self,
-        known: &Known<'_>,
-        name: &SegmentName,
-    ) -> Result<Option<SealedDigest>, Failed> {
-        let path = Companion::Digest.path(&known.dir.join(name.file_name()));
-        let stored = self.read_beside::<SealedDigest>(&path)?;
-        let is_of = (known.group, name.base_offset);
-        Ok(stored
-            .and_then(Result::ok)
-            .filter(|digest| (digest.group, digest.base_offset) == is_of))
+        Ok(self
+            .exists(path)?
+            .then(|| self.decode(path, envelope::decode_checked)))
     }
 
     /// Says whether the digest confirms the segment.
@@ -61,20 +56,19 @@ impl Checker<'_> {
         segment: &Path,
         name: &SegmentName,
         sealed: bool,
-        looked: &Look,
+        found: Option<SealedDigest>,
     ) -> Result<bool, Failed> {
         let path = Companion::Digest.path(segment);
         let Some(stored) = self.read_beside::<SealedDigest>(&path)? else {
             return Ok(false);
         };
-        let item =
-            |verdict, found: String| Item::new("digest", Some(known.group), &path, verdict, found);
+        let item = |verdict, found: String| known.item("digest", &path, verdict, found);
         if !sealed {
             let found = "beside a segment that is not sealed: nothing reads it".to_owned();
             self.push(item(Verdict::Note, found).fix(Fix::Remove(path.clone())));
             return Ok(false);
         }
-        let Some(found) = looked.digest else {
+        let Some(found) = found else {
             return Ok(false);
         };
         let of_this = |digest: &SealedDigest| {
@@ -84,28 +78,13 @@ impl Checker<'_> {
         let problem = match stored {
             Ok(stored) if stored.unmarked() == found => return Ok(true),
             Ok(stored) if of_this(&stored) => {
-                let range = Range {
-                    from_byte: 0,
-                    to_byte: Some(looked.file_len),
-                    from_offset: Some(found.base_offset),
-                    to_offset: Some(found.end_offset),
-                };
-                let text = format!(
-                    "all batches are valid, but not those that were sealed: {} bytes of hash {:016x}, sealed were {} of {:016x}",
-                    found.bytes, found.xxh3, stored.bytes, stored.xxh3
-                );
-                let item = Item::new(
-                    "segment",
-                    Some(known.group),
-                    segment,
-                    Verdict::Damaged,
-                    text,
-                );
-                let fix = Fix::Fill {
-                    group: known.group,
-                    segment: *name,
-                };
-                self.push(item.at(range).todo(FETCH).fix(fix));
+                self.push(whole(
+                    known,
+                    *name,
+                    &found,
+                    DamageKind::Foreign,
+                    &unlike(&found, &stored),
+                ));
                 return Ok(false);
             }
             Ok(_) => "of another segment".to_owned(),
@@ -125,16 +104,15 @@ impl Checker<'_> {
         known: &Known<'_>,
         segment: &Path,
         name: &SegmentName,
-        looked: &Look,
+        found: Option<SealedDigest>,
         trusted: bool,
     ) -> Result<(), Failed> {
         let path = Companion::Damaged.path(segment);
         let Some(stored) = self.read_beside::<DamageRecord>(&path)? else {
             return Ok(());
         };
-        let fully_good = looked.digest.is_some() && !self.has_damage(segment);
-        let item =
-            |verdict, found: String| Item::new("mark", Some(known.group), &path, verdict, found);
+        let fully_good = found.is_some() && !self.has_damage(segment);
+        let item = |verdict, found: String| known.item("mark", &path, verdict, found);
         let (ranges, foreign) = match &stored {
             Ok(record) => (
                 record.ranges.len(),
@@ -177,65 +155,55 @@ impl Checker<'_> {
     ) -> Result<(), Failed> {
         let mut gone_ranges = Vec::new();
         for (name, kind, file) in beside {
-            if segments.contains(name) {
+            if segments.contains(name) && matches!(kind, Companion::Digest | Companion::Damaged) {
                 continue;
             }
-            let path = known.dir.join(file);
-            let start = known.kept.start_offset;
+            let path = known.log.dir.join(file);
+            let start = known.log.kept.start_offset;
             match kind {
                 Companion::Digest if known.by_state => {
-                    let Some(digest) = self.digest_of(known, name)? else {
+                    let Ok(Some(digest)) = known.log.digest_of(*name) else {
                         self.stranger(&path);
                         continue;
                     };
                     if digest.end_offset <= start {
-                        self.unfinished(Some(known.group), &path);
+                        self.unfinished(Some(known.log.group), &path);
                         continue;
                     }
-                    let range = Range {
-                        from_byte: 0,
-                        to_byte: Some(digest.bytes),
-                        from_offset: Some(digest.base_offset),
-                        to_offset: Some(digest.end_offset),
-                    };
                     gone_ranges.push((digest.base_offset, digest.end_offset));
                     let found = "the segment is gone, its digest is there";
-                    let segment = known.dir.join(name.file_name());
-                    let item = Item::new(
-                        "segment",
-                        Some(known.group),
-                        &segment,
-                        Verdict::Damaged,
-                        found,
-                    );
-                    let fix = Fix::Fill {
-                        group: known.group,
-                        segment: *name,
-                    };
-                    self.push(item.at(range).todo(FETCH).fix(fix));
+                    self.push(whole(known, *name, &digest, DamageKind::Missing, found));
                 }
                 Companion::Damaged if known.by_state && name.base_offset >= start => {
                     let found = "marks a segment that is not there";
-                    self.push(Item::new(
-                        "mark",
-                        Some(known.group),
-                        &path,
-                        Verdict::Note,
-                        found,
-                    ));
+                    self.push(known.item("mark", &path, Verdict::Note, found));
                 }
-                _ => self.unfinished(Some(known.group), &path),
+                _ => self.unfinished(Some(known.log.group), &path),
             }
         }
         // What digests tell the names of need not be said a second time as a gap.
         self.items.retain(|item| {
             let explained = |range: Range| covered(&gone_ranges, range);
-            item.group != Some(known.group)
+            item.group != Some(known.log.group)
                 || item.area != "gap"
                 || !item.range.is_some_and(explained)
         });
         Ok(())
     }
+}
+
+/// Damage to everything that a digest covers.
+fn whole(
+    known: &Known<'_>,
+    name: SegmentName,
+    digest: &SealedDigest,
+    kind: DamageKind,
+    found: &str,
+) -> Item {
+    let path = known.log.dir.join(name.file_name());
+    let mut range = BadRange::whole(path, digest.base_offset..digest.end_offset, kind, found);
+    range.to_byte = Some(digest.bytes);
+    known.damaged(name, &range)
 }
 
 /// Whether ranges of offsets, in order, cover a range without a hole.

@@ -1,57 +1,36 @@
-//! Filling damage from a copy of another replica's data directory.
+//! Repairs segments from a copy of another replica's data directory.
 //!
-//! # When are another replica's bytes the right ones?
-//!
-//! Segments end at the same places on every replica, and a name says offset, index and term of the first batch. So the other
-//! directory's segment of the same name is taken as a whole, if all of this holds:
-//!
-//! * every batch in it passes the full check, follows on, and is of this group;
-//! * its indexes agree with this directory's control entries, and both directories know the same control entries (index, term
-//!   and offset) within it: then each batch has the index and term that this log expects, and by Raft's log matching it is the
-//!   same entry;
-//! * it reaches the offset at which the next segment begins, and gives that the index that its name says, or, as the last
-//!   segment, it reaches what was synced here;
-//! * it is what this directory's digest of the segment says; or, if there is no digest, whatever is still good here is in it
-//!   byte for byte. The last segment has to hold the batch that was synced here last, and counts for nothing here if it doesn't.
+//! Segments have the same boundaries and names on every replica. The copy's batches pass the same [`Acceptor`] and are written by
+//! the same [`Mend`] as those of a peer. Offline there is no majority to compare with afterwards, so the copy must also match the
+//! local digest or, without one, every batch that is still valid here. A dry run does all of these checks.
 
-use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use imprint_proto::batch::HEADER_LEN;
 
 use super::super::check::kept_state;
 use super::super::segment::{Piece, SegmentReader};
-use crate::disk::ClusterMark;
-use crate::disk::{self, Disk, DiskFile, OpenMode};
-use crate::journal::integrity::damage::Companion;
-use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::places::index_of;
-use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::scan::synced::ends_as_synced;
-use crate::journal::scan::walk::Check;
+use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, Window, unless_lost};
+use crate::journal::integrity::damage::DamageBook;
+use crate::journal::places::Places;
+use crate::journal::recovery::Opening;
+use crate::journal::repair::accept::Acceptor;
+use crate::journal::repair::{Ending, Mend, MendError, OfferError, Plan, RepairBatch};
+use crate::journal::scan::reader::Scanned;
+use crate::journal::scan::walk::{Check, is_foreign};
 use crate::journal::{SegmentName, group_dir};
-use crate::statelog::{Control, GroupState, NodeState};
+use crate::statelog::{GroupState, NodeState};
 
-/// How far taking a segment goes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// Whether anything is written.
+#[derive(Debug, Clone, Copy)]
 pub(super) enum Act<'a> {
-    /// Only whether it could be taken, once these are moved away.
+    /// A dry run, which assumes that these files have been moved away.
     Look(&'a [&'a Path]),
-    /// It is put in its place.
-    Take,
-}
-
-impl Act<'_> {
-    /// This directory's segments, as they will be then; none if it is not there.
-    fn own_segments(self, disk: &dyn Disk, dir: &Path) -> io::Result<Vec<SegmentName>> {
-        if !disk.exists(dir)? {
-            return Ok(Vec::new());
-        }
-        let mut names = segments_in(disk, dir)?;
-        if let Self::Look(gone) = self {
-            names.retain(|name| !gone.contains(&dir.join(name.file_name()).as_path()));
-        }
-        Ok(names)
-    }
+    /// Segments are replaced on this disk.
+    Take(&'a Arc<dyn Disk>),
 }
 
 /// Why a segment can't be taken from another directory.
@@ -99,24 +78,10 @@ pub struct Source {
     state: NodeState,
 }
 
-/// What a segment here has to become.
-struct Wanted<'a> {
-    group: u64,
-    name: SegmentName,
-    kept: &'a GroupState,
-    /// The next segment.
-    next: Option<SegmentName>,
-    /// The damaged file.
-    own: PathBuf,
-}
-
 impl Source {
     /// Reads the other directory's state log.
     pub fn open(disk: &dyn Disk, data: &Path) -> Result<Self, SourceError> {
-        let wrap = |source| SourceError::Io {
-            path: data.to_owned(),
-            source,
-        };
+        let wrap = io_error(data);
         if !disk.exists(data).map_err(wrap)? {
             return Err(SourceError::NotThere(data.to_owned()));
         }
@@ -129,342 +94,224 @@ impl Source {
         }
     }
 
-    /// Takes all segments that hold something of a gap.
-    pub(super) fn fill_gap(
-        &self,
-        disk: &dyn Disk,
-        data: &Path,
-        group: u64,
-        gap: std::ops::Range<u64>,
-        act: Act<'_>,
-    ) -> Result<(), SourceError> {
-        let (dir, own) = (group_dir(&self.data, group), group_dir(data, group));
-        let wrap = |path: &Path, source| SourceError::Io {
-            path: path.to_owned(),
-            source,
-        };
-        let names = segments_in(disk, &dir).map_err(|e| wrap(&dir, e))?;
-        let own = act.own_segments(disk, &own).map_err(|e| wrap(&own, e))?;
-        // The gap begins inside of a segment where a trim went through it, or where the own one was cut off behind a batch.
-        let holds_start = names.partition_point(|name| name.base_offset <= gap.start);
-        let is_missing = |name: &SegmentName| name.base_offset <= gap.start || !own.contains(name);
-        let within: Vec<_> = names[holds_start.saturating_sub(1)..]
-            .iter()
-            .filter(|name| name.base_offset < gap.end && is_missing(name))
-            .collect();
-        if within.is_empty() {
-            return Err(SourceError::NoSegment(
-                dir.join(format!("{:020}-*.seg", gap.start)),
-            ));
-        }
-        // From the last one on: each then has its follower in place.
-        for name in within.into_iter().rev() {
-            self.fill_one(disk, data, group, name, act)?;
-        }
-        Ok(())
-    }
-
-    /// Replaces a segment of `data` by this directory's, once it is known to be what belongs there. Of the last one, all that should
-    /// follow on it is taken too.
+    /// Repairs the segment that holds `offsets.start`, and those that are missing from there to `offsets.end`. If no local segment
+    /// comes after it, everything up to the synced offset is missing.
     pub(super) fn fill(
         &self,
         disk: &dyn Disk,
         data: &Path,
         group: u64,
-        name: &SegmentName,
+        offsets: Range<u64>,
         act: Act<'_>,
     ) -> Result<(), SourceError> {
-        let wrap = |source| SourceError::Io {
-            path: data.to_owned(),
-            source,
-        };
-        let own = act
-            .own_segments(disk, &group_dir(data, group))
-            .map_err(wrap)?;
-        if own.last().is_none_or(|last| last <= name) {
-            let kept = kept_state(disk, data).map_err(wrap)?;
-            let kept = kept.as_ref().and_then(|kept| kept.groups.get(&group));
-            let synced = kept.map_or(0, GroupState::must_have);
-            let theirs = segments_in(disk, &group_dir(&self.data, group)).map_err(wrap)?;
-            let behind = theirs
-                .iter()
-                .filter(|theirs| *theirs > name && theirs.base_offset < synced);
-            // From the last one on: each then has its follower in place.
-            for theirs in behind.rev() {
-                self.fill_one(disk, data, group, theirs, act)?;
-            }
-        }
-        self.fill_one(disk, data, group, name, act)
-    }
-
-    fn fill_one(
-        &self,
-        disk: &dyn Disk,
-        data: &Path,
-        group: u64,
-        name: &SegmentName,
-        act: Act<'_>,
-    ) -> Result<(), SourceError> {
-        let wrap = |path: &Path, source| SourceError::Io {
-            path: path.to_owned(),
-            source,
-        };
-        let no_group = |path: &Path| SourceError::NoGroup {
-            path: path.to_owned(),
-            group,
-        };
-        let own_state = kept_state(disk, data).map_err(|e| wrap(data, e))?;
-        let kept = own_state
-            .as_ref()
-            .and_then(|state| state.groups.get(&group));
-        let kept = kept.ok_or_else(|| no_group(data))?;
-        let theirs = self.state.groups.get(&group);
-        let theirs = theirs.ok_or_else(|| no_group(&self.data))?;
         let (dir, source) = (group_dir(data, group), group_dir(&self.data, group));
-        let wanted = Wanted {
-            group,
-            name: *name,
-            kept,
-            next: next_of(disk, [&dir, &source], name, kept.must_have(), act)
-                .map_err(|e| wrap(&dir, e))?,
-            own: dir.join(name.file_name()),
+        let state = kept_state(disk, data)
+            .map_err(io_error(data))?
+            .unwrap_or_default();
+        let (kept, marks) = (group_of(&state, data, group)?, DamageBook::default());
+        let their_state = group_of(&self.state, &self.data, group)?;
+        let log = Opening::offline(disk, &dir, group, kept, &marks, Check::Full);
+        let (own, synced) = local_segments(&log, act).map_err(io_error(&dir))?;
+        let theirs = SegmentName::list(disk, &source).map_err(io_error(&source))?;
+        let after = |names: &[SegmentName], offset| {
+            names.iter().copied().find(|name| name.base_offset > offset)
         };
-        let path = source.join(name.file_name());
-        if !disk.exists(&path).map_err(|e| wrap(&path, e))? {
-            return Err(SourceError::NoSegment(path));
+        let end = after(&own, offsets.start).map_or(offsets.end.max(synced), |_| offsets.end);
+        let first = theirs.partition_point(|name| name.base_offset <= offsets.start);
+        let mut wanted = theirs[first.saturating_sub(1)..].to_vec();
+        wanted.retain(|name| {
+            name.base_offset <= offsets.start || name.base_offset < end && !own.contains(name)
+        });
+        if wanted.is_empty() {
+            let pattern = format!("{:020}-*.seg", offsets.start);
+            return Err(SourceError::NoSegment(source.join(pattern)));
         }
-        let file = disk
-            .open(&path, OpenMode::Read)
-            .map_err(|e| wrap(&path, e))?;
-        let other = |found: String| SourceError::Other {
-            path: path.clone(),
-            found,
-        };
-        let taken = wanted
-            .examine(file.as_ref(), theirs)
-            .map_err(|e| wrap(&path, e))?
-            .map_err(other)?;
-        wanted
-            .matches_own(disk, file.as_ref(), taken)
-            .map_err(|e| wrap(&wanted.own, e))?
-            .map_err(other)?;
-        if act != Act::Take {
-            return Ok(());
-        }
-        wanted
-            .replace(disk, &dir, file.as_ref(), taken)
-            .map_err(|e| wrap(&wanted.own, e))
-    }
-}
-
-/// The segment that comes after `name`: this directory's, unless one in between is missing here.
-fn next_of(
-    disk: &dyn Disk,
-    [own, source]: [&Path; 2],
-    name: &SegmentName,
-    synced: u64,
-    act: Act<'_>,
-) -> io::Result<Option<SegmentName>> {
-    let behind = |names: Vec<SegmentName>| {
-        let mut names = names.into_iter();
-        names.find(|other| other.base_offset > name.base_offset)
-    };
-    let theirs = behind(segments_in(disk, source)?);
-    Ok(match behind(act.own_segments(disk, own)?) {
-        Some(own) => Some(theirs.map_or(own, |theirs| own.min(theirs))),
-        // It is taken too.
-        None => theirs.filter(|theirs| theirs.base_offset < synced),
-    })
-}
-
-/// The segments in a directory, in order.
-pub(super) fn segments_in(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<SegmentName>> {
-    let names = disk.list(dir)?;
-    let mut segments: Vec<_> = names
-        .iter()
-        .filter_map(|name| SegmentName::parse(name))
-        .collect();
-    segments.sort_unstable();
-    Ok(segments)
-}
-
-/// Index, term and offset of the control entries behind `from` and below `offset`.
-fn entries(controls: &BTreeMap<u64, Control>, from: u64, offset: u64) -> Vec<(u64, u64, u64)> {
-    let within = controls.range(from..);
-    within
-        .map(|(index, control)| (*index, control.term, control.offset))
-        .filter(|(_, _, at)| *at < offset)
-        .collect()
-}
-
-impl Wanted<'_> {
-    /// Reads the other segment; bytes of it that are taken, or why it is not the one.
-    fn examine(&self, file: &dyn DiskFile, theirs: &GroupState) -> io::Result<Result<u64, String>> {
-        let mut reader = SegmentReader::new(file, Some(self.name), Some(self.group))?;
-        let (mut bytes, mut offset) = (0, self.name.base_offset);
-        let mut index = self.name.first_index;
-        while self.next.is_none_or(|next| offset < next.base_offset) {
-            let Some(Piece::Batch { pos, batch }) = reader.next_piece()? else {
-                break;
+        // Backwards, so that each segment's successor is already in place.
+        for name in wanted.into_iter().rev() {
+            let own_next = after(&own, name.base_offset);
+            let their_next = after(&theirs, name.base_offset)
+                .filter(|next| own_next.is_some() || next.base_offset < synced);
+            let next = own_next.into_iter().chain(their_next).min();
+            let end = next.map_or(synced, |next| next.base_offset);
+            let range = Acceptor::new(
+                group,
+                name.base_offset..end,
+                Some(name.first_index),
+                next.map_or(Ending::Log, Ending::before),
+                Places::new(kept, &[name], end),
+            );
+            let path = source.join(name.file_name());
+            let file = disk.open(&path, OpenMode::Read).map_err(io_error(&path))?;
+            let places = Places::new(their_state, &[name], end);
+            let donor = Donor {
+                log: &log,
+                name,
+                path,
+                file,
+                places,
             };
-            match index_of(&self.kept.controls, index, batch.base_offset()) {
-                Ok(at) => index = at + 1,
-                // Beyond what this log knows of terms nothing is taken.
-                Err(_) if self.enough(offset) => break,
-                Err(found) => return Ok(Err(found)),
+            if let Some(local) = own.iter().find(|own| own.base_offset == name.base_offset)
+                && !own.contains(&name)
+            {
+                return Err(SourceError::NoSegment(source.join(local.file_name())));
             }
-            (bytes, offset) = (pos + batch.len(), batch.next_offset());
+            donor.fill(range, act)?;
         }
-        if !self.enough(offset) {
-            let needed = self
-                .next
-                .map_or(self.kept.must_have(), |next| next.base_offset);
-            return Ok(Err(format!(
-                "good up to offset {offset}, needed up to {needed}"
-            )));
-        }
-        if let Some(next) = self.next {
-            let first = index_of(&self.kept.controls, index, offset);
-            if first != Ok(next.first_index) {
-                return Ok(Err(format!(
-                    "{} does not follow on it by the control entries here",
-                    next.file_name()
-                )));
-            }
-        }
-        let from = self.name.first_index;
-        let own = entries(&self.kept.controls, from, offset);
-        if own != entries(&theirs.controls, from, offset) {
-            return Ok(Err(
-                "the two state logs know different control entries within it".to_owned(),
-            ));
-        }
-        Ok(Ok(bytes))
-    }
-
-    /// Whether a segment that ends at `offset` is all that is needed.
-    fn enough(&self, offset: u64) -> bool {
-        match self.next {
-            Some(next) => offset == next.base_offset,
-            None => offset >= self.kept.must_have(),
-        }
-    }
-
-    fn is_as_synced(&self, file: &dyn DiskFile) -> io::Result<bool> {
-        ends_as_synced(file, self.group, self.name, &self.kept.marks, Check::Full)
-    }
-
-    /// Whether all that is good here is in the other file too, and the digest agrees.
-    fn matches_own(
-        &self,
-        disk: &dyn Disk,
-        other: &dyn DiskFile,
-        taken: u64,
-    ) -> io::Result<Result<(), String>> {
-        if self.next.is_some() {
-            let stored = SealedDigest::read_any(disk, ClusterMark::default(), &self.own)?;
-            let of_this = stored.filter(|digest| {
-                (digest.group, digest.base_offset) == (self.group, self.name.base_offset)
-            });
-            if let Some(stored) = of_this {
-                let hash = hash(other, taken)?;
-                if (stored.bytes, stored.xxh3) != (taken, hash) {
-                    return Ok(Err("not what the digest here says".to_owned()));
-                }
-                // It is what was sealed here, whatever stands here now.
-                return Ok(Ok(()));
-            }
-        }
-        if self.next.is_none() && !self.is_as_synced(other)? {
-            let found = "does not hold the batch that was synced here last".to_owned();
-            return Ok(Err(found));
-        }
-        if !disk.exists(&self.own)? {
-            return Ok(Ok(()));
-        }
-        let Ok(own) = disk.open(&self.own, OpenMode::Read) else {
-            return Ok(Ok(()));
-        };
-        if self.next.is_none() && !self.is_as_synced(own.as_ref())? {
-            // An older copy, or another log's: nothing of it counts.
-            return Ok(Ok(()));
-        }
-        let mut reader = SegmentReader::new(own.as_ref(), Some(self.name), Some(self.group))?;
-        let mut theirs = Vec::new();
-        while let Some(piece) = reader.next_piece()? {
-            let Piece::Batch { pos, batch } = piece else {
-                continue;
-            };
-            let is_ours = self
-                .next
-                .is_none_or(|next| batch.next_offset() <= next.base_offset);
-            if pos + batch.len() > taken || !is_ours {
-                continue;
-            }
-            let bytes = batch.to_contiguous();
-            theirs.resize(bytes.len(), 0);
-            other.read_at(&mut theirs, pos)?;
-            if theirs != bytes {
-                return Ok(Err(format!(
-                    "differs at byte {pos}, offset {}, from what is good here",
-                    batch.base_offset()
-                )));
-            }
-        }
-        Ok(Ok(()))
-    }
-
-    /// Whether the own file is what is to take its place.
-    fn is_there(&self, disk: &dyn Disk, other: &dyn DiskFile, taken: u64) -> io::Result<bool> {
-        if !disk.exists(&self.own)? || disk.file_len(&self.own)? != taken {
-            return Ok(false);
-        }
-        let own = disk.open(&self.own, OpenMode::Read)?;
-        Ok(hash(own.as_ref(), taken)? == hash(other, taken)?)
-    }
-
-    /// Puts the good bytes in place. Until the rename the damaged file is as it was.
-    fn replace(
-        &self,
-        disk: &dyn Disk,
-        dir: &Path,
-        other: &dyn DiskFile,
-        taken: u64,
-    ) -> io::Result<()> {
-        if self.is_there(disk, other, taken)? {
-            Companion::Damaged.remove(disk, &self.own)?;
-            return disk.sync_dir(dir);
-        }
-        let aside = Companion::Mend.path(&self.own);
-        disk.create_dir_all(dir)?;
-        let new = disk.open(&aside, OpenMode::Truncate)?;
-        copy(other, new.as_ref(), taken)?;
-        new.sync_all()?;
-        if disk.exists(&self.own)? {
-            let own = disk.open(&self.own, OpenMode::Read)?;
-            let len = own.len()?;
-            Quarantine::of(disk, dir, self.group)?.copy(
-                Reason::Damaged,
-                &self.own,
-                own.as_ref(),
-                0..len,
-            )?;
-        }
-        disk.rename(&aside, &self.own)?;
-        Companion::Damaged.remove(disk, &self.own)?;
-        disk.sync_dir(dir)
-    }
-}
-
-fn copy(from: &dyn DiskFile, to: &dyn DiskFile, len: u64) -> io::Result<()> {
-    disk::in_parts(from, 0..len, |bytes, at| to.write_all_at(&[bytes], at))
-}
-
-fn hash(file: &dyn DiskFile, len: u64) -> io::Result<u64> {
-    let mut hash = xxhash_rust::xxh3::Xxh3::new();
-    disk::in_parts(file, 0..len, |bytes, _| {
-        hash.update(bytes);
         Ok(())
-    })?;
-    Ok(hash.digest())
+    }
+}
+
+fn io_error(path: &Path) -> impl Fn(io::Error) -> SourceError + Copy {
+    move |source| SourceError::Io {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+fn group_of<'a>(
+    state: &'a NodeState,
+    data: &Path,
+    group: u64,
+) -> Result<&'a GroupState, SourceError> {
+    let path = data.to_owned();
+    state
+        .groups
+        .get(&group)
+        .ok_or(SourceError::NoGroup { path, group })
+}
+
+/// The local segments, and the offset that the log has to reach.
+fn local_segments(log: &Opening<'_>, act: Act<'_>) -> io::Result<(Vec<SegmentName>, u64)> {
+    if !log.disk.exists(log.dir)? {
+        return Ok((Vec::new(), log.must_have(&[])));
+    }
+    let mut names = SegmentName::list(log.disk, log.dir)?;
+    if let Act::Look(gone) = act {
+        names.retain(|name| !gone.contains(&log.dir.join(name.file_name()).as_path()));
+    }
+    let segments = log.named(&names);
+    log.load_marks(&segments)?;
+    Ok((names, log.must_have(&segments)))
+}
+
+/// One segment of the other directory.
+struct Donor<'a> {
+    /// The local log.
+    log: &'a Opening<'a>,
+    name: SegmentName,
+    path: PathBuf,
+    file: Arc<dyn DiskFile>,
+    /// Indexes and terms by the other directory's state log.
+    places: Places,
+}
+
+impl Donor<'_> {
+    fn refuse(&self, found: impl ToString) -> SourceError {
+        SourceError::Other {
+            path: self.path.clone(),
+            found: found.to_string(),
+        }
+    }
+
+    fn fill(&self, mut range: Acceptor, act: Act<'_>) -> Result<(), SourceError> {
+        let (end, xxh3) = self.verify(range.clone())?;
+        range.end = end;
+        let compared = self.compare(&range, xxh3).map_err(io_error(self.log.dir))?;
+        let trusted = compared.map_err(|found| self.refuse(found))?;
+        let Act::Take(disk) = act else { return Ok(()) };
+        let plan = Plan {
+            disk: Arc::clone(disk),
+            cluster: ClusterMark::default(),
+            dir: self.log.dir.into(),
+            name: Some(self.name),
+            range,
+            may_begin_below: false,
+            trusted,
+        };
+        let failed = |error| match error {
+            MendError::Io(error) => io_error(self.log.dir)(error),
+            error => self.refuse(error),
+        };
+        let mut mend = Mend::begin(plan, None).map_err(failed)?;
+        self.each_batch(|offered| match mend.wanted() {
+            Some(wanted) if wanted.offset == offered.batch.base_offset() => mend.offer(offered),
+            _ => Ok(()),
+        })?;
+        mend.finish().map(drop).map_err(failed)
+    }
+
+    /// Offers the segment's valid prefix.
+    fn each_batch(
+        &self,
+        mut offer: impl FnMut(RepairBatch) -> Result<(), OfferError>,
+    ) -> Result<(), SourceError> {
+        let (wrap, group) = (io_error(&self.path), Some(self.log.group));
+        let mut reader = SegmentReader::new(&*self.file, Some(self.name), group).map_err(wrap)?;
+        let (mut index, segment_base) = (self.name.first_index, self.name.base_offset);
+        while let Ok(batch) = reader.next_batch().map_err(wrap)?
+            && let Ok(pos) = self.places.of(index, batch.base_offset())
+        {
+            index = pos.index + 1;
+            offer(RepairBatch {
+                pos,
+                segment_base,
+                batch,
+            })
+            .map_err(|error| self.refuse(error))?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the segment fills the range. Returns the end offset and the hash of the batches that are acceptable.
+    fn verify(&self, mut range: Acceptor) -> Result<(u64, u64), SourceError> {
+        let mut hash = xxhash_rust::xxh3::Xxh3::new();
+        self.each_batch(|offered| match range.check(&offered) {
+            // The other log may continue in a term that this one has not seen.
+            Err(_) if range.offset >= range.end => Ok(()),
+            checked => checked.map(|()| {
+                hash.update(&offered.batch.to_contiguous());
+                range.advance(offered.pos, &offered.batch);
+            }),
+        })?;
+        let (offset, end) = (range.offset, range.end);
+        if offset < end {
+            return Err(self.refuse(format!("valid up to offset {offset}, needed up to {end}")));
+        }
+        range.check_junction().map_err(|error| self.refuse(error))?;
+        Ok((offset, hash.digest()))
+    }
+
+    /// Compares the segment with what is known here. Returns whether the local file's valid batches can be kept.
+    fn compare(&self, range: &Acceptor, xxh3: u64) -> Scanned<bool> {
+        let (log, name, is_last) = (self.log, self.name, range.ending == Ending::Log);
+        let digest = log.digest_of(name)?.filter(|_| !is_last);
+        if digest.is_some_and(|digest| digest.xxh3 != xxh3) {
+            return Ok(Err("does not match the local digest".to_owned()));
+        }
+        if is_last && is_foreign(&*self.file, log.group, name, log.kept.marks)? {
+            return Ok(Err("lacks the last batch that was synced here".to_owned()));
+        }
+        let path = log.dir.join(name.file_name());
+        let Some(own) = unless_lost(log.disk.open(&path, OpenMode::Read))? else {
+            return Ok(Ok(false));
+        };
+        if is_last && unless_lost(is_foreign(&*own, log.group, name, log.kept.marks))? == Some(true)
+        {
+            return Ok(Ok(false));
+        }
+        let mut reader = SegmentReader::resume(&*own, log.group, 0, range.base..range.end, 0)?;
+        let mut theirs = Window::new(&*self.file);
+        while let Some(piece) = reader.next_piece()? {
+            // A header's checksum covers the whole batch.
+            if let Piece::Batch { pos, batch } = piece
+                && theirs.get(pos, HEADER_LEN, 0)? != &batch.parts().0[..]
+            {
+                let offset = batch.base_offset();
+                let found =
+                    format!("differs from the valid local batch at byte {pos}, offset {offset}");
+                return Ok(digest.map(|_| false).ok_or(found));
+            }
+        }
+        Ok(Ok(true))
+    }
 }

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 
 use super::super::check::{Place, Report, STATE, Verdict, kept_state};
 use super::super::segment::{Piece, SegmentReader};
-use super::fill::segments_in;
 use super::recover;
 use crate::consensus::snapshot::forget_producers;
 use crate::disk::{Disk, Io, OpenMode, remove_if_there};
 use crate::journal::integrity::damage::Companion;
 use crate::journal::places::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::scan::walk::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
 use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
 
@@ -104,7 +104,7 @@ pub fn loss(
     let ranges = damaged.filter_map(|item| item.range);
     let from_offset = ranges.filter_map(|range| range.from_offset).min();
     let from_offset = from_offset.ok_or(GiveUpError::NotDamaged(group))?;
-    let mut segments = segments_in(disk, &dir).map_err(wrap)?;
+    let mut segments = SegmentName::list(disk, &dir).map_err(wrap)?;
     if let Some(first) = segments.first()
         && (from_offset < first.base_offset || from_offset < kept.start_offset)
     {
@@ -163,18 +163,8 @@ fn cut_place(
     kept: &GroupState,
 ) -> io::Result<Option<(u64, u64)>> {
     let file = disk.open(&dir.join(name.file_name()), OpenMode::Read)?;
-    let mut reader = SegmentReader::new(file.as_ref(), Some(*name), Some(group))?;
-    let (mut next, mut place) = (name.first_index, None);
-    while let Some(Piece::Batch { pos, batch }) = reader.next_piece()? {
-        if batch.next_offset() > offset {
-            break;
-        }
-        let index =
-            index_of(&kept.controls, next, batch.base_offset()).map_err(io::Error::other)?;
-        next = index + 1;
-        place = Some((pos + batch.len(), index));
-    }
-    Ok(place)
+    let walked = walk_below(file.as_ref(), group, *name, kept, offset)?;
+    Ok(walked.last.map(|last| (walked.end, last.index)))
 }
 
 /// Gives up what `loss` says. The caller holds the directory's lock and has asked.

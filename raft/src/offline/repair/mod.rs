@@ -23,8 +23,7 @@ pub use give_up::{GiveUpError, Loss, give_up, loss};
 use super::check::{Fix, Place, Report, STATE, Verdict, group_id};
 use crate::datadir::meta_number;
 use crate::datadir::quarantine::Quarantine;
-use crate::disk::ClusterMark;
-use crate::disk::{self, Disk, Io};
+use crate::disk::{self, ClusterMark, Disk, Io};
 use crate::journal::integrity::damage::Companion;
 use crate::journal::{Journal, JournalConfig, OpenError, SegmentName, group_dir};
 use crate::statelog::open::mend_copies;
@@ -160,12 +159,15 @@ fn fetch(
         return Ok(());
     };
     match &step.fix {
-        Fix::Fill { group, segment } => source.fill(disk, data, *group, segment, act)?,
+        Fix::Fill { group, segment } => {
+            let base = segment.base_offset;
+            source.fill(disk, data, *group, base..base, act)?;
+        }
         Fix::FillGap {
             group,
             from_offset,
             to_offset,
-        } => source.fill_gap(disk, data, *group, *from_offset..*to_offset, act)?,
+        } => source.fill(disk, data, *group, *from_offset..*to_offset, act)?,
         _ => {}
     }
     Ok(())
@@ -238,7 +240,7 @@ impl Repairer<'_> {
                 .map_err(wrap),
             Fix::SetAside(path) => self.set_aside(path).map_err(wrap),
             Fix::Fill { .. } | Fix::FillGap { .. } => {
-                fetch(disk, self.data, step, source, Act::Take)
+                fetch(disk, self.data, step, source, Act::Take(&self.io.disk))
             }
         }
     }

@@ -12,7 +12,7 @@ use crate::journal_support::recovery::put;
 
 /// What is done to one file, which is chosen among the segments, or a second one.
 #[derive(Debug, Clone)]
-enum Harm {
+pub(super) enum Harm {
     Flip {
         at: usize,
     },
@@ -46,7 +46,7 @@ enum Harm {
     Foreign,
 }
 
-fn any_harm() -> impl Strategy<Value = Harm> {
+pub(super) fn any_harm() -> impl Strategy<Value = Harm> {
     let at = 0_usize..2_000;
     prop_oneof![
         at.clone().prop_map(|at| Harm::Flip { at }),
@@ -68,7 +68,7 @@ fn any_harm() -> impl Strategy<Value = Harm> {
 }
 
 /// What was done before may have taken what is to be harmed: then nothing is.
-fn harm(disk: &SimDisk, nth: usize, harm: &Harm) {
+pub(super) fn harm(disk: &SimDisk, nth: usize, harm: &Harm) {
     let paths = segments(&written(), &data());
     let path = &paths[nth % paths.len()];
     let Ok(bytes) = disk.contents(path) else {
@@ -137,7 +137,7 @@ fn harmed(harms: &[(usize, Harm)]) -> SimDisk {
 }
 
 /// What is not as it should be, in few words.
-fn brief(report: &Report) -> String {
+pub(super) fn brief(report: &Report) -> String {
     let odd = report
         .items
         .iter()
@@ -149,7 +149,7 @@ fn brief(report: &Report) -> String {
     told.collect()
 }
 
-fn cases() -> u32 {
+pub(super) fn cases() -> u32 {
     u32::try_from(number("OFFLINE_REPAIR_CASES", 100)).unwrap()
 }
 

@@ -1,0 +1,330 @@
+//! The segment scanner: yields batches, corrupt ranges, and preallocated zeros.
+//!
+//! A batch is valid if its checksums match, it belongs to the partition, and its offset and timestamp continue the previous batch.
+//! After corrupt bytes the scanner resumes at the next batch that verifies and could come later in this segment.
+
+use std::io;
+use std::ops::Range;
+
+use bytes::Bytes;
+use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
+
+use crate::disk::{DiskFile, SCAN_BYTES, Window, scan_len};
+use crate::journal::SegmentName;
+
+/// A part of a segment file.
+#[derive(Debug, Clone)]
+pub enum Piece {
+    /// A batch in its place, all checksums good.
+    Batch {
+        /// First byte.
+        pos: u64,
+        /// The batch.
+        batch: StampedBatch,
+    },
+    /// Bytes that are not what belongs there. Empty if batches are missing between two good ones.
+    Damage(Damage),
+    /// Nothing but zeros to the end of the file: space written ahead of the log's end.
+    Zeros {
+        /// First byte.
+        from: u64,
+        /// End of the file.
+        to: u64,
+    },
+}
+
+/// A range that is not good batches.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Damage {
+    /// First bad byte.
+    pub from_byte: u64,
+    /// First byte behind that is good again, or the end of what is not zero.
+    pub to_byte: u64,
+    /// First offset that is not readable, if it is known.
+    pub from_offset: Option<u64>,
+    /// First offset that is readable again, if a good batch follows.
+    pub to_offset: Option<u64>,
+    /// Stamp of the last good batch before, microseconds.
+    pub stamp_before: u64,
+    /// What is wrong.
+    pub found: String,
+    /// What the header at `from_byte` says, if it reads like one.
+    pub header: Option<BatchHeader>,
+}
+
+/// Where to begin.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Start {
+    /// At the file's first byte.
+    Front,
+    /// At the first good batch at or behind this byte, or at the byte if there is none.
+    Byte(u64),
+    /// At the batch that holds this offset, or what stands in its place.
+    Offset(u64),
+}
+
+/// What the next batch has to satisfy. What is `None` is learned from the first valid batch.
+#[derive(Debug, Clone, Copy)]
+struct Expected {
+    group: Option<u64>,
+    offset: Option<u64>,
+    /// The earliest timestamp.
+    stamp: u64,
+    /// No batch reaches past this offset.
+    end_offset: u64,
+}
+
+impl Expected {
+    fn check(&self, header: &BatchHeader) -> Result<(), String> {
+        if let Some(group) = self.group.filter(|group| *group != header.partition_id) {
+            let found = header.partition_id;
+            return Err(format!("batch of partition {found}, expected {group}"));
+        }
+        let chained = header.verify_chain(self.offset.unwrap_or(header.base_offset), self.stamp);
+        chained.map_err(|error| error.to_string())?;
+        let (next, end) = (header.next_offset().unwrap_or(u64::MAX), self.end_offset);
+        if next > end {
+            return Err(format!(
+                "a batch ends at offset {next}, the segment at {end}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether these bytes could be the header of a later batch.
+    fn allows_later(&self, bytes: &[u8]) -> bool {
+        // Runs for every byte of a corrupt range, so a cheap test comes first: the padding is zero, the message count is not.
+        bytes[HEADER_LEN - 1] == 0
+            && !matches!(bytes[48..52], [0, 0, 0, 0])
+            && BatchHeader::decode_checked(bytes).is_ok_and(|header| {
+                let offset = self.offset.max(Some(header.base_offset));
+                Self { offset, ..*self }.check(&header).is_ok()
+            })
+    }
+}
+
+/// What was read, or what is wrong with the bytes. The outer error is the disk's.
+pub(crate) type Scanned<T> = io::Result<Result<T, String>>;
+
+/// Reads a segment's pieces in order.
+#[derive(Debug)]
+pub struct SegmentReader<'a> {
+    pub(super) window: Window<'a>,
+    file_len: u64,
+    pos: u64,
+    expected: Expected,
+    read_ahead: usize,
+}
+
+/// Bytes read at a time while seeking to an offset.
+const SEEK_BYTES: usize = 4 << 10;
+
+impl<'a> SegmentReader<'a> {
+    /// A reader of `file`. `name` gives the first offset and `group` the partition; where unknown, the first valid batch does.
+    pub fn new(
+        file: &'a dyn DiskFile,
+        name: Option<SegmentName>,
+        group: Option<u64>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            window: Window::new(file),
+            file_len: file.len()?,
+            pos: 0,
+            expected: Expected {
+                group,
+                offset: name.map(|name| name.base_offset),
+                stamp: 0,
+                end_offset: u64::MAX,
+            },
+            read_ahead: SCAN_BYTES,
+        })
+    }
+
+    /// A reader of the batches with `offsets`, the first of which is at byte `pos` and not older than `stamp`. Unreadable
+    /// blocks count as corrupt bytes.
+    pub(crate) fn resume(
+        file: &'a dyn DiskFile,
+        group: u64,
+        pos: u64,
+        offsets: Range<u64>,
+        stamp: u64,
+    ) -> io::Result<Self> {
+        let mut reader = Self::new(file, None, Some(group))?;
+        reader.window.skips_unreadable = true;
+        (reader.pos, reader.expected.stamp) = (pos, stamp);
+        (reader.expected.offset, reader.expected.end_offset) = (Some(offsets.start), offsets.end);
+        Ok(reader)
+    }
+
+    /// The file's length when it was opened.
+    pub fn file_len(&self) -> u64 {
+        self.file_len
+    }
+
+    /// The byte at which the next piece begins.
+    pub fn position(&self) -> u64 {
+        self.pos
+    }
+
+    /// The offset that the next batch should have, if it is known.
+    pub fn next_offset(&self) -> Option<u64> {
+        self.expected.offset
+    }
+
+    /// Moves to where reading should begin. Only headers are checked on the way.
+    pub fn start_at(&mut self, start: Start) -> io::Result<()> {
+        match start {
+            Start::Front => {}
+            Start::Byte(pos) => {
+                (self.pos, self.expected.offset) = (pos.min(self.file_len), None);
+                self.pos = self.search()?.map_or(self.pos, |(pos, _)| pos);
+            }
+            Start::Offset(offset) => {
+                self.read_ahead = SEEK_BYTES;
+                while self.skip_before(offset)? {}
+                self.read_ahead = SCAN_BYTES;
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips one piece before `offset`. Returns whether there was one.
+    fn skip_before(&mut self, offset: u64) -> io::Result<bool> {
+        Ok(match self.header_at(self.pos, self.expected)? {
+            Ok(header) => {
+                header.next_offset().is_some_and(|next| next <= offset)
+                    && self.next_header()?.is_ok()
+            }
+            Err(_) => self.expected.offset <= Some(offset) && self.next_piece()?.is_some(),
+        })
+    }
+
+    /// Steps over the next batch if its header is valid.
+    pub(crate) fn next_header(&mut self) -> Scanned<BatchHeader> {
+        let header = self.header_at(self.pos, self.expected)?;
+        Ok(header.inspect(|header| self.advance(header)))
+    }
+
+    /// Steps over the next batch if all of it is valid.
+    pub(crate) fn next_batch(&mut self) -> Scanned<StampedBatch> {
+        let batch = self.batch_at(self.pos, self.expected)?;
+        Ok(batch.inspect(|batch| self.advance(batch.header())))
+    }
+
+    /// The next piece, or `None` at the end of the file.
+    pub fn next_piece(&mut self) -> io::Result<Option<Piece>> {
+        let (pos, to) = (self.pos, self.file_len);
+        if pos >= to {
+            return Ok(None);
+        }
+        Ok(Some(match self.next_batch()? {
+            Ok(batch) => Piece::Batch { pos, batch },
+            Err(_) if self.window.is_zero(pos, to)? => {
+                self.pos = to;
+                Piece::Zeros { from: pos, to }
+            }
+            Err(found) => Piece::Damage(self.skip_damage(found)?),
+        }))
+    }
+
+    fn advance(&mut self, header: &BatchHeader) {
+        self.pos += header.batch_length;
+        debug_assert!(self.pos <= self.file_len);
+        self.expected.group = Some(header.partition_id);
+        self.expected.offset = header.next_offset();
+        self.expected.stamp = header.base_timestamp;
+    }
+
+    fn bytes_at(&mut self, pos: u64, len: usize) -> io::Result<&[u8]> {
+        let ahead = scan_len(pos, self.file_len).min(self.read_ahead);
+        self.window.get(pos, len, ahead)
+    }
+
+    fn header_at(&mut self, pos: u64, expected: Expected) -> Scanned<BatchHeader> {
+        let left = self.file_len.saturating_sub(pos);
+        if left == 0 {
+            return Ok(Err("the file ends early".to_owned()));
+        }
+        let bytes = self.bytes_at(pos, HEADER_LEN)?;
+        if bytes.iter().all(|byte| *byte == 0) {
+            return Ok(Err("zeros instead of a batch".to_owned()));
+        }
+        let header = BatchHeader::decode_checked(bytes).map_err(|error| error.to_string());
+        Ok(header.and_then(|header| match header.batch_length {
+            len if len > left => Err(format!(
+                "a batch of {len} bytes, the file ends after {left} of them"
+            )),
+            _ => expected.check(&header).map(|()| header),
+        }))
+    }
+
+    fn batch_at(&mut self, pos: u64, expected: Expected) -> Scanned<StampedBatch> {
+        let len = match self.header_at(pos, expected)? {
+            Ok(header) => usize::try_from(header.batch_length).map_err(io::Error::other)?,
+            Err(found) => return Ok(Err(found)),
+        };
+        let bytes = Bytes::copy_from_slice(self.bytes_at(pos, len)?);
+        Ok(StampedBatch::verify_unbound(bytes).map_err(|error| error.to_string()))
+    }
+
+    /// Moves past the corrupt bytes at the current position.
+    pub(super) fn skip_damage(&mut self, found: String) -> io::Result<Damage> {
+        let (from_byte, from_offset) = (self.pos, self.expected.offset);
+        let header = BatchHeader::decode_checked(self.bytes_at(from_byte, HEADER_LEN)?).ok();
+        let next = match self.successor()? {
+            None => self.search()?,
+            next => next,
+        };
+        self.pos = match next {
+            Some((pos, _)) => pos,
+            None => self
+                .window
+                .nonzero_end(from_byte, self.file_len)?
+                .unwrap_or(self.file_len),
+        };
+        let to_offset = next.map(|(_, offset)| offset);
+        self.expected.offset = to_offset.or(from_offset);
+        Ok(Damage {
+            from_byte,
+            to_byte: self.pos,
+            from_offset,
+            to_offset,
+            stamp_before: self.expected.stamp,
+            found: self.window.skipped.take().unwrap_or(found),
+            header,
+        })
+    }
+
+    /// Position and offset of the batch that a corrupt batch's header points to, if that one is valid. Trying this first keeps a
+    /// batch inside a message's payload from being taken for one of the log.
+    fn successor(&mut self) -> io::Result<Option<(u64, u64)>> {
+        match self.header_at(self.pos, self.expected)? {
+            Ok(header) => self.probe(self.pos + header.batch_length, header.next_offset()),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Position and offset of the first valid batch at or after the current position.
+    fn search(&mut self) -> io::Result<Option<(u64, u64)>> {
+        let (mut from, expected) = (self.pos, self.expected);
+        let is_header = |bytes: &[u8]| expected.allows_later(bytes);
+        while let Some(pos) = self.window.find(from, HEADER_LEN, is_header)? {
+            if let Some(found) = self.probe(pos, None)? {
+                return Ok(Some(found));
+            }
+            from = pos + 1;
+        }
+        Ok(None)
+    }
+
+    fn probe(&mut self, pos: u64, offset: Option<u64>) -> io::Result<Option<(u64, u64)>> {
+        let batch = self.batch_at(
+            pos,
+            Expected {
+                offset,
+                ..self.expected
+            },
+        )?;
+        Ok(batch.ok().map(|batch| (pos, batch.base_offset())))
+    }
+}

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
+use imprint_proto::ids::Offset;
 
 use super::producers::{Judgement, ProducerTable};
 use super::segment::{Segment, SegmentName, Spot};
@@ -157,9 +158,9 @@ fn stage(
     now_us: u64,
 ) -> Result<Vec<Staged>, AppendError> {
     let mut cursor = Cursor {
-        last: shape.last,
+        last: shape.pointers.last(),
         term: shape.last_term(),
-        next_offset: shape.next_offset,
+        next_offset: shape.next_offset(),
         stamp: shape.last_stamp,
         producers,
     };
@@ -202,8 +203,8 @@ impl Journal {
                 for entry in staged {
                     self.install(inner, entry);
                 }
-                let upto = inner.shape.last;
-                let offset = inner.shape.next_offset;
+                let upto = inner.shape.pointers.last();
+                let offset = inner.shape.next_offset();
                 inner.queue.push(Work::Done { upto, offset, done });
                 None
             }
@@ -236,7 +237,7 @@ impl Journal {
         if kind.is_roll() {
             self.checkpoint_producers(inner, pos);
         }
-        let offset = inner.shape.next_offset;
+        let offset = inner.shape.next_offset();
         inner.shape.push_control(pos, kind.clone());
         inner.tail.push(
             offset,
@@ -291,8 +292,7 @@ impl Journal {
         };
         active.with(|body| body.push(spot, batch.len()));
         shape.note_term(pos, batch.base_offset());
-        shape.last = Some(pos);
-        shape.next_offset = batch.next_offset();
+        shape.pointers.append(pos, Offset(batch.next_offset()));
         shape.last_stamp = batch.base_timestamp();
         inner.tail.push(
             batch.base_offset(),

@@ -13,6 +13,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use imprint_proto::ids::Offset;
 
 use super::segment::Segment;
 use super::shape::Shape;
@@ -81,19 +82,19 @@ impl Shape {
         let may_go = |segment: &Arc<Segment>| {
             let name = &segment.name;
             let is_applied = applied.is_some_and(|applied| name.first_index <= applied.index);
-            name.base_offset <= self.start_offset && is_applied
+            name.base_offset <= self.start_offset() && is_applied
         };
         let first = self.segments.partition_point(may_go).checked_sub(1);
         let at_end = self.emptied_at(applied).map(|upto| CutPlace {
             upto,
-            next_offset: Some(self.next_offset),
+            next_offset: Some(self.next_offset()),
             before: self.segments.back().cloned(),
         });
         at_end
             .or_else(|| self.cut_before(first?))
-            .filter(|place| Some(place.upto) > self.purged)
+            .filter(|place| Some(place.upto) > self.pointers.purged())
             .or_else(|| {
-                self.purged.map(|upto| CutPlace {
+                self.pointers.purged().map(|upto| CutPlace {
                     upto,
                     next_offset: None,
                     before: None,
@@ -122,15 +123,13 @@ impl Shape {
             ControlKind::Trim { upto } => Some(upto),
             _ => None,
         });
-        trims.max().unwrap_or(0).min(self.next_offset)
+        trims.max().unwrap_or(0).min(self.next_offset())
     }
 
     /// Raises the first kept offset to what the trims up to `committed` say. True if it rose.
     pub(super) fn follow_trims(&mut self, committed: Option<LogPos>) -> bool {
         let upto = self.trimmed_upto(committed);
-        let rises = upto > self.start_offset;
-        self.start_offset = self.start_offset.max(upto);
-        rises
+        self.pointers.trim(Offset(upto))
     }
 
     /// The last entry of every term within `from..=to`, and `to` itself. Both ends are in the log.
@@ -156,8 +155,8 @@ impl Journal {
     pub async fn follow_trims(self: &Arc<Self>) -> io::Result<()> {
         let upto = {
             let inner = self.inner.lock();
-            let upto = inner.shape.trimmed_upto(inner.committed);
-            if upto <= inner.shape.start_offset {
+            let upto = inner.shape.trimmed_upto(inner.shape.pointers.committed());
+            if upto <= inner.shape.start_offset() {
                 return Ok(());
             }
             upto
@@ -192,7 +191,7 @@ impl Journal {
             .map(|(_, stamp)| stamp);
         let stamp = stamp.unwrap_or_else(|| {
             let shape = &self.inner.lock().shape;
-            match next_offset == shape.next_offset {
+            match next_offset == shape.next_offset() {
                 true => shape.last_stamp,
                 false => shape.purged_stamp,
             }
@@ -210,7 +209,11 @@ impl Journal {
     /// Whether an entry is in this log, or was and is purged.
     pub fn holds(&self, pos: LogPos) -> bool {
         let inner = self.inner.lock();
-        inner.shape.purged.is_some_and(|purged| purged >= pos)
+        inner
+            .shape
+            .pointers
+            .purged()
+            .is_some_and(|purged| purged >= pos)
             || inner.shape.term_at(pos.index) == Some(pos.term)
     }
 
@@ -264,18 +267,18 @@ impl Journal {
             inner.producers.truncate(0);
             let noted = self.adopt_producers(&mut inner, cut);
             inner.shape.purged_stamp = cut.last_stamp_us;
+            inner.shape.pointers.reset(Offset(cut.next_offset));
             let gone = inner
                 .shape
                 .cut_after(None, cut.next_offset, cut.last_stamp_us);
             let below = std::mem::take(&mut inner.shape.segments);
-            inner.shape.purged = None;
-            inner.shape.start_offset = cut.next_offset;
+
             inner.shape.purge(cut.upto);
             inner.shape.jump = None;
             inner.shape.controls.extend(cut.controls());
             inner.shape.find_roll();
             inner.tail.clear();
-            (inner.synced, inner.synced_offset) = (Some(cut.upto), cut.next_offset);
+
             (below.into_iter().chain(gone).collect(), noted)
         };
         self.damage.cut(0);
@@ -305,7 +308,8 @@ impl Journal {
     fn plan_complete(&self, cut: &Cut) -> Vec<Work> {
         let mut inner = self.inner.lock();
         let shape = &mut inner.shape;
-        let empty_at_cut = shape.purged == Some(cut.upto) && shape.last == shape.purged;
+        let empty_at_cut = shape.pointers.purged() == Some(cut.upto)
+            && shape.pointers.last() == shape.pointers.purged();
         let complete = cut
             .controls()
             .all(|(index, _)| shape.controls.contains_key(&index));

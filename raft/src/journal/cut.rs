@@ -13,6 +13,8 @@
 use std::io;
 use std::sync::Arc;
 
+use imprint_proto::ids::Offset;
+
 use super::segment::Segment;
 use super::writer::Work;
 use super::{Journal, LogPos, VoteRecord, failed_before};
@@ -64,7 +66,8 @@ impl Journal {
         let trimmed: Vec<Arc<Segment>> = {
             let inner = self.inner.lock();
             let shape = &inner.shape;
-            let is_trimmed = |segment: &&Arc<Segment>| shape.end_of(segment) <= shape.start_offset;
+            let is_trimmed =
+                |segment: &&Arc<Segment>| shape.end_of(segment) <= shape.start_offset();
             let trimmed = shape.segments.iter().take_while(is_trimmed);
             trimmed.cloned().collect()
         };
@@ -123,8 +126,9 @@ impl Journal {
                     index,
                 })
             });
-            let keep = keep.max(shape.purged);
-            if keep >= shape.last || last.is_some_and(|index| index >= shape.end_index()) {
+            let keep = keep.max(shape.pointers.purged());
+            if keep >= shape.pointers.last() || last.is_some_and(|index| index >= shape.end_index())
+            {
                 return Ok(Vec::new());
             }
             (
@@ -132,7 +136,7 @@ impl Journal {
                 shape
                     .segments
                     .front()
-                    .map_or(shape.next_offset, |first| first.name.base_offset),
+                    .map_or(shape.next_offset(), |first| first.name.base_offset),
             )
         };
         let end = match keep {
@@ -158,8 +162,7 @@ impl Journal {
             inner
                 .producers
                 .truncate(keep.map_or(0, |pos| pos.index + 1));
-            inner.synced_offset = inner.synced_offset.min(end);
-            inner.synced = inner.synced.min(keep);
+
             gone
         };
         self.state.note_synced(self.group, end, None);
@@ -229,7 +232,8 @@ impl Journal {
             let mut inner = self.inner.lock();
             if inner
                 .shape
-                .purged
+                .pointers
+                .purged()
                 .is_some_and(|purged| upto.index <= purged.index)
             {
                 return Vec::new();
@@ -238,7 +242,6 @@ impl Journal {
             inner.producers.commit(upto);
             if inner.shape.purge(upto) {
                 inner.tail.clear();
-                inner.synced = inner.synced.max(Some(upto));
             }
         }
         let mut work = vec![Work::State(vec![Record::Purged {
@@ -252,12 +255,10 @@ impl Journal {
     fn plan_trim(&self, upto: u64) -> Vec<Work> {
         let start_offset = {
             let mut inner = self.inner.lock();
-            let upto = upto.min(inner.shape.next_offset);
-            if upto <= inner.shape.start_offset {
+            if !inner.shape.pointers.trim(Offset(upto)) {
                 return Vec::new();
             }
-            inner.shape.start_offset = upto;
-            upto
+            inner.shape.start_offset()
         };
         let mut work = vec![Work::State(vec![Record::Start {
             group: self.group,
@@ -278,7 +279,7 @@ impl Journal {
             let segments = &inner.shape.segments;
             let is_there = |base| segments.iter().any(|s| s.name.base_offset == base);
             self.damage
-                .forget_missing_below(inner.shape.start_offset, is_there);
+                .forget_missing_below(inner.shape.start_offset(), is_there);
             if inner.shape.segments.is_empty() && !gone.is_empty() {
                 return self.plan_emptying(&mut inner.shape, gone);
             }
@@ -307,9 +308,11 @@ impl Journal {
         let mut work = self.producers_at_close(&mut inner);
         let active = inner.shape.segments.back();
         let at = CleanStop {
-            segment: active.map_or(inner.shape.next_offset, |segment| segment.name.base_offset),
+            segment: active.map_or(inner.shape.next_offset(), |segment| {
+                segment.name.base_offset
+            }),
             len: active.map_or(0, |segment| segment.len()),
-            next_offset: inner.shape.next_offset,
+            next_offset: inner.shape.next_offset(),
         };
         work.push(Work::State(vec![Record::CleanStop {
             group: self.group,

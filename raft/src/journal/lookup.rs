@@ -58,7 +58,7 @@ impl Journal {
             let shape = &inner.shape;
             let behind = index.saturating_add(1);
             if behind == shape.end_index() {
-                return Ok(Some(shape.next_offset));
+                return Ok(Some(shape.next_offset()));
             }
             if behind < shape.first_index() || behind > shape.end_index() {
                 return Ok(None);
@@ -90,12 +90,12 @@ impl Journal {
         let (start, segments, cuts) = {
             let inner = self.inner.lock();
             if let Some(found) = inner.tail.offset_for_time(stamp_us) {
-                let found = found.unwrap_or(inner.shape.next_offset);
+                let found = found.unwrap_or(inner.shape.next_offset());
                 // The tail may hold more than what a trim has left.
-                return Ok(found.max(inner.shape.start_offset));
+                return Ok(found.max(inner.shape.start_offset()));
             }
             (
-                inner.shape.start_offset,
+                inner.shape.start_offset(),
                 inner.shape.segments.iter().cloned().collect::<Vec<_>>(),
                 inner.shape.cuts,
             )
@@ -172,7 +172,7 @@ impl Journal {
     ) -> Result<GroupDigest, ReadError> {
         let (segments, base_offset, cuts) = {
             let inner = self.inner.lock();
-            if upto_offset > inner.synced_offset {
+            if upto_offset > inner.shape.pointers.synced_offset().get() {
                 let what = format!("offset {upto_offset} is not synced yet");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, what).into());
             }

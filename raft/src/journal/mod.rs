@@ -30,6 +30,7 @@ pub(crate) mod integrity;
 mod lookup;
 mod names;
 pub(crate) mod places;
+mod pointers;
 pub(crate) mod producers;
 pub(crate) mod quarantine;
 mod read;
@@ -191,9 +192,7 @@ struct Inner {
     tail: TailCache,
     queue: Queue,
     vote: Option<VoteRecord>,
-    committed: Option<LogPos>,
-    synced_offset: u64,
-    synced: Option<LogPos>,
+
     failed: Option<Arc<str>>,
     closed: bool,
     /// Its files go, or are gone: that they can't be read is no damage.
@@ -211,17 +210,17 @@ fn failed_before(reason: &str) -> io::Error {
 impl Journal {
     /// The last entry, or the purged position if there is none.
     pub fn last(&self) -> Option<LogPos> {
-        self.inner.lock().shape.last
+        self.inner.lock().shape.pointers.last()
     }
 
     /// The last position that Raft asked to forget.
     pub fn purged(&self) -> Option<LogPos> {
-        self.inner.lock().shape.purged
+        self.inner.lock().shape.pointers.purged()
     }
 
     /// The last entry whose data and controls are synced.
     pub fn synced(&self) -> Option<LogPos> {
-        self.inner.lock().synced
+        self.inner.lock().shape.pointers.synced()
     }
 
     /// The last vote that was saved.
@@ -231,17 +230,16 @@ impl Journal {
 
     /// The highest position known to be committed. After a start never above the log's end.
     pub fn committed(&self) -> Option<LogPos> {
-        self.inner.lock().committed
+        self.inner.lock().shape.pointers.committed()
     }
 
     /// Notes what is committed. Becomes durable without anybody waiting.
     pub fn note_committed(self: &Arc<Self>, pos: LogPos) {
         let save = {
             let mut inner = self.inner.lock();
-            if inner.committed.is_some_and(|known| known >= pos) {
+            if !inner.shape.pointers.commit(pos) {
                 return;
             }
-            inner.committed = Some(pos);
             inner.commit_producers(pos)
         };
         self.state.note_committed(self.group, pos);
@@ -273,17 +271,17 @@ impl Journal {
 
     /// First unwritten offset.
     pub fn next_offset(&self) -> u64 {
-        self.inner.lock().shape.next_offset
+        self.inner.lock().shape.next_offset()
     }
 
     /// First kept offset.
     pub fn start_offset(&self) -> u64 {
-        self.inner.lock().shape.start_offset
+        self.inner.lock().shape.start_offset()
     }
 
     /// All data below is synced here.
     pub fn synced_offset(&self) -> u64 {
-        self.inner.lock().synced_offset
+        self.inner.lock().shape.pointers.synced_offset().get()
     }
 
     /// Appended bytes that wait for their sync.
@@ -318,7 +316,7 @@ impl Journal {
         places: impl Iterator<Item = LogPos>,
     ) -> Option<LogPos> {
         let inner = self.inner.lock();
-        let committed = inner.committed?;
+        let committed = inner.shape.pointers.committed()?;
         let mut known = places.take_while(|pos| pos.index <= committed.index);
         known.find(|pos| {
             let term = inner.shape.term_at(pos.index);

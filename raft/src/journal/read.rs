@@ -194,7 +194,7 @@ impl Inner {
     }
 
     fn check_range(&self, offset: u64) -> Result<(), ReadError> {
-        let (start, end) = (self.shape.start_offset, self.shape.next_offset);
+        let (start, end) = (self.shape.start_offset(), self.shape.next_offset());
         if offset < start {
             return Err(ReadError::BelowStart { offset, start, end });
         }
@@ -316,7 +316,7 @@ impl Journal {
             let (run, cuts) = {
                 let inner = self.inner.lock();
                 inner.check_range(at)?;
-                if at >= below || at >= inner.shape.next_offset {
+                if at >= below || at >= inner.shape.next_offset() {
                     break;
                 }
                 if let Some(more) = inner.take_from_tail(at, below, &mut budget) {

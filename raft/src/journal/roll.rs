@@ -50,7 +50,7 @@ impl Shape {
     fn roll_entry(&self) -> Option<LogPos> {
         let controls = self.controls.iter().rev();
         controls
-            .take_while(|(_, control)| control.offset == self.next_offset)
+            .take_while(|(_, control)| control.offset == self.next_offset())
             .filter(|(_, control)| control.kind.is_roll())
             .map(|(index, control)| LogPos {
                 term: control.term,
@@ -61,7 +61,7 @@ impl Shape {
 
     /// The roll entry that closed the last segment, if it is at or before `upto` and every message is trimmed.
     pub(super) fn emptied_at(&self, upto: Option<LogPos>) -> Option<LogPos> {
-        if self.segments.is_empty() || self.start_offset < self.next_offset {
+        if self.segments.is_empty() || self.start_offset() < self.next_offset() {
             return None;
         }
         self.roll_entry().filter(|roll| Some(*roll) <= upto)
@@ -74,17 +74,17 @@ impl Journal {
     /// It is recorded as a pending cut, which recovery finishes after a crash. Later appends wait in the writer's queue
     /// until the cut is done, so recovery never takes a new segment for one of these.
     pub(super) fn plan_emptying(&self, shape: &mut Shape, gone: Vec<Arc<Segment>>) -> Vec<Work> {
-        assert_eq!(shape.start_offset, shape.next_offset, "all is trimmed");
+        assert_eq!(shape.start_offset(), shape.next_offset(), "all is trimmed");
         shape.cuts += 1;
         shape.purged_stamp = shape.last_stamp;
         let group = self.group;
         let begin = Record::Base {
             group,
-            purged: shape.purged,
-            start_offset: shape.start_offset,
-            empty_end: shape.next_offset,
+            purged: shape.pointers.purged(),
+            start_offset: shape.start_offset(),
+            empty_end: shape.next_offset(),
             cut: Some(PendingCut {
-                offset: shape.next_offset,
+                offset: shape.next_offset(),
                 whole: true,
             }),
         };

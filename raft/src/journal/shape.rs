@@ -1,16 +1,17 @@
 //! The log as it is known in memory: what stands where, decided without any I/O.
 //!
 //! Invariants:
-//! * `purged <= last`; if they are equal there is no entry.
 //! * Control entries are in index order and so in offset order. An index above `purged` is a control entry's or a data
 //!   batch's, without gaps; a data batch's index is its ordinal plus the control entries before it.
 //! * The term of a data batch is that of the last change of term at or before it: `terms` holds those, rising.
 //! * Segments are in order; only the last may be unsealed.
-//! * `start_offset <= next_offset`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use imprint_proto::ids::Offset;
+
+use super::pointers::Pointers;
 use super::segment::Segment;
 use crate::statelog::{Control, ControlKind, LogPos, RollSettings};
 
@@ -38,18 +39,13 @@ pub struct Shape {
     pub terms: Vec<TermStart>,
     /// In order.
     pub segments: VecDeque<Arc<Segment>>,
-    /// The last entry, or what was purged if there is none.
-    pub last: Option<LogPos>,
-    /// Gone for Raft up to here.
-    pub purged: Option<LogPos>,
-    /// First unwritten offset.
-    pub next_offset: u64,
+    /// Where the log starts and ends, and how much of it is synced and committed.
+    pub pointers: Pointers,
     /// Stamp of the last batch, microseconds.
     pub last_stamp: u64,
     /// Stamp of a committed batch that is no longer stored: no truncation lowers `last_stamp` below it.
     pub purged_stamp: u64,
-    /// First kept offset.
-    pub start_offset: u64,
+
     /// A purge passed the log's end and took it to this index: a segment that begins at or before it takes no batch behind
     /// it, because indexes within a segment follow on.
     pub jump: Option<u64>,
@@ -66,12 +62,10 @@ impl Shape {
             controls: BTreeMap::new(),
             terms: Vec::new(),
             segments: VecDeque::new(),
-            last: None,
-            purged: None,
-            next_offset: 0,
+            pointers: Pointers::default(),
             last_stamp: 0,
             purged_stamp: 0,
-            start_offset: 0,
+
             jump: None,
             cuts: 0,
         }
@@ -86,7 +80,7 @@ impl Shape {
 
     /// Index of the first entry that Raft may read. A log that was never purged may begin at 0 or later.
     pub fn first_index(&self) -> u64 {
-        if let Some(purged) = self.purged {
+        if let Some(purged) = self.pointers.purged() {
             return purged.index + 1;
         }
         let control = self.controls.keys().next().copied();
@@ -97,23 +91,37 @@ impl Shape {
         control.into_iter().chain(data).min().unwrap_or(0)
     }
 
+    /// The log start offset, as batches and segment names carry it.
+    pub fn start_offset(&self) -> u64 {
+        self.pointers.start_offset().get()
+    }
+
+    /// The log end offset, as batches and segment names carry it.
+    pub fn next_offset(&self) -> u64 {
+        self.pointers.next_offset().get()
+    }
+
     /// The index after the last entry, or 0.
     pub fn end_index(&self) -> u64 {
-        self.last.map_or(0, |pos| pos.index + 1)
+        self.pointers.last().map_or(0, |pos| pos.index + 1)
     }
 
     /// Term of the log's end.
     pub fn last_term(&self) -> u64 {
         let begun = self.terms.last().map_or(0, |start| start.term);
-        begun.max(self.last.map_or(0, |pos| pos.term))
+        begun.max(self.pointers.last().map_or(0, |pos| pos.term))
     }
 
     /// Term of an entry; `None` outside of the log. The purged position itself is known.
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        if let Some(purged) = self.purged.filter(|purged| index <= purged.index) {
+        if let Some(purged) = self
+            .pointers
+            .purged()
+            .filter(|purged| index <= purged.index)
+        {
             return (index == purged.index).then_some(purged.term);
         }
-        self.last.filter(|last| index <= last.index)?;
+        self.pointers.last().filter(|last| index <= last.index)?;
         Some(self.term_of(index))
     }
 
@@ -139,7 +147,7 @@ impl Shape {
 
     /// Adds a control entry at the end.
     pub fn push_control(&mut self, pos: LogPos, kind: ControlKind) {
-        let offset = self.next_offset;
+        let offset = self.next_offset();
         self.note_term(pos, offset);
         if let ControlKind::Settings(settings) = &kind {
             self.roll = *settings;
@@ -152,7 +160,7 @@ impl Shape {
                 kind,
             },
         );
-        self.last = Some(pos);
+        self.pointers.append(pos, Offset(offset));
     }
 
     /// The last membership at or before an index.
@@ -217,7 +225,7 @@ impl Shape {
             .partition_point(|other| other.name.base_offset <= segment.name.base_offset);
         self.segments
             .get(behind)
-            .map_or(self.next_offset, |next| next.name.base_offset)
+            .map_or(self.next_offset(), |next| next.name.base_offset)
     }
 
     /// The last epoch that is not above the given one, and the first offset behind it: that of a later epoch, or the log's
@@ -228,7 +236,7 @@ impl Shape {
         let behind = self.terms.get(later);
         (
             found.map_or(0, |start| start.term),
-            behind.map_or(self.next_offset, |start| start.offset),
+            behind.map_or(self.next_offset(), |start| start.offset),
         )
     }
 
@@ -249,13 +257,14 @@ impl Shape {
 
     /// Segments at the front that trim and purge have both passed. The last one only after a roll entry.
     pub fn expired(&self) -> usize {
-        if self.emptied_at(self.purged).is_some() {
+        if self.emptied_at(self.pointers.purged()).is_some() {
             return self.segments.len();
         }
         let first_kept_index = self.first_index();
         let followers = self.segments.iter().skip(1);
         let gone = |next: &&Arc<Segment>| {
-            next.name.base_offset <= self.start_offset && next.name.first_index <= first_kept_index
+            next.name.base_offset <= self.start_offset()
+                && next.name.first_index <= first_kept_index
         };
         followers.take_while(gone).count()
     }
@@ -270,15 +279,10 @@ impl Shape {
 
     /// Moves the purged position. Says whether the log's end moved with it.
     pub fn purge(&mut self, upto: LogPos) -> bool {
-        if self.purged.is_some_and(|purged| upto.index <= purged.index) {
-            return false;
-        }
-        self.purged = Some(upto);
-        let passes_end = self.last.is_none_or(|last| last.index < upto.index);
+        let passes_end = self.pointers.purge(upto);
         if passes_end {
-            self.last = Some(upto);
             self.jump = Some(upto.index);
-            self.note_term(upto, self.next_offset);
+            self.note_term(upto, self.next_offset());
         }
         passes_end
     }
@@ -295,8 +299,7 @@ impl Shape {
             .partition_point(|segment| segment.name.base_offset < end);
         let gone = self.segments.split_off(kept).into();
         self.cuts += 1;
-        self.last = keep;
-        self.next_offset = end;
+        self.pointers.truncate(keep, Offset(end));
         self.last_stamp = stamp.max(self.purged_stamp);
         gone
     }

@@ -18,6 +18,7 @@ use std::io;
 use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
+use imprint_proto::ids::Offset;
 
 use super::scan::walk::hash_of_header;
 use super::segment::Segment;
@@ -249,17 +250,16 @@ impl Inner {
 
     /// Moves the synced position. Returns the new synced offset if it rose.
     fn note_synced(&mut self, finished: &[Finished], data_end: Option<u64>) -> Option<u64> {
-        let before = self.synced_offset;
-        let ends = finished.iter().filter_map(|f| match f {
-            Finished::Synced { upto, offset, .. } => Some((*upto, *offset)),
-            Finished::Told(_) => None,
-        });
-        for (upto, offset) in ends {
-            self.synced = self.synced.max(upto);
-            self.synced_offset = self.synced_offset.max(offset);
+        let pointers = &mut self.shape.pointers;
+        let before = pointers.synced_offset();
+        for one in finished {
+            if let Finished::Synced { upto, offset, .. } = one {
+                pointers.sync(*upto, Offset(*offset));
+            }
         }
-        self.synced_offset = self.synced_offset.max(data_end.unwrap_or(0));
-        (self.synced_offset > before).then_some(self.synced_offset)
+        pointers.sync(None, Offset(data_end.unwrap_or(0)));
+        let after = pointers.synced_offset();
+        (after > before).then_some(after.get())
     }
 }
 
@@ -478,7 +478,7 @@ impl Journal {
                 return tell(finished, &reason);
             }
             let risen = inner.note_synced(&finished, written.map(StampedBatch::next_offset));
-            let synced_index = inner.synced.map_or(0, |pos| pos.index);
+            let synced_index = inner.shape.pointers.synced().map_or(0, |pos| pos.index);
             inner.tail.shrink(self.cfg.tail_cache_bytes, synced_index);
             risen
         };

@@ -221,7 +221,7 @@ impl Journal {
                 .max(active.filter(|_| !noted).unwrap_or(0));
             let from = known.as_ref().and_then(Committed::upto);
             let from = from.map_or(begin, |upto| upto.index.saturating_add(1));
-            let begins_late = inner.shape.purged.is_some();
+            let begins_late = inner.shape.pointers.purged().is_some();
             match known {
                 Some(table) => inner.producers.adopt(table),
                 None if noted && begins_late => inner.producers.forget_everybody(),
@@ -278,7 +278,10 @@ impl Journal {
         let inner = self.inner.lock();
         let shape = &inner.shape;
         let reaches_back = shape.first_index() <= upto.index.saturating_add(1);
-        let ahead = shape.last.is_none_or(|last| last.index < upto.index);
+        let ahead = shape
+            .pointers
+            .last()
+            .is_none_or(|last| last.index < upto.index);
         reaches_back && (ahead || shape.term_at(upto.index) == Some(upto.term))
     }
 
@@ -289,7 +292,7 @@ impl Journal {
         if shape.segments.is_empty() {
             return shape.first_index();
         }
-        let first = shape.segment_by_offset(shape.start_offset);
+        let first = shape.segment_by_offset(shape.start_offset());
         first.map_or(0, |segment| segment.name.first_index)
     }
 
@@ -329,7 +332,7 @@ impl Journal {
                     inner.producers.record(pos.index, batch);
                 }
             }
-            if let Some(committed) = inner.committed {
+            if let Some(committed) = inner.shape.pointers.committed() {
                 inner.commit_producers(committed.min(last));
             }
         }

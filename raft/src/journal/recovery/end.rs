@@ -10,8 +10,9 @@ impl Opening<'_> {
         &self,
         shape: &mut Shape,
         last_data: Option<u64>,
-    ) -> Result<(), OpenError> {
-        let purged = shape.purged.map(|pos| pos.index);
+        end: u64,
+    ) -> Result<Option<LogPos>, OpenError> {
+        let purged = self.kept.purged.map(|pos| pos.index);
         let first_control = || shape.controls.keys().next().copied();
         let begin = last_data
             .or(purged)
@@ -28,12 +29,9 @@ impl Opening<'_> {
                 }
                 jump = Some(index - 1);
             }
-            if control.offset != shape.next_offset {
+            if control.offset != end {
                 let found = format!("control entry {index} stands at offset {}", control.offset);
-                return Err(self.inconsistent(
-                    self.dir,
-                    format!("{found}, the log ends at {}", shape.next_offset),
-                ));
+                return Err(self.inconsistent(self.dir, format!("{found}, the log ends at {end}")));
             }
             next = index + 1;
         }
@@ -43,15 +41,14 @@ impl Opening<'_> {
         }
         shape.jump = jump.filter(|_| last_data.is_some());
         let last = begin.and_then(|_| next.checked_sub(1));
-        shape.last = last.map(
-            |index| match shape.purged.filter(|purged| purged.index == index) {
+        Ok(last.map(
+            |index| match self.kept.purged.filter(|purged| purged.index == index) {
                 Some(purged) => purged,
                 None => LogPos {
                     term: shape.term_of(index),
                     index,
                 },
             },
-        );
-        Ok(())
+        ))
     }
 }

@@ -71,6 +71,7 @@ use std::sync::Arc;
 
 pub use rescue::{Rescue, RescueError, StartCut};
 
+use imprint_proto::ids::Offset;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -78,6 +79,7 @@ use super::config::{JournalConfig, OpenError};
 use super::integrity::damage::DamageBook;
 use super::integrity::proof::Unproved;
 use super::places::Places;
+use super::pointers::Pointers;
 use super::producers::{Keeping, ProducerTable, SpareTables};
 use super::quarantine::{Quarantine, Reason};
 use super::shape::Shape;
@@ -191,9 +193,8 @@ impl Journal {
             }
             recovered => recovered?,
         };
-        let committed = kept.marks.committed.max(kept.purged).min(shape.last);
-        if shape.follow_trims(committed) {
-            let start_offset = shape.start_offset;
+        if shape.follow_trims(shape.pointers.committed()) {
+            let start_offset = shape.start_offset();
             let start = Record::Start {
                 group,
                 start_offset,
@@ -201,15 +202,12 @@ impl Journal {
             state.append_blocking(vec![start]).map_err(wrap)?;
         }
         let inner = Inner {
-            synced_offset: shape.next_offset,
-            synced: shape.last,
             shape,
             producers: ProducerTable::default(),
             keeping: Keeping::default(),
             tail: TailCache::default(),
             queue: Queue::default(),
             vote: kept.vote,
-            committed,
             failed: None,
             closed: false,
             dropped: false,
@@ -345,15 +343,14 @@ impl<'a> Opening<'a> {
         let mut shape = Shape {
             controls,
             terms,
-            purged: self.kept.purged,
-            next_offset: end,
-            start_offset: self.kept.start_offset.max(first_base),
             last_stamp: last_batch.map_or(0, |spot| spot.stamp),
             segments: segments.iter().cloned().collect(),
             ..Shape::new(initial_roll)
         };
         shape.find_roll();
-        self.place_end(&mut shape, last_batch.map(|spot| spot.index))?;
+        let last = self.place_end(&mut shape, last_batch.map(|spot| spot.index), end)?;
+        let start = self.kept.start_offset.max(first_base);
+        shape.pointers = Pointers::recovered(self.kept, last, Offset(start)..Offset(end));
         Ok(shape)
     }
 }

@@ -97,7 +97,7 @@ impl Opening<'_> {
     /// Removes what belongs to no segment of this log, or was not finished, and takes marks back to the log. Gives the first
     /// offsets of the sealed segments that have no digest.
     pub(super) fn tidy(&self, shape: &Shape) -> io::Result<BTreeSet<u64>> {
-        let inside = shape.start_offset..shape.next_offset;
+        let inside = shape.start_offset()..shape.next_offset();
         let there: BTreeSet<SegmentName> = shape.segments.iter().map(|s| s.name).collect();
         let sealed = shape.segments.iter().filter(|s| s.with(|body| body.sealed));
         let mut without_digest: BTreeSet<u64> = sealed.map(|s| s.name.base_offset).collect();
@@ -130,7 +130,7 @@ impl Opening<'_> {
                 to_offset = range.to_offset, found = range.found, "marked as damaged"
             );
         }
-        self.damage.cut(shape.next_offset);
+        self.damage.cut(shape.next_offset());
         Ok(without_digest)
     }
 }

@@ -349,7 +349,7 @@ impl Journal {
             .segments
             .iter()
             .find(|s| s.name.base_offset >= end);
-        let trimmed = known.is_empty() && end <= inner.shape.start_offset;
+        let trimmed = known.is_empty() && end <= inner.shape.start_offset();
         same && sealed && !trimmed && next.is_some()
     }
 

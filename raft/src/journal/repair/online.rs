@@ -141,7 +141,7 @@ impl Journal {
             let (run, cuts) = {
                 let inner = self.inner.lock();
                 inner.check_kept(at)?;
-                if at == inner.shape.next_offset {
+                if at == inner.shape.next_offset() {
                     return Ok(out);
                 }
                 if inner.take_placed(at, &mut budget, &mut out) {
@@ -232,7 +232,7 @@ impl Journal {
 impl Inner {
     /// As for a client's read, but everything that is kept may be asked for.
     fn check_kept(&self, offset: u64) -> Result<(), ReadError> {
-        let (start, end) = (self.shape.start_offset, self.shape.next_offset);
+        let (start, end) = (self.shape.start_offset(), self.shape.next_offset());
         let first = self.shape.segments.front();
         let kept = first.map_or(start, |segment| segment.name.base_offset);
         if offset < kept {

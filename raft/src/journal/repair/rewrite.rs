@@ -25,7 +25,10 @@ impl Journal {
     ) -> Result<(), ReadError> {
         let (end, in_memory) = {
             let inner = self.inner.lock();
-            let end = inner.shape.end_of(segment).min(inner.synced_offset);
+            let end = inner
+                .shape
+                .end_of(segment)
+                .min(inner.shape.pointers.synced_offset().get());
             (end, inner.disk_end(segment))
         };
         let Some(bad) = self.survey_bad(segment, end).into_iter().next() else {
@@ -80,7 +83,8 @@ impl Inner {
             pos = pos.checked_sub(batch.len())?;
             Some((pos, batch.clone()))
         });
-        let synced = |batch: &StampedBatch| batch.next_offset() <= self.synced_offset;
+        let synced =
+            |batch: &StampedBatch| batch.next_offset() <= self.shape.pointers.synced_offset().get();
         placed.filter(|(_, batch)| synced(batch)).collect()
     }
 }

@@ -211,7 +211,11 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
         check::seek(&request)?;
-        let place = self.known_group_place(&request.group, context).await?;
+        // A dry run must not create the offsets topic.
+        if request.dry_run && self.groups_topic(context).await?.is_none() {
+            return self.seek_here(None, request, context).await;
+        }
+        let place = self.group_place_or_make(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Seek(request), context)
             .await
     }
@@ -415,7 +419,7 @@ impl Coordinator {
             GroupCall::Describe(request) => {
                 encode(self.describe_here(&seat, &request.group, context).await)
             }
-            GroupCall::Seek(request) => encode(self.seek_here(&seat, request, context).await),
+            GroupCall::Seek(request) => encode(self.seek_here(Some(&seat), request, context).await),
             GroupCall::Delete(request) => encode(self.delete_here(&seat, request, context).await),
             GroupCall::List(request) => encode(self.list_here(&seat, &request, context).await),
         }

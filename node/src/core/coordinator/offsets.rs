@@ -228,18 +228,13 @@ impl Coordinator {
         Ok(v1::FetchOffsetsResponse { offsets })
     }
 
+    /// Creates the consumer group if needed. `seat` is `None` only for a dry run before the offsets topic exists.
     pub(super) async fn seek_here(
         &self,
-        seat: &Seat,
+        seat: Option<&Seat>,
         request: v1::SeekGroupRequest,
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
-        if seat
-            .shard
-            .read(|state| state.group(&request.group).is_none())
-        {
-            return Err(no_group(&request.group));
-        }
         let partitions = self.to_seek(&request, context).await?;
         let position = request.to.unwrap_or_default();
         let asks: Vec<_> = partitions
@@ -263,15 +258,18 @@ impl Coordinator {
         let mut answers = Vec::with_capacity(places.len());
         let mut wanted = Vec::new();
         for (at, (topic, partition, place)) in places.into_iter().enumerate() {
-            let (owned, previous_offset) = seat.shard.read(|state| {
-                let topic = state
-                    .group(&request.group)
-                    .and_then(|group| group.topics.get(&topic));
-                let slot = topic.and_then(|t| t.slots.get(usize::try_from(partition).ok()?));
-                let committed = slot.and_then(|slot| slot.committed.as_ref());
-                let owned = slot.is_some_and(|slot| slot.owner.is_some());
-                (owned, committed.map(|committed| committed.next_offset))
-            });
+            let current = |seat: &Seat| {
+                seat.shard.read(|state| {
+                    let topic = state
+                        .group(&request.group)
+                        .and_then(|group| group.topics.get(&topic));
+                    let slot = topic.and_then(|t| t.slots.get(usize::try_from(partition).ok()?));
+                    let committed = slot.and_then(|slot| slot.committed.as_ref());
+                    let owned = slot.is_some_and(|slot| slot.owner.is_some());
+                    (owned, committed.map(|committed| committed.next_offset))
+                })
+            };
+            let (owned, previous_offset) = seat.map(current).unwrap_or_default();
             let mut next_offset = previous_offset.unwrap_or_default();
             match place {
                 Ok((found, place)) => {
@@ -302,7 +300,9 @@ impl Coordinator {
                 ..v1::SeekResult::default()
             });
         }
-        if !request.dry_run {
+        if let Some(seat) = seat
+            && !request.dry_run
+        {
             let to = CommitOffsets {
                 group: request.group,
                 member_id: String::new(),

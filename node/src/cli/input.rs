@@ -31,6 +31,8 @@ enum Syntax<'a> {
 pub struct Decoder<'a> {
     syntax: Syntax<'a>,
     splits_at_newline: bool,
+    /// Set until the one warning about carriage returns is given.
+    warn_of_cr: bool,
     number: u64,
 }
 
@@ -51,6 +53,7 @@ impl<'a> Decoder<'a> {
         Ok(Self {
             syntax,
             splits_at_newline: args.delimiter.0.ends_with(b"\n"),
+            warn_of_cr: args.delimiter.0 == b"\n" && syntax != Syntax::Json,
             number: 0,
         })
     }
@@ -77,6 +80,13 @@ impl<'a> Decoder<'a> {
                     _ => return Err(invalid(problem)),
                 }
             }
+        }
+        if self.warn_of_cr && line.ends_with(b"\r") {
+            self.warn_of_cr = false;
+            say(&format!(
+                r"warning: line {} ends with a carriage return, which stays in the payload; use --delimiter '\r\n' for Windows line endings",
+                self.number
+            ));
         }
         let is_blank = || text.trim_ascii().is_empty();
         match self.syntax {

@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "these tests use real sockets")]
 
 mod groups;
+mod live;
 mod local;
 mod log_tools;
 #[path = "../../../client/tests/support/mod.rs"]
@@ -405,4 +406,14 @@ fn the_version_is_data() {
     let output = imprint(&["version", "-o", "json"]).output().unwrap();
     let value: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(value["version"], env!("CARGO_PKG_VERSION"));
+}
+
+#[test]
+fn windows_line_endings_are_kept_with_a_warning_that_names_the_remedy() {
+    let stage = Stage::new();
+    let kept = stderr(&stage.produce(b"a\r\nb\r\n", &[]));
+    assert_eq!(kept.matches(r"--delimiter '\r\n'").count(), 1, "{kept}");
+    let removed = stderr(&stage.produce(b"c\r\n", &["--delimiter", r"\r\n"]));
+    assert!(!removed.contains("warning"), "{removed}");
+    assert_eq!(stage.stdout(READ_ALL), b"a\r\nb\r\nc\n");
 }

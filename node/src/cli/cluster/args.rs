@@ -14,6 +14,8 @@ pub struct ClusterArgs {
 pub enum ClusterCommand {
     /// Show nodes, controller and readiness as the answering node sees them; works without a leader
     Status,
+    /// Check nodes, disks, leaders and replicas once; exit status 4 if there is any problem
+    Health,
     /// Wait until every node is up and every replica has caught up; exit status 4 on timeout
     WaitReady {
         /// Wait only until the node given by --server can serve writes, even if others are down; for health checks

@@ -2,6 +2,7 @@
 
 mod args;
 mod features;
+mod health;
 pub(super) mod ready;
 
 pub use args::ClusterArgs;
@@ -24,6 +25,7 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
         ClusterCommand::WaitReady { local: false } => {
             show(context, &ready::cluster(context).await?)
         }
+        ClusterCommand::Health => health::run(context).await,
         ClusterCommand::Features { change } => features::run(context, change).await,
     }
 }

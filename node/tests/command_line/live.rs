@@ -1,0 +1,253 @@
+//! Everyday commands against real nodes.
+
+use super::*;
+use imprint_node::dev::{self, DevCluster};
+use serde_json::{Value, json};
+
+struct Live {
+    cluster: DevCluster,
+    server: String,
+    runtime: tokio::runtime::Runtime,
+    _dir: TempDir,
+}
+
+impl Live {
+    fn start(nodes: u16) -> Live {
+        let runtime = tokio::runtime::Runtime::new().unwrap();
+        let dir = TempDir::new().unwrap();
+        let configs = dev::configs(dir.path(), &dev::ports(nodes, true).unwrap());
+        let cluster = runtime.block_on(DevCluster::start(configs)).unwrap();
+        Live {
+            server: cluster.servers(),
+            cluster,
+            runtime,
+            _dir: dir,
+        }
+    }
+
+    /// Runs a command line, split at spaces, with `input` on stdin.
+    fn run(&self, line: &str, input: &str) -> Output {
+        let stdin = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&stdin, input).unwrap();
+        imprint(&line.split(' ').collect::<Vec<_>>())
+            .env("IMPRINT_SERVER", &self.server)
+            .env("IMPRINT_TIMEOUT", "30s")
+            .stdin(stdin.reopen().unwrap())
+            .output()
+            .unwrap()
+    }
+
+    fn pipe(&self, line: &str, input: &str) -> String {
+        let output = self.run(line, input);
+        assert_eq!(status(&output), 0, "{line}: {}", stderr(&output));
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn ok(&self, line: &str) -> String {
+        self.pipe(line, "")
+    }
+
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.ok(&format!("{line} -o JSON"))).unwrap()
+    }
+
+    fn sorted(&self, line: &str) -> Vec<String> {
+        let mut lines: Vec<_> = self.ok(line).lines().map(str::to_owned).collect();
+        lines.sort();
+        lines
+    }
+}
+
+#[track_caller]
+fn assert_reports(output: &Output, exit_status: i32, text: &str) {
+    assert_eq!(status(output), exit_status, "{}", stderr(output));
+    assert!(stderr(output).contains(text), "{}", stderr(output));
+}
+
+#[test]
+fn several_topics_are_created_and_deleted_idempotently() {
+    let live = Live::start(1);
+    let topic = live.json("topic create a --set retention.ms=1w --set segment.bytes=64M");
+    assert_eq!(topic["settings"]["retention_ms"], "604800000");
+    assert_eq!(topic["settings"]["segment_bytes"], "64000000");
+    assert_reports(&live.run("topic create a b", ""), 1, "1 of 2 failed");
+    let topics = live.json("topic create b c --if-not-exists");
+    assert_eq!(topics[0]["created"], false);
+    assert_eq!(topics[1]["created"], true);
+    assert_reports(&live.run("topic delete x a -y", ""), 3, "1 of 2 failed");
+    assert_eq!(
+        live.ok("topic delete a b c -y --if-exists"),
+        "deleted topic b\ndeleted topic c\n"
+    );
+}
+
+#[test]
+fn several_topics_are_consumed_with_and_without_a_group() {
+    let live = Live::start(1);
+    live.ok("topic create a b -p 2");
+    live.pipe("produce a -p 0", "1\n");
+    live.pipe("produce b -p 0", "2\n3\n");
+    for flags in [
+        "--from earliest",
+        "--from -1h",
+        "--from @2024-01-01",
+        "-g g",
+    ] {
+        let read = live.sorted(&format!(r"consume a b a -e -f %t%v\n {flags}"));
+        assert_eq!(read, ["a1", "b2", "b3"], "{flags}");
+    }
+    assert_eq!(live.ok("consume a b -e -g g"), "");
+    assert_eq!(live.ok("consume a b -e --from latest"), "");
+    assert_eq!(live.sorted("consume a b -n 2").len(), 2);
+}
+
+#[test]
+fn a_partition_overrides_the_key_and_ranges_select_partitions() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 4");
+    for partition in 0..4 {
+        live.pipe(&format!("produce t --file - -k k -p {partition}"), "v\n");
+    }
+    assert_eq!(
+        live.sorted(r"consume t -e -p 0-2,1, -f %p%k\n"),
+        ["0k", "1k", "2k"]
+    );
+}
+
+#[test]
+fn lines_carry_their_own_keys() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    let output = live.run("produce t -K :", "\u{feff}a:1:2\n\n:3\nb:\nno key\nc:4\n");
+    assert_reports(&output, 2, "line 5: no key delimiter \":\"");
+    assert_eq!(live.ok("consume t -e -f %K,%k,%v;"), "1,a,1:2;-1,,3;1,b,;");
+}
+
+#[test]
+fn json_copies_key_typed_headers_and_binary_payload() {
+    let live = Live::start(1);
+    live.ok("topic create a b -p 3");
+    let count = json!({ "key": "n", "value_kind": "uint32", "value_text": "3" });
+    let message = json!({ "key_base64": "/w==", "payload_base64": "/wAK", "headers": [count] });
+    live.pipe(
+        "produce a --input json -H c=red",
+        &format!("\u{feff}{message}\r\n\r\n"),
+    );
+    live.pipe("produce b --input json", &live.ok("consume a -e -o json"));
+    let copy = live.json("consume b -e");
+    assert_eq!(copy["key_base64"], "/w==");
+    assert_eq!(copy["payload_base64"], "/wAK");
+    assert_eq!(
+        copy["partition"],
+        imprint_client::partition_for_key(&[0xff], 3)
+    );
+    let headers = json!([
+        { "key": "imprint.key", "value_kind": "raw", "value_base64": "/w==" },
+        { "key": "n", "value_kind": "uint32", "value": "\u{3}\0\0\0", "value_text": "3" },
+        { "key": "c", "value_kind": "string", "value": "red" },
+    ]);
+    assert_eq!(copy["headers"], headers);
+    assert_reports(
+        &live.run("produce b --input json", "\n{\n"),
+        2,
+        "line 2: invalid JSON",
+    );
+}
+
+#[test]
+fn a_json_line_may_be_longer_than_a_batch() {
+    let live = Live::start(1);
+    live.ok("topic create t --set max_batch_bytes=4Ki");
+    let line = json!({ "payload": "\0".repeat(3000) });
+    live.pipe("produce t --input json", &line.to_string());
+    assert_eq!(live.ok("consume t -e -f %S"), "3000");
+}
+
+#[test]
+fn a_range_that_was_trimmed_is_reported() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", &"m\n".repeat(10));
+    live.ok("topic trim t --before 7 -y");
+    for to in [4, 7] {
+        let output = live.run(&format!("consume t --to {to} --on-trimmed fail"), "");
+        assert_reports(&output, 1, "--from start begins at 7");
+    }
+    assert_reports(&live.run("consume t --to 4", ""), 0, "starts at offset 7");
+    assert_eq!(live.ok("consume t --to 8 --on-trimmed fail -f %o"), "7");
+}
+
+#[test]
+fn trimming_before_a_future_time_warns() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    let trim = |time: &str| live.run(&format!("topic trim t --dry-run --before {time}"), "");
+    assert_reports(&trim("@1700000000000s"), 0, "in the future (check the unit");
+    assert_reports(&trim("@2999-01-01"), 0, "in the future (2999-01-01");
+    assert_eq!(stderr(&trim("-7d")), "");
+}
+
+#[test]
+fn seeking_creates_a_consumer_group() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", "a\nb\nc\n");
+    assert_eq!(
+        live.json("group seek g t --to -1 --dry-run")[0]["next_offset"],
+        2
+    );
+    assert_eq!(live.json("group list"), json!([]));
+    live.ok("group seek g t --to 1 -y");
+    assert_eq!(live.ok("consume t -g g -e"), "b\nc\n");
+}
+
+#[test]
+fn a_member_name_cannot_control_the_terminal() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.ok("consume t -g g -e --static-name n\x1b[31m\nX");
+    let table = live.ok("group describe g");
+    assert!(table.contains(r"n\u{1b}[31m\nX"), "{table}");
+    assert!(!table.contains('\x1b') && !table.contains("\nX"), "{table}");
+    let error = stderr(&live.run("topic delete -y a\x1b[31m\nX b", ""));
+    assert!(error.contains(r"a\u{1b}[31m\nX"), "{error}");
+    assert!(!error.contains('\x1b') && !error.contains("\nX"), "{error}");
+}
+
+#[test]
+fn a_server_may_be_a_url_and_a_wrong_port_is_named() {
+    let live = Live::start(1);
+    let (_reserved, closed) = closed_port();
+    let output = live.run(
+        &format!("topic list --server {closed},http://{},", live.server),
+        "",
+    );
+    assert_eq!((status(&output), stderr(&output)), (0, String::new()));
+    let http = &live.cluster.nodes[0].addresses().http;
+    let error = stderr(&live.run(&format!("topic list --timeout 3s --server {http}"), ""));
+    assert!(
+        error.contains("HTTP port") && !error.contains("compression"),
+        "{error}"
+    );
+}
+
+#[test]
+fn health_fails_when_a_node_is_down() {
+    let mut live = Live::start(3);
+    live.ok("topic create t");
+    live.ok("cluster wait-ready");
+    // A loaded machine can delay a ping or a sync, which is reported too.
+    let health = |live: &Live, exit_status, text: &str| {
+        (0..100).any(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(100));
+            let output = live.run("cluster health", "");
+            status(&output) == exit_status && String::from_utf8_lossy(&output.stdout).contains(text)
+        })
+    };
+    assert!(health(&live, 0, "healthy: 3 node(s)"));
+    live.runtime
+        .block_on(live.cluster.nodes.pop().unwrap().shutdown());
+    live.server = live.cluster.servers();
+    assert!(health(&live, 4, "node 3 is down"));
+    assert!(health(&live, 4, "partition t/0, replica on node 3: "));
+}

@@ -295,4 +295,3 @@ async fn a_client_that_takes_nothing_costs_little_and_is_told() {
     assert_eq!(first.position_offset, next, "it goes on where it was");
     nodes.cluster.shutdown().await;
 }
-mod rust_client;

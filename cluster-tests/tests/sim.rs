@@ -46,4 +46,74 @@ fn different_seeds_give_different_histories() {
 fn a_disk_that_lies_about_its_syncs_is_noticed() {
     let run = sim(&["--seed", "1", "--break-sync"]);
     assert!(!run.status.success(), "the audit held on a lying disk");
+    let report = text(&run.stderr);
+    assert!(report.contains("but no majority has synced it"), "{report}");
+}
+
+/// Which seed reaches a bug changes with the product's timing, so seeds are tried in turn.
+fn assert_caught(bug: &str, invariant: &str) {
+    let caught = (0..200).map(|seed| seed.to_string()).find(|seed| {
+        let report = text(&sim(&["--seed", seed, "--bug", bug]).stderr);
+        report.starts_with(&format!("seed {seed}: {invariant} ("))
+    });
+    let seed = caught.unwrap_or_else(|| panic!("{invariant} never caught {bug}"));
+    let control = sim(&["--seed", &seed]);
+    assert!(
+        control.status.success(),
+        "without the bug: {}",
+        text(&control.stderr)
+    );
+}
+
+macro_rules! planted_bugs {
+    ($($test:ident: $bug:literal by $invariant:literal,)+) => {$(
+        #[test]
+        fn $test() {
+            assert_caught($bug, $invariant);
+        }
+    )+};
+}
+
+planted_bugs! {
+    an_acknowledgement_before_the_sync_is_caught: "ack-before-sync" by "I11",
+    a_read_above_the_commit_point_is_caught: "serve-above-commit" by "I7",
+}
+
+#[test]
+fn the_runner_counts_failures_and_prints_commands_that_replay_them() {
+    let run = sim(&["--seeds", "4..6", "--jobs", "2", "--break-sync"]);
+    let report = text(&run.stdout);
+    assert_eq!(run.status.code(), Some(1));
+    assert!(report.ends_with("\n0 passed, 2 failed\n"), "{report}");
+    let replay = report
+        .lines()
+        .find(|line| line.starts_with("replay: cargo run "));
+    let (_, arguments) = replay
+        .and_then(|line| line.split_once(" -- "))
+        .expect("a replay command");
+    let again = sim(&arguments.split(' ').collect::<Vec<_>>());
+    assert_eq!(again.status.code(), Some(1));
+    assert!(report.starts_with(&text(&again.stderr)), "{report}");
+}
+
+#[test]
+fn a_time_budget_ends_an_open_range() {
+    let run = sim(&["--seeds", "2..", "--seconds", "1"]);
+    let report = text(&run.stdout);
+    assert!(
+        run.status.success() && report.ends_with(" passed, 0 failed\n"),
+        "{report}"
+    );
+}
+
+#[test]
+fn bad_arguments_are_refused() {
+    for arguments in [
+        &[][..],
+        &["--seeds", "5..5"],
+        &["--seeds", "1..2", "--jobs", "0"],
+        &["--seed", "1", "--bug", "none"],
+    ] {
+        assert_eq!(sim(arguments).status.code(), Some(2), "{arguments:?}");
+    }
 }

@@ -310,6 +310,7 @@ impl GroupMachine {
 
     /// A trim is durable here before it is answered; then the log's keeper looks what can go.
     async fn apply_trim(&self, id: LogId, upto: u64) -> io::Result<Applied> {
+        let upto = upto + u64::from(crate::planted::Bug::TrimTooFar.is_planted());
         self.0.journal.trim(upto).await?;
         let mut state = self.0.state.lock();
         state.applied = Some(id);

@@ -1,49 +1,115 @@
-//! A whole cluster in one process, under simulated time, network and disk: one seed, one history.
+//! A whole cluster in one process, under simulated time, network and disk. See `docs/simulator.md`.
 //!
-//! `sim --seed N` runs three nodes (the code that `imprint serve` runs, behind other seams) and two
-//! producers. Meanwhile the leader of the partition is killed, everything that its disk had not
-//! synced is dropped, and it is started again; later the front of the log is trimmed. With `--flip-bit` one
-//! bit of what the dead node had synced is flipped before it starts. At the end every acknowledged message must stand at
-//! its offset on every node, with the same bytes everywhere, and nothing that nobody sent.
+//! A seed gives a [`plan`]. The [`scenario`] runs it: the real node code in a simulated [`world`], clients from
+//! [`workload`], [`faults`], then a liveness phase. The [`check`]s run throughout, and the first violation ends the process.
 //!
-//! The history (what was asked, answered and done, with simulated times) goes to stdout, so that
-//! two runs of one seed can be compared byte for byte. Exit status 0: the audit held; 1: it didn't.
-//!
-//! One process runs one seed: hash maps and tokio draw from the process's random generator, which is
-//! seeded here, before anything else has drawn from it.
+//! One process runs one seed, because hash maps and tokio draw from the process's random generator.
 
+mod check;
+mod faults;
+mod history;
+mod plan;
+mod runner;
 mod scenario;
-mod seams;
+mod workload;
+mod world;
 
+use std::ops::Range;
 use std::process::ExitCode;
 
-fn main() -> ExitCode {
-    let Some(seed) = seed_argument() else {
-        eprintln!("usage: sim --seed NUMBER [--break-sync] [--flip-bit]");
-        return ExitCode::from(2);
-    };
-    let has = |flag: &str| std::env::args().any(|arg| arg == flag);
-    let faults = scenario::Faults {
-        lying_disk: has("--break-sync"),
-        flipped_bit: has("--flip-bit"),
-    };
-    seams::make_deterministic(seed);
-    match scenario::run(seed, faults) {
-        Ok(history) => {
-            history.iter().for_each(|line| println!("{line}"));
-            ExitCode::SUCCESS
-        }
-        Err(failure) => {
-            failure.history.iter().for_each(|line| println!("{line}"));
-            eprintln!("seed {seed}: {}", failure.reason);
-            eprintln!("replay: cargo run -p imprint-cluster-tests --bin sim -- --seed {seed}");
-            ExitCode::FAILURE
-        }
+use clap::{ArgGroup, Args, Parser};
+use imprint_raft::planted::Bug;
+use tracing_subscriber::filter::Targets;
+
+/// Deterministic cluster simulator. Exits with 1 if an invariant is violated.
+#[derive(Parser)]
+#[command(name = "sim", group(ArgGroup::new("what").required(true).multiple(true)))]
+struct Cli {
+    /// Run one seed and print its history
+    #[arg(long, group = "what", conflicts_with_all = ["seeds", "regressions", "seconds", "jobs"])]
+    seed: Option<u64>,
+    /// Run the seeds FROM..TO (TO excluded), or FROM.. until the time is up
+    #[arg(long, group = "what", value_parser = runner::parse_range, value_name = "RANGE")]
+    seeds: Option<Range<u64>>,
+    /// First run the seeds that have found a bug before
+    #[arg(long, group = "what")]
+    regressions: bool,
+    /// Start no seed after this many seconds
+    #[arg(long)]
+    seconds: Option<u64>,
+    /// Seeds that run in parallel
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    jobs: u16,
+    /// Add the nodes' logs to the history, such as `info` or `warn,openraft=debug`
+    #[arg(long, requires = "seed", value_name = "FILTER")]
+    log: Option<Targets>,
+    #[command(flatten)]
+    variant: Variant,
+}
+
+const BUGS: [(&str, Bug); 8] = [
+    ("ack-before-sync", Bug::AckBeforeSync),
+    ("vote-not-synced", Bug::VoteNotSynced),
+    ("serve-above-commit", Bug::ServeAboveCommit),
+    ("snapshot-without-producers", Bug::SnapshotWithoutProducers),
+    ("skip-read-index", Bug::SkipReadIndex),
+    ("skip-checksum", Bug::SkipChecksum),
+    ("trim-too-far", Bug::TrimTooFar),
+    ("commit-goes-back", Bug::CommitGoesBack),
+];
+
+/// What a history depends on besides the seed.
+#[derive(Args)]
+struct Variant {
+    /// Positive control: plant a bug in the nodes (not in release builds)
+    #[arg(long, value_parser = BUGS.map(|(name, _)| name))]
+    bug: Option<String>,
+    /// Positive control: disks report syncs that they did not do
+    #[arg(long)]
+    break_sync: bool,
+    /// Flip a stored bit, whichever faults the seed picks
+    #[arg(long)]
+    flip_bit: bool,
+}
+
+impl Variant {
+    /// The arguments that run `seed` in this variant.
+    fn arguments(&self, seed: u64) -> Vec<String> {
+        let mut arguments = vec!["--seed".to_owned(), seed.to_string()];
+        arguments.extend(self.bug.iter().map(|bug| format!("--bug={bug}")));
+        arguments.extend(self.break_sync.then(|| "--break-sync".to_owned()));
+        arguments.extend(self.flip_bit.then(|| "--flip-bit".to_owned()));
+        arguments
+    }
+
+    fn replay_command(&self, seed: u64) -> String {
+        let arguments = self.arguments(seed).join(" ");
+        format!("cargo run -p imprint-cluster-tests --bin sim -- {arguments}")
     }
 }
 
-fn seed_argument() -> Option<u64> {
-    let mut args = std::env::args().skip_while(|arg| arg != "--seed");
-    args.next()?;
-    args.next()?.parse().ok()
+/// Unoptimised futures are large, and disk jobs nest.
+const STACK_BYTES: usize = 64 << 20;
+
+fn main() -> ExitCode {
+    let cli = Cli::parse();
+    for (name, bug) in BUGS {
+        if cli.variant.bug.as_deref() == Some(name) && !bug.plant() {
+            eprintln!("--bug needs a build with debug assertions");
+            return ExitCode::from(2);
+        }
+    }
+    let Some(seed) = cli.seed else {
+        return runner::run(&cli);
+    };
+    history::begin(seed, cli.variant.replay_command(seed), cli.log);
+    // A new thread has not drawn its hash keys yet.
+    let thread = std::thread::Builder::new().stack_size(STACK_BYTES);
+    let run = move || {
+        world::make_deterministic(seed);
+        scenario::run(seed, &cli.variant);
+        std::process::exit(0)
+    };
+    thread.spawn(run).expect("a thread for the simulation");
+    history::watch_for_hang()
 }

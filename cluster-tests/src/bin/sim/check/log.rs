@@ -1,0 +1,293 @@
+//! The model of one partition's committed log.
+//!
+//! Whenever an acknowledgement, a read or a replica claims that an offset is committed, the model grows up to that offset from
+//! the synced bytes of the voters' disks. A batch that no majority holds at that moment is a violation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bytes::Bytes;
+use imprint_proto::batch::{StampedBatch, split_batches};
+use imprint_proto::v1;
+use imprint_raft::disk::SimDisk;
+
+use super::Invariant::{
+    self, AcknowledgedIsStored, CommittedOnly, DenseOffsets, Integrity, OneValuePerOffset,
+    RaftSafety,
+};
+use super::disks::{StoredBatch, synced_batch};
+use super::messages::{MessageId, Messages};
+use crate::history::{note, require, violated};
+use crate::world::{Host, Millis, Rng, now};
+
+#[derive(Clone)]
+pub struct Partition {
+    pub topic: String,
+    pub index: u32,
+    /// Also the id of its Raft group.
+    pub id: u64,
+}
+
+impl fmt::Display for Partition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.topic, self.index)
+    }
+}
+
+pub struct Log {
+    pub partition: Partition,
+    pub voters: BTreeMap<Host, SimDisk>,
+    pub batches: Vec<StampedBatch>,
+    /// The highest offset that a trim has asked for, and the highest start that one was answered with.
+    pub trim_requested: u64,
+    pub trim_acknowledged: u64,
+    /// Offsets that a member of the consumer group has received.
+    pub delivered: BTreeSet<u64>,
+    /// The node and the base offset of each batch with a flipped bit.
+    pub flips: BTreeSet<(Host, u64)>,
+    /// Bytes of the log before each batch boundary.
+    positions: BTreeMap<u64, usize>,
+    messages: Messages,
+    /// Acknowledged as duplicates, without an offset.
+    acknowledged_somewhere: Vec<MessageId>,
+    /// When the end of what clients had seen acknowledged or read rose, and to which offset.
+    seen: Vec<(Millis, u64)>,
+}
+
+impl Log {
+    pub fn new(partition: Partition, voters: BTreeMap<Host, SimDisk>) -> Self {
+        Self {
+            partition,
+            voters,
+            batches: Vec::new(),
+            trim_requested: 0,
+            trim_acknowledged: 0,
+            delivered: BTreeSet::new(),
+            flips: BTreeSet::new(),
+            positions: BTreeMap::from([(0, 0)]),
+            messages: Messages::default(),
+            acknowledged_somewhere: Vec::new(),
+            seen: Vec::new(),
+        }
+    }
+
+    /// The highest commit point that anybody has claimed.
+    pub fn end(&self) -> u64 {
+        self.batches.last().map_or(0, StampedBatch::next_offset)
+    }
+
+    /// The end of what clients had seen acknowledged or read by `time`.
+    pub fn seen_by(&self, time: Millis) -> u64 {
+        let latest = self.seen.iter().rfind(|(at, _)| *at <= time);
+        latest.map_or(0, |(_, end)| *end)
+    }
+
+    fn client_saw(&mut self, end: u64) {
+        if end > self.seen_by(now()) {
+            self.seen.push((now(), end));
+        }
+    }
+
+    /// Somebody claims that all offsets below `end` are committed. If they are not, that violates `invariant`.
+    pub fn claim_committed(&mut self, end: u64, invariant: Invariant) {
+        while self.end() < end {
+            let (partition, offset) = (&self.partition, self.end());
+            let copies = self
+                .voters
+                .keys()
+                .filter_map(|host| self.on_disk(*host, offset));
+            let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
+            let on_majority = |bytes: &&Bytes| {
+                copies.iter().filter(|copy| copy == bytes).count() > self.voters.len() / 2
+            };
+            let Some(bytes) = copies.iter().find(on_majority) else {
+                violated!(
+                    invariant,
+                    "{partition}: offset {offset} counts as committed, but no majority has synced it"
+                );
+            };
+            let batch = self.verified(bytes.clone());
+            let base = batch.base_offset();
+            require!(
+                DenseOffsets,
+                base == offset,
+                "{partition}: offset {base} is stored in place of {offset}"
+            );
+            self.messages.committed(partition, &batch);
+            self.positions
+                .insert(batch.next_offset(), self.positions[&offset] + bytes.len());
+            self.batches.push(batch);
+        }
+    }
+
+    fn on_disk(&self, host: Host, offset: u64) -> Option<StoredBatch> {
+        let position = |base| Some(self.positions.get(&offset)? - self.positions.get(&base)?);
+        synced_batch(self.voters.get(&host)?, self.partition.id, offset, position)
+    }
+
+    fn intact_on_disk(&self, host: Host, batch: &StampedBatch) -> Option<StoredBatch> {
+        let stored = self.on_disk(host, batch.base_offset());
+        stored.filter(|stored| stored.bytes == batch.to_contiguous())
+    }
+
+    fn verified(&self, bytes: Bytes) -> StampedBatch {
+        let batch = StampedBatch::verify(bytes, self.partition.id);
+        batch.unwrap_or_else(|error| violated!(Integrity, "{}: {error}", self.partition))
+    }
+
+    /// A new message of about `len` bytes. Acknowledged messages with the same `ordered_by` must keep their order.
+    pub fn new_message(&mut self, len: usize, ordered_by: Option<usize>) -> (MessageId, Bytes) {
+        let not_before = self.seen_by(now());
+        self.messages
+            .create(&self.partition, len, ordered_by, not_before)
+    }
+
+    pub fn acknowledged(&mut self, id: MessageId, offset: Option<u64>) {
+        let Some(offset) = offset else {
+            return self.acknowledged_somewhere.push(id);
+        };
+        self.claim_committed(offset + 1, RaftSafety);
+        let (partition, stored) = (&self.partition, self.messages.offset_of(id));
+        require!(
+            AcknowledgedIsStored,
+            stored == Some(offset),
+            "{partition}: {id:?} was acknowledged at {offset} and is at {stored:?}"
+        );
+        self.messages.acknowledged(partition, id, offset);
+        self.client_saw(offset + 1);
+    }
+
+    pub fn refused(&mut self, id: MessageId) {
+        self.messages.refused(&self.partition, id);
+    }
+
+    pub fn claim_start(&self, start: u64) {
+        let (partition, trimmed) = (&self.partition, self.trim_requested);
+        require!(
+            DenseOffsets,
+            start <= trimmed,
+            "{partition} starts at {start}, but no trim went beyond {trimmed}"
+        );
+    }
+
+    pub fn read_message(&mut self, offset: u64, payload: &[u8]) {
+        self.claim_committed(offset + 1, CommittedOnly);
+        let same = self.messages.payload_at(offset) == payload;
+        require!(
+            OneValuePerOffset,
+            same,
+            "{}: another message was read at offset {offset}",
+            self.partition
+        );
+        self.client_saw(offset + 1);
+    }
+
+    /// The reply to a poll at offset `from`.
+    pub fn read_reply(&mut self, from: u64, reply: &v1::PollResponse) {
+        let (partition, commit) = (self.partition.clone(), reply.commit_offset);
+        self.claim_start(reply.start_offset);
+        self.claim_committed(commit, CommittedOnly);
+        let mut next = from;
+        for bytes in split_batches(reply.batches.clone()) {
+            let batch = self.verified(
+                bytes.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}")),
+            );
+            let offsets = batch.base_offset()..batch.next_offset();
+            require!(
+                DenseOffsets,
+                offsets.contains(&next),
+                "{partition}: read {offsets:?} in place of {next}"
+            );
+            require!(
+                CommittedOnly,
+                offsets.end <= commit,
+                "{partition}: read {offsets:?} above the commit point {commit}"
+            );
+            let at = self
+                .batches
+                .partition_point(|batch| batch.next_offset() <= next);
+            require!(
+                OneValuePerOffset,
+                self.batches[at] == batch,
+                "{partition}: another batch was read at {offsets:?}"
+            );
+            next = offsets.end;
+            self.client_saw(next);
+        }
+        require!(
+            DenseOffsets,
+            reply.next_offset == next,
+            "{partition}: a read up to {next} continues at {}",
+            reply.next_offset
+        );
+    }
+
+    /// The first offset that the consumer group has neither received nor may have lost to a trim.
+    pub fn first_undelivered(&self) -> u64 {
+        let mut offsets = self.trim_requested..self.end();
+        offsets
+            .find(|offset| !self.delivered.contains(offset))
+            .unwrap_or(self.end())
+    }
+
+    /// Flips one bit of a committed batch on the node's disk, if it has the batch.
+    pub fn flip_bit(&mut self, host: Host, rng: &Rng) {
+        if self.batches.is_empty() {
+            return;
+        }
+        let batch = rng.pick(&self.batches);
+        let Some(stored) = self.intact_on_disk(host, &batch) else {
+            return;
+        };
+        let (at, bit) = (
+            stored.position + rng.index(stored.bytes.len()),
+            rng.index(8),
+        );
+        let flip = |bytes: &mut Vec<u8>| {
+            bytes
+                .get_mut(at)
+                .into_iter()
+                .for_each(|byte| *byte ^= 1 << bit)
+        };
+        if self.voters[&host].rewrite(&stored.file, flip).is_ok() {
+            let offset = batch.base_offset();
+            note!(
+                "flip a bit on {host}: offset {offset}, byte {at} of {}",
+                stored.file.display()
+            );
+            self.flips.insert((host, offset));
+        }
+    }
+
+    /// At the end: every voter has synced every batch from `start` on.
+    pub fn audit(&self, start: u64) {
+        let partition = &self.partition;
+        for id in &self.acknowledged_somewhere {
+            require!(
+                AcknowledgedIsStored,
+                self.messages.offset_of(*id).is_some(),
+                "{partition}: {id:?} is missing"
+            );
+        }
+        for batch in self
+            .batches
+            .iter()
+            .filter(|batch| batch.next_offset() > start)
+        {
+            for &host in self.voters.keys() {
+                let offset = batch.base_offset();
+                let flipped = self.flips.contains(&(host, offset));
+                let invariant = if flipped {
+                    Integrity
+                } else {
+                    AcknowledgedIsStored
+                };
+                require!(
+                    invariant,
+                    self.intact_on_disk(host, batch).is_some(),
+                    "{partition}: offset {offset} is missing or damaged on {host}"
+                );
+            }
+        }
+    }
+}

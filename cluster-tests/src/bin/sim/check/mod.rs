@@ -1,0 +1,86 @@
+//! The invariants, and the model that replies, replicas and disks are compared with.
+
+pub mod audit;
+mod disks;
+mod log;
+mod messages;
+pub mod replicas;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+pub use log::{Log, Partition};
+pub use messages::MessageId;
+
+/// `docs/simulator.md` states each in full.
+#[derive(Debug, Clone, Copy)]
+pub enum Invariant {
+    AcknowledgedIsStored,
+    NoPhantom,
+    NoDuplicate,
+    ProducerOrder,
+    OneValuePerOffset,
+    DenseOffsets,
+    CommittedOnly,
+    RealTime,
+    Sessions,
+    Convergence,
+    RaftSafety,
+    DurableVotes,
+    ConsumerGroups,
+    Integrity,
+    Bounds,
+    Liveness,
+}
+
+impl fmt::Display for Invariant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::AcknowledgedIsStored => "I1 (acknowledged is stored)",
+            Self::NoPhantom => "I2 (no phantom)",
+            Self::NoDuplicate => "I3 (no duplicate)",
+            Self::ProducerOrder => "I4 (producer order)",
+            Self::OneValuePerOffset => "I5 (one value per offset)",
+            Self::DenseOffsets => "I6 (dense offsets)",
+            Self::CommittedOnly => "I7 (committed only)",
+            Self::RealTime => "I8 (real time)",
+            Self::Sessions => "I9 (sessions)",
+            Self::Convergence => "I10 (convergence)",
+            Self::RaftSafety => "I11 (Raft safety)",
+            Self::DurableVotes => "I12 (durable votes)",
+            Self::ConsumerGroups => "I13 (consumer groups)",
+            Self::Integrity => "I14 (integrity)",
+            Self::Bounds => "I15 (bounds)",
+            Self::Liveness => "I15 (liveness)",
+        })
+    }
+}
+
+#[derive(Default)]
+pub struct Model {
+    /// By partition id.
+    pub logs: BTreeMap<u64, Log>,
+}
+
+impl Model {
+    pub fn partitions(&self) -> Vec<Partition> {
+        self.logs
+            .values()
+            .map(|log| log.partition.clone())
+            .collect()
+    }
+
+    pub fn log(&mut self, partition: &Partition) -> &mut Log {
+        self.logs
+            .get_mut(&partition.id)
+            .expect("topics are never deleted")
+    }
+
+    pub fn log_named(&mut self, topic: &str, index: u32) -> &mut Log {
+        let named = |log: &&mut Log| log.partition.topic == topic && log.partition.index == index;
+        self.logs
+            .values_mut()
+            .find(named)
+            .expect("clients use only the plan's topics")
+    }
+}

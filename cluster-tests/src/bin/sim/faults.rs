@@ -1,0 +1,165 @@
+//! What can be done to the cluster, and how each fault is undone.
+
+use crate::check::Model;
+use crate::history::note;
+use crate::world::drive::CAPACITY_BYTES;
+use crate::world::{Host, Link, Machine, Millis, Rng, Stop, World};
+
+#[derive(Debug, Clone, Copy)]
+pub enum Fault {
+    Stop(Stop),
+    /// SIGSTOP: the kernel still accepts connections and bytes.
+    Pause,
+    Partition(Cut),
+    ResetConnections,
+    Delay {
+        ms: Millis,
+    },
+    Bandwidth {
+        bytes_per_ms: u64,
+    },
+    ClockSkew {
+        ms: i64,
+    },
+    SlowDisk {
+        ms: Millis,
+    },
+    FullDisk {
+        free_bytes: u64,
+    },
+    BitFlip,
+}
+
+/// Which links of a node are cut. Clients still reach it, except with `Clients`.
+#[derive(Debug, Clone, Copy)]
+pub enum Cut {
+    Isolate,
+    /// With as many peers on its side as still make a minority.
+    Minority,
+    Inbound,
+    Outbound,
+    OnePeer,
+    AllButOnePeer,
+    /// Requests arrive and replies do not.
+    Clients,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub enum Target {
+    Node(Host),
+    /// The leader of a random partition, at the moment of the fault.
+    Leader,
+    All,
+}
+
+pub type Undo = Box<dyn FnOnce(&mut World)>;
+type Links = Vec<(Host, Host)>;
+
+impl Target {
+    pub fn resolve(self, world: &World, model: &Model, rng: &Rng) -> Vec<Host> {
+        match self {
+            Self::Node(host) => vec![host],
+            Self::All => world.nodes(),
+            Self::Leader => {
+                let leader = world.leader(rng.pick(&model.partitions()).id);
+                vec![leader.unwrap_or_else(|| rng.pick(&world.nodes()))]
+            }
+        }
+    }
+}
+
+fn one_way(from: &[Host], to: &[Host]) -> Links {
+    from.iter()
+        .flat_map(|a| to.iter().map(|b| (*a, *b)))
+        .collect()
+}
+
+fn both_ways(a: &[Host], b: &[Host]) -> Links {
+    [one_way(a, b), one_way(b, a)].concat()
+}
+
+impl Cut {
+    fn links(self, host: Host, peers: &[Host]) -> Links {
+        match self {
+            Self::Isolate => both_ways(&[host], peers),
+            Self::Minority => {
+                let (near, far) = peers.split_at(peers.len() / 2 - 1);
+                both_ways(&[&[host], near].concat(), far)
+            }
+            Self::Inbound => one_way(peers, &[host]),
+            Self::Outbound => one_way(&[host], peers),
+            Self::OnePeer => both_ways(&[host], &peers[..1]),
+            Self::AllButOnePeer => both_ways(&[host], &peers[1..]),
+            Self::Clients => vec![(host, Host::CLIENTS)],
+        }
+    }
+}
+
+fn on_links(world: &World, links: Links, apply: impl Fn(&mut Link), undo: fn(&mut Link)) -> Undo {
+    for &(from, to) in &links {
+        apply(world.network.lock().link(from, to));
+    }
+    Box::new(move |world| {
+        for (from, to) in links {
+            undo(world.network.lock().link(from, to));
+        }
+    })
+}
+
+impl Fault {
+    pub fn inject(self, host: Host, world: &mut World, model: &mut Model, rng: &Rng) -> Undo {
+        let mut peers = world.nodes();
+        peers.retain(|peer| *peer != host);
+        let first = rng.index(peers.len());
+        peers.rotate_left(first);
+        let all_links = both_ways(&[host], &peers);
+        let later =
+            |undo: fn(&mut Machine)| -> Undo { Box::new(move |world| undo(world.machine(host))) };
+        match self {
+            Self::Stop(how) => {
+                world.machine(host).stop(how);
+                later(Machine::allow_start)
+            }
+            Self::Pause => {
+                world.machine(host).pause();
+                later(Machine::resume)
+            }
+            Self::Partition(cut) => {
+                let links = cut.links(host, &peers);
+                note!("cut {links:?}");
+                on_links(world, links, |link| link.cuts += 1, |link| link.cuts -= 1)
+            }
+            Self::ResetConnections => {
+                world.network.lock().reset_connections(host);
+                later(|_| {})
+            }
+            Self::Delay { ms } => on_links(
+                world,
+                all_links,
+                |link| link.delay = ms,
+                |link| link.delay = 0,
+            ),
+            Self::Bandwidth { bytes_per_ms } => {
+                let limit = |link: &mut Link| link.bytes_per_ms = Some(bytes_per_ms);
+                on_links(world, all_links, limit, |link| link.bytes_per_ms = None)
+            }
+            Self::ClockSkew { ms } => {
+                world.machine(host).clock.set_skew(ms);
+                later(|machine| machine.clock.set_skew(0))
+            }
+            Self::SlowDisk { ms } => {
+                world.machine(host).drive.set_extra_latency(ms);
+                later(|machine| machine.drive.set_extra_latency(0))
+            }
+            Self::FullDisk { free_bytes } => {
+                world.machine(host).drive.set_free_bytes(free_bytes);
+                later(|machine| machine.drive.set_free_bytes(CAPACITY_BYTES))
+            }
+            Self::BitFlip => {
+                let partition = rng.pick(&model.partitions());
+                model.log(&partition).flip_bit(host, rng);
+                later(|_| {})
+            }
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! What a seed picks: the cluster, the topics, the clients and the schedule of faults.
+//!
+//! Each seed uses only some kinds of fault. That reaches states which a mix of all kinds would keep interrupting.
+
+use std::ops::Range;
+
+use imprint_raft::disk::sim::Loss;
+
+use crate::faults::{Cut, Fault, Target};
+use crate::workload::Role;
+use crate::world::{Host, Millis, Rng, Stop};
+
+/// Long enough for Raft groups to go to sleep.
+const IDLE: Millis = 7500;
+const DAY_MS: i64 = 86_400_000;
+
+#[derive(Debug, Clone)]
+pub struct Topic {
+    pub name: String,
+    pub partitions: u32,
+    pub replication: u32,
+}
+
+pub struct Action {
+    pub during: Range<Millis>,
+    pub fault: Fault,
+    pub target: Target,
+}
+
+/// Times count from the start of the workload.
+pub struct Plan {
+    pub nodes: u64,
+    pub topics: Vec<Topic>,
+    pub roles: Vec<Role>,
+    pub duration: Millis,
+    /// No client starts a call in this period. Faults go on.
+    pub idle: Range<Millis>,
+    pub actions: Vec<Action>,
+    /// Only this node has a wrong clock or flipped bits: the cluster promises nothing if a majority has.
+    unreliable: Host,
+}
+
+const FAULTS: &[fn(&Rng) -> Fault] = &[
+    |rng| Fault::Stop(power_loss(rng)),
+    |_| Fault::Stop(Stop::Kill),
+    |_| Fault::Stop(Stop::Graceful),
+    |_| Fault::Pause,
+    |rng| Fault::Partition(rng.pick(&[Cut::Isolate, Cut::Minority, Cut::Clients])),
+    |rng| Fault::Partition(rng.pick(&[Cut::Inbound, Cut::Outbound])),
+    |rng| Fault::Partition(rng.pick(&[Cut::OnePeer, Cut::AllButOnePeer])),
+    |_| Fault::ResetConnections,
+    |rng| Fault::Delay {
+        ms: rng.pick(&[10, 40, 100, 400]),
+    },
+    |rng| Fault::Bandwidth {
+        bytes_per_ms: rng.pick(&[20, 100, 1000]),
+    },
+    |rng| Fault::ClockSkew {
+        ms: rng.pick(&[-30 * DAY_MS, -5000, 5000, 30 * DAY_MS]),
+    },
+    |rng| Fault::SlowDisk {
+        ms: rng.pick(&[20, 150, 800]),
+    },
+    // No space, below the hard floor, below the soft floor.
+    |rng| Fault::FullDisk {
+        free_bytes: rng.pick(&[0, 16 << 20, 48 << 20]),
+    },
+    |_| Fault::BitFlip,
+];
+
+fn power_loss(rng: &Rng) -> Stop {
+    Stop::PowerLoss(rng.pick(&[Loss::DropAll, Loss::KeepSome, Loss::Tear]))
+}
+
+fn roles(rng: &Rng) -> Vec<Role> {
+    let mut roles = vec![Role::Producer, Role::Sender, Role::Reader];
+    let optional = [
+        Role::Producer,
+        Role::Duplicator,
+        Role::Consumer,
+        Role::Trimmer,
+    ];
+    roles.extend(optional.into_iter().filter(|_| rng.one_in(2)));
+    if rng.one_in(4) {
+        roles.extend([Role::GroupMember, Role::GroupMember, Role::Committer]);
+    }
+    roles
+}
+
+impl Plan {
+    pub fn draw(rng: &Rng) -> Self {
+        let nodes = rng.pick(&[3, 3, 3, 5]);
+        let topic = |number| Topic {
+            name: format!("t{number}"),
+            partitions: rng.pick(&[1, 1, 2]),
+            replication: rng.pick(&[3, nodes as u32]),
+        };
+        let busy = rng.within(6000..11_000);
+        let idle_from = rng.within(1000..busy - 2000);
+        let idle = if rng.one_in(4) { IDLE } else { 0 };
+        let mut plan = Self {
+            nodes,
+            topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
+            roles: roles(rng),
+            duration: busy + idle,
+            idle: idle_from..idle_from + idle,
+            actions: Vec::new(),
+            unreliable: Host(1 + rng.within(0..nodes)),
+        };
+        plan.add(Fault::Stop(power_loss(rng)), rng);
+        let kinds: Vec<_> = (0..rng.within(2..6)).map(|_| rng.pick(FAULTS)).collect();
+        for _ in 0..rng.within(3..9) {
+            plan.add(rng.pick(&kinds)(rng), rng);
+        }
+        plan
+    }
+
+    /// Schedules a fault. Faults overlap freely, so a majority may be down for a while.
+    pub fn add(&mut self, fault: Fault, rng: &Rng) {
+        let target = match fault {
+            Fault::ClockSkew { .. } | Fault::BitFlip => Target::Node(self.unreliable),
+            _ if rng.one_in(10) => Target::All,
+            _ if rng.one_in(2) => Target::Leader,
+            _ => Target::Node(Host(1 + rng.within(0..self.nodes))),
+        };
+        let from = rng.within(300..self.duration - 300);
+        let lasts = rng.within(rng.pick(&[10..400, 400..2000, 2000..5000]));
+        let during = from..self.duration.min(from + lasts);
+        self.actions.push(Action {
+            during,
+            fault,
+            target,
+        });
+    }
+}

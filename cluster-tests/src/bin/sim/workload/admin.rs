@@ -1,0 +1,93 @@
+//! What an operator does.
+
+use std::collections::BTreeMap;
+
+use imprint_client::{NewTopic, Position, TrimTopic};
+use imprint_raft::disk::SimDisk;
+
+use super::{Actor, DEADLINE, sleep};
+use crate::check::Invariant::{DenseOffsets, Liveness};
+use crate::check::{Log, Partition};
+use crate::history::{note, require, violated};
+use crate::plan::Topic;
+use crate::world::{Host, now};
+
+/// Nothing expires in a run, unless a node trusts a wrong clock.
+const SETTINGS: [(&str, &str); 2] = [("segment_bytes", "64KiB"), ("retention_ms", "7d")];
+
+pub async fn create_topic(actor: Actor, topic: Topic, disks: BTreeMap<Host, SimDisk>) {
+    let new = NewTopic {
+        name: topic.name,
+        partitions: topic.partitions,
+        replication: topic.replication,
+        settings: SETTINGS
+            .map(|(key, value)| (key.into(), value.into()))
+            .into(),
+    };
+    let created = actor.client.admin().create_topic(new).await;
+    let topic = created
+        .unwrap_or_else(|error| violated!(Liveness, "a healthy cluster creates no topic: {error}"));
+    for created in topic.partitions {
+        let (index, id) = (created.index, created.partition_id);
+        let partition = Partition {
+            topic: topic.name.clone(),
+            index,
+            id,
+        };
+        let hosts = created.replicas.iter().map(|replica| Host(replica.node_id));
+        let voters: BTreeMap<_, _> = hosts.map(|host| (host, disks[&host].clone())).collect();
+        note!("{partition} is Raft group {id} on {:?}", voters.keys());
+        actor.model().logs.insert(id, Log::new(partition, voters));
+    }
+}
+
+/// Trims close to the end, so that a replica that was away needs a snapshot.
+pub async fn trim(actor: &Actor) {
+    while actor.next_turn(300..2000).await {
+        let partition = actor.any_partition();
+        let keep = actor.rng.pick(&[0, 3, 30]);
+        let before = actor.log(&partition).seen_by(now()).saturating_sub(keep);
+        raise(&mut actor.log(&partition).trim_requested, before);
+        note!("{actor} {partition} trim before {before}");
+        let trim = TrimTopic {
+            topic: partition.topic.clone(),
+            partitions: vec![partition.index],
+            before: Position::Offset(before),
+            dry_run: false,
+        };
+        let results = actor.call(actor.client.admin().trim_topic(trim)).await;
+        for result in results
+            .iter()
+            .flatten()
+            .filter(|result| result.reason.is_empty())
+        {
+            let (mut log, start) = (actor.log(&partition), result.start_offset);
+            note!("{actor} {partition} trimmed to {start}");
+            log.claim_start(start);
+            require!(
+                DenseOffsets,
+                start >= before,
+                "{partition} starts at {start} after a trim to {before}"
+            );
+            raise(&mut log.trim_acknowledged, start);
+        }
+    }
+}
+
+fn raise(value: &mut u64, to: u64) {
+    *value = to.max(*value);
+}
+
+/// Returns once `imprint verify` finds all replicas equal. It reads every stored byte, so it reaches every flipped bit.
+pub async fn verify(actor: Actor) {
+    loop {
+        match actor.client.admin().verify("", DEADLINE).await {
+            Ok(partitions) => match partitions.iter().find(|partition| !partition.equal) {
+                Some(bad) => note!("verify {}/{}: {}", bad.topic, bad.partition, bad.problem),
+                None => return,
+            },
+            Err(error) => note!("verify: {error}"),
+        }
+        sleep(500).await;
+    }
+}

@@ -1,0 +1,165 @@
+//! The clients. Each is a task with its own connections, which checks every reply against the model.
+
+pub mod admin;
+mod consumer_groups;
+mod readers;
+pub mod writers;
+
+use std::cell::{Cell, RefCell, RefMut};
+use std::fmt;
+use std::ops::Range;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imprint_client::{Client, ClientOptions};
+use parking_lot::Mutex;
+
+use crate::check::{Invariant, Log, Model, Partition};
+use crate::history::violated;
+use crate::world::{CLIENT_PORT, Host, Interface, Millis, Network, Rng, World, now};
+
+/// Of each call. Shorter than many faults, so that calls fail too.
+const DEADLINE: Duration = Duration::from_secs(3);
+/// How far timer granularity may take a call past its deadline.
+const DEADLINE_SLACK: Duration = Duration::from_millis(50);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// The library's idempotent producer, with many batches in flight.
+    Producer,
+    /// Unary sends without a producer id, some at an expected offset.
+    Sender,
+    /// Sends committed batches of idempotent producers again, like a long-delayed retry.
+    Duplicator,
+    /// Polls random replicas, linearizably or not.
+    Reader,
+    /// The library's consumer.
+    Consumer,
+    GroupMember,
+    /// Commits offsets, valid or not, and watches the committed offsets.
+    Committer,
+    Trimmer,
+}
+
+impl Role {
+    pub async fn run(self, actor: Actor) {
+        match self {
+            Self::Producer => writers::produce(&actor).await,
+            Self::Sender => writers::send(&actor).await,
+            Self::Duplicator => writers::duplicate(&actor).await,
+            Self::Reader => readers::poll(&actor).await,
+            Self::Consumer => readers::consume(&actor).await,
+            Self::GroupMember => consumer_groups::member(&actor).await,
+            Self::Committer => consumer_groups::commit(&actor).await,
+            Self::Trimmer => admin::trim(&actor).await,
+        }
+    }
+
+    /// Whether it runs until it is cancelled. The others return when the workload is over.
+    pub fn is_endless(self) -> bool {
+        matches!(self, Self::Consumer | Self::GroupMember)
+    }
+}
+
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub enum Activity {
+    #[default]
+    Busy,
+    Idle,
+    Over,
+}
+
+/// What the scenario and all clients share.
+#[derive(Default)]
+pub struct Shared {
+    pub model: RefCell<Model>,
+    pub activity: Cell<Activity>,
+    actors: Cell<usize>,
+}
+
+pub struct Actor {
+    id: usize,
+    client: Client,
+    rng: Rng,
+    shared: Rc<Shared>,
+    network: Arc<Mutex<Network>>,
+}
+
+impl fmt::Display for Actor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "c{}", self.id)
+    }
+}
+
+async fn sleep(ms: Millis) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+impl Actor {
+    pub fn new(world: &World, shared: &Rc<Shared>, rng: Rng) -> Self {
+        let options = ClientOptions {
+            deadline: DEADLINE,
+            ambient: Arc::new(rng.fork()),
+            ..ClientOptions::default()
+        };
+        let servers: Vec<_> = world
+            .nodes()
+            .iter()
+            .map(|node| format!("{node}:{CLIENT_PORT}"))
+            .collect();
+        let interface = Interface {
+            host: Host::CLIENTS,
+            network: Arc::clone(&world.network),
+        };
+        Self {
+            id: shared.actors.replace(shared.actors.get() + 1),
+            client: Client::connect_with(&servers, options, Arc::new(interface))
+                .expect("valid addresses"),
+            rng,
+            shared: Rc::clone(shared),
+            network: Arc::clone(&world.network),
+        }
+    }
+
+    /// Waits for a random time, and through an idle period. False once the workload is over.
+    async fn next_turn(&self, pause: Range<Millis>) -> bool {
+        sleep(self.rng.within(pause)).await;
+        while self.shared.activity.get() == Activity::Idle {
+            sleep(100).await;
+        }
+        !self.is_over()
+    }
+
+    fn is_over(&self) -> bool {
+        self.shared.activity.get() == Activity::Over
+    }
+
+    /// Every request ends by its deadline (I15).
+    async fn within<T>(&self, deadline: Duration, request: impl Future<Output = T>) -> T {
+        let began = now();
+        let reply = tokio::time::timeout(deadline + DEADLINE_SLACK, request).await;
+        reply.unwrap_or_else(|_| {
+            violated!(
+                Invariant::Bounds,
+                "the request that {self} began at {began} ms outlived its deadline"
+            )
+        })
+    }
+
+    async fn call<T>(&self, request: impl Future<Output = T>) -> T {
+        self.within(DEADLINE, request).await
+    }
+
+    fn model(&self) -> RefMut<'_, Model> {
+        self.shared.model.borrow_mut()
+    }
+
+    fn log(&self, partition: &Partition) -> RefMut<'_, Log> {
+        RefMut::map(self.model(), |model| model.log(partition))
+    }
+
+    fn any_partition(&self) -> Partition {
+        self.rng.pick(&self.model().partitions())
+    }
+}

@@ -1,0 +1,211 @@
+//! Clients that append.
+
+use std::error::Error;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use imprint_client::{
+    BatchBuilder, BatchLimits, Delivery, Message, NewMessage, Outcome, Producer, ProducerBatch,
+    ProducerOptions, SendOptions, records_of,
+};
+use imprint_proto::batch::StampedBatch;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Actor, sleep};
+use crate::check::Invariant::{AcknowledgedIsStored, NoDuplicate};
+use crate::check::{MessageId, Partition};
+use crate::history::{note, require};
+
+/// Messages of one producer whose replies are awaited at a time.
+const IN_FLIGHT: usize = 16;
+
+type InFlight = (Partition, MessageId, Delivery);
+
+impl Actor {
+    /// Large enough to fill several segments with few messages.
+    fn message_len(&self) -> usize {
+        self.rng.pick(&[16, 300, 2000, 6000, 12_000])
+    }
+
+    fn acknowledged(&self, partition: &Partition, id: MessageId, offset: Option<u64>, epoch: u64) {
+        note!("{self} {partition} {id:?} acknowledged at {offset:?} in epoch {epoch}");
+        self.log(partition).acknowledged(id, offset);
+    }
+
+    fn failed(&self, partition: &Partition, id: MessageId, outcome: Outcome, error: &dyn Error) {
+        note!("{self} {partition} {id:?} failed, {outcome:?}: {error}");
+        if outcome != Outcome::Unknown {
+            self.log(partition).refused(id);
+        }
+    }
+}
+
+/// Runs one producer after another. With a name, each is a new epoch of the same producer id.
+pub async fn produce(actor: &Actor) {
+    let options = ProducerOptions {
+        name: actor.rng.pick(&[String::new(), actor.to_string()]),
+        batch_bytes: 16 << 10,
+        delivery_timeout: Duration::from_secs(actor.rng.pick(&[2, 30])),
+        ..ProducerOptions::default()
+    };
+    while actor.next_turn(1..100).await {
+        let topic = actor.any_partition().topic;
+        let producer = match actor.client.producer(&topic, options.clone()).await {
+            Ok(producer) => producer,
+            Err(error) => {
+                note!("{actor} gets no producer: {error}");
+                continue;
+            }
+        };
+        let (sent, in_flight) = mpsc::channel(1);
+        let replies = ReceiverStream::new(in_flight).for_each_concurrent(IN_FLIGHT, |message| {
+            await_reply(actor, message, options.delivery_timeout)
+        });
+        tokio::join!(feed(actor, &producer, &topic, sent), replies);
+    }
+}
+
+async fn feed(actor: &Actor, producer: &Producer, topic: &str, sent: mpsc::Sender<InFlight>) {
+    while !actor.rng.one_in(20) && actor.next_turn(1..300).await {
+        let index = actor.rng.within(0..producer.partitions().into()) as u32;
+        let partition = actor.model().log_named(topic, index).partition.clone();
+        for _ in 0..actor.rng.pick(&[1, 1, 2, 8]) {
+            let (id, payload) = actor
+                .log(&partition)
+                .new_message(actor.message_len(), Some(actor.id));
+            note!("{actor} {partition} {id:?} produce");
+            let message = NewMessage {
+                partition: Some(index),
+                payload: &payload,
+                ..NewMessage::default()
+            };
+            match producer.send(message).await {
+                Ok(delivery) => sent
+                    .send((partition.clone(), id, delivery))
+                    .await
+                    .expect("replies are awaited"),
+                Err(error) => return actor.failed(&partition, id, error.outcome(), &error),
+            }
+        }
+    }
+}
+
+async fn await_reply(actor: &Actor, (partition, id, delivery): InFlight, timeout: Duration) {
+    match actor.within(timeout, delivery.wait()).await {
+        Ok(stored) => actor.acknowledged(&partition, id, stored.offset, stored.epoch),
+        Err(error) => actor.failed(&partition, id, error.outcome(), &error),
+    }
+}
+
+pub async fn send(actor: &Actor) {
+    while actor.next_turn(1..500).await {
+        let partition = actor.any_partition();
+        let behind = actor.rng.within(0..2);
+        let expected = actor
+            .rng
+            .one_in(4)
+            .then(|| actor.log(&partition).end().saturating_sub(behind));
+        send_one(actor, &partition, expected).await;
+    }
+}
+
+/// Returns once the partition has acknowledged a write.
+pub async fn probe(actor: Actor, partition: Partition) {
+    while !send_one(&actor, &partition, None).await {
+        sleep(20).await;
+    }
+}
+
+/// True if the message was acknowledged.
+async fn send_one(actor: &Actor, partition: &Partition, expected_offset: Option<u64>) -> bool {
+    let (id, payload) = actor.log(partition).new_message(actor.message_len(), None);
+    note!("{actor} {partition} {id:?} send");
+    let mut builder = BatchBuilder::new(BatchLimits::default());
+    let message = Message {
+        id: 0,
+        origin_timestamp_us: 1,
+        payload: &payload,
+        headers: &[],
+    };
+    let batch = builder
+        .push(message)
+        .and_then(|()| builder.build())
+        .expect("within the limits");
+    let options = SendOptions {
+        expected_offset,
+        ..SendOptions::default()
+    };
+    let reply = actor
+        .call(
+            actor
+                .client
+                .send(&partition.topic, partition.index, &batch, options),
+        )
+        .await;
+    match &reply {
+        Ok(reply) => {
+            let offset = reply.base_offset;
+            actor.acknowledged(partition, id, Some(offset), reply.leader_epoch);
+            let expected = expected_offset.unwrap_or(offset);
+            require!(
+                AcknowledgedIsStored,
+                offset == expected,
+                "{partition}: {id:?} is at {offset}, not at the expected {expected}"
+            );
+        }
+        Err(error) => actor.failed(partition, id, error.outcome(), error),
+    }
+    reply.is_ok()
+}
+
+pub async fn duplicate(actor: &Actor) {
+    while actor.next_turn(100..800).await {
+        let partition = actor.any_partition();
+        let mut batches = actor.log(&partition).batches.clone();
+        // A replica that has forgotten a producer would accept its first batch again.
+        let any_sequence = actor.rng.one_in(2);
+        batches.retain(|batch| {
+            batch
+                .producer()
+                .is_some_and(|stamp| any_sequence || stamp.first_sequence == 0)
+        });
+        if batches.is_empty() {
+            continue;
+        }
+        let stored = actor.rng.pick(&batches);
+        let (offset, batch) = (
+            stored.base_offset(),
+            as_sent(&stored).expect("it was built before"),
+        );
+        let send = actor.client.send(
+            &partition.topic,
+            partition.index,
+            &batch,
+            SendOptions::default(),
+        );
+        let reply = actor.call(send).await.map(|reply| reply.base_offset);
+        note!("{actor} {partition} repeats the batch at {offset}: {reply:?}");
+        if let Ok(again) = reply {
+            require!(
+                NoDuplicate,
+                again == offset,
+                "{partition}: the batch at offset {offset} was stored again at {again}"
+            );
+        }
+    }
+}
+
+fn as_sent(stored: &StampedBatch) -> Option<ProducerBatch> {
+    let mut builder = BatchBuilder::for_producer(BatchLimits::default());
+    for record in records_of(stored) {
+        let message = Message {
+            id: record.id(),
+            origin_timestamp_us: record.origin_timestamp_us,
+            payload: record.payload(),
+            headers: &[],
+        };
+        builder.push(message).ok()?;
+    }
+    builder.build_stamped(stored.producer()?).ok()
+}

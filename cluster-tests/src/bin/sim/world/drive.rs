@@ -1,0 +1,158 @@
+//! A node's disk, with latency, limited space, and crashes between any two changes.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use imprint_raft::disk::sim::Call;
+use imprint_raft::disk::{Offload, SimDisk, Space};
+use parking_lot::Mutex;
+
+use super::{Millis, Rng, now};
+
+pub const DATA_DIR: &str = "/data";
+pub const CAPACITY_BYTES: u64 = 1 << 30;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+pub fn group_dir(raft_group: u64) -> PathBuf {
+    format!("{DATA_DIR}/groups/{raft_group:020}").into()
+}
+
+pub fn state_dir() -> PathBuf {
+    Path::new(DATA_DIR).join("state")
+}
+
+pub struct Drive {
+    pub disk: SimDisk,
+    rng: Rng,
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// By due time, then by order of submission.
+    jobs: BTreeMap<(Millis, u64), Job>,
+    submitted: u64,
+    extra_latency: Millis,
+    full: bool,
+    /// The changes that still succeed, and what happens in place of the next.
+    fuse: Option<(u64, Job)>,
+    halted: bool,
+}
+
+impl State {
+    fn fault(&mut self, call: Call, path: &Path) -> Option<io::Error> {
+        if matches!(call, Call::Open | Call::Stat | Call::Read) {
+            return None;
+        }
+        match self.fuse.take() {
+            Some((0, on_halt)) => {
+                self.halted = true;
+                on_halt();
+            }
+            fuse => self.fuse = fuse.map(|(left, on_halt)| (left - 1, on_halt)),
+        }
+        if self.halted {
+            return Some(io::Error::other("the node has crashed"));
+        }
+        // The state log and the small files live on the space that data leaves free.
+        let refused = self.full
+            && call == Call::Write
+            && path.starts_with(Path::new(DATA_DIR).join("groups"));
+        refused.then(|| io::ErrorKind::StorageFull.into())
+    }
+}
+
+impl Drive {
+    pub fn new(rng: Rng) -> Self {
+        let (disk, state) = (SimDisk::new(), Arc::<Mutex<State>>::default());
+        let hooked = Arc::clone(&state);
+        disk.set_fault(Some(Box::new(move |call, path| {
+            hooked.lock().fault(call, path)
+        })));
+        let drive = Self { disk, rng, state };
+        drive.set_free_bytes(CAPACITY_BYTES);
+        drive
+    }
+
+    /// Each disk job takes up to this much longer.
+    pub fn set_extra_latency(&self, latency: Millis) {
+        self.state.lock().extra_latency = latency;
+    }
+
+    /// At zero, writes to a Raft group's files fail.
+    pub fn set_free_bytes(&self, free_bytes: u64) {
+        self.state.lock().full = free_bytes == 0;
+        self.disk.set_space(Space {
+            free_bytes,
+            total_bytes: CAPACITY_BYTES,
+        });
+    }
+
+    /// Lets `changes` more changes succeed. The next one calls `on_halt`, and it and all later ones fail.
+    pub(super) fn halt_after(&self, changes: u64, on_halt: impl FnOnce() + Send + 'static) {
+        self.state.lock().fuse = Some((changes, Box::new(on_halt)));
+    }
+
+    pub(super) fn halt(&self) {
+        self.state.lock().halted = true;
+    }
+
+    pub(super) fn is_halted(&self) -> bool {
+        self.state.lock().halted
+    }
+
+    /// Drops the jobs of a dead process and gets ready for the next one.
+    pub(super) fn reset(&self) {
+        while self.take_job(Millis::MAX).is_some() {}
+        let mut state = self.state.lock();
+        (state.fuse, state.halted) = (None, false);
+    }
+
+    pub(super) fn next_due(&self) -> Option<Millis> {
+        self.state
+            .lock()
+            .jobs
+            .first_key_value()
+            .map(|(key, _)| key.0)
+    }
+
+    pub(super) fn run_jobs(&self, due_by: Millis) {
+        while let Some(job) = self.take_job(due_by) {
+            if catch_unwind(AssertUnwindSafe(job)).is_err() {
+                return;
+            }
+        }
+    }
+
+    fn take_job(&self, due_by: Millis) -> Option<Job> {
+        let mut state = self.state.lock();
+        let first = state.jobs.first_entry()?;
+        (first.key().0 <= due_by).then(|| first.remove())
+    }
+}
+
+impl Offload for Drive {
+    fn run(&self, job: Job) {
+        let mut state = self.state.lock();
+        state.submitted += 1;
+        let key = (
+            now() + self.rng.within(0..3 + state.extra_latency),
+            state.submitted,
+        );
+        state.jobs.insert(key, job);
+    }
+
+    fn before_blocking(&self) {
+        if self.is_halted() {
+            // The process is dead, and must not block the simulation while it handles the disk's errors.
+            resume_unwind(Box::new(()));
+        }
+        while let Some(job) = self.take_job(Millis::MAX) {
+            job();
+        }
+    }
+}

@@ -1,0 +1,285 @@
+//! One machine: a disk and a clock that last, and the node process that comes and goes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imprint_node::config::{HostPort, NodeConfig};
+use imprint_node::core::Core;
+use imprint_node::node::{Node, NodeError, Seams};
+use imprint_proto::ids::NodeId;
+use imprint_raft::causes::with_causes;
+use imprint_raft::consensus::Groups;
+use imprint_raft::disk::sim::Loss;
+use imprint_raft::disk::{Disk, Io};
+use imprint_raft::meta::MemMeta;
+use imprint_raft::seams::Entropy;
+use tokio::sync::{Notify, oneshot};
+use tokio::task::JoinHandle;
+
+use super::drive::{DATA_DIR, Drive};
+use super::process::{Process, running_host, set_running_host};
+use super::seams::SimClock;
+use super::{CLIENT_PORT, Host, Interface, Millis, Rng, now};
+use crate::check::Invariant;
+use crate::history::{note, violated};
+
+const PEER_PORT: u16 = 7461;
+const HTTP_PORT: u16 = 7462;
+
+/// How long a crash waits for the disk change that it is meant to interrupt.
+const CRASH_WITHIN: Millis = 150;
+
+/// How a process ends.
+#[derive(Debug, Clone, Copy)]
+pub enum Stop {
+    /// SIGTERM.
+    Graceful,
+    /// SIGKILL: connections close, and unsynced bytes stay in the page cache.
+    Kill,
+    /// The machine goes silent and loses unsynced bytes.
+    PowerLoss(Loss),
+}
+
+/// What the checks see of a node that has started.
+pub struct Internals {
+    pub core: Arc<Core>,
+    pub groups: Arc<Groups>,
+}
+
+struct Running {
+    internals: Option<Internals>,
+    started: oneshot::Receiver<Internals>,
+    sigterm: Arc<Notify>,
+    main: JoinHandle<()>,
+    /// How it is about to end, and when at the latest.
+    stopping: Option<(Stop, Millis)>,
+    /// Handles that earlier processes leaked in reference cycles.
+    leaked_files: usize,
+    process: Process,
+}
+
+pub struct Machine {
+    pub host: Host,
+    pub drive: Arc<Drive>,
+    pub clock: Arc<SimClock>,
+    config: NodeConfig,
+    interface: Interface,
+    rng: Rng,
+    running: Option<Running>,
+    /// How many faults keep the process down, and how many keep it frozen.
+    stops: u32,
+    pauses: u32,
+    frozen: bool,
+}
+
+/// Default timing. Sizes are the smallest allowed, so that a short run reads from disk and meets the limits.
+fn config(host: Host, founders: &[Host]) -> NodeConfig {
+    let id = NodeId(host.0);
+    let mut config = NodeConfig::loopback(id, DATA_DIR.into(), CLIENT_PORT, PEER_PORT, HTTP_PORT);
+    let seed = |founder: &Host| HostPort::new(founder.to_string(), PEER_PORT);
+    config.seeds = founders.iter().map(seed).collect();
+    for listener in config.listeners.iter_mut().chain([&mut config.peer]) {
+        listener.listen.host = host.to_string();
+        listener.advertise.host = host.to_string();
+    }
+    config.http.host = host.to_string();
+    config.storage.tail_cache_bytes = 64 << 10;
+    config.storage.scrub_interval = Duration::from_secs(8);
+    config.storage.retention_check = Duration::from_secs(2);
+    config.limits.max_batch_bytes = 256 << 10;
+    config.limits.max_poll_bytes = 64 << 10;
+    config.limits.default_poll_bytes = 64 << 10;
+    config.limits.stream_window = 64 << 10;
+    config.limits.node_bytes = 1 << 20;
+    config.limits.partition_bytes = 1 << 20;
+    config.limits.connection_bytes = 1 << 20;
+    config.limits.read_bytes = 1 << 20;
+    config
+}
+
+/// No simulated fault entitles a node to exit.
+fn exited(reason: &str) {
+    if let Some(host) = running_host() {
+        violated!(Invariant::Liveness, "{host} exits: {reason}");
+    }
+}
+
+async fn serve(
+    config: NodeConfig,
+    seams: Seams,
+    started: oneshot::Sender<Internals>,
+    sigterm: Arc<Notify>,
+) {
+    let failed = |error: &NodeError| exited(&with_causes(error));
+    let node = match Node::start(config, seams).await {
+        Ok(node) => node,
+        Err(error) => return failed(&error),
+    };
+    let (core, groups) = (Arc::clone(node.core()), Arc::clone(node.raft_groups()));
+    // The receiver lives as long as this process.
+    let _ = started.send(Internals { core, groups });
+    tokio::select! {
+        error = node.failed() => failed(&error),
+        () = sigterm.notified() => node.shutdown().await,
+    }
+}
+
+impl Machine {
+    pub(super) fn new(interface: Interface, founders: &[Host], rng: Rng) -> Self {
+        let drive = Arc::new(Drive::new(rng.fork()));
+        // The meta store is in memory. Without its directory, a restart would look like a restore from a backup.
+        let meta = Path::new(DATA_DIR).join("meta");
+        drive.disk.create_dir_all(&meta).expect("a healthy disk");
+        Self {
+            host: interface.host,
+            drive,
+            clock: Arc::default(),
+            config: config(interface.host, founders),
+            interface,
+            rng,
+            running: None,
+            stops: 0,
+            pauses: 0,
+            frozen: false,
+        }
+    }
+
+    pub fn internals(&self) -> Option<&Internals> {
+        self.running.as_ref()?.internals.as_ref()
+    }
+
+    /// Whether the node has started and is not about to stop.
+    pub fn is_up(&self) -> bool {
+        let up = |running: &Running| running.internals.is_some() && running.stopping.is_none();
+        self.running.as_ref().is_some_and(up)
+    }
+
+    pub fn tasks(&self) -> usize {
+        let tasks = |running: &Running| running.process.runtime.metrics().num_alive_tasks();
+        self.running.as_ref().map_or(0, tasks)
+    }
+
+    pub fn open_files(&self) -> usize {
+        let open = self.drive.disk.open_files();
+        self.running
+            .as_ref()
+            .map_or(0, |running| open.saturating_sub(running.leaked_files))
+    }
+
+    /// Ends the process and keeps it down until [`Machine::allow_start`]. A crash interrupts one of the next disk changes.
+    pub fn stop(&mut self, how: Stop) {
+        self.stops += 1;
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        if let Stop::Graceful = how {
+            running.sigterm.notify_one();
+            running.stopping.get_or_insert((how, Millis::MAX));
+            return;
+        }
+        running.stopping = Some((how, now() + CRASH_WITHIN));
+        let Interface { host, network } = self.interface.clone();
+        self.drive.halt_after(self.rng.within(0..12), move || {
+            set_running_host(None);
+            network.lock().power_off(host);
+        });
+    }
+
+    pub fn allow_start(&mut self) {
+        self.stops -= 1;
+    }
+
+    pub fn pause(&mut self) {
+        self.pauses += 1;
+    }
+
+    pub fn resume(&mut self) {
+        self.pauses -= 1;
+    }
+
+    pub(super) fn next_disk_job(&self) -> Option<Millis> {
+        self.drive.next_due().filter(|_| self.pauses == 0)
+    }
+
+    pub(super) fn run_until(&mut self, time: Millis) {
+        if self.running.is_none() && self.stops == 0 {
+            self.start();
+        }
+        let Some(running) = &mut self.running else {
+            return;
+        };
+        set_running_host(Some(self.host));
+        let was_frozen = std::mem::replace(&mut self.frozen, self.pauses > 0);
+        if !self.frozen {
+            if was_frozen {
+                running.process.skip_to_now();
+            }
+            if self.drive.next_due().is_some_and(|due| due < time) {
+                let _runtime = running.process.runtime.enter();
+                self.drive.run_jobs(time - 1);
+            }
+            if running_host().is_some() {
+                running.process.run_until(time);
+            }
+        }
+        if running.internals.is_none() {
+            running.internals = running.started.try_recv().ok();
+        }
+        if let Some((how, by)) = running.stopping
+            && (time >= by || self.drive.is_halted() || running.main.is_finished())
+        {
+            self.end_process(how);
+        }
+        set_running_host(Some(Host::CLIENTS));
+    }
+
+    fn start(&mut self) {
+        note!("start {}", self.host);
+        self.interface.network.lock().power_on(self.host);
+        let io = Io::new(
+            Arc::new(self.drive.disk.clone()),
+            self.drive.clone(),
+            self.clock.clone(),
+        );
+        let seams = Seams {
+            io: io.with_fatal_hook(Arc::new(exited)),
+            net: Arc::new(self.interface.clone()),
+            entropy: Arc::new(self.rng.fork()),
+            open_meta: |_| Ok(Arc::new(MemMeta::default())),
+        };
+        let (process, sigterm) = (Process::new(), Arc::new(Notify::new()));
+        let (tell_started, started) = oneshot::channel();
+        let main = serve(
+            self.config.clone(),
+            seams,
+            tell_started,
+            Arc::clone(&sigterm),
+        );
+        self.running = Some(Running {
+            internals: None,
+            started,
+            sigterm,
+            main: process.tasks.spawn_local(main),
+            stopping: None,
+            leaked_files: self.drive.disk.open_files(),
+            process,
+        });
+    }
+
+    fn end_process(&mut self, how: Stop) {
+        note!("kill {}: {how:?}", self.host);
+        set_running_host(None);
+        self.drive.halt();
+        match how {
+            Stop::PowerLoss(_) => self.interface.network.lock().power_off(self.host),
+            Stop::Graceful | Stop::Kill => self.interface.network.lock().power_on(self.host),
+        }
+        self.running = None;
+        self.drive.reset();
+        match how {
+            Stop::PowerLoss(loss) => self.drive.disk.crash(self.rng.next_u64(), loss),
+            Stop::Graceful | Stop::Kill => self.drive.disk.kill_process(),
+        }
+    }
+}

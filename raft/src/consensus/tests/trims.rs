@@ -457,3 +457,25 @@ async fn another_groups_snapshot_trims_nothing() {
     assert_eq!(group.journal().start_offset(), 0);
     assert_eq!(bytes_from(&group, 0).len(), 40);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_catch_up_limit_is_lifted_when_the_in_sync_follower_has_a_full_disk() {
+    let config = GroupsConfig {
+        catch_up_bytes_per_second: 1,
+        tail_cache_bytes: 16 << 10,
+        ..GroupsConfig::default()
+    };
+    let cluster = TestCluster::start(3, config).await;
+    let replicas = cluster.open_group(GROUP).await;
+    let (lagging, end) = left_behind(&cluster, &replicas, 384).await;
+    let mut others = replicas.iter().filter(|(_, g)| !Arc::ptr_eq(g, &lagging));
+    let (full, _) = others.find(|(_, g)| !g.is_leader()).expect("a follower");
+    cluster.nodes[full]
+        .groups
+        .io
+        .space
+        .set_level(SpaceLevel::Full);
+    assert!(lagging.commit_offset() < end);
+    assert_eq!(write(&replicas, 1).await, end + 1);
+    until_caught_up(&lagging, end + 1).await;
+}

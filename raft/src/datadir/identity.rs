@@ -1,4 +1,4 @@
-//! Who this node is: one small checksummed file, and the lock on the data directory.
+//! The node's identity: one small checksummed file, and the lock on the data directory.
 //!
 //! The file names the cluster (once it has joined one), the node, the storage it was made with, and an incarnation that
 //! rises, synced, with every start. Peers refuse an older incarnation and another storage of the same node, so neither a

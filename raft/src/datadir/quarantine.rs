@@ -134,11 +134,11 @@ pub fn look_after(io: &Io, data: &Path) {
             if swept.kept_bytes > WARN_BYTES {
                 tracing::warn!(
                     %dir, entries = swept.kept, bytes = swept.kept_bytes, warn_above = WARN_BYTES,
-                    "the quarantine is large; it is kept for {KEEP_DAYS} days, then removed: look at it and make room"
+                    "the quarantine is large; entries are kept for {KEEP_DAYS} days: inspect them and free disk space"
                 );
             }
         }
-        Err(error) => tracing::warn!(%dir, %error, "could not look through the quarantine"),
+        Err(error) => tracing::warn!(%dir, %error, "could not scan the quarantine"),
     }
 }
 

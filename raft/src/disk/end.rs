@@ -1,8 +1,6 @@
-//! The end of a process whose disk has failed: what is to be kept for the next run is written first, at best effort, then
-//! the process goes.
+//! Ends the process after a disk failure, once a best effort was made to record it for the next start.
 //!
-//! Several files may fail at the same moment, each on a thread of its own. Whoever is done first must not end the process while
-//! another still writes.
+//! Several threads may fail at once. The first to finish must not exit while another still writes.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};

@@ -172,11 +172,11 @@ pub struct Io {
     pub clock: Arc<dyn Clock>,
     /// Called when a write or sync failed; see [`FatalHook`].
     pub on_fatal: FatalHook,
-    /// What stays open after use; one for all logs of a node.
+    /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
     /// What the disk is busy with.
     pub watch: Arc<DiskWatch>,
-    /// Whether there is room on it, and who waits for some.
+    /// Whether there is disk space on it, and who waits for some.
     pub space: Arc<SpaceGate>,
     /// The data directory, once the node has it.
     home: Arc<OnceLock<Home>>,
@@ -252,7 +252,7 @@ impl Io {
         self.end.note();
         tracing::error!(
             reason = what,
-            "a write or sync failed: nothing more is taken"
+            "a write or sync failed: no more writes are accepted"
         );
         self.end.come(self.offload.as_ref(), group, what);
         (self.on_fatal)(what);
@@ -269,7 +269,7 @@ impl Io {
         self.end.set_last_words(Box::new(words));
     }
 
-    /// Does a write that harms nothing when it is done again: where there is no room it waits for some. Any other failure is
+    /// Does a write that harms nothing when it is done again: where there is no disk space it waits for some. Any other failure is
     /// final for the process. Once `ends` says so, a failure of either kind is the caller's alone.
     pub async fn patiently(
         &self,
@@ -287,20 +287,20 @@ impl Io {
                 let _ = tell.send(written);
             }));
             let written = told.await;
-            let written = written.unwrap_or_else(|_| Err(io::Error::other("it was not run")));
+            let written = written.unwrap_or_else(|_| Err(io::Error::other("the job did not run")));
             let Err(error) = written else { return Ok(()) };
             // Whoever ends has closed what was to be written: that says nothing of the disk.
             if ends() {
                 return Err(error);
             }
             if !self.space.may_pass(&error) {
-                self.fatal(Some(group), &format!("group {group}: {error}"));
+                self.fatal(Some(group), &format!("Raft group {group}: {error}"));
                 return Err(error);
             }
             if self.space.is_closed() {
                 return Err(error);
             }
-            tracing::debug!(group, %error, "a file waits for room on the disk");
+            tracing::debug!(group, %error, "a write is waiting for disk space");
             let (wake, woken) = tokio::sync::oneshot::channel();
             self.space.wait(group, move || {
                 // Nobody hears it when the waiting task was cancelled.
@@ -311,7 +311,7 @@ impl Io {
         }
     }
 
-    /// Replaces a small file, with the help of the reserve where there is no room. Any other failure is final for the process.
+    /// Replaces a small file, with the help of the reserve where there is no disk space. Any other failure is final for the process.
     pub fn replace_file(&self, group: Option<u64>, path: &Path, parts: &[&[u8]]) -> io::Result<()> {
         let disk = self.disk.as_ref();
         let replace = || replace_file(disk, path, parts);
@@ -385,7 +385,7 @@ pub fn read_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> 
     }
 }
 
-/// As [`read_if_there`], for a file that is made again where it is missing: a directory or a pipe with its name is not it, and who writes
+/// As [`read_if_there`], for a file that is rebuilt where it is missing: a directory or a pipe with its name is not it, and who writes
 /// the file puts it in its place. Not for marks of what a node may not do: what has such a name might have been one.
 pub fn read_if_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     match read_if_there(disk, path) {

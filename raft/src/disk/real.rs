@@ -203,7 +203,7 @@ impl Disk for RealDisk {
 /// How many parts one system call takes; more are written by several calls.
 const PARTS_PER_CALL: usize = 512;
 
-/// Writes `parts` with as few calls as the system allows; returns the position behind them.
+/// Writes `parts` with as few calls as the system allows; returns the position after them.
 fn write_parts(file: &File, parts: &[&[u8]], pos: u64) -> io::Result<u64> {
     if let [single] = parts {
         file.write_all_at(single, pos)?;

@@ -1,16 +1,14 @@
-//! Room on the disk: how much there is, and what a writer does when there is none.
+//! Free disk space, and what a writer does without any.
 //!
-//! A write that fails for want of space has harmed nothing as long as no sync came between: the same bytes can be written to
-//! the same place again. So such a writer does not fail. It frees the reserve (a file that only takes up room), tries again,
-//! and if that doesn't help it leaves its work with the [`SpaceGate`] and ends its job; whoever watches the disk calls
-//! [`SpaceGate::retry`] when there may be room again. No thread waits meanwhile.
+//! A write that fails for lack of space can be repeated as long as no sync came between. The writer releases the reserve file
+//! and retries. If that fails too, it parks its work at the [`SpaceGate`] until the disk monitor calls [`SpaceGate::retry`]. No
+//! thread blocks meanwhile.
 //!
-//! * Nobody waits for space unless somebody watches ([`SpaceGate::attend`]): without a watcher, or once the gate is closed, no
-//!   space is a failure like any other.
-//! * A sync that reports "no space" is a failed sync: final, never asked again.
-//! * How many wait is bounded by the logs of a node: each leaves its work at most once.
+//! * Without a monitor ([`SpaceGate::attend`]), or once the gate is closed, a full disk is an ordinary failure.
+//! * A sync that reports "no space" has failed and is never retried.
+//! * Each log parks at most one job, which bounds the waiters.
 //!
-//! The gate must not know which floors the level comes from, nor what waits.
+//! The gate must not know the configured floors, or what is waiting.
 
 use std::fmt;
 use std::io;
@@ -64,7 +62,7 @@ impl SpaceLevel {
     }
 }
 
-/// Whether a call failed for want of room on the disk, or in the owner's quota.
+/// Whether a call failed for want of disk space, or in the owner's quota.
 pub fn is_no_space(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -178,7 +176,8 @@ impl SpaceGate {
     ) -> io::Result<T> {
         self.with_reserve(disk, || {
             if self.is_full() && disk.space(dir)?.free_bytes < bytes.saturating_add(LEFT_BYTES) {
-                let left = format!("the last {LEFT_BYTES} bytes of the disk are not for data");
+                let left =
+                    format!("the last {LEFT_BYTES} bytes of the disk are reserved for Raft state");
                 return Err(io::Error::new(io::ErrorKind::StorageFull, left));
             }
             write()
@@ -191,7 +190,7 @@ impl SpaceGate {
         is_no_space(error) && self.attended.load(Ordering::Acquire)
     }
 
-    /// Leaves work to be tried again when there may be room. It runs at once if the gate was closed meanwhile: then it has to
+    /// Leaves work to be tried again when there may be disk space. It runs at once if the gate was closed meanwhile: then it has to
     /// give up. `key` is for [`SpaceGate::retry_one`].
     pub fn wait(&self, key: u64, waiter: impl FnOnce() + Send + 'static) {
         let waiter: Waiter = Box::new(waiter);
@@ -203,12 +202,12 @@ impl SpaceGate {
         inner.waiting.push((key, waiter));
     }
 
-    /// How many wait for room.
+    /// How many wait for disk space.
     pub fn waiting(&self) -> usize {
         self.inner.lock().waiting.len()
     }
 
-    /// Lets everybody who waits try again. They wait anew if there is still no room.
+    /// Lets everybody who waits try again. They wait anew if there is still no disk space.
     pub fn retry(&self) {
         let waiting = std::mem::take(&mut self.inner.lock().waiting);
         waiting.into_iter().for_each(|(_, waiter)| waiter());

@@ -1,4 +1,4 @@
-//! What stays open after use: one least-recently-used list for all logs of a node.
+//! The cache of open segments: one least-recently-used list for all logs of a node.
 //!
 //! A thing that is read now and then keeps a file open and something in memory that makes the next read cheap. How many do,
 //! and how many bytes they hold in memory, is bounded here for the whole node, so that neither grows with the number of

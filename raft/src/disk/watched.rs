@@ -1,10 +1,9 @@
-//! A disk that knows what it is busy with: since when each change is under way, how long syncs take, how much is read and
-//! written. [`super::Io`] puts it before every disk, so nothing that is kept passes it by.
+//! Instruments a disk: operations in flight, sync latency, bytes read and written. [`super::Io`] wraps every disk in it.
 //!
-//! It also gives every error of a file the file's name. And where a sync reports "no space" it says so in words only, so that
-//! nobody takes it for a write that may be tried again: what a failed sync has left behind is unknown.
+//! It adds the file's name to every error. It also removes the "no space" error kind from a failed sync, so that nobody retries
+//! it like a write: the file's state is unknown.
 //!
-//! Times come from the clock seam's steady side. It must not know what a late sync means to anybody.
+//! Times come from the monotonic clock. This module must not know how a slow sync is handled.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,7 +18,7 @@ use parking_lot::Mutex;
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space, is_no_space};
 use crate::seams::Clock;
 
-/// A change that is under way.
+/// A change that is in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingChange {
     /// The file or directory.
@@ -48,7 +47,7 @@ type SyncObserver = Box<dyn Fn(Duration) + Send + Sync>;
 /// What is known of a disk's work. Shared by the disk and those who watch it.
 pub struct DiskWatch {
     clock: Arc<dyn Clock>,
-    /// Changes under way, the oldest first: their number and when they began, microseconds.
+    /// Changes in flight, the oldest first: their number and when they began, microseconds.
     pending: Mutex<Pending>,
     syncs: AtomicU64,
     failures: AtomicU64,
@@ -77,7 +76,7 @@ impl DiskWatch {
         }
     }
 
-    /// The change that has been under way for the longest time.
+    /// The change that has been in flight for the longest time.
     pub fn oldest(&self) -> Option<PendingChange> {
         let (begun, what, path) = self.pending.lock().changes.values().next().cloned()?;
         let micros = self.clock.steady_micros().saturating_sub(begun);

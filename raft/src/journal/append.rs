@@ -1,7 +1,7 @@
-//! Append: places and stamps are assigned in order, or everything is refused.
+//! Append: assigns offsets and timestamps in order, or refuses all the entries.
 //!
-//! Deciding ([`stage`]) is a plain function of the log's shape and of what its producers wrote; only what it returns changes the
-//! log. The table of producers runs along, since a batch is judged by those before it, and is taken back with them.
+//! [`stage`] decides from the log's shape and the producer table, without changing the log. It updates the producer table as it
+//! goes, because each batch is checked against those before it, and rolls that back on a refusal.
 
 use std::sync::Arc;
 

@@ -1,13 +1,10 @@
-//! Where a log begins: the cut that a snapshot stands for, found here and put in place elsewhere.
+//! The start of the log: chooses a snapshot's position (a [`Cut`]) and installs a leader's.
 //!
-//! A cut is an entry and what is known there: everything up to it may be forgotten, the log goes on behind it. In a log of
-//! data it always lies right before a segment's first batch or at a roll entry, so that a replica that begins at the cut makes
-//! the same segments as all others.
+//! Everything up to a cut may be purged. In a partition a cut lies on a segment boundary or at a roll entry, so that a replica
+//! that starts from it creates the same segments as the others.
 //!
-//! # Why may an installed cut be installed again?
-//!
-//! It takes several steps, and a crash may come between any two. Whoever keeps the snapshot repeats the whole at the next
-//! start: a log that is already cut there only gets what is still missing.
+//! Installing takes several steps and is idempotent. The snapshot's owner repeats it at the next start, which completes an
+//! installation that a crash interrupted.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +23,7 @@ use crate::statelog::{Control, ControlKind, PendingCut, Record};
 pub struct Cut {
     /// The last entry that goes.
     pub upto: LogPos,
-    /// The first offset behind it.
+    /// The first offset after it.
     pub next_offset: u64,
     /// Stamp of the last batch before it, microseconds; at most the real one.
     pub last_stamp_us: u64,
@@ -76,7 +73,7 @@ pub(super) struct CutPlace {
 }
 
 impl Shape {
-    /// The last place where the log may be cut: before the last segment that begins at or below the first kept offset and
+    /// The last place where the log may be cut: before the last segment that begins at or below the log start offset and
     /// whose first batch was applied, or else where it was cut before. A log without messages is cut at its roll entry.
     pub(super) fn cut_place(&self, applied: Option<LogPos>) -> Option<CutPlace> {
         let may_go = |segment: &Arc<Segment>| {
@@ -126,7 +123,7 @@ impl Shape {
         trims.max().unwrap_or(0).min(self.next_offset())
     }
 
-    /// Raises the first kept offset to what the trims up to `committed` say. True if it rose.
+    /// Raises the log start offset to what the trims up to `committed` say. True if it rose.
     pub(super) fn follow_trims(&mut self, committed: Option<LogPos>) -> bool {
         let upto = self.trimmed_upto(committed);
         self.pointers.trim(Offset(upto))
@@ -151,7 +148,7 @@ impl Shape {
 
 impl Journal {
     /// Trims the log as far as it is committed that it is trimmed, also where that can't be applied yet because what stands
-    /// before it is damaged: those who wait for that read on behind it.
+    /// before it is damaged: those who wait for that read on after it.
     pub async fn follow_trims(self: &Arc<Self>) -> io::Result<()> {
         let upto = {
             let inner = self.inner.lock();
@@ -233,7 +230,7 @@ impl Journal {
         Some(LogPos { term, index })
     }
 
-    /// Later stamps are not below this one: for a log that begins behind a snapshot and holds no batch yet.
+    /// Later stamps are not below this one: for a log that begins after a snapshot and holds no batch yet.
     pub fn note_stamp(&self, stamp_us: u64) {
         let mut inner = self.inner.lock();
         inner.shape.last_stamp = inner.shape.last_stamp.max(stamp_us);
@@ -245,7 +242,7 @@ impl Journal {
         self.inner.lock().shape.last_stamp
     }
 
-    /// Makes this log begin behind a snapshot's cut. A log that holds the cut's entry already is only purged; any other is
+    /// Makes this log begin after a snapshot's cut. A log that holds the cut's entry already is only purged; any other is
     /// emptied. Done again, it does what is missing.
     pub async fn install_cut(self: &Arc<Self>, cut: Cut) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
@@ -304,7 +301,7 @@ impl Journal {
         ]
     }
 
-    /// A crash right behind the cut may have taken the control entries that belong to it. Nothing was appended since.
+    /// A crash right after the cut may have taken the control entries that belong to it. Nothing was appended since.
     fn plan_complete(&self, cut: &Cut) -> Vec<Work> {
         let mut inner = self.inner.lock();
         let shape = &mut inner.shape;

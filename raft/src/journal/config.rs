@@ -1,4 +1,4 @@
-//! What a journal may use, and how it says no.
+//! The journal's settings and errors.
 
 use std::io;
 use std::path::PathBuf;
@@ -78,7 +78,7 @@ pub enum OpenError {
 }
 
 impl OpenError {
-    /// Whether it was for want of room on the disk, and may work when there is some.
+    /// Whether it was for want of disk space, and may work when there is some.
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Io { source, .. } if crate::disk::is_no_space(source))
     }
@@ -112,10 +112,10 @@ pub enum AppendError {
         source: BatchError,
     },
     /// A producer's batch, and what producers wrote before is not known: see [`super::Journal::lacks_producers`].
-    #[error("what producers wrote before lies in a hole of the log")]
+    #[error("the producer state can't be rebuilt: the log is damaged")]
     ProducersUnknown,
     /// A write or sync failed before: final.
-    #[error("the journal failed before: {0}")]
+    #[error("the journal has failed: {0}")]
     Failed(String),
     /// It was closed.
     #[error("the journal is closed")]
@@ -130,7 +130,7 @@ pub enum ReadError {
     BelowStart {
         /// What was asked for.
         offset: u64,
-        /// First kept offset.
+        /// Log start offset.
         start: u64,
         /// First unwritten offset.
         end: u64,
@@ -140,7 +140,7 @@ pub enum ReadError {
     AboveEnd {
         /// What was asked for.
         offset: u64,
-        /// First kept offset.
+        /// Log start offset.
         start: u64,
         /// First unwritten offset.
         end: u64,
@@ -151,7 +151,7 @@ pub enum ReadError {
     )]
     Corrupt(BadRange),
     /// The disk, or a segment that was trimmed away meanwhile.
-    #[error("read of the journal")]
+    #[error("reading the journal")]
     Io(#[from] io::Error),
 }
 

@@ -1,14 +1,13 @@
-//! What changes a log other than by appending: votes, truncation, purge, trim, closing, dropping. The cut of a
-//! snapshot is in [`super::begin`].
+//! Changes other than appends: votes, truncation, purge, trim, close and drop. Snapshots are in [`super::begin`].
 //!
-//! All of it passes through the writer's queue, so it finds everything before it written and synced.
+//! Each passes through the writer's queue, so everything before it is written and synced.
 //!
-//! # Why is a cut recorded before and after?
+//! # Why is a truncation recorded before and after?
 //!
-//! Cutting files takes several steps, and what is cut had been synced: after a crash in the middle the synced mark would
-//! tell of lost data. So the state log first says where the log will end, which also takes the marks back and forgets the
-//! control entries behind; then the files are cut; then the state log says that it is done. A start that finds a begun cut
-//! finishes it. New appends wait for all three, else an old valid batch might be found behind the new end.
+//! It removes synced data in several steps, so a crash in the middle would look like data loss. The state log therefore first
+//! records the new end, which lowers the synced offset and drops later control entries. Then the files are truncated, and then
+//! the completion is recorded. Recovery finishes an interrupted truncation. Appends wait for all three steps, or an old valid
+//! batch could reappear after the new end.
 
 use std::io;
 use std::sync::Arc;
@@ -51,7 +50,7 @@ impl Journal {
         .await
     }
 
-    /// Moves the first kept offset up to `upto`, and deletes the whole segments below that are purged too; the active one
+    /// Moves the log start offset up to `upto`, and deletes the whole segments below that are purged too; the active one
     /// stays until a roll entry closes it. Returns when the new start is durable.
     pub async fn trim(self: &Arc<Self>, upto: u64) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
@@ -81,7 +80,7 @@ impl Journal {
         self.perform(Vec::new()).await
     }
 
-    /// Refuses further appends, waits for those before, and records a clean stop, so that the next start need not check
+    /// Refuses further appends, waits for those before, and records a clean shutdown, so that the next start need not check
     /// everything.
     pub async fn close(self: &Arc<Self>) -> io::Result<()> {
         self.inner.lock().closed = true;
@@ -171,7 +170,7 @@ impl Journal {
                 group = self.group,
                 base,
                 end,
-                "a truncation took a damaged range"
+                "a truncation removed a damaged range"
             );
         }
         if let Some(segment) = &kept {

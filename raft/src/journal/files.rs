@@ -1,5 +1,4 @@
-//! Which sealed segments are open, and their indexes in memory: those of the node that were read last, see
-//! [`crate::disk::WarmFiles`].
+//! Opens sealed segments and loads their indexes on demand. [`crate::disk::WarmFiles`] bounds how many stay open.
 
 use std::io;
 use std::sync::Arc;
@@ -92,7 +91,7 @@ impl Journal {
             // Behind that the writer may be at work.
             false => walked.next_offset >= end.offset,
         };
-        // Up to damage that is known the index serves as it is; behind it reads begin where the marks say.
+        // Up to damage that is known the index serves as it is; after it reads begin where the marks say.
         let marks = self.damage.of_segment(segment.name.base_offset);
         let known = |range: &BadRange| range.from_offset <= walked.next_offset;
         if !ends_well && !marks.iter().any(known) {

@@ -1,6 +1,6 @@
-//! Finding places in segments: by index, offset and time, from the sparse index and a short walk over headers; and hashing.
+//! Finds a batch by index, offset or time, from the sparse index and a short scan of headers. Also hashes ranges.
 //!
-//! A walk over headers checks their chain. The batches themselves are checked when they are read.
+//! The scan checks that offsets are contiguous. Checksums are verified when a batch is read.
 
 use std::io;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ impl Journal {
         Ok(Some(located.header.base_offset))
     }
 
-    /// The last epoch (term) at or below the given one, and the first offset behind it: that of a later epoch, or the log's
+    /// The last epoch (term) at or below the given one, and the first offset after it: that of a later epoch, or the log's
     /// end. Epoch 0 if none is known so far back.
     pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
         self.inner.lock().shape.end_of_epoch(epoch)
@@ -228,7 +228,7 @@ impl Journal {
     }
 
     /// A sealed segment that is not what it was when it was last checked, or never was, is checked now, so that it is marked
-    /// and mended.
+    /// and repaired.
     fn hold_against_kept(&self, found: &SegmentDigest) -> Result<(), ReadError> {
         if self.known_digest(found.base_offset).as_ref() == Some(found) {
             return Ok(());
@@ -308,7 +308,7 @@ impl Journal {
         })
     }
 
-    /// Position behind the batch that ends at `offset`, and its stamp.
+    /// Position after the batch that ends at `offset`, and its stamp.
     pub(super) fn end_of_batch(
         &self,
         segment: &Arc<Segment>,

@@ -1,25 +1,23 @@
-//! The journal: one group's Raft log, kept as segments of batches and as control entries in the node's state log.
+//! The journal: one Raft group's log. Batches are stored in segments, control entries in the node's state log.
 //!
-//! One task appends. It assigns places and stamps in order, under a short lock; what it appended is readable at once, from
-//! memory. Disk work is done by one job at a time per journal, run through [`crate::disk::Offload`]: it takes what is queued,
-//! writes it, syncs once, and calls back. What arrives meanwhile shares the next sync.
+//! One task appends. It assigns indexes, offsets and timestamps under a short lock, and the entries are readable from memory at
+//! once. One job at a time per journal, run through [`crate::disk::Offload`], writes what is queued, syncs once and calls back.
+//! Appends that arrive meanwhile share the next sync (group commit).
 //!
-//! Order of what reaches the disk, each step synced before the next:
-//! 1. data before a control entry, then the control entry (in the state log), then data behind it;
-//! 2. a vote before anything that was appended after it;
-//! 3. a cut: the intent, the cut files, the completion, then the first new append;
-//! 4. a new segment: the old one cut to its end, the new name, then its first batch.
+//! Writes reach the disk in this order, each step synced before the next:
+//! 1. the data before a control entry, the control entry, the data after it;
+//! 2. a vote, then anything appended after it;
+//! 3. a truncation's intent, the truncated files, its completion, the first new append;
+//! 4. a sealed segment's final length, the next segment's name, its first batch.
 //!
-//! A failed write or sync is final: every pending and later callback gets the error, `Io::fatal` is called once. A write that
-//! finds no space is not a failure but waits for some, see `writer`.
+//! A failed write or sync is final: every pending and later callback gets the error, and `Io::fatal` is called once. A write
+//! that finds the disk full waits instead; see `writer`.
 //!
-//! The mapping between Raft and the files is in `shape`, recovery and its decision table in `open`, what keeps a batch from being
-//! stored twice in `producers`.
+//! `pointers` and `shape` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
+//! corruption later, `repair` replaces it with another replica's bytes, and `producers` deduplicates batches.
 //!
-//! Locks: `inner` is held for short, never while a callback, the offload or the disk is called. A segment's own locks are
-//! taken inside.
-//!
-//! It must not know openraft, gRPC, or what a batch's messages mean.
+//! `inner` is locked briefly, and never during a callback or I/O. A segment's own locks are taken inside it. The journal must
+//! not know openraft, gRPC, or what messages mean.
 
 mod append;
 mod begin;
@@ -199,12 +197,12 @@ struct Inner {
     dropped: bool,
     /// What finds no space fails instead of waiting.
     stop_waiting: bool,
-    /// Offsets whose batches nobody has read since a clean stop.
+    /// Offsets whose batches nobody has read since a clean shutdown.
     unread: Option<Range<u64>>,
 }
 
 fn failed_before(reason: &str) -> io::Error {
-    io::Error::other(format!("the journal failed before: {reason}"))
+    io::Error::other(format!("the journal has failed: {reason}"))
 }
 
 impl Journal {
@@ -274,7 +272,7 @@ impl Journal {
         self.inner.lock().shape.next_offset()
     }
 
-    /// First kept offset.
+    /// Log start offset.
     pub fn start_offset(&self) -> u64 {
         self.inner.lock().shape.start_offset()
     }
@@ -305,7 +303,7 @@ impl Journal {
         }
     }
 
-    /// The offsets of the active segment that were taken over from a clean stop without a look at their bytes; given once.
+    /// The offsets of the active segment that were taken over from a clean shutdown without a look at their bytes; given once.
     pub(crate) fn take_unread(&self) -> Option<Range<u64>> {
         self.inner.lock().unread.take()
     }
@@ -338,7 +336,7 @@ impl Journal {
         shape.segments.iter().map(info).collect()
     }
 
-    /// First offset of the segment that is written, once there is one.
+    /// First offset of the active segment, once there is one.
     pub fn active_segment(&self) -> Option<u64> {
         let inner = self.inner.lock();
         let active = inner.shape.segments.back();

@@ -1,8 +1,7 @@
-//! Files that lose their names while the log is open: somebody removes one, moves it away, or puts another in its place.
+//! Handles segments that are removed, moved or replaced while the journal is open.
 //!
-//! A sealed segment without its file is damage as any other, noticed here before a reader or the scrub comes by. The active one
-//! is still open, and all that is appended to it would be gone with the process. So it is written again under its name, from
-//! the open file: also where no other replica has it. What was put in its place is set aside.
+//! A missing sealed segment is marked as damaged. The active segment is still open, but its data would vanish with the process,
+//! so it is rewritten from the open file. That needs no other replica. A file that replaced it is quarantined.
 
 use std::io;
 use std::sync::Arc;
@@ -17,16 +16,16 @@ use crate::disk::{DiskFile, OpenMode, is_no_space};
 /// Bytes copied at a time, each synced: one sync of a large file would look like a disk that hangs.
 const PIECE: usize = 8 << 20;
 
-/// The segment that is written, and its open file.
+/// The active segment, and its open file.
 type Written = (Arc<Segment>, Arc<dyn DiskFile>);
 
 impl Journal {
-    /// Whether the file that is written has lost its name. Blocks for a moment.
+    /// Whether the active segment's file has lost its name. Blocks for a moment.
     pub fn writes_without_name(&self) -> io::Result<bool> {
         Ok(self.nameless()?.is_some())
     }
 
-    /// Gives the file that is written its name back, in turn with the writes. Where there is no room for that, nothing changes.
+    /// Gives the active segment's file its name back, in turn with the writes. Where there is no disk space for that, nothing changes.
     pub async fn name_again(self: &Arc<Self>) -> io::Result<()> {
         self.perform(vec![Self::naming()]).await
     }
@@ -41,7 +40,7 @@ impl Journal {
                 Err(error) if is_no_space(&error) => {
                     tracing::error!(
                         group = journal.group, path = %segment.path().display(), %error,
-                        "the file that is written has lost its name, and there is no room to write it again"
+                        "the active segment was unlinked, and there is no disk space to rewrite it"
                     );
                     Ok(())
                 }
@@ -83,7 +82,7 @@ impl Journal {
         })
     }
 
-    /// The segment that is written, if its file is not the one of that name.
+    /// The active segment, if its file is not the one of that name.
     fn nameless(&self) -> io::Result<Option<Written>> {
         let Some((segment, file)) = self.written() else {
             return Ok(None);
@@ -112,8 +111,8 @@ impl Journal {
         segment.with(|body| body.file = Some(named));
         tracing::error!(
             group = self.group, path = %path.display(), bytes = file.len()?,
-            "the file that is written was removed, moved or replaced by somebody: it was written again from what is still open; \
-             leave the files of a running node alone"
+            "the active segment was removed, moved or replaced, and has been rewritten from the open file; leave the files of a \
+         running node alone"
         );
         Ok(())
     }

@@ -1,8 +1,7 @@
-//! Which index and term the data batch at an offset has: what the control log and the segments' names say of places.
+//! Derives a batch's Raft index and term, which batches don't store.
 //!
-//! Batches carry neither. A batch's index is that of the one before plus one, control entries between them counted; its term
-//! is that of the last change of term at or before it. Both are certain only from a place that is certain, without a hole
-//! between.
+//! Its index is the previous batch's plus one, plus the control entries between them. Its term is that of the last term change
+//! at or before it. Counting starts at a segment's name and can't cross a damaged range.
 
 use std::collections::BTreeMap;
 
@@ -88,7 +87,7 @@ pub(crate) fn index_of(
             continue;
         }
         if *at == index || control.offset <= offset {
-            let found = format!("control entry {at} stands at offset {}", control.offset);
+            let found = format!("control entry {at} is at offset {}", control.offset);
             return Err(format!("{found}, data of index {index} at {offset}"));
         }
         break;

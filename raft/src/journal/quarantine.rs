@@ -1,7 +1,6 @@
-//! Bytes that are set aside: `quarantine/` of the data directory, one file for each piece, under a name that says which group
-//! and segment it comes from, where it lay and why it was taken out. Nothing here is ever read again by the log.
+//! Saves bytes that are removed from a log to `quarantine/`, named by Raft group, reason, segment and position.
 //!
-//! A piece is durable before the place that it came from is changed.
+//! The copy is durable before the segment changes. The journal never reads it again.
 
 use std::fmt;
 use std::io;
@@ -12,17 +11,17 @@ use crate::disk::{self, Disk, DiskFile, OpenMode, Window};
 /// Why bytes were set aside; part of the name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// Behind the good end of a log whose last write was never acknowledged.
+    /// After the good end of a log whose last write was never acknowledged.
     TornTail,
     /// Not what was synced; the good bytes came from a peer.
     Damaged,
     /// Whole batches, but of another time or another log.
     Foreign,
-    /// Behind a cut that was begun.
+    /// Behind an interrupted truncation.
     CutBegun,
     /// A leader's word took the tail back.
     CutByLeader,
-    /// Every peer begins behind it.
+    /// Every peer begins after it.
     BelowStart,
     /// An operator's word: no replica has the good bytes any more.
     GivenUp,
@@ -90,7 +89,7 @@ impl<'a> Quarantine<'a> {
             match window.get(at, len, len) {
                 Ok(bytes) => aside.write_all_at(&[bytes], at - range.start)?,
                 Err(error) => {
-                    tracing::warn!(path = %segment.display(), at, %error, "can't be read, not even to set it aside");
+                    tracing::warn!(path = %segment.display(), at, %error, "unreadable bytes are left out of the quarantine");
                 }
             }
             at += len as u64;

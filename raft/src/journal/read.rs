@@ -1,8 +1,7 @@
-//! Reading: from the tail in memory, else from segments.
+//! Reads entries from the tail cache, or else from segments.
 //!
-//! What comes from a disk is checked, both levels of checksums and the chain of offsets, before anybody sees it. Something
-//! wrong is an error, never a shorter answer. Readers hold a segment's file open while they need it; trimming it away
-//! meanwhile does them no harm once it is open.
+//! Checksums and offsets of everything from the disk are verified first. Corruption is an error, never a shorter answer. A
+//! reader keeps its segment's file open, so a concurrent trim does not affect it.
 
 use std::io;
 use std::sync::Arc;
@@ -53,7 +52,7 @@ pub struct ReadBatches {
 /// Batches to read from one segment.
 pub(super) struct Run {
     pub segment: Arc<Segment>,
-    /// Batches that begin at or behind this offset are not read.
+    /// Batches that begin at or after this offset are not read.
     pub below: u64,
     pub max_count: u64,
     pub max_bytes: u64,

@@ -2,7 +2,7 @@
 //!
 //! A segment holds batches back to back. Its name says with which offset, index and term it begins. Only the last segment of
 //! a log is written; it may have zeros ahead of its end, which sealing cuts off. The index is sparse: an entry for the first
-//! batch and for each that begins at least [`INDEX_STEP`] behind the last entry. A sealed segment's file and index are
+//! batch and for each that begins at least [`INDEX_STEP`] after the last entry. A sealed segment's file and index are
 //! loaded when it is read and may be dropped again.
 //!
 //! # What does a cold segment cost?
@@ -21,7 +21,7 @@ use crate::disk::{Cooling, Disk, DiskFile};
 
 /// Bytes between two entries of the index, at least. A lookup walks that far and one batch more.
 pub const INDEX_STEP: u64 = 64 << 10;
-/// A batch whose Raft index is this far behind the last entry's gets an entry too, however few bytes lie between: so the
+/// A batch whose Raft index is this far after the last entry's gets an entry too, however few bytes lie between: so the
 /// control entries that a lookup has to count are few.
 pub const INDEX_STEP_ENTRIES: u64 = 4_096;
 

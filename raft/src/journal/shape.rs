@@ -228,7 +228,7 @@ impl Shape {
             .map_or(self.next_offset(), |next| next.name.base_offset)
     }
 
-    /// The last epoch that is not above the given one, and the first offset behind it: that of a later epoch, or the log's
+    /// The last epoch that is not above the given one, and the first offset after it: that of a later epoch, or the log's
     /// end. Epoch 0 if none is known so far back.
     pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
         let later = self.terms.partition_point(|start| start.term <= epoch);

@@ -1,8 +1,7 @@
-//! Proposals in a row: once one of them isn't taken into the log, none behind it is.
+//! Keeps pipelined proposals in order: once one is rejected, so are all after it.
 //!
-//! A proposer that doesn't wait for an outcome before it proposes again would else find later batches stored where an
-//! earlier one is missing, and could only put it behind them. The rule is kept where places in the log are given out, by the
-//! one task that does so.
+//! Otherwise a proposer with several batches in flight could retry a rejected one only after its successors. The appending task
+//! enforces the rule when it assigns offsets.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -1,8 +1,7 @@
-//! Directories of groups that the state log knows nothing of.
+//! Quarantines the directories of Raft groups that are not in the state log, before any replica opens.
 //!
-//! Without votes and control entries a directory of segments is no log: nobody may open it, vote with it or serve from it.
-//! It may still be somebody's only copy, so it isn't deleted either. It is set aside at start, before any replica opens.
-//! What leaves one behind: a crash between forgetting a replica and removing its files, or a hand that copied it here.
+//! Without votes and control entries such segments can't be used, but they may be the only copy, so they are not deleted. They
+//! are left by a crash while a replica is removed, or by a manual copy.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -46,7 +45,7 @@ pub fn set_aside_unknown_groups(
         let aside = quarantine.set_aside(&from, &format!("group-{name}-unknown-to-state-log"))?;
         tracing::warn!(
             group, from = %from.display(), to = %aside.display(),
-            "the state log knows nothing of this group: its directory is set aside"
+            "this Raft group is not in the state log: its directory was moved to quarantine"
         );
         moved.push(aside);
     }

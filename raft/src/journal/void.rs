@@ -1,7 +1,7 @@
-//! Why a batch was not taken at append: the content of a void entry.
+//! Why a batch was rejected at append: the content of a void entry.
 //!
-//! A batch that got its place in Raft's order and is then found to be out of place in the log becomes a void control entry,
-//! so that index order never depends on content. The proposer reads its outcome from the entry.
+//! A batch that already has a Raft index when it is rejected becomes a no-op control entry, so indexes never depend on content.
+//! The proposer reads its outcome from that entry.
 
 use bytes::Bytes;
 use imprint_proto::batch::MAX_PRODUCER_EPOCH;

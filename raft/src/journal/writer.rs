@@ -1,17 +1,14 @@
-//! The job that takes appended entries to the disk.
+//! The job that writes appended entries to the disk.
 //!
-//! All disk changes of a journal pass through one queue and are done in its order by one job at a time: writes are gathered
-//! up to the next thing that is not a write, done with one vectored call and one sync, then everybody who waited for them is
-//! told. Work that needs the state log hands the job over to the state log's callback and ends; the callback starts it
-//! again. So no thread waits for another one, and nothing can wait for itself when jobs run inline.
+//! All of a journal's disk changes pass through one queue, in order. Consecutive writes share one vectored call and one sync.
+//! For a state log record the job ends and the state log's callback restarts it, so no thread waits for another and inline jobs
+//! can't deadlock.
 //!
 //! # What happens when the disk is full?
 //!
-//! A write or a new file that finds no space is left for later: the step is kept, the job ends, and the node's
-//! [`crate::disk::SpaceGate`] starts it again when there may be room. Writing the same bytes to the same place again is right
-//! because no sync came between; a sync is never asked for again. Nobody is told anything meanwhile, so nothing is
-//! acknowledged. [`Journal::stop_waiting`] and the end of the node end the wait: everybody is told that it failed, which is no
-//! reason for the process to exit.
+//! The step is parked, nothing is acknowledged, and [`crate::disk::SpaceGate`] restarts the job when there may be space.
+//! Repeating the write is safe because no sync came between; a sync is never retried. [`Journal::stop_waiting`] or a shutdown
+//! fails the waiting appends without ending the process.
 
 use std::collections::VecDeque;
 use std::io;
@@ -121,7 +118,7 @@ impl Finished {
 
 /// A run that did not reach the disk.
 enum Unwritten {
-    /// To be done again when there is room.
+    /// To be done again when there is disk space.
     NoSpace(io::Error, Step),
     /// Final.
     Failed(io::Error, Vec<Finished>),
@@ -361,7 +358,7 @@ impl Journal {
         self.state.append(records, Box::new(then));
     }
 
-    /// Leaves a step that found no space to be done when there is room. The job ends here, and goes on from the gate.
+    /// Leaves a step that found no space to be done when there is disk space. The job ends here, and goes on from the gate.
     fn park(self: &Arc<Self>, step: Step, error: &io::Error) {
         let ends = {
             let mut inner = self.inner.lock();
@@ -371,7 +368,7 @@ impl Journal {
         if ends {
             return self.give_up(error);
         }
-        tracing::debug!(group = self.group, %error, "the journal waits for room on the disk");
+        tracing::debug!(group = self.group, %error, "the journal is waiting for disk space");
         let journal = Arc::clone(self);
         self.io.space.wait(self.group, move || journal.run_job());
         // Asked to stop waiting in between: the one who asked found nobody.
@@ -382,20 +379,20 @@ impl Journal {
 
     /// Ends without a failure of the disk: everybody is told, the process goes on.
     fn give_up(self: &Arc<Self>, error: &io::Error) {
-        let reason = format!("closed while it waited for room on the disk: {error}");
+        let reason = format!("closed while waiting for disk space: {error}");
         let (_, parked, work) = self.take_all(&reason);
         self.inner.lock().queue.running = false;
         tell(parked, &reason);
         tell_all(work, &reason);
     }
 
-    /// From now on nothing waits for room on the disk: what finds none fails, and so does what waits already.
+    /// From now on nothing waits for disk space: what finds none fails, and so does what waits already.
     pub fn stop_waiting(self: &Arc<Self>) {
         self.inner.lock().stop_waiting = true;
         self.io.space.retry_one(self.group);
     }
 
-    /// Whether something that was appended has found no room on the disk, and all that came later waits behind it.
+    /// Whether something that was appended has found no disk space, and all that came later waits after it.
     pub(crate) fn waits_for_room(&self) -> bool {
         self.inner.lock().queue.parked.is_some()
     }
@@ -565,7 +562,7 @@ impl Journal {
             Err(error) => {
                 segment.extent.lock().stop_zeros();
                 if is_no_space(&error) {
-                    tracing::warn!(%error, "no zeros ahead of the end any more");
+                    tracing::warn!(%error, "no disk space to preallocate the active segment");
                 } else {
                     self.fail(&error.to_string(), Vec::new());
                 }
@@ -577,7 +574,7 @@ impl Journal {
     fn fail(self: &Arc<Self>, reason: &str, finished: Vec<Finished>) {
         let (first, parked, work) = self.take_all(reason);
         if first {
-            let what = format!("group {}: {reason}", self.group);
+            let what = format!("Raft group {}: {reason}", self.group);
             self.io.fatal(Some(self.group), &what);
         }
         tell(finished.into_iter().chain(parked), reason);

@@ -86,7 +86,7 @@ impl SledMeta {
         let aside = move_aside(data, &dir).map_err(sled::Error::Io)?;
         tracing::warn!(
             %reason, aside = %aside.display(),
-            "the meta store did not open: an empty one takes its place, its contents are rebuilt"
+            "the meta store did not open: rebuilding it"
         );
         match open_within(&numbered(data, next), open_sound, OPEN_LIMIT) {
             Ok(db) => Ok(Self::of(db, true)),

@@ -1,13 +1,11 @@
-//! Looking at the files of a node that is not running: one file, or a whole data directory.
+//! The offline tools: inspect, check and repair the files of a stopped node, or a copy of them.
 //!
-//! This is for people and their scripts. It reads what the journal and the state log wrote, with their own parsers, and says
-//! what is there, what is damaged, and what the next start would make of it. It works on a copy of a directory as well as on
-//! the directory itself, needs no cluster, and knows no topics.
+//! They use the scanners, the recovery verdict and the repair code of a running node. They need no cluster and know no topics.
 //!
-//! * Reading never writes: [`check`] looks at a directory; [`kind`], [`segment`], [`statelog`] and [`small`] look at one file.
-//! * [`repair`] alone writes, and only what its plan says.
-//! * Files may be of any size: a reader holds one batch or one record, never a file.
-//! * Damage is a value, not an error: an error is only what keeps the tool itself from going on, such as the disk.
+//! * [`check`] reads a directory; [`kind`], [`segment`], [`statelog`] and [`small`] read one file. None of them writes.
+//! * [`repair`] writes only what its plan says.
+//! * Files may have any size: a reader holds one batch or one record.
+//! * Damage is a value. An error means that the tool itself can't continue.
 
 pub mod check;
 pub mod fields;

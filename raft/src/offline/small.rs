@@ -117,7 +117,7 @@ pub fn producers(bytes: Bytes) -> Result<Fields, EnvelopeError> {
     ])
 }
 
-/// What a mark of damage says.
+/// What a damage mark says.
 pub fn damage_mark(bytes: Bytes) -> Result<Fields, EnvelopeError> {
     let DamageRecord { group, ranges } = envelope::decode_checked(bytes)?;
     let ranges = ranges.into_iter().map(|range| -> Fields {

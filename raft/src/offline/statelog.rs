@@ -1,4 +1,4 @@
-//! One copy of a state log, frame by frame, and what its records say in words.
+//! Describes state log records as named fields.
 
 use bytes::Bytes;
 

@@ -23,7 +23,7 @@ pub enum Frame {
     Bad {
         /// First byte.
         from: u64,
-        /// First byte behind.
+        /// First byte after it.
         to: u64,
         /// What is wrong there.
         found: String,
@@ -64,7 +64,7 @@ impl<'a> FrameReader<'a> {
         }
     }
 
-    /// Begins at this byte, or the first frame behind it.
+    /// Begins at this byte, or the first frame after it.
     pub fn start_at(&mut self, pos: u64) {
         self.pos = pos.min(self.file_len);
     }
@@ -103,7 +103,7 @@ impl<'a> FrameReader<'a> {
         let left = self.file_len.saturating_sub(pos);
         let front: Vec<u8> = self.window.get(pos, FRAME_OVERHEAD, SCAN_BYTES)?.to_vec();
         if front.len() < FRAME_OVERHEAD {
-            return Ok(Err(format!("{left} bytes are no front of a record")));
+            return Ok(Err(format!("{left} bytes are too few for a record header")));
         }
         let Some(len) = record::payload_len(&front) else {
             return Ok(Err("no record begins here".to_owned()));

@@ -1,4 +1,4 @@
-//! The state log: what Raft can't lose, of all groups of a node, in one append-only log kept as two copies.
+//! The state log: Raft's persistent state for all Raft groups of a node, in one append-only log kept as two copies.
 //!
 //! Votes, control entries, purge positions and marks are small, many, and due at the same moments in many groups, so they
 //! share one log and its syncs. `a.log` and `b.log` hold the same bytes.
@@ -7,11 +7,11 @@
 //! * Appends that arrive while a sync is running share the next one. One sync at a time.
 //! * Marks ([`StateLog::note_synced`], [`StateLog::note_committed`]) only travel with the next sync, or with
 //!   [`StateLog::flush_lazy`]. Nobody waits for them, and one per group is kept at most.
-//! * When most of the file is old news it is rewritten: aside, synced, renamed, directory synced, one copy after the other.
+//! * When most of the file is obsolete it is compacted: aside, synced, renamed, directory synced, one copy after the other.
 //!   Copies of different generations can only mean a crash between the two renames; the later one is whole.
 //! * A failed write or sync is final: every pending and later append is answered with the error.
 //! * A write that finds no space is neither: the copy's write is left with the [`crate::disk::SpaceGate`] and done again when
-//!   there may be room; the flight lands when both copies have it. A rewriting that finds none is given up until the log has
+//!   there may be disk space; the flight lands when both copies have it. A rewriting that finds none is given up until the log has
 //!   doubled once more.
 //!
 //! `scan` says how damage is told from a torn tail. It must not know segments or openraft.
@@ -51,7 +51,7 @@ pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 /// A log below this size is not worth rewriting.
 const COMPACT_FLOOR_BYTES: u64 = 1 << 20;
 
-/// Room that is kept behind the end of each copy, however full the disk is: what makes room, a trim or a topic's deletion, has to
+/// Room that is kept after the end of each copy, however full the disk is: what makes room, a trim or a topic's deletion, has to
 /// be written down first.
 const KEPT_BYTES: u64 = 256 << 10;
 
@@ -75,7 +75,7 @@ struct Inner {
     /// Groups dropped in this run: late marks of theirs must not bring them back.
     dropped: BTreeSet<u64>,
     lazy_wanted: bool,
-    /// The copies are to be written anew, however little there is to gain.
+    /// The copies are to be rewritten, however little there is to gain.
     rewrite_wanted: bool,
     running: bool,
     failed: Option<Arc<str>>,
@@ -109,7 +109,7 @@ struct Landing {
 
 /// How one copy's write ended.
 enum Landed {
-    /// The other copy's write is still under way.
+    /// The other copy's write is still in flight.
     First,
     /// Both are done.
     Last,
@@ -117,11 +117,11 @@ enum Landed {
     Waits,
 }
 
-/// Under which the state log waits for room; groups wait under their ids.
+/// Under which the state log waits for disk space; groups wait under their ids.
 const GATE_KEY: u64 = u64::MAX;
 
 fn failure(reason: &str) -> io::Error {
-    io::Error::other(format!("the state log failed before: {reason}"))
+    io::Error::other(format!("the state log has failed: {reason}"))
 }
 
 impl Inner {
@@ -205,7 +205,7 @@ impl StateLog {
         self.start();
     }
 
-    /// Sees to it that both copies have their names: if somebody removed, moved or replaced one they are written anew soon.
+    /// Sees to it that both copies have their names: if somebody removed, moved or replaced one they are rewritten soon.
     /// Looks at the disk for a moment.
     pub fn keep_names(self: &Arc<Self>) {
         let files = self.inner.lock().files.clone();
@@ -228,8 +228,7 @@ impl StateLog {
         }
         tracing::error!(
             dir = %self.dir.display(),
-            "a copy of the state log was removed, moved or replaced by somebody: both are written anew; leave the files of a \
-             running node alone"
+            "a copy of the state log was removed, moved or replaced: rewriting both; leave the files of a running node alone"
         );
         self.start();
     }
@@ -313,7 +312,7 @@ impl StateLog {
         }));
     }
 
-    /// Keeps room behind the end for what is written next, if less than half of it is left.
+    /// Keeps room after the end for what is written next, if less than half of it is left.
     fn keep_room(&self) {
         let files = self.inner.lock().files.clone();
         if files.len + KEPT_BYTES / 2 < files.kept_to {
@@ -387,7 +386,7 @@ impl StateLog {
             let written = self.io.space.with_reserve(self.io.disk.as_ref(), write);
             match written {
                 Err(error) if self.io.space.may_pass(&error) && !self.io.space.is_closed() => {
-                    tracing::debug!(%error, "the state log waits for room on the disk");
+                    tracing::debug!(%error, "the state log is waiting for disk space");
                     let (log, landing) = (Arc::clone(self), Arc::clone(landing));
                     let file = Arc::clone(file);
                     let again = move || log.land_again(landing, file);
@@ -436,11 +435,11 @@ impl StateLog {
         let worth_it = wanted || len > COMPACT_FLOOR_BYTES.max(compacted_len.saturating_mul(2));
         if worth_it && let Err(error) = self.compact() {
             if is_no_space(&error) {
-                tracing::warn!(%error, "no room to rewrite the state log");
+                tracing::warn!(%error, "no disk space to compact the state log");
                 self.inner.lock().files.compacted_len = len;
                 return;
             }
-            self.fail(&format!("rewriting the state log: {error}"), Vec::new());
+            self.fail(&format!("compacting the state log: {error}"), Vec::new());
             return;
         }
         self.keep_room();
@@ -455,7 +454,7 @@ impl StateLog {
         Ok(())
     }
 
-    /// A write that ends because nobody waits for room any more is no failure of the disk; anything else is.
+    /// A write that ends because nobody waits for disk space any more is no failure of the disk; anything else is.
     fn failed_with(&self, error: &io::Error, dones: Vec<Done>) {
         let reason = format!("state log: {error}");
         if self.io.space.may_pass(error) {

@@ -1,4 +1,4 @@
-//! Opening a state log: making a new one, choosing between copies, mending, cutting a torn tail.
+//! Opens or creates a state log, repairs one copy from the other, and truncates a torn tail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -22,8 +22,8 @@ pub(crate) const COPIES: [&str; 2] = ["a.log", "b.log"];
 pub enum StateLogError {
     /// Both copies are damaged in what was synced, or can't be understood. Without them this node may not vote.
     #[error(
-        "{}: the state log can't be trusted, and with it this node's votes; restore a.log or b.log, or start with an empty \
-         directory after `imprint member replace`", dir.display()
+        "{}: the state log, which holds this node's votes, is damaged; restore a.log or b.log, or start with an empty directory \
+         after `imprint member replace`", dir.display()
     )]
     Damaged {
         /// The directory of the copies.
@@ -33,8 +33,8 @@ pub enum StateLogError {
     },
     /// The copies are those of two logs.
     #[error(
-        "{}: a.log and b.log are not copies of each other from byte {pos} on: one of them is another node's. Move that one away: it \
-         is made again from the other", dir.display()
+        "{}: a.log and b.log differ from byte {pos} on: one of them is another node's. Move that one away: it is rebuilt from the \
+         other", dir.display()
     )]
     Contradiction {
         /// The directory of the copies.
@@ -230,7 +230,7 @@ fn mend(
                 copy = name,
                 len = bad.len(),
                 good = scan.good.len(),
-                "mending a copy of the state log"
+                "repairing a copy of the state log"
             );
             let aside = quarantine.place(&format!("state-{name}"))?;
             disk::replace_file(disk, &aside, &[bad])?;

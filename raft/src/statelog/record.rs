@@ -2,7 +2,7 @@
 //!
 //! A record is an envelope [`StateRecord`]: kind, group and a body that is an envelope of its own. In the file each is framed
 //! by a magic number, a length and a checksum of everything behind: no flipped bit goes unseen, also not in an envelope's
-//! header, and a reader finds its way behind a damaged spot. Applying the records of
+//! header, and a reader finds its way after a damaged spot. Applying the records of
 //! a log in order to an empty state gives the state; records are never changed and kinds never reused.
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -56,7 +56,7 @@ pub enum Record {
     },
     /// Which replica lives here.
     Replica { group: u64, replica: u64 },
-    /// The log was closed in order.
+    /// The log was closed cleanly.
     CleanStop { group: u64, at: CleanStop },
     /// A new run began: clean stops from before it count no more.
     Opened,

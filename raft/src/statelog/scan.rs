@@ -6,10 +6,10 @@
 //! |---|---|---|
 //! | the frame is good in both | | taken |
 //! | good in both, and not the same | one copy is another log's | refused |
-//! | good in one, bad or absent in the other | rot, or a crash between the two writes | taken; the other copy is mended |
-//! | bad in both, and a good frame behind it in either copy says that the log had been synced beyond this position | damage to what was synced | refused |
+//! | good in one, bad or absent in the other | rot, or a crash between the two writes | taken; the other copy is repaired |
+//! | bad in both, and a good frame after it in either copy says that the log had been synced beyond this position | damage to what was synced | refused |
 //! | good in neither, in one of them written by a newer version | | refused |
-//! | bad in both, nothing behind it says so | a torn tail | cut, the bytes are kept aside |
+//! | bad in both, nothing after it says so | a torn tail | cut, the bytes are kept aside |
 //!
 //! Whether something had been synced is said by the `Flush` records: each carries the length that was synced before it.
 
@@ -46,13 +46,13 @@ pub enum ScanError {
     #[error("both copies are damaged at byte {pos}, synced up to byte {synced_len}")]
     Damaged { pos: u64, synced_len: u64 },
     /// Two logs: one copy is another node's.
-    #[error("the copies hold different records at byte {pos}, both of them good")]
+    #[error("the copies hold different valid records at byte {pos}")]
     Contradiction { pos: u64 },
     /// Good checksums around a record that is not understood: a newer version wrote it.
     #[error("the record at byte {pos} is not understood")]
     NotUnderstood { pos: u64, source: RecordError },
     /// The front of the file is bad.
-    #[error("no copy has a good front")]
+    #[error("neither copy has a valid first record")]
     NoHead,
 }
 

@@ -1,4 +1,4 @@
-//! What the records of the state log add up to.
+//! The state that results from replaying the state log.
 
 use std::collections::BTreeMap;
 

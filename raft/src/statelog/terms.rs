@@ -38,7 +38,7 @@ pub fn pass_over_terms(state: &Arc<StateLog>, entropy: &dyn Entropy) -> io::Resu
     tracing::info!(
         groups = votes.len(),
         terms = more,
-        "there is no meta store, as after a restore of the whole cluster: later terms are used from now on"
+        "the data directory may have been restored from a backup: skipping Raft terms"
     );
     state.append_blocking(votes)
 }

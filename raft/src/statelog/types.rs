@@ -1,4 +1,4 @@
-//! What Raft can't lose, as plain values: positions, votes, control entries, and the kept state of one group.
+//! Raft's persistent state as plain values: log positions, votes, control entries, and the state of one Raft group.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -107,7 +107,7 @@ pub struct Marks {
     /// All data below this offset was synced here.
     pub synced_offset: u64,
     /// XXH3-64 over the header of the batch that ends there: tells an older or another log's segment from the one that was written.
-    /// `None` behind a cut, and from versions that didn't note it.
+    /// `None` after a cut, and from versions that didn't note it.
     pub last_header: Option<u64>,
     /// The highest position known to be committed; may be ahead of this node's log after a crash.
     pub committed: Option<LogPos>,
@@ -122,7 +122,7 @@ pub struct PendingCut {
     pub whole: bool,
 }
 
-/// Where a log ended when it was closed in order.
+/// Where a log ended when it was closed cleanly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CleanStop {
     /// Base offset of the active segment.

@@ -1,8 +1,7 @@
-//! Checking a sealed segment: everything in it, read from the medium, held against the digest of its sealing.
+//! Verifies a sealed segment in full and compares it with its digest.
 //!
-//! A check finds damage that nobody has read yet. What it finds is marked; a segment that it finds good loses its marks. The
-//! first check after sealing writes the digest, in the background and from what the page cache still has; later ones read
-//! past it.
+//! Damage is marked, and an intact segment loses its marks. The first check after sealing runs in the background, reads from
+//! the page cache and writes the digest. Later checks bypass the cache.
 
 use std::io;
 use std::sync::Arc;
@@ -36,7 +35,7 @@ pub struct Checked {
 pub struct KeptDigests {
     /// Of those that are surely what was sealed.
     pub proved: Vec<SegmentDigest>,
-    /// Of those that were not held against other replicas yet; with hash 0 where nobody has looked.
+    /// Of those that were not compared with other replicas yet; with hash 0 where nobody has looked.
     pub unproved: Vec<SegmentDigest>,
 }
 
@@ -126,7 +125,7 @@ impl Journal {
             return Ok(());
         }
         let what = format!(
-            "old or foreign content: {} bytes stamped {first} to {last}, sealed were {} stamped {} to {}",
+            "old or foreign content: {} bytes with timestamps {first} to {last}, the digest has {} with {} to {}",
             walked.end, kept.bytes, kept.first_stamp_us, kept.last_stamp_us
         );
         Err(ReadError::Corrupt(foreign(segment, end_offset, what)))
@@ -160,7 +159,7 @@ impl Journal {
     /// bytes. Blocks.
     pub fn mark_foreign(&self, base_offset: u64) -> Result<(), CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
-        let what = "a majority of the replicas holds other bytes: an old or foreign copy";
+        let what = "differs from a majority of the replicas: an old or foreign copy";
         let range = foreign(&sealed.segment, sealed.end_offset, what.to_owned());
         Companion::Digest.remove(self.io.disk.as_ref(), &sealed.segment.path())?;
         self.conclude(&sealed, None, None, vec![range])
@@ -278,7 +277,8 @@ impl Journal {
                 vec![foreign(segment, end_offset, unlike(&found, &known))]
             }
             (None, Some(known)) if has_other_stamps(&surveyed, &known) => {
-                let what = "old or foreign content, and damaged: other stamps than what was sealed";
+                let what =
+                    "old or foreign content, and damaged: its timestamps differ from the digest";
                 vec![foreign(segment, end_offset, what.to_owned())]
             }
             _ => surveyed.bad().cloned().collect(),
@@ -422,7 +422,7 @@ fn has_other_stamps(surveyed: &Surveyed, sealed: &SealedDigest) -> bool {
 
 pub(crate) fn unlike(found: &SealedDigest, kept: &SealedDigest) -> String {
     format!(
-        "old or foreign content: {} bytes of hash {:016x}, sealed were {} of {:016x}",
+        "old or foreign content: {} bytes with hash {:016x}, the digest has {} with {:016x}",
         found.bytes, found.xxh3, kept.bytes, kept.xxh3
     )
 }

@@ -1,15 +1,10 @@
-//! What a journal knows to be damaged: marks in memory, and a file beside each segment that has some.
+//! Damage marks: the ranges that are known to be corrupt, in memory and in `NAME.seg.damaged`.
 //!
-//! # What does a mark do?
+//! Reads inside a marked range fail at once and name it; other reads succeed. A failed read is marked through
+//! [`Journal::judged`] or [`Journal::mark`]. A repair, or a full check that finds nothing, removes the mark. If the file is
+//! lost, the damage is found again.
 //!
-//! Reads inside a marked range fail at once and name it; reads around it go on. A mark is made by whoever finds damage (a
-//! reader, a lookup, a check) through [`Journal::judged`] or [`Journal::mark`], never elsewhere, and goes when the segment
-//! was mended, or when a full check finds it good. Marks outlive a restart as `NAME.seg.damaged`. Losing that file costs
-//! only the time until the damage is found again.
-//!
-//! Ranges are kept by offset: what is damaged is asked of a peer in that form. Bytes are noted as far as they are known.
-//!
-//! It must not know who repairs what, or when.
+//! Ranges are kept by offset, which is how peers are asked for them. This module must not know who repairs them, or when.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -74,7 +69,7 @@ pub struct BadRange {
     pub to_byte: Option<u64>,
     /// First offset that is not readable.
     pub from_offset: u64,
-    /// First offset behind that need not be fetched: at least up to here everything was synced.
+    /// First offset after that need not be fetched: at least up to here everything was synced.
     pub to_offset: u64,
     /// In which way it is bad.
     pub kind: DamageKind,
@@ -257,7 +252,7 @@ impl DamageBook {
             .cloned()
     }
 
-    /// The offset at which the next range at or behind `offset` begins.
+    /// The offset at which the next range at or after `offset` begins.
     pub fn next_from(&self, offset: u64) -> u64 {
         if !self.any.load(Ordering::Acquire) {
             return u64::MAX;
@@ -368,14 +363,14 @@ impl DamageBook {
             Ok(record) if record.group == group => record.ranges.into_iter().map(range).collect(),
             Ok(_) => Vec::new(),
             Err(error) => {
-                tracing::warn!(path = %path.display(), error, "a mark of damage can't be read: the whole segment is taken as damaged");
+                tracing::warn!(path = %path.display(), error, "a damage mark can't be read: the whole segment is treated as damaged");
                 vec![range(RangeRecord {
                     from_byte: 0,
                     to_byte: None,
                     from_offset: name.base_offset,
                     to_offset: u64::MAX,
                     kind: DamageKind::Bytes.number(),
-                    found: format!("its mark of damage can't be read: {error}"),
+                    found: format!("its damage mark can't be read: {error}"),
                 })]
             }
         }
@@ -509,7 +504,7 @@ impl Journal {
         };
         if ranges.is_empty() {
             // Read through a file that was replaced meanwhile, or a mood of the disk: the next access looks anew.
-            tracing::warn!(path = %range.path.display(), found = range.found, "a read failed, but its segment is good");
+            tracing::warn!(path = %range.path.display(), found = range.found, "a read failed, but its segment is intact");
             segment.cool_down();
             return range;
         }
@@ -538,11 +533,11 @@ impl Journal {
     pub(in crate::journal) fn save_marks(&self, path: &Path, base: u64) {
         let disk = self.io.disk.as_ref();
         if let Err(error) = self.damage.save(disk, path, base, self.group) {
-            tracing::warn!(path = %path.display(), %error, "a mark of damage can't be written");
+            tracing::warn!(path = %path.display(), %error, "a damage mark can't be written");
         }
     }
 
-    /// What is bad of the segment that is written.
+    /// What is bad of the active segment.
     pub(in crate::journal) fn survey_bad(
         &self,
         segment: &Arc<Segment>,
@@ -566,7 +561,7 @@ impl Journal {
         match survey::survey(file.as_ref(), &order) {
             Ok(surveyed) => surveyed.bad().cloned().collect(),
             Err(error) => {
-                tracing::warn!(path = %segment.path().display(), %error, "a damaged segment can't be surveyed");
+                tracing::warn!(path = %segment.path().display(), %error, "a damaged segment can't be scanned");
                 Vec::new()
             }
         }

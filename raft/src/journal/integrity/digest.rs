@@ -1,8 +1,8 @@
-//! What a segment held when it was sealed, kept beside it as `NAME.seg.digest`.
+//! `NAME.seg.digest`: a sealed segment's length and hash.
 //!
-//! Written once every batch of the sealed segment was checked, so later checks can tell an older or another log's content,
-//! whose own checksums are all good, from what was sealed here. One that is missing, can't be read or names another segment is made
-//! again once other replicas are known to hold the same: see [`crate::journal::integrity::proof`]. It is removed before its segment changes.
+//! It detects an older copy or another log's segment, whose own checksums are valid. It is written after every batch was
+//! verified, and removed before the segment changes. An unusable digest is rebuilt once other replicas confirm the segment: see
+//! [`super::proof`].
 
 use std::io;
 use std::path::Path;
@@ -57,7 +57,7 @@ impl SealedDigest {
         let decoded = envelope::decode_checked(bytes);
         let decoded: Option<Self> = decoded
             .map_err(|error| {
-                tracing::debug!(path = %path.display(), %error, "a digest can't be read: it is made again");
+                tracing::debug!(path = %path.display(), %error, "a digest can't be read: it will be rebuilt");
             })
             .ok();
         let own = decoded.filter(|digest| cluster.agrees(ClusterMark(digest.cluster)));

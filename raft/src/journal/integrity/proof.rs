@@ -1,11 +1,8 @@
-//! Which sealed segments are surely what was sealed here, and which are not yet.
+//! Tracks unproved segments: sealed segments without a digest.
 //!
-//! Batches of another log, or of an earlier time, check by themselves. What was sealed in this run has a digest, written from what
-//! was in memory, and so does what was compared with other replicas. A segment that was found without one, or put together from what
-//! a peer gave, is unproved until somebody has held it against the others: it is read here, but not handed on to other replicas, and
-//! says nothing about theirs.
-//!
-//! It must not know how others are asked.
+//! Valid checksums don't show that a segment belongs to this log. One that is found or repaired without a digest must first be
+//! compared with the other replicas. Until then it is read locally, but is not replicated and is no evidence against theirs.
+//! This module must not know how peers are asked.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,14 +1,11 @@
-//! The table over restarts: saved now and then as the file `producers`, found again when the journal opens.
+//! Saves the producer table to the file `producers`, and restores it when the journal opens.
 //!
-//! The file holds what follows from the committed entries up to one; what stands behind is read from the log. It is written
-//! when the entries of a segment that was closed are committed, whenever the log has grown by [`SAVE_EVERY_BYTES`], and when the
-//! journal closes, so that a start reads little. It may be lost: the state log knows whether a log ever named a producer, and
-//! then the table comes from a snapshot that knows as much, or from all of the log that is there. That costs time only.
+//! The file covers a committed prefix of the log; later entries are replayed. To keep that short it is written when a sealed
+//! segment is committed, every [`SAVE_EVERY_BYTES`], and at close. If it is lost and the state log says that idempotent
+//! producers wrote here, the table is rebuilt from a snapshot or the whole log.
 //!
-//! # Why may the file be ahead of the log?
-//!
-//! What is committed is the same on every replica, and one that lacks some of it does not lead before it has been brought on.
-//! So entries that the table knows already are passed over when they arrive.
+//! The file may be ahead of the log. Committed entries are the same on every replica, and a replica can't lead until it has
+//! caught up, so entries that the table already covers are skipped when they arrive.
 
 use std::io;
 use std::path::PathBuf;
@@ -127,7 +124,7 @@ impl Journal {
         }
     }
 
-    /// The table of a log that begins behind a snapshot. Gives what has to be durable with it.
+    /// The table of a log that begins after a snapshot. Gives what has to be durable with it.
     pub(in crate::journal) fn adopt_producers(
         &self,
         inner: &mut Inner,
@@ -183,7 +180,7 @@ impl Journal {
         match replace_file(disk, &path, &[&bytes]) {
             Ok(()) => self.inner.lock().keeping.saved = upto,
             Err(error) if is_no_space(&error) => {
-                tracing::warn!(group = self.group, %error, "the table of producers is not saved now");
+                tracing::warn!(group = self.group, %error, "the producer table could not be saved");
                 // What was written of it takes room, too.
                 remove_if_there(disk, &path.with_extension("new"))?;
             }
@@ -240,12 +237,12 @@ impl Journal {
             Ok(Some(bytes)) => {
                 decode(self.group, self.io.cluster(), bytes).map_err(|error| error.to_string())
             }
-            Ok(None) => Err("it is not there".to_owned()),
+            Ok(None) => Err("it is missing".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         let own = own.and_then(|table| match self.goes_on_from(&table) {
             true => Ok(table),
-            false => Err("the log does not go on from it".to_owned()),
+            false => Err("the log does not continue from it".to_owned()),
         });
         let reason = match own {
             Ok(table) => {
@@ -260,7 +257,7 @@ impl Journal {
         let spare = spare.max_by_key(Committed::upto);
         tracing::warn!(
             group = self.group, path = %path.display(), reason, from_snapshot = spare.is_some(),
-            "the table of producers is made again from the log"
+            "rebuilding the producer table from the log"
         );
         Ok(spare)
     }
@@ -270,7 +267,7 @@ impl Journal {
         table.ok().filter(|table| self.goes_on_from(table))
     }
 
-    /// Whether the log has every entry behind a table, and the table is of this log.
+    /// Whether the log has every entry after a table, and the table is of this log.
     fn goes_on_from(&self, table: &Committed) -> bool {
         let Some(upto) = table.upto() else {
             return false;
@@ -313,7 +310,7 @@ impl Journal {
                     continue;
                 }
                 Err(error) if self.is_damaged() => {
-                    tracing::error!(group = self.group, %error, "what producers wrote last lies in a hole of the log");
+                    tracing::error!(group = self.group, %error, "the producer table can't be rebuilt: the log is damaged");
                     self.inner.lock().keeping.lacks = true;
                     return Ok(());
                 }

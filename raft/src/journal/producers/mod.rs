@@ -1,7 +1,7 @@
-//! Which batches of which producers a log holds: what lets it store a batch once, however often it is sent.
+//! The producer table, for idempotent produce: it lets the log store a batch once, however often it is sent.
 //!
 //! The table is a function of the log, so every replica has the same one and a new leader need not build it. It has two parts:
-//! what follows from the committed entries, which nothing takes back, and the batches behind them, which a truncation may take.
+//! what follows from the committed entries, which nothing takes back, and the batches after them, which a truncation may take.
 //! A leader judges a batch by both together.
 //!
 //! # What is a batch judged to be?
@@ -10,13 +10,13 @@
 //!
 //! | the batch | is |
 //! |---|---|
-//! | of a producer that never wrote here | new if it begins at sequence 0, else refused: something is missing before it |
+//! | of a producer that never wrote here | new if it begins at sequence 0, else refused: a sequence gap |
 //! | of a producer that may have been forgotten | new, whatever its sequence |
 //! | of the same epoch, with exactly the sequences of a remembered one | that one sent again if its bytes are the same, else refused |
-//! | of a lower epoch | refused: somebody took the producer over |
+//! | of a lower epoch | refused: the producer is fenced |
 //! | of a higher epoch | new if it begins at sequence 0, else refused |
-//! | right behind the last one | new |
-//! | further on | refused: something is missing before it |
+//! | right after the last one | new |
+//! | further on | refused: a sequence gap |
 //! | before all that is remembered | a repeat of which the offsets are not known any more |
 //! | across what is remembered | refused: its sequences were used for other messages |
 //!
@@ -66,9 +66,9 @@ pub enum Judgement {
 #[derive(Debug, Default)]
 pub struct ProducerTable {
     committed: Committed,
-    /// The batches behind it with their indexes, in order.
+    /// The batches after it with their indexes, in order.
     rest: VecDeque<(u64, Sent)>,
-    /// The producers of those, as they are behind the last one.
+    /// The producers of those, as they are after the last one.
     ahead: BTreeMap<u64, Ahead>,
 }
 

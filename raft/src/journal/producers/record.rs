@@ -57,16 +57,16 @@ imprint_proto::envelope! {
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
     /// They don't check.
-    #[error("it does not check: {0}")]
+    #[error("it is corrupt: {0}")]
     Envelope(#[from] EnvelopeError),
     /// No table says that.
-    #[error("it contradicts itself")]
+    #[error("it is inconsistent")]
     Contradiction,
     /// It lies in the wrong directory.
-    #[error("it is of group {0}")]
+    #[error("it belongs to Raft group {0}")]
     Foreign(u64),
     /// As above.
-    #[error("it is of another cluster")]
+    #[error("it belongs to another cluster")]
     OtherCluster,
 }
 

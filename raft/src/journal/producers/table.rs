@@ -1,4 +1,4 @@
-//! What is remembered of each producer, and what follows from it for the next batch.
+//! Each producer's epoch and recent batches, and the sequence check for its next batch.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -26,7 +26,9 @@ pub struct StoredBefore {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerRefusal {
     /// Its epoch is over.
-    #[error("the producer is in epoch {epoch} by now: somebody took it over, or it began anew")]
+    #[error(
+        "the producer is fenced by epoch {epoch}: another instance took it over, or it restarted"
+    )]
     Fenced {
         /// The present one.
         epoch: u16,
@@ -38,10 +40,10 @@ pub enum ProducerRefusal {
         expected: u32,
     },
     /// Its sequences stand for other messages.
-    #[error("its sequences were used for other messages")]
+    #[error("its sequence numbers were used for other messages")]
     Reused,
     /// It was stored, too long ago to say where.
-    #[error("it was stored before, too long ago to say at which offsets")]
+    #[error("it is a duplicate, too old for its offsets to be known")]
     Forgotten,
 }
 
@@ -49,7 +51,7 @@ pub enum ProducerRefusal {
 fn why_none(expected: u32) -> &'static str {
     match expected {
         0 => {
-            ": nothing of it is stored in this partition; in a topic that was made anew it has to begin anew"
+            ": this partition has none of its batches; if the topic was recreated, restart the producer"
         }
         _ => "",
     }

@@ -142,7 +142,7 @@ impl Opening<'_> {
         let end = end.unwrap_or(walked.end);
         tracing::warn!(
             path = %segment.path().display(), from = walked.end, to = end, bad = ?walked.bad,
-            "a torn tail is cut off and kept in quarantine"
+            "truncating a torn tail; its bytes are kept in quarantine"
         );
         Quarantine::of(self.disk, self.dir, self.group)?.copy(
             Reason::TornTail,

@@ -1,4 +1,4 @@
-//! A cut that a crash interrupted: row a of the table.
+//! Finishes a truncation that a crash interrupted: row a of the table.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Where the log ends and which terms it has: rows j, l and m of the table.
+//! Finds the log's last entry: rows j, l and m of the table.
 
 use super::{OpenError, Opening};
 use crate::journal::LogPos;
@@ -30,7 +30,7 @@ impl Opening<'_> {
                 jump = Some(index - 1);
             }
             if control.offset != end {
-                let found = format!("control entry {index} stands at offset {}", control.offset);
+                let found = format!("control entry {index} is at offset {}", control.offset);
                 return Err(self.inconsistent(self.dir, format!("{found}, the log ends at {end}")));
             }
             next = index + 1;

@@ -1,7 +1,7 @@
-//! Files that somebody has put among the segments, renamed or copied: row am.
+//! Detects foreign files among the segments, such as renamed or copied ones: row am.
 //!
-//! A start doesn't look into sealed segments, so it looks for strangers only where the names and the digests beside them tell
-//! that there may be one, or where the log doesn't open with what is there.
+//! A start does not read sealed segments, so it searches only if names and digests suggest such a file, or if the log does not
+//! open.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -140,7 +140,7 @@ impl Opening<'_> {
     }
 
     /// Whether names and digests tell of a file that is not where it was: a digest has lost its segment, a segment that was never
-    /// checked begins inside of one that was, the last one is no file, or begins behind the log's end.
+    /// checked begins inside of one that was, the last one is no file, or begins after the log's end.
     pub(super) fn suspects_strangers(&self) -> io::Result<bool> {
         let (segments, digests) = self.names_there()?;
         let has_lost = |digest| segments.binary_search(digest).is_err();
@@ -206,7 +206,7 @@ impl Opening<'_> {
 
     fn set_aside(&self, name: SegmentName) -> io::Result<()> {
         let path = self.dir.join(name.file_name());
-        tracing::warn!(path = %path.display(), "this is no segment of the log, whatever its name says: it is kept in quarantine");
+        tracing::warn!(path = %path.display(), "moving a foreign file with a segment's name to quarantine");
         Quarantine::of(self.disk, self.dir, self.group)
             .and_then(|quarantine| quarantine.take(Reason::Foreign, &path))
             .and_then(|()| self.disk.sync_dir(self.dir))
@@ -246,7 +246,7 @@ impl Opening<'_> {
         let file = self.disk.open(&path, OpenMode::Read)?;
         let mut front = [0; HEADER_LEN];
         let read = file.read_at(&mut front, 0)?;
-        // The header tells for nearly all of them; the batch itself is read only where it seems to be a stranger.
+        // The header tells for nearly all of them; the batch itself is read only where it seems to be a foreign file.
         let Ok(header) = BatchHeader::decode_checked(&front[..read]) else {
             return Ok(Belongs::Here);
         };

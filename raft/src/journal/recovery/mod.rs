@@ -1,15 +1,15 @@
-//! Opening a journal: what is on the disk becomes a log again, or an error that says what is wrong. It never guesses.
+//! Recovery: opens a journal from its files, or returns an error that names the damage. It never guesses.
 //!
 //! # Which recovery decision follows from what is found?
 //!
 //! Sealed segments were synced before the next one was made; they are checked when they are read. The active one is walked:
-//! by headers after a clean stop, else with the full check, to the end of its file. Let `E` be the offset after its good
-//! batches, `B` whatever comes behind them unless that is zeros to the end, and `S` what must be there: the durable synced
+//! by headers after a clean shutdown, else with the full check, to the end of its file. Let `E` be the offset after its good
+//! batches, `B` whatever comes after them unless that is zeros to the end, and `S` what must be there: the durable synced
 //! mark, or the offset of the last control entry, since a control entry is synced after its data.
 //!
 //! | | found | decision |
 //! |---|---|---|
-//! | a | a cut that was begun | finished first |
+//! | a | an interrupted truncation | finished first |
 //! | b | no `B`, `E >= S` | good |
 //! | c | `B`, `E >= S` | torn: the bytes go to `quarantine/`, the segment is cut at `E` |
 //! | d | `B`, `E < S` | corrupt: nothing is changed, the range is named |
@@ -17,20 +17,20 @@
 //! | f | the last segment holds no good batch, and `S` does not want one | it is removed (what it held is in quarantine); the one before is active, and must reach the removed one's base |
 //! | g | no segment, `S` at or below where a log without segments begins | good, empty |
 //! | h | no segment, `S` above that | corrupt: synced data is missing |
-//! | i | the first segment begins above the first kept offset | corrupt: a segment is missing |
+//! | i | the first segment begins above the log start offset | corrupt: a segment is missing |
 //! | j | names out of order, or control entries where data stands | inconsistent: nothing is changed |
-//! | k | clean stop recorded, but the active segment is not as recorded | as without a clean stop |
+//! | k | clean shutdown recorded, but the active segment is not as recorded | as without a clean shutdown |
 //! | l | control entries above the last data, in order, at offset `E` | good: they are the log's end |
-//! | m | indexes missing behind the last data, all of them purged | good: the next batch opens a segment |
+//! | m | indexes missing after the last data, all of them purged | good: the next batch opens a segment |
 //! | n | the committed mark above the log's end | taken back to the end |
 //! | o | files that are not segments | left alone |
 //! | p | segments that trim and purge have passed | the deletion is finished |
-//! | r | a trim at or below the committed mark, above the first kept offset | the first kept offset rises to it, durably |
+//! | r | a trim at or below the committed mark, above the log start offset | the log start offset rises to it, durably |
 //! | q | segments of a group that the state log knows nothing of | inconsistent: without votes and control entries they are no log |
 //! | r | zeros where the last batches were, `E >= S` | good: the log ends where they begin |
-//! | s | a hole, good batches behind it up to `S` or beyond | corrupt, as d; a rescue fetches the hole and keeps the rest |
+//! | s | a hole, good batches after it up to `S` or beyond | corrupt, as d; a rescue fetches the hole and keeps the rest |
 //! | t | an older copy of the active segment | as e, because it ends below `S` |
-//! | u | a sealed segment is damaged | good: found and marked by the first who reads or checks it, served around, mended while open |
+//! | u | a sealed segment is damaged | good: found and marked by the first who reads or checks it, served around, repaired while open |
 //! | v | a sealed segment's file is gone, its digest is there | good: marked as missing at once |
 //! | w | valid batches in a sealed segment that are not those that were sealed: an older copy, another log's | good: whoever looks for a place in it marks the whole segment where length or stamps differ, else the next check |
 //! | x | another partition's bytes | bad bytes like any others: by `S` in the active segment or as al, as u in a sealed one |
@@ -41,18 +41,20 @@
 //! | ac | a sealed file that the disk does not give back (an input error, no permission) | good without it: the range is marked, the end is where it was |
 //! | ad | the last file that the disk does not give back | an error; nothing is changed, and the log never ends before |
 //! | ae | a segment that was being put together, or a small file that was being written | removed: what they replace is still there |
-//! | af | a mended segment with its mark, the power having gone between the two | good; the next check takes the mark away |
-//! | ag | a mark in the active segment | walked in full also after a clean stop; what is marked had been synced, so it counts for `S`; if all that is good, the mark goes |
+//! | af | a repaired segment with its mark, the power having gone between the two | good; the next check takes the mark away |
+//! | ag | a mark in the active segment | walked in full also after a clean shutdown; what is marked had been synced, so it counts for `S`; if all that is good, the mark goes |
 //! | ah | the file `producers` that ends before the log | good: what it lacks is read from the log |
 //! | ai | the file `producers` is missing, can't be read, is another group's, or ends before the first entry; producers wrote | good: the table comes from a snapshot, else from all of the log that is there |
 //! | aj | the file `producers` is ahead of the log | good: what it knows is committed, and passed over when it comes again |
 //! | ak | producers wrote, and what the table has to be read from is damaged | good, but no producer's batch is taken before the journal was opened anew: the replica waits for its repair |
 //! | al | `B`, `E >= S`, but `B` is a batch of this log that was written in full and changed since, or what no unfinished write leaves | as d: it may have been acknowledged before a mark told of it |
-//! | am | a segment's name on what is none of this log's: renamed, a copy, empty inside of another one, put back behind the log's end, another log's, a directory, a link to nothing | set aside, if names or digests tell of it or the journal doesn't open with it; what is missing then is missing as in any other way |
+//! | am | a segment's name on what is none of this log's: renamed, a copy, empty inside of another one, put back after the log's end, another log's, a directory, a link to nothing | set aside, if names or digests tell of it or the journal doesn't open with it; what is missing then is missing as in any other way |
 //! | an | the active segment ends well and lacks the very batch that was synced last: an older copy with other batches behind, another log's | set aside, as am; what it held is missing, and fetched |
 //!
+//! [`verdict`] decides the rows about the active segment, for `log check` too.
+//!
 //! A test checks that every row has a test of its letter. Both orders of a crash between any two writes are tested by power
-//! cuts before each change of the disk, for appends, truncations, purges and trims, mends and rescues.
+//! cuts before each change of the disk, for appends, truncations, purges and trims, repairs and rescues.
 
 pub(crate) mod active;
 mod cut;
@@ -170,7 +172,7 @@ impl Journal {
                 .map_err(wrap)?;
         }
         if !is_known && !opening.segments()?.is_empty() {
-            let found = "the state log knows nothing of these segments".to_owned();
+            let found = "these segments' Raft group is not in the state log".to_owned();
             return Err(opening.inconsistent(&dir, found));
         }
         if kept.clean.is_some() {

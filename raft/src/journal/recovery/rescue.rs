@@ -1,11 +1,10 @@
-//! What can be done for a group whose journal does not open because something that was synced is damaged or missing.
+//! Recovers a replica whose journal does not open because synced data is corrupt or missing.
 //!
-//! A rescue changes nothing by itself. It says what is lacking, hands out what is good of it, and offers three ways out:
-//! mending from peers ([`Rescue::mends`]); taking the tail back, when a leader's word allows it ([`Rescue::cut_tail`]); and
-//! beginning behind what no peer has any more ([`Rescue::move_start`]). After each of them [`Journal::open`] looks anew.
+//! A rescue lists the missing ranges and serves the valid batches to peers. It changes files only when asked: to repair from
+//! peers ([`Rescue::mends`]), to truncate with a leader's permission ([`Rescue::cut_tail`]), or to start from a snapshot when
+//! all peers have trimmed the range ([`Rescue::move_start`]). [`Journal::open`] is then tried again.
 //!
-//! Only what keeps the journal from opening is its business: damage in the middle of the log is marked, and mended while
-//! the journal is open.
+//! Damage in the middle of a log does not prevent opening, and is repaired while the journal runs.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,7 +29,7 @@ use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, Stat
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
     /// The offset is not inside of what is certain here.
-    #[error("offset {offset} is not in {from}..{to}, which is what is certain here")]
+    #[error("offset {offset} is outside the verified range {from}..{to}")]
     NotCertain {
         /// What was asked for.
         offset: u64,
@@ -40,7 +39,7 @@ pub enum RescueError {
         to: u64,
     },
     /// The cut would take back what Raft was told to be gone already.
-    #[error("a cut at offset {offset} would go below the purged entry {purged}")]
+    #[error("truncating at offset {offset} would remove the purged entry {purged}")]
     Purged {
         /// What was asked for.
         offset: u64,
@@ -51,7 +50,7 @@ pub enum RescueError {
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The disk.
-    #[error("rescuing a group")]
+    #[error("recovering a Raft group")]
     Io(#[from] io::Error),
 }
 
@@ -60,7 +59,7 @@ pub enum RescueError {
 pub struct StartCut {
     /// The last entry below.
     pub upto: LogPos,
-    /// The first offset behind it.
+    /// The first offset after it.
     pub next_offset: u64,
     /// The membership in force.
     pub membership: Option<(LogPos, Bytes)>,
@@ -200,7 +199,7 @@ impl Rescue {
         all
     }
 
-    /// First kept offset, as the state log has it.
+    /// Log start offset, as the state log has it.
     pub fn start_offset(&self) -> u64 {
         self.kept.start_offset
     }
@@ -210,7 +209,7 @@ impl Rescue {
         self.kept.must_have()
     }
 
-    /// Begins a mend for each gap. Blocks; reads the damaged segments.
+    /// Begins a repair for each gap. Blocks; reads the damaged segments.
     pub fn mends(&self) -> Result<Vec<Mend>, MendError> {
         self.gaps.iter().map(|gap| self.mend(gap)).collect()
     }
@@ -295,7 +294,7 @@ impl Rescue {
         }
     }
 
-    /// Walks with the full check from the last place known on, and takes what lies at or behind `from`.
+    /// Walks with the full check from the last place known on, and takes what lies at or after `from`.
     fn read_segment(
         &self,
         segment: &Segment,
@@ -341,7 +340,7 @@ impl Rescue {
         }
     }
 
-    /// Drops everything from an offset on, which has to be the end of a certain batch. Only when a leader's word allows it:
+    /// Drops everything from an offset on, which has to be the end of a certain batch. Only when a leader's decision allows it:
     /// what was acknowledged may be among it. The bytes are set aside. Blocks.
     pub fn cut_tail(self, offset: u64) -> Result<(), RescueError> {
         let first = self.segments.first();
@@ -382,7 +381,7 @@ impl Rescue {
         Ok(())
     }
 
-    /// The place right behind the certain batch that ends at an offset.
+    /// The place right after the certain batch that ends at an offset.
     fn certain_end(&self, offset: u64) -> Result<Cursor, RescueError> {
         let last = offset.saturating_sub(1);
         let nowhere = |from, to| RescueError::NotCertain { offset, from, to };
@@ -429,7 +428,7 @@ impl Rescue {
         Ok(())
     }
 
-    /// Begins behind a leader's cut, when no peer has what is missing any more because all begin above it. What is here is
+    /// Begins after a leader's cut, when no peer has what is missing any more because all begin above it. What is here is
     /// set aside. Blocks.
     pub fn move_start(self, cut: StartCut) -> Result<(), RescueError> {
         let group = self.group;

@@ -1,4 +1,4 @@
-//! Segments by their names: what is listed, in which order, and what is noted of each before it is read.
+//! Lists the segments and validates their names, without reading them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Opening<'_> {
         match first_unbegun(&names, self.kept) {
             None => Ok(()),
             Some(name) => {
-                let found = format!("begins in term {}, which no entry begins", name.term);
+                let found = format!("begins in term {}, which has no control entry", name.term);
                 Err(self.inconsistent(&self.dir.join(name.file_name()), found))
             }
         }
@@ -59,7 +59,7 @@ impl Opening<'_> {
         if fits_before && fits_behind {
             return Ok(());
         }
-        let found = "does not fit between the control entries".to_owned();
+        let found = "its name contradicts the control entries".to_owned();
         Err(self.inconsistent(&self.dir.join(name.file_name()), found))
     }
 

@@ -1,5 +1,5 @@
-//! The files beside segments: marks are loaded, what was left unfinished is removed, and a digest without its segment tells
-//! that the segment is missing. All from the names in the directory; only what has no segment is read.
+//! Sidecar files at start-up: loads damage marks, removes unfinished files, and marks a segment as missing if only its digest
+//! exists.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -60,7 +60,7 @@ impl Opening<'_> {
                 path,
                 name.base_offset..digest.end_offset,
                 DamageKind::Missing,
-                "the segment's file is gone, its digest is there",
+                "the segment is missing, but its digest exists",
             )
         });
         Ok(range.into_iter().collect())
@@ -79,7 +79,7 @@ impl Opening<'_> {
 
     /// The active segment was walked in full and all that has to be there is good. What was marked in it is so too then: the disk
     /// had given back something else, or somebody has put it right. Nobody else would find out, since only sealed segments are
-    /// checked and mended while the journal is open.
+    /// checked and repaired while the journal is open.
     pub(super) fn acquit(&self, active: &Segment) -> io::Result<()> {
         let (base, path) = (active.name.base_offset, active.path());
         let marked = self.damage.of_segment(base);
@@ -90,7 +90,7 @@ impl Opening<'_> {
         }
         self.damage.set(base, Vec::new());
         self.damage.save(self.disk, &path, base, self.group)?;
-        tracing::warn!(group = self.group, path = %path.display(), "what was marked as damaged is good after all");
+        tracing::warn!(group = self.group, path = %path.display(), "a range that was marked as damaged is intact");
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Copying the good runs of the old file, each batch checked once more on its way.
+//! Copies the valid runs of the old file, verifying each batch again.
 
 use super::{Ending, Mend};
 use crate::journal::scan::reader::SegmentReader;
@@ -16,7 +16,7 @@ impl Mend {
             }
             if run.from_offset > self.range.offset {
                 if self.range.offset >= self.range.end {
-                    // Behind all that must be there, and behind a hole: it goes with the torn tail.
+                    // Behind all that must be there, and after a hole: it goes with the torn tail.
                     self.runs.clear();
                 }
                 return Ok(());

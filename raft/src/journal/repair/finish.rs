@@ -1,4 +1,4 @@
-//! The end of a mend: the new file is proved, the bad bytes set aside, and the one put in the other's place.
+//! Completes a repair: verifies the new file, quarantines the corrupt bytes, and renames the new file into place.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use crate::journal::scan::survey::{Order, survey};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
-/// What a mend did.
+/// What a repair did.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mended {
     /// The segments that were put in place, as they are now.
@@ -25,7 +25,7 @@ pub struct Mended {
     pub fetched_bytes: u64,
 }
 
-/// Why a segment was not mended. What was there is as it was, unless the last step failed: then the new file is in place.
+/// Why a segment was not repaired. What was there is as it was, unless the last step failed: then the new file is in place.
 #[derive(Debug, thiserror::Error)]
 pub enum MendError {
     /// No segment begins there, and none is known to be missing there.
@@ -38,10 +38,12 @@ pub enum MendError {
     #[error("offsets from {0} on are still missing")]
     NotWhole(u64),
     /// The segment was cut or trimmed away meanwhile.
-    #[error("the segment at offset {0} changed meanwhile")]
+    #[error("the segment at offset {0} changed during the repair")]
     Changed(u64),
     /// What was put together does not fit before what follows.
-    #[error("the mended segment ends before entry {found:?}, the next one begins with {expected}")]
+    #[error(
+        "the repaired segment ends before entry {found:?}, the next one begins with {expected}"
+    )]
     Junction {
         /// Index of the next segment's first batch.
         expected: u64,
@@ -54,7 +56,7 @@ pub enum MendError {
     /// What was put together is not what was sealed here. Where parts of the old file are in it, those are no longer trusted,
     /// and the next mend fetches all of it.
     #[error(
-        "the segment at offset {} would have the hash {:016x}, sealed was {sealed:016x}",
+        "the segment at offset {} would have the hash {:016x}, its digest has {sealed:016x}",
         .found.base_offset, .found.xxh3
     )]
     Unlike {
@@ -64,7 +66,7 @@ pub enum MendError {
         sealed: u64,
     },
     /// The disk.
-    #[error("mending a segment")]
+    #[error("repairing a segment")]
     Io(#[from] io::Error),
 }
 
@@ -106,7 +108,7 @@ impl Mend {
         for one in &proved {
             tracing::warn!(
                 group = self.range.group, path = %one.path.display(), bytes = one.output.len,
-                fetched = self.fetched_batches, "mended"
+                fetched = self.fetched_batches, "segment repaired"
             );
         }
         Ok(Mended {
@@ -193,7 +195,7 @@ impl Mend {
         let path = self.plan.dir.join(name.file_name());
         let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
         let file_len = source.len()?;
-        // The tail of a segment that was still written: what is behind the last batch kept.
+        // The tail of a segment that was still written: what is after the last batch kept.
         let tail = match (kept_from, self.range.ending) {
             (Some(kept_from), _) => kept_from,
             (None, Ending::Segment { .. }) => file_len,
@@ -322,7 +324,7 @@ impl Drop for Mend {
     }
 }
 
-/// End of the last byte at or behind `from` that is not zero; what can't be read counts as zeros.
+/// End of the last byte at or after `from` that is not zero; what can't be read counts as zeros.
 pub(super) fn nonzero_end(
     file: &dyn crate::disk::DiskFile,
     from: u64,
@@ -353,7 +355,7 @@ impl Journal {
         same && sealed && !trimmed && next.is_some()
     }
 
-    /// Puts mended segments into the log's list. Counts as a cut, so that a reader of the old files looks again.
+    /// Puts repaired segments into the log's list. Counts as a cut, so that a reader of the old files looks again.
     fn put_segments(&self, mended: Vec<Arc<Segment>>) {
         let mut inner = self.inner.lock();
         let segments = &mut inner.shape.segments;

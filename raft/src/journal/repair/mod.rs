@@ -1,24 +1,20 @@
-//! Putting a damaged or missing segment together again, from what is good of it and from what peers have.
+//! Rebuilds a damaged or missing segment from its valid batches and those of other replicas.
 //!
-//! A mend writes the segment anew, beside the old one, from its first byte on: good runs are copied, holes are filled with
-//! batches that are offered. An offered batch is taken from whoever it comes if its index, term and offset are exactly what
-//! this log's own control entries expect there: by the rules of Raft it is the same batch then. Only [`Mend::finish`]
-//! touches what was there, and only after the new file was synced and checked again:
+//! A [`Mend`] writes a new file from the first byte on. It copies valid runs and fills the holes with batches that pass
+//! [`accept`]. Only [`Mend::finish`] touches the old file, after the new one was synced and verified:
 //!
-//! 1. the bad bytes are copied to `quarantine/` and synced;
-//! 2. the new file is renamed over the old one, and the directory synced;
-//! 3. the mark is removed.
+//! 1. the corrupt bytes are copied to `quarantine/` and synced;
+//! 2. the new file is renamed over the old one, and the directory is synced;
+//! 3. the damage mark is removed.
 //!
-//! What was put together has to be what was sealed, as far as a digest tells that. Without one it is unproved, see
-//! [`super::integrity::proof`].
+//! The result must match the segment's digest. Without one it is unproved: see [`super::integrity::proof`].
 //!
 //! # What does a crash leave?
 //!
-//! Before the rename the old state, beside a file that the next start removes; after it the new one, at worst with a mark
-//! that the next check takes away. Where several segments are missing each that is renamed makes the gap smaller, never
-//! another.
+//! Before the rename: the old state, and a file that the next start removes. After it: the new state, at worst with a mark that
+//! the next check removes. If several segments are missing, each rename shrinks the gap and never splits it.
 //!
-//! Memory is bounded by one batch and the list of runs, whatever the segment's size.
+//! Memory use is a read buffer, one batch and the list of runs, whatever the segment's size.
 
 pub(crate) mod accept;
 mod copy;
@@ -54,7 +50,7 @@ pub struct RepairBatch {
     pub batch: StampedBatch,
 }
 
-/// What a mend needs next.
+/// What a repair needs next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted {
     /// The place of the batch; `None` if nothing here tells it, because everything before is missing too.
@@ -69,10 +65,10 @@ pub struct Wanted {
 #[derive(Debug, thiserror::Error)]
 pub enum OfferError {
     /// All is there.
-    #[error("no batch is wanted any more")]
+    #[error("the repair needs no more batches")]
     NotWanted,
     /// The peer's segment begins before what was asked for; the batches from there on are wanted now.
-    #[error("the segment begins at offset {segment_base}, from there on its batches are wanted")]
+    #[error("the segment begins earlier: batches are needed from offset {segment_base}")]
     BeginsEarlier {
         /// Where it begins.
         segment_base: u64,
@@ -98,7 +94,7 @@ pub enum OfferError {
         to_offset: u64,
         /// The segment that it is said to be in.
         segment_base: u64,
-        /// Where the mended range begins.
+        /// Where the repaired range begins.
         base: u64,
         /// Where it ends.
         end: u64,
@@ -112,11 +108,11 @@ pub enum OfferError {
         source: BatchError,
     },
     /// Writing it.
-    #[error("writing a mended segment: {0}")]
+    #[error("writing a repaired segment: {0}")]
     Io(#[from] io::Error),
 }
 
-/// What is to be mended: decided by whoever knows the log.
+/// What is to be repaired: decided by whoever knows the log.
 #[derive(Clone)]
 pub(crate) struct Plan {
     pub disk: Arc<dyn Disk>,
@@ -133,12 +129,12 @@ pub(crate) struct Plan {
     pub trusted: bool,
 }
 
-/// What comes behind the range that is mended.
+/// What comes after the range that is repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ending {
     /// Another segment, which begins with this index.
     Segment { first_index: u64 },
-    /// The end of the log: what follows on is kept, and the next opening judges what is behind that.
+    /// The end of the log: what follows on is kept, and the next opening judges what is after that.
     Log,
     /// A cut that was begun: what is behind goes.
     Cut,
@@ -172,7 +168,7 @@ pub struct Mend {
     range: Acceptor,
     fetched_batches: u64,
     fetched_bytes: u64,
-    /// Byte of the old file behind the last one copied.
+    /// Byte of the old file after the last one copied.
     copied_to: u64,
     /// Whether the last offer was in its place, but older than what was copied before it.
     is_contradicted: bool,
@@ -231,7 +227,7 @@ impl Mend {
         Self::begin(plan, journal)
     }
 
-    /// First offset of what is mended.
+    /// First offset of what is repaired.
     pub fn base_offset(&self) -> u64 {
         self.range.base
     }

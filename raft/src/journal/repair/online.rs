@@ -1,4 +1,4 @@
-//! Both sides of a repair on an open journal: what is to be mended here, and what a peer is given for it.
+//! Repair on an open journal: plans a local repair, and serves batches for a peer's.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::journal::segment::{Seek, Segment, SegmentName};
 use crate::journal::{Inner, Journal, LogPos, StoredEntry};
 
 impl Journal {
-    /// Copies all behind the entry `last`, or everything, into the quarantine: this may be the last copy of it. What was appended has to
+    /// Copies all after the entry `last`, or everything, into the quarantine: this may be the last copy of it. What was appended has to
     /// be written before. Blocks.
     pub(crate) fn set_aside_after(&self, last: Option<u64>) -> io::Result<()> {
         let end = match last {
@@ -45,7 +45,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Begins to mend a sealed segment, or one that is known to be missing. Blocks; reads the whole segment.
+    /// Begins to repair a sealed segment, or one that is known to be missing. Blocks; reads the whole segment.
     pub fn mend(self: &Arc<Self>, base_offset: u64) -> Result<Mend, MendError> {
         let marks = self.damage.of_segment(base_offset);
         let missing = marks.iter().find_map(|range| {

@@ -1,11 +1,10 @@
-//! What follows on what was mended in the segment that is written.
+//! Partial repair of the active segment.
 //!
-//! There a mend ends where all is there that has to be, or where nobody can give more. What the old file holds behind that stays as
-//! it is, behind the mended part: the next opening judges it by the same rules as any tail, and asks for more where it must.
+//! The repair ends when all synced data is there, or when no peer has more. The rest of the old file is kept, and the next
+//! recovery judges it like any tail.
 //!
-//! Why keep a part at all? While a log is closed its replica can give others only what lies before its first hole, since nothing
-//! tells the places of what lies behind. Where each replica lacks something else, each stops at its own hole. With every batch
-//! that one of them keeps it can give more, so all of them get whole, as long as each batch is whole on one of them.
+//! A closed replica can serve only the batches before its first hole, because later indexes are unknown. Keeping a partial
+//! repair lets it serve more, so replicas with different holes complete each other as long as each batch is intact somewhere.
 
 use std::io;
 
@@ -32,7 +31,7 @@ impl Mend {
         is_old && is_written && self.outputs.len() <= 1
     }
 
-    /// Copies what the old file holds behind the mended part. What can't be read is left out: a hole like any other.
+    /// Copies what the old file holds after the repaired part. What can't be read is left out: a hole like any other.
     pub(super) fn copy_rest(&self, out: &Output) -> io::Result<()> {
         let Some(source) = &self.source else {
             return Ok(());

@@ -1,8 +1,7 @@
-//! The segment that is written, held against what memory has of it.
+//! Repairs the active segment from the tail cache.
 //!
-//! Readers and followers get the newest batches from memory. So nobody notices when the disk has lost them, until the next start
-//! needs them. Who asks for a digest does: what is still in memory is written again, also where no other replica has it, and
-//! what isn't is damage as any other.
+//! The newest batches are served from memory, so their loss on disk would go unnoticed until the next start. A digest request
+//! reads the file: cached batches are rewritten, which needs no other replica, and the rest is marked as damaged.
 
 use std::io;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ use crate::journal::writer::Work;
 use crate::journal::{Inner, Journal};
 
 impl Journal {
-    /// Whether the disk has all that was synced of the segment that is written; `cuts` is the count from before. Blocks; reads
+    /// Whether the disk has all that was synced of the active segment; `cuts` is the count from before. Blocks; reads
     /// everything.
     pub(in crate::journal) fn check_written(
         self: &Arc<Self>,
@@ -44,7 +43,7 @@ impl Journal {
         }
     }
 
-    /// Writes what is in memory of the segment that is written where the disk has something else.
+    /// Writes what is in memory of the active segment where the disk has something else.
     fn writing_again() -> Work {
         Work::Disk(Box::new(|journal| {
             let Some((segment, file)) = journal.written() else {
@@ -55,7 +54,7 @@ impl Journal {
                 Err(error) if is_no_space(&error) => {
                     tracing::error!(
                         group = journal.group, path = %segment.path().display(), %error,
-                        "the file that is written has lost batches, and there is no room to write them again"
+                        "the active segment has lost batches, and there is no disk space to rewrite them"
                     );
                     return Ok(());
                 }
@@ -64,7 +63,7 @@ impl Journal {
             if bytes > 0 {
                 tracing::error!(
                     group = journal.group, path = %segment.path().display(), bytes,
-                    "the file that is written did not hold what had been written to it: that was written again from memory"
+                    "the active segment had lost batches; they were rewritten from memory"
                 );
             }
             Ok(())
@@ -73,7 +72,7 @@ impl Journal {
 }
 
 impl Inner {
-    /// The synced batches of the segment that is written that are still in memory, each with its first byte in the file.
+    /// The synced batches of the active segment that are still in memory, each with its first byte in the file.
     fn kept_of(&self, segment: &Segment) -> Vec<(u64, StampedBatch)> {
         let (mut pos, end) = (segment.len(), self.shape.end_of(segment));
         let own = self.tail.batches().rev();

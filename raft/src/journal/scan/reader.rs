@@ -38,7 +38,7 @@ pub enum Piece {
 pub struct Damage {
     /// First bad byte.
     pub from_byte: u64,
-    /// First byte behind that is good again, or the end of what is not zero.
+    /// First byte after that is good again, or the end of what is not zero.
     pub to_byte: u64,
     /// First offset that is not readable, if it is known.
     pub from_offset: Option<u64>,
@@ -57,7 +57,7 @@ pub struct Damage {
 pub enum Start {
     /// At the file's first byte.
     Front,
-    /// At the first good batch at or behind this byte, or at the byte if there is none.
+    /// At the first good batch at or after this byte, or at the byte if there is none.
     Byte(u64),
     /// At the batch that holds this offset, or what stands in its place.
     Offset(u64),

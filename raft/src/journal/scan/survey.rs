@@ -19,11 +19,11 @@ use crate::journal::scan::reader::SegmentReader;
 pub struct GoodRun {
     /// First byte.
     pub from_byte: u64,
-    /// First byte behind.
+    /// First byte after it.
     pub to_byte: u64,
     /// First offset.
     pub from_offset: u64,
-    /// First offset behind.
+    /// First offset after it.
     pub to_offset: u64,
     /// Batches in it.
     pub batches: u64,

@@ -196,7 +196,7 @@ const HEADER_FIELDS: u64 = 52;
 /// So many zeros at its end show an unfinished batch wherever they begin: not every file system keeps to sectors.
 const ZEROS_AT_END: usize = 16;
 
-/// Whether what stands behind the good batches is one that was written in full and changed later. Then it may have been
+/// Whether what stands after the good batches is one that was written in full and changed later. Then it may have been
 /// acknowledged, other than a write that was never finished.
 ///
 /// How can one tell? The place of a batch holds zeros until it is written. A power cut leaves each sector as it was before or as

@@ -1,4 +1,4 @@
-//! Files and directories with the names of segments that can't be where they are. What is behind them is looked at all the same.
+//! Reports foreign files that have segment names, so that the remaining segments can still be checked.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ impl Checker<'_> {
             let path = known.log.dir.join(name.file_name());
             match self.disk.is_file(&path).map_err(|e| (path, e))? {
                 true => files.push(*name),
-                false => self.misplaced(known, name, "it has a segment's name and is no file"),
+                false => self.misplaced(known, name, "has a segment's name but is not a file"),
             }
         }
         Ok(files)
@@ -36,7 +36,7 @@ impl Checker<'_> {
             match self.is_elsewhere(known, name)? {
                 false => left.push(*name),
                 true => {
-                    let found = "its first batch belongs elsewhere: a copy, or renamed";
+                    let found = "its first batch does not match its name: copied or renamed";
                     self.misplaced(known, name, found);
                 }
             }
@@ -50,7 +50,7 @@ impl Checker<'_> {
             known.log.kept.clean,
         );
         for name in odd.map_err(|e| (known.log.dir.to_owned(), e))? {
-            let found = "its name can't be right among the others: a copy, or renamed";
+            let found = "its name contradicts the other segments: copied or renamed";
             self.misplaced(known, &name, found);
             left.retain(|other| *other != name);
         }
@@ -77,7 +77,7 @@ impl Checker<'_> {
     fn misplaced(&mut self, known: &Known<'_>, name: &SegmentName, found: &str) {
         let path = known.log.dir.join(name.file_name());
         let item = known.item("segment", &path, Verdict::Mends, found);
-        let todo = "nothing: the next start moves it to quarantine; so does a repair";
+        let todo = "nothing: the next start or a repair moves it to quarantine";
         self.push(item.todo(todo).fix(Fix::SetAside(path)));
     }
 }

@@ -1,4 +1,4 @@
-//! One group: its segments in order, held against each other and against what the state log says of the group.
+//! Checks one Raft group's directory against the state log.
 
 use std::path::Path;
 
@@ -16,7 +16,7 @@ pub(super) const FETCH: &str = "a running node fetches it from another replica; 
                                 from a copy of another replica's directory";
 /// The newest snapshot and the one before.
 const SNAPSHOTS: [&str; 2] = ["snapshot", "snapshot.before"];
-const AT_START: &str = "nothing: the next start does it; so does a repair";
+const AT_START: &str = "nothing: the next start or a repair does it";
 
 /// A group's directory sorted by what is in it.
 #[derive(Default)]
@@ -73,7 +73,7 @@ impl Checker<'_> {
             None
         };
         if state.is_none() {
-            let found = "no state log to go by: indexes, terms and what was synced are not checked";
+            let found = "no state log: indexes, terms and the synced offset are not checked";
             self.push(Item::new("group", Some(group), dir, Verdict::Note, found));
         }
         self.group(group, dir, state.as_ref())
@@ -88,9 +88,9 @@ impl Checker<'_> {
         let names = self.sort_names(dir)?;
         let kept = state.and_then(|state| state.groups.get(&group));
         if state.is_some() && kept.is_none() && !names.segments.is_empty() {
-            let found = "the state log knows nothing of this group: it is not opened";
+            let found = "this Raft group is not in the state log: it will not be opened";
             let item = Item::new("group", Some(group), dir, Verdict::Mends, found);
-            let todo = "nothing: the next start moves it to quarantine; so does a repair";
+            let todo = "nothing: the next start or a repair moves it to quarantine";
             self.push(item.todo(todo).fix(Fix::SetAside(dir.to_owned())));
             return Ok(());
         }
@@ -153,7 +153,7 @@ impl Checker<'_> {
         let Some(cut) = known.log.kept.cut else {
             return;
         };
-        // What lies behind the cut is not the log's any more, so nothing of it counts as damage.
+        // What lies after the cut is not the log's any more, so nothing of it counts as damage.
         let own = |item: &Item| item.group == Some(known.log.group);
         let behind = |item: &Item| {
             let from = item.range.and_then(|range| range.from_offset);
@@ -161,7 +161,7 @@ impl Checker<'_> {
         };
         self.items
             .retain(|item| !(own(item) && item.verdict >= Verdict::Mends && behind(item)));
-        let found = format!("a cut at offset {} was begun and not finished", cut.offset);
+        let found = format!("a truncation at offset {} was interrupted", cut.offset);
         self.push(known.at_start("group", known.log.dir, found));
     }
 
@@ -186,7 +186,7 @@ Err(found) if is_needed => {
                         .todo("restore one of the two from a copy; another replica sends one to a running node")
                 }
                 Err(found) => known.item("snapshot", &path, Verdict::Mends, found)
-                    .todo("nothing: the log or the other snapshot has it all, and a good one takes its place"),
+                    .todo("nothing: it is rebuilt from the log or the other snapshot"),
             };
             self.push(item);
         }
@@ -196,10 +196,10 @@ Err(found) if is_needed => {
     fn producers(&mut self, known: &Known<'_>, is_there: bool) {
         let path = known.log.dir.join(producers::FILE_NAME);
         let item = |verdict, found: String| known.item("producers", &path, verdict, found);
-        let todo = "nothing: the next start makes it again from a snapshot or the log";
+        let todo = "nothing: the next start rebuilds it from a snapshot or the log";
         if !is_there {
             if known.log.kept.producers {
-                let found = "producers wrote here, and their table was not saved".to_owned();
+                let found = "the producer table is missing".to_owned();
                 self.push(item(Verdict::Mends, found).todo(todo));
             }
             return;
@@ -226,7 +226,9 @@ Err(found) if is_needed => {
 fn of_group(group: u64, fields: Fields) -> Result<Fields, String> {
     let said = fields.iter().find(|(name, _)| *name == "group");
     match said {
-        Some((_, Field::Number(said))) if *said != group => Err(format!("it is group {said}'s")),
+        Some((_, Field::Number(said))) if *said != group => {
+            Err(format!("it belongs to Raft group {said}"))
+        }
         _ => Ok(fields),
     }
 }
@@ -247,15 +249,15 @@ fn summary(known: &Known<'_>, names: &Names, end: u64) -> Item {
             pos.map_or("-".to_owned(), |pos| pos.to_string())
         };
         found.push_str(&format!(
-            "; synced mark {}, committed {}, purged {}, vote in term {}, {}",
+            "; synced offset {}, committed {}, purged {}, vote in term {}, {}",
             kept.marks.synced_offset,
             pos(kept.marks.committed),
             pos(kept.purged),
             kept.vote.map_or(0, |vote| vote.term),
             if kept.clean.is_some() {
-                "closed in order"
+                "clean shutdown"
             } else {
-                "not closed in order"
+                "unclean shutdown"
             },
         ));
     }

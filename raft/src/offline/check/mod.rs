@@ -1,14 +1,11 @@
-//! Looking at a whole data directory, or at one group of it, and saying of each thing what it is worth.
+//! `log check`: gives a verdict on every file of a data directory, or of one Raft group. Changes nothing.
 //!
-//! # What do the verdicts mean?
+//! * *ok*: intact.
+//! * *note*: harmless, but worth knowing.
+//! * *mends*: the next start repairs it, and so does `log repair`.
+//! * *damaged*: synced data is corrupt or missing, and has to come from another replica.
 //!
-//! * *ok*: as it should be.
-//! * *note*: nothing is lost and nothing is in the way, but somebody should know.
-//! * *mends*: a crash or one bad copy left it so; the next start puts it right by itself, and so does a repair.
-//! * *damaged*: something that was synced is not there any more. It has to come from another replica.
-//!
-//! What a start would do is decided by the same rules as in `journal/recovery`, from the same records; here nothing is changed.
-//! Each item may carry a [`Fix`]: what a repair does about it.
+//! An item may carry a [`Fix`]: what `log repair` does about it.
 
 mod foreign;
 mod group;
@@ -215,7 +212,7 @@ pub enum CheckError {
     NotThere(PathBuf),
     /// It is neither a data directory nor one group's.
     #[error(
-        "{}: not a data directory (which has `identity`, `state` or `groups` in it), nor a group's (named with 20 digits)",
+        "{}: not a data directory (which has `identity`, `state` or `groups` in it), nor a Raft group's (named with 20 digits)",
         .0.display()
     )]
     NotOurs(PathBuf),
@@ -292,7 +289,7 @@ pub(crate) fn group_id(name: &str) -> Option<u64> {
     digits.then(|| name.parse().ok()).flatten()
 }
 
-/// A look at a directory under way.
+/// A look at a directory in flight.
 pub(crate) struct Checker<'a> {
     pub disk: &'a dyn Disk,
     pub data: &'a Path,

@@ -1,4 +1,4 @@
-//! What lies beside the groups: identity, formation, state log, meta store, quarantine, and what belongs to nobody.
+//! Checks the node's own files: identity, formation, state log, meta store, quarantine, and foreign files.
 
 use std::path::{Path, PathBuf};
 
@@ -22,8 +22,7 @@ use crate::statelog::{ControlKind, NodeState};
 const RESTORE: &str = "restore it from a copy of this directory; without one, retire the volume with `imprint member \
                        replace` and start the node on an empty one";
 
-const NO_DIRECTORY: &str = "if its disk is not mounted, mount it; else move away what has this name, and a running node fetches all of \
-                            it from the others";
+const NO_DIRECTORY: &str = "mount its disk, or move away whatever has this name: a running node then fetches the data from other replicas";
 
 const CATCH_UP: &str =
     "nothing: it is removed once these Raft groups (all, if it can't be read) have caught up";
@@ -121,9 +120,9 @@ impl Checker<'_> {
     fn lock_file(&mut self) {
         let path = self.data.join(identity::LOCK_NAME);
         if self.disk.list(&path).is_ok() {
-            let found = "a directory, so no node can lock this one";
+            let found = "is a directory, so the data directory can't be locked";
             let item = Item::new("lock", None, &path, Verdict::Damaged, found);
-            self.push(item.todo("remove it: the next start makes the file"));
+            self.push(item.todo("remove it: the next start creates the file"));
         }
     }
 
@@ -174,7 +173,7 @@ impl Checker<'_> {
         let path = self.data.join(FORMATION);
         let there = self.exists(&path)?;
         if there && !self.disk.is_file(&path).map_err(|e| (path.clone(), e))? {
-            let found = "no file, though it has the name of one";
+            let found = "not a regular file";
             let item = Item::new("formation", None, &path, Verdict::Mends, found);
             self.push(item.todo(ASK_A_SEED));
             return Ok(());
@@ -252,7 +251,7 @@ impl Checker<'_> {
             return;
         };
         let found = format!(
-            "another node's: in group {group} it is of replica {replica}, which lives on node {home}"
+            "another node's: it belongs to replica {replica} of Raft group {group}, which lives on node {home}"
         );
         let item = Item::new(
             "state log",
@@ -320,7 +319,7 @@ impl Checker<'_> {
                 Verdict::Mends,
                 format!("does not open: {found}"),
             )
-            .todo("nothing: the next start sets it aside and rebuilds it; so does a repair")
+            .todo("nothing: the next start or a repair moves it to quarantine, and it is rebuilt")
             .fix(Fix::SetAside(dir.clone())),
         };
         self.push(item);
@@ -330,9 +329,9 @@ impl Checker<'_> {
     fn quarantine(&mut self) -> Result<(), Failed> {
         let dir = self.data.join(QUARANTINE);
         let Ok(names) = self.list(&dir) else {
-            let found = "no directory, so nothing can be set aside there";
+            let found = "not a directory, so nothing can be quarantined";
             let item = Item::new("quarantine", None, &dir, Verdict::Note, found);
-            self.push(item.todo("move it away: a directory is made when it is needed"));
+            self.push(item.todo("move it away: the directory is created when it is needed"));
             return Ok(());
         };
         for name in names {
@@ -340,7 +339,7 @@ impl Checker<'_> {
             let opened = self.disk.open(&path, crate::disk::OpenMode::Read);
             let bytes = opened.and_then(|file| file.len()).ok();
             let bytes = bytes.map_or(String::new(), |bytes| format!(", {bytes} bytes"));
-            let found = format!("set aside: {}{bytes}", why(&name));
+            let found = format!("quarantined: {}{bytes}", why(&name));
             let item = Item::new("quarantine", None, &path, Verdict::Note, found);
             self.push(item.todo(
                 "it is removed seven days after its date; delete it earlier if nobody needs it",
@@ -375,7 +374,7 @@ impl Checker<'_> {
     }
 
     pub(super) fn unfinished(&mut self, group: Option<u64>, path: &Path) {
-        let found = "left by a write that was not finished; nothing reads it";
+        let found = "left by an interrupted write; unused";
         let item = Item::new("leftover", group, path, Verdict::Note, found);
         self.push(item.fix(Fix::Remove(path.to_owned())));
     }
@@ -406,16 +405,10 @@ impl Checker<'_> {
 
     pub(super) fn stranger(&mut self, path: &Path) {
         if self.is_linked_to(path) {
-            let found = "a name in use is a link to it";
+            let found = "the target of a link that is in use";
             return self.push(Item::new("unknown", None, path, Verdict::Note, found));
         }
-        let item = Item::new(
-            "unknown",
-            None,
-            path,
-            Verdict::Note,
-            "belongs to nothing here",
-        );
+        let item = Item::new("unknown", None, path, Verdict::Note, "foreign file");
         self.push(item.fix(Fix::SetAside(path.to_owned())));
     }
 }
@@ -424,7 +417,7 @@ fn copy_item(path: &Path, copy: Option<&Bytes>, examined: &Examined, records: us
     let good = examined.scan.as_ref().map(|scan| scan.good.clone());
     let good = good.unwrap_or_default();
     let Some(copy) = copy else {
-        return mends(path, "missing; the other copy is whole".to_owned());
+        return mends(path, "missing; the other copy is intact".to_owned());
     };
     if *copy == good {
         let found = format!("{records} records, {} bytes", copy.len());
@@ -434,10 +427,10 @@ fn copy_item(path: &Path, copy: Option<&Bytes>, examined: &Examined, records: us
     let same = same.count();
     let found = match same {
         _ if same == good.len() => format!(
-            "torn: {} bytes behind the last record, at byte {same}",
+            "torn: {} bytes after the last record, at byte {same}",
             copy.len() - same
         ),
-        _ if same == copy.len() => format!("ends at byte {same}, the other copy goes on"),
+        _ if same == copy.len() => format!("ends at byte {same}, the other copy is longer"),
         _ => format!("differs from byte {same} on; the other copy has the record"),
     };
     mends(path, found)
@@ -445,32 +438,32 @@ fn copy_item(path: &Path, copy: Option<&Bytes>, examined: &Examined, records: us
 
 fn mends(path: &Path, found: String) -> Item {
     Item::new("state log", None, path, Verdict::Mends, found)
-        .todo("nothing: the next start makes both copies whole; so does a repair")
+        .todo("nothing: the next start or a repair restores both copies")
         .fix(Fix::MendStateLog)
 }
 
 /// Why something was set aside, by its name.
 fn why(name: &str) -> &'static str {
     let reasons = [
-        ("-torn-tail-", "the torn end of a segment"),
+        ("-torn-tail-", "the torn tail of a segment"),
         (
             "-damaged-",
             "damaged bytes, replaced by those of another replica",
         ),
-        ("-foreign-", "content of another time or another log"),
-        ("-cut-begun-", "behind a cut that a crash interrupted"),
-        ("-cut-by-leader-", "cut at a leader's word"),
+        ("-foreign-", "an older copy, or another log's content"),
         (
-            "-below-start-",
-            "below the first offset that any replica has",
+            "-cut-begun-",
+            "removed by a truncation that a crash interrupted",
         ),
+        ("-cut-by-leader-", "truncated to match the leader"),
+        ("-below-start-", "below every replica's log start offset"),
         ("-given-up-", "given up by an operator"),
         ("-formation", "a formation record that could not be read"),
         ("-meta", "a meta store that did not open"),
-        ("-unknown-", "belonged to nothing"),
-        ("state-", "a copy of the state log that was mended"),
-        (".seg-at-", "cut off a segment"),
+        ("-unknown-", "a foreign file"),
+        ("state-", "a copy of the state log before its repair"),
+        (".seg-at-", "truncated from a segment"),
     ];
     let found = reasons.iter().find(|(part, _)| name.contains(part));
-    found.map_or("by somebody else", |(_, why)| why)
+    found.map_or("not by Imprint", |(_, why)| why)
 }

@@ -231,7 +231,7 @@ fn index_problem(known: &Known<'_>, next: &SegmentName, walked: &Walked) -> Opti
     match index_of(&known.log.kept.controls, last + 1, next.base_offset) {
         Ok(index) if index == next.first_index => None,
         Ok(index) => Some(format!(
-            "its name says index {}, the segment before ends so that it is {index}",
+            "its name has index {}, but the previous segment implies {index}",
             next.first_index
         )),
         Err(found) => Some(found),

@@ -1,4 +1,4 @@
-//! Digests and marks of damage: files beside a segment that say something about it.
+//! Checks a segment's sidecar files: its digest and its damage marks.
 
 use std::path::Path;
 
@@ -64,7 +64,7 @@ impl Checker<'_> {
         };
         let item = |verdict, found: String| known.item("digest", &path, verdict, found);
         if !sealed {
-            let found = "beside a segment that is not sealed: nothing reads it".to_owned();
+            let found = "unused: its segment is not sealed".to_owned();
             self.push(item(Verdict::Note, found).fix(Fix::Remove(path.clone())));
             return Ok(false);
         }
@@ -87,14 +87,14 @@ impl Checker<'_> {
                 ));
                 return Ok(false);
             }
-            Ok(_) => "of another segment".to_owned(),
+            Ok(_) => "belongs to another segment".to_owned(),
             Err(error) => error,
         };
         let fix = Fix::Digest(Box::new(NewDigest {
             segment: segment.to_owned(),
             digest: found,
         }));
-        let todo = "nothing: it is made again by the next check of the segment; so does a repair";
+        let todo = "nothing: the next scrub or a repair rebuilds it";
         self.push(item(Verdict::Mends, problem).todo(todo).fix(fix));
         Ok(false)
     }
@@ -131,7 +131,7 @@ impl Checker<'_> {
             self.push(item(Verdict::Note, says));
         } else if foreign && !trusted {
             let found = format!(
-                "{says}; the batches are valid, and no digest tells whether they belong here"
+                "{says}; the batches are valid, but no digest confirms that they belong here"
             );
             self.push(item(Verdict::Damaged, found).todo(FETCH));
         } else {
@@ -171,11 +171,11 @@ impl Checker<'_> {
                         continue;
                     }
                     gone_ranges.push((digest.base_offset, digest.end_offset));
-                    let found = "the segment is gone, its digest is there";
+                    let found = "the segment is missing, but its digest exists";
                     self.push(whole(known, *name, &digest, DamageKind::Missing, found));
                 }
                 Companion::Damaged if known.by_state && name.base_offset >= start => {
-                    let found = "marks a segment that is not there";
+                    let found = "marks a segment that is missing";
                     self.push(known.item("mark", &path, Verdict::Note, found));
                 }
                 _ => self.unfinished(Some(known.log.group), &path),

@@ -40,10 +40,10 @@ pub enum SourceError {
     #[error("{}: no such directory", .0.display())]
     NotThere(PathBuf),
     /// No state log that can be read.
-    #[error("{}: no readable state log, so nothing tells which terms its entries have", .0.display())]
+    #[error("{}: no readable state log, so the terms of its entries are unknown", .0.display())]
     NoState(PathBuf),
     /// It knows nothing of the group, or this directory doesn't.
-    #[error("{}: its state log knows nothing of group {group}", path.display())]
+    #[error("{}: Raft group {group} is not in its state log", path.display())]
     NoGroup {
         /// The directory.
         path: PathBuf,
@@ -51,7 +51,7 @@ pub enum SourceError {
         group: u64,
     },
     /// It has no such segment.
-    #[error("{}: not there", .0.display())]
+    #[error("{}: no such segment", .0.display())]
     NoSegment(PathBuf),
     /// It has one that is not what belongs here.
     #[error("{}: {found}", path.display())]

@@ -1,7 +1,7 @@
-//! The last resort: the end of a group's log is given up, because no replica has the good bytes any more.
+//! The last resort: truncates a log at its first damaged offset, because no replica has the data.
 //!
-//! It is only offered for the whole end of a log, from its first damaged offset on: a log has no holes. What is given up is set
-//! aside, the cut is recorded in the state log as any other cut is, and carried out by the journal's own recovery.
+//! A log can't have holes, so everything after that offset goes too. The bytes are quarantined, the truncation is recorded in
+//! the state log, and the journal's recovery carries it out.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -39,14 +39,14 @@ pub struct Loss {
 #[derive(Debug, thiserror::Error)]
 pub enum GiveUpError {
     /// Nothing is damaged there.
-    #[error("group {0} is not damaged: there is nothing to give up")]
+    #[error("Raft group {0} is not damaged: there is nothing to give up")]
     NotDamaged(u64),
     /// The state log knows nothing of it, or can't be read.
-    #[error("the state log says nothing of group {0}")]
+    #[error("Raft group {0} is not in the state log")]
     Unknown(u64),
     /// The damage is at the front of the log.
     #[error(
-        "group {group} lacks its first offsets, {from}..{to}: cutting its end would give up all of it"
+        "Raft group {group} lacks its first offsets, {from}..{to}: truncating there would give up the whole log"
     )]
     AtFront {
         /// The group.
@@ -58,7 +58,7 @@ pub enum GiveUpError {
     },
     /// Other offsets were named than would be lost.
     #[error(
-        "giving up the end of group {group} loses offsets {from}..{to}; say --lose-offsets {from}..{to} if that is meant"
+        "giving up the end of Raft group {group} loses offsets {from}..{to}; confirm with --lose-offsets {from}..{to}"
     )]
     OtherOffsets {
         /// The group.

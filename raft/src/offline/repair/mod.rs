@@ -1,13 +1,9 @@
-//! Putting right what can be put right without a cluster.
+//! `log repair`: checks a directory, plans the repairs, and carries them out. A dry run stops after the plan.
 //!
-//! A repair is a check, the plan that follows from it, and the plan carried out step by step; a dry run ends after the plan.
-//! Repairing twice changes nothing the second time. Nothing is deleted but files that say nothing: bytes that were ever the
-//! log's are set aside in `quarantine/`.
+//! Repairs are idempotent. Bytes that were ever part of a log go to `quarantine/` and are never deleted.
 //!
-//! # Why may a start's own recovery be run here?
-//!
-//! Torn tails, begun cuts and segments that hold nothing are decided by the state log alone, so the outcome is the same
-//! whoever does it. [`Fix::Recover`] opens the journal as a node would, and closes it again.
+//! Recovery of torn tails, interrupted truncations and empty segments depends only on local files, so [`Fix::Recover`] simply
+//! opens the journal as a node would.
 
 mod fill;
 mod give_up;
@@ -83,7 +79,7 @@ pub fn plan(report: &Report, source: Option<&Source>) -> Vec<Step> {
             fix,
         });
     }
-    // Without this node's own state log nothing tells what belongs here: a stranger may be all that is left of something.
+    // Without this node's own state log nothing tells what belongs here: a foreign file may be all that is left of something.
     if report
         .of(Verdict::Damaged)
         .any(|item| item.area == "state log")
@@ -115,15 +111,15 @@ fn has_segment_name(path: &Path) -> bool {
 fn in_words(fix: &Fix) -> &'static str {
     match fix {
         Fix::MendStateLog => {
-            "write both copies with the good records; what differs goes to quarantine"
+            "rewrite both copies from the valid records; what differs goes to quarantine"
         }
-        Fix::Recover(_) => "recover as the next start would; cut bytes go to quarantine",
+        Fix::Recover(_) => "recover as the next start would; truncated bytes go to quarantine",
         Fix::Remove(_) => "remove",
-        Fix::Digest(_) => "write the digest anew from the checked segment",
+        Fix::Digest(_) => "rebuild the digest from the verified segment",
         Fix::SetAside(_) => "move to quarantine",
-        Fix::FillGap { .. } => "take the missing segments from the other directory",
+        Fix::FillGap { .. } => "copy the missing segments from the other directory",
         Fix::Fill { .. } => {
-            "take the segment from the other directory; the damaged bytes go to quarantine"
+            "repair the segment from the other directory; the damaged bytes go to quarantine"
         }
     }
 }

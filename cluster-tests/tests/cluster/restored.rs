@@ -47,7 +47,7 @@ async fn copies_made_one_after_the_other_become_one_history() {
         let data = cluster.node(id).data_dir.clone();
         std::fs::remove_dir_all(&data).expect("a stopped node's directory");
         std::fs::rename(copy_of(&cluster, id), &data).expect("its copy");
-        std::fs::remove_dir_all(data.join("meta")).expect("as the documentation says");
+        std::fs::write(data.join("restored"), "").expect("as the documentation says");
     }
     cluster.start_node(1);
     cluster.start_node(2);
@@ -55,6 +55,7 @@ async fn copies_made_one_after_the_other_become_one_history() {
     cluster.start_node(3);
     cluster.wait_ready().await;
     write(&cluster, "newest", 40);
+    assert!(!cluster.node(3).data_dir.join("restored").exists());
     let admin = cluster.client().admin();
     eventually("the newest copy's own messages are cut off", async || {
         let compared = admin.verify(TOPIC, Duration::from_secs(10)).await;

@@ -6,12 +6,20 @@
 //!
 //! A rejected copy stays rejected across restarts, because the marker of its last attempt is recorded too.
 //!
-//! This history is kept in the meta store. Without it, the next handshake counts as the first.
+//! This history is kept in the state log. The meta store has a copy, because earlier releases read and write only that one.
 
 use super::{Formation, hex};
-use imprint_raft::{meta::MetaStore, rpc::Hello};
+use imprint_proto::ids::NodeId;
+use imprint_raft::{
+    meta::MetaStore,
+    rpc::Hello,
+    statelog::{PeerStart, StateLog},
+};
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+};
 
 /// The newest process of a node that was let in.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,10 +42,12 @@ impl Seen {
         }
     }
 
-    fn encode(&self) -> Vec<u8> {
-        let numbers = [self.incarnation, self.mark, self.refused];
-        let numbers = numbers.iter().flat_map(|number| number.to_le_bytes());
-        self.storage_id.into_iter().chain(numbers).collect()
+    fn encode(&self) -> PeerStart {
+        let numbers = [self.incarnation, self.mark, self.refused].map(u64::to_le_bytes);
+        let mut bytes = [0; size_of::<PeerStart>()];
+        bytes[..16].copy_from_slice(&self.storage_id);
+        bytes[16..].copy_from_slice(numbers.as_flattened());
+        bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -68,7 +78,10 @@ impl Seen {
 
 /// By node; only members of the record get in, so it is bounded by their number.
 #[derive(Default)]
-pub(super) struct Processes(Mutex<BTreeMap<u64, Seen>>);
+pub(super) struct Processes {
+    seen: Mutex<BTreeMap<u64, Seen>>,
+    state: OnceLock<Arc<StateLog>>,
+}
 
 fn key(node: u64) -> Vec<u8> {
     format!("peer-process/{node}").into_bytes()
@@ -93,7 +106,7 @@ fn judge(known: Seen, hello: &Hello, answers: bool) -> Result<(), Refusal> {
         return Err(Refusal::Copy(format!(
             "node {node} runs on an older copy of its data directory (volume {volume}): this is start {now} of it, and start {old} of \
              another copy was seen already. Put the current directory back; if that is lost, start with an empty one and `imprint \
-             member replace {node}`"
+             member replace {node}`. To restore a whole cluster, create the file `restored` in every data directory"
         )));
     }
     if old != now && answers {
@@ -106,12 +119,43 @@ fn judge(known: Seen, hello: &Hello, answers: bool) -> Result<(), Refusal> {
 }
 
 impl Formation {
+    /// Keeps the peers' starts in the state log, beginning with those that only the meta store has. Called before any handshake.
+    pub(crate) fn keep_starts_in(&self, state: Arc<StateLog>) {
+        let state = self.processes.state.get_or_init(|| state);
+        for member in self.record().iter().flat_map(|record| &record.members) {
+            let node = NodeId(member.node_id);
+            if let (None, Some(seen)) = (state.peer_start(node), self.start_in_meta(node)) {
+                self.log_start(node, seen);
+            }
+        }
+    }
+
+    fn start_in_meta(&self, node: NodeId) -> Option<Seen> {
+        Seen::decode(&self.parts.meta.get(&key(node.0)).ok()??)
+    }
+
+    /// The latest recorded start of the peer's volume. After a downgrade that is the meta store's.
+    fn stored_start(&self, hello: &Hello) -> Option<Seen> {
+        let state = self.processes.state.get();
+        let logged = state.and_then(|state| Seen::decode(&state.peer_start(hello.node_id)?));
+        let stored = self.start_in_meta(hello.node_id).into_iter().chain(logged);
+        stored
+            .filter(|seen| seen.storage_id == hello.storage_id)
+            .max_by_key(|seen| seen.incarnation)
+    }
+
+    fn log_start(&self, node: NodeId, seen: Seen) {
+        if let Some(state) = self.processes.state.get() {
+            state.note_peer_start(node, seen.encode());
+        }
+    }
+
     /// Whether this process of a member is the current one, which it is from then on.
     pub(super) fn check_process(&self, hello: &Hello) -> Result<(), String> {
         let node = hello.node_id;
         let mut new = Seen::of(hello);
-        let mut seen = self.processes.0.lock();
-        let kept = || Seen::decode(&self.parts.meta.get(&key(node.0)).ok()??);
+        let mut seen = self.processes.seen.lock();
+        let kept = || self.stored_start(hello);
         let known = seen.get(&node.0).copied().or_else(kept);
         let mut answer = Ok(());
         if let Some(known) = known {
@@ -127,6 +171,8 @@ impl Formation {
             }
         }
         seen.insert(node.0, new);
+        // Under the lock, so that concurrent handshakes are recorded in order.
+        self.log_start(node, new);
         drop(seen);
         if known != Some(new) {
             self.keep_process(node.0, new);
@@ -147,7 +193,6 @@ impl Formation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use imprint_proto::ids::NodeId;
 
     /// A process on a directory with these starts behind it.
     fn process(starts: &[u64]) -> Hello {

@@ -15,13 +15,13 @@ use crate::version::{
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
+    datadir::restored,
     disk::{DirLock, Disk, Io, is_no_space, offloaded},
     identity::{self, Identity, IdentityError},
     journal::set_aside_unknown_groups,
     meta::{MemMeta, MetaError, MetaStore},
-    restored,
     seams::Entropy,
-    statelog::{Presence, StateLog, StateLogError},
+    statelog::{Presence, StateLog, StateLogError, pass_over_terms},
     version_mark::{self, Mark, MarkError},
 };
 use std::{
@@ -180,10 +180,16 @@ fn open(
         }
         error => error.into(),
     })?;
-    let maybe_restored = known.is_some() && restored::has_lost_meta(disk, dir).map_err(wrap)?;
+    let is_restored = restored::is_marked(disk, dir).map_err(wrap)?;
+    let maybe_restored =
+        known.is_some() && (is_restored || restored::has_lost_meta(disk, dir).map_err(wrap)?);
     if maybe_restored {
         // Nobody votes in terms that others may know already.
-        restored::pass_over_terms(&state, entropy).map_err(wrap)?;
+        pass_over_terms(&state, entropy).map_err(wrap)?;
+    }
+    if is_restored {
+        state.forget_peer_starts().map_err(wrap)?;
+        restored::finish(disk, dir).map_err(wrap)?;
     }
     io.has_home(dir);
     if let Some(cluster) = identity.cluster_id {

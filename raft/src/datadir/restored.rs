@@ -1,10 +1,34 @@
-//! Detects that a data directory may have been restored from a backup.
+//! Detects that a data directory was restored from a backup.
+//!
+//! An operator who restores a whole cluster creates the file `restored` in each directory. Only that makes a node forget its peers'
+//! last starts. A missing meta store is weaker evidence: the node then skips terms, which is always safe, but keeps the guard.
 
 use std::io;
 use std::path::Path;
 
 use super::meta_number;
-use crate::disk::Disk;
+use crate::disk::{Disk, remove_if_there};
+
+/// The marker's name in the data directory. Its content is ignored.
+pub const FILE_NAME: &str = "restored";
+
+/// Whether an operator has marked the directory as restored.
+pub fn is_marked(disk: &dyn Disk, data: &Path) -> io::Result<bool> {
+    disk.exists(&data.join(FILE_NAME))
+}
+
+/// Removes the meta store, which has a copy of the peers' starts, and then the marker. Called once everything else that a restore
+/// needs is durable, so that a crash repeats the restore.
+pub fn finish(disk: &dyn Disk, data: &Path) -> io::Result<()> {
+    for name in disk.list(data)? {
+        if meta_number(&name).is_some() {
+            disk.remove_dir_all(&data.join(name))?;
+        }
+    }
+    disk.sync_dir(data)?;
+    remove_if_there(disk, &data.join(FILE_NAME))?;
+    disk.sync_dir(data)
+}
 
 /// Whether the directory of a node that has run before has no meta store.
 ///

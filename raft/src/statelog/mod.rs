@@ -18,6 +18,7 @@
 
 pub(crate) mod frames;
 pub(crate) mod open;
+mod peers;
 pub mod record;
 pub(crate) mod scan;
 mod state;
@@ -35,6 +36,7 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
 pub use open::{Presence, StateLogError};
+pub use peers::PeerStart;
 pub use record::Record;
 pub use state::{NodeState, drop_controls};
 pub use terms::pass_over_terms;
@@ -74,6 +76,9 @@ struct Inner {
     unflushed: BTreeSet<u64>,
     /// Groups dropped in this run: late marks of theirs must not bring them back.
     dropped: BTreeSet<u64>,
+    peers: peers::PeerStarts,
+    /// The next flush has to carry `peers`.
+    peers_changed: bool,
     lazy_wanted: bool,
     /// The copies are to be rewritten, however little there is to gain.
     rewrite_wanted: bool,
@@ -346,20 +351,17 @@ impl StateLog {
             .collect();
         let queued = std::mem::take(&mut inner.queue);
         let files = inner.files.clone();
+        let peers = std::mem::take(&mut inner.peers_changed).then(|| inner.peers.clone());
         drop(inner);
-        let mut records = vec![Record::Flush {
-            synced_len: files.len,
-        }];
-        records.extend(
-            lazy.into_iter()
-                .map(|(group, marks)| Record::Marks { group, marks }),
-        );
+        let marks = |(group, marks)| Record::Marks { group, marks };
+        let mut records: Vec<_> = lazy.into_iter().map(marks).collect();
         let mut dones = Vec::with_capacity(queued.len());
         for (more, done) in queued {
             records.extend(more);
             dones.push(done);
         }
         let mut bytes = BytesMut::new();
+        record::encode_flush(files.len, peers.as_ref(), &mut bytes);
         records
             .iter()
             .for_each(|record| record::encode_into(record, &mut bytes));
@@ -449,7 +451,8 @@ impl StateLog {
         let state = self.state.lock().clone();
         let generation = self.inner.lock().files.generation + 1;
         self.io.disk.create_dir_all(&self.dir)?;
-        let files = open::write_copies(self.io.disk.as_ref(), &self.dir, generation, &state)?;
+        let (disk, peers) = (self.io.disk.as_ref(), self.inner.lock().peers.clone());
+        let files = open::write_copies(disk, &self.dir, generation, &state, &peers)?;
         self.inner.lock().files = files;
         Ok(())
     }

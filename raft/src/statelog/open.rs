@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
+use super::peers::PeerStarts;
 use super::record::{self, Record};
 use super::scan::{self, Scan, ScanError};
 use super::state::NodeState;
@@ -91,26 +92,16 @@ impl StateLog {
                     dir: dir.to_owned(),
                 });
             }
-            let files = write_copies(disk.as_ref(), dir, 1, &NodeState::default()).map_err(wrap)?;
-            return Ok(Self::assemble(
-                io,
-                dir,
-                files,
-                NodeState::default(),
-                BTreeMap::new(),
-            ));
+            let (state, peers) = (NodeState::default(), PeerStarts::new());
+            let files = write_copies(disk.as_ref(), dir, 1, &state, &peers).map_err(wrap)?;
+            return Ok(Self::assemble(io, dir, files, state, peers));
         }
         let scan = scan::scan(&same_generation(&copies)).map_err(|e| refused(dir, e))?;
         let state = scan.state();
         let data = disk::parent(dir).map_err(wrap)?;
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
         let files = mend(disk.as_ref(), &quarantine, dir, &copies, &scan).map_err(wrap)?;
-        let stops = state
-            .groups
-            .iter()
-            .filter_map(|(group, kept)| kept.clean.map(|stop| (*group, stop)));
-        let clean: BTreeMap<_, _> = stops.collect();
-        let log = Self::assemble(io, dir, files, state, clean);
+        let log = Self::assemble(io, dir, files, state, scan.peers.unwrap_or_default());
         if !log.clean.lock().is_empty() {
             log.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
@@ -122,8 +113,14 @@ impl StateLog {
         dir: &Path,
         files: Files,
         state: NodeState,
-        clean: BTreeMap<u64, super::CleanStop>,
+        peers: PeerStarts,
     ) -> Arc<Self> {
+        let stops = state
+            .groups
+            .iter()
+            .filter_map(|(group, kept)| kept.clean.map(|stop| (*group, stop)));
+        let clean: BTreeMap<_, _> = stops.collect();
+
         let inner = Inner {
             queue: Vec::new(),
             marks: state
@@ -133,6 +130,8 @@ impl StateLog {
                 .collect(),
             unflushed: BTreeSet::new(),
             dropped: BTreeSet::new(),
+            peers,
+            peers_changed: false,
             lazy_wanted: false,
             rewrite_wanted: false,
             running: false,
@@ -265,12 +264,16 @@ pub(super) fn write_copies(
     dir: &Path,
     generation: u64,
     state: &NodeState,
+    peers: &PeerStarts,
 ) -> io::Result<Files> {
     let mut bytes = BytesMut::new();
     record::encode_into(&Record::Head { generation }, &mut bytes);
     state
         .records()
         .for_each(|record| record::encode_into(&record, &mut bytes));
+    if !peers.is_empty() {
+        record::encode_flush(0, Some(peers), &mut bytes);
+    }
     let written = COPIES.iter().try_for_each(|name| {
         let file = disk.open(&aside(dir, name), OpenMode::Truncate)?;
         file.write_all_at(&[&bytes], 0)?;

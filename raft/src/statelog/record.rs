@@ -8,6 +8,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::envelope::{self, EnvelopeError};
 
+use super::peers::{self, PeerStarts};
 use super::types::{
     CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
     VoteRecord,
@@ -137,7 +138,26 @@ const MAX_PAYLOAD: usize = 64 << 20;
 
 /// Appends a record, framed, to `out`.
 pub fn encode_into(record: &Record, out: &mut BytesMut) {
-    let payload = envelope::encode(&to_envelope(record));
+    frame(&to_envelope(record), out);
+}
+
+/// Appends a `Flush` record, with the table of peers if one is given.
+pub(super) fn encode_flush(synced_len: u64, peers: Option<&PeerStarts>, out: &mut BytesMut) {
+    let mut values = vec![synced_len];
+    values.extend(peers.into_iter().flat_map(peers::encode));
+    let (kind, group, body) = (FLUSH, 0, envelope::encode(&Numbers { values }));
+    frame(&StateRecord { kind, group, body }, out);
+}
+
+/// The table of peers in a `Flush` record's payload, if it has one.
+pub(super) fn peers_in_flush(payload: Bytes) -> Option<PeerStarts> {
+    let StateRecord { body, .. } = envelope::decode(payload).ok()?;
+    let Numbers { values } = envelope::decode(body).ok()?;
+    peers::decode(values.get(1..)?)
+}
+
+fn frame(record: &StateRecord, out: &mut BytesMut) {
+    let payload = envelope::encode(record);
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     out.put_slice(&MAGIC);
     out.put_u32_le(len);

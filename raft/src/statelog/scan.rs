@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::NodeState;
 use super::frames::{Frame, FrameReader};
+use super::peers::PeerStarts;
 use super::record::{self, FRAME_OVERHEAD, Record, RecordError};
 
 /// What was found.
@@ -28,6 +29,8 @@ pub struct Scan {
     pub records: Vec<Record>,
     /// The good bytes; what a copy holds beyond or in place of them is bad.
     pub good: Bytes,
+    /// The last table of peers.
+    pub peers: Option<PeerStarts>,
 }
 
 impl Scan {
@@ -77,8 +80,14 @@ pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
             [None, None] => break pos,
         };
         good.extend_from_slice(&copy[good.len()..][..FRAME_OVERHEAD + payload.len()]);
-        match record::decode(payload).map_err(|source| ScanError::NotUnderstood { pos, source })? {
+        match record::decode(payload.clone())
+            .map_err(|source| ScanError::NotUnderstood { pos, source })?
+        {
             Record::Head { generation } => found.generation = generation,
+            record @ Record::Flush { .. } => {
+                found.peers = record::peers_in_flush(payload).or(found.peers);
+                found.records.push(record);
+            }
             record => found.records.push(record),
         }
     };

@@ -359,6 +359,7 @@ impl Checker<'_> {
             SUSPECT,
             RENEWED,
             version_mark::FILE_NAME,
+            crate::datadir::restored::FILE_NAME,
             RESERVE,
         ];
         for name in names {

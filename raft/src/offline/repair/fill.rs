@@ -95,7 +95,7 @@ impl Source {
     }
 
     /// Repairs the segment that holds `offsets.start`, and those that are missing from there to `offsets.end`. If no local segment
-    /// comes after it, everything up to the synced offset is missing.
+    /// comes after it, everything up to the synced offset is missing. An empty range names the segment that begins there.
     pub(super) fn fill(
         &self,
         disk: &dyn Disk,
@@ -122,7 +122,8 @@ impl Source {
         wanted.retain(|name| {
             name.base_offset <= offsets.start || name.base_offset < end && !own.contains(name)
         });
-        if wanted.is_empty() {
+        let fits = |first: &SegmentName| !offsets.is_empty() || first.base_offset == offsets.start;
+        if !wanted.first().is_some_and(fits) {
             let pattern = format!("{:020}-*.seg", offsets.start);
             return Err(SourceError::NoSegment(source.join(pattern)));
         }

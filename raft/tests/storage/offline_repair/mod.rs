@@ -383,6 +383,18 @@ fn a_digest_of_other_content_is_damage_and_an_unreadable_one_is_made_again() {
 }
 
 #[test]
+fn a_source_that_lacks_the_segment_says_so() {
+    let disk = written();
+    flip(&disk, &segments(&disk, &data())[1], 300);
+    disk.remove_file(&segments(&disk, &other())[1]).unwrap();
+    let failed = fix(&disk, Some(&other()));
+    assert!(
+        matches!(&failed[..], [error] if error.ends_with("no such segment")),
+        "{failed:?}"
+    );
+}
+
+#[test]
 fn another_logs_bytes_are_not_taken() {
     let disk = written();
     let path = segments(&disk, &data())[1].clone();

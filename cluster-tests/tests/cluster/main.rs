@@ -5,6 +5,7 @@
     reason = "these tests use real sockets and clocks"
 )]
 
+mod audit;
 mod chaos;
 mod disk_faults;
 mod disk_full;

@@ -95,6 +95,8 @@ pub enum Command {
     Member(MemberArgs),
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
+    /// Record a workload under your own faults, then check every replica against it
+    Audit(super::audit::AuditArgs),
     /// Inspect, check and repair the files of a stopped node
     Log(super::log::LogArgs),
     /// Benchmark producing or consuming

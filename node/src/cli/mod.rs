@@ -19,6 +19,7 @@
 )]
 
 mod args;
+mod audit;
 mod bench;
 mod cluster;
 mod confirm;
@@ -107,6 +108,7 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Produce(args) => produce::run(context, args).await,
         Command::Consume(args) => consume::run(context, args).await,
         Command::Bench(args) => bench::run(context, args).await,
+        Command::Audit(args) => audit::run(context, args).await,
         other => tokio::select! {
             ended = quick(context, other) => ended,
             ended = context::interrupted() => Err(ended),
@@ -127,6 +129,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         | Command::Produce(_)
         | Command::Consume(_)
         | Command::Bench(_)
+        | Command::Audit(_)
         | Command::Completion { .. }
         | Command::Explain { .. }
         | Command::Version

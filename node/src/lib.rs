@@ -10,6 +10,7 @@
 pub mod audit;
 pub mod backend;
 pub mod cli;
+mod cluster_time;
 pub mod config;
 pub mod consumer_groups;
 pub mod controller;

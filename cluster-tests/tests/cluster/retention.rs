@@ -2,7 +2,6 @@
 
 use std::path::PathBuf;
 use std::process::Output;
-use std::time::Duration;
 
 use imprint_client::{Code, PollOptions, Position, v1};
 use imprint_cluster_tests::cluster::{Cluster, NodeProcess, eventually};
@@ -236,14 +235,23 @@ async fn retention_by_time_keeps_what_is_new() {
     let settings = [("retention_ms", "1s"), ("segment_ms", "1s")];
     cluster.create_topic(TOPIC, &settings).await;
     produce(&cluster, 0, 1500);
-    // The active segment stays, however old it is.
-    tokio::time::sleep(Duration::from_secs(3)).await;
-    assert_eq!(offsets(&cluster).await.start_offset, 0);
-    produce(&cluster, 1500, 1500);
     eventually("the first burst goes", async || {
         offsets(&cluster).await.start_offset >= 1500
     })
     .await;
+    let group = group_of(&cluster).await;
+    eventually("no file is left", async || {
+        let files = |node: &NodeProcess| disk::segments(&node.data_dir, group);
+        cluster
+            .nodes
+            .iter()
+            .all(|node| files(node).is_ok_and(|files| files.is_empty()))
+    })
+    .await;
+    cluster.imprint_ok(&["verify", TOPIC]);
+    let kept_longer = ["--set", "retention_ms=1h", "--set", "segment_ms=1h"];
+    cluster.imprint_ok(&[&["topic", "alter", TOPIC], &kept_longer[..]].concat());
+    produce(&cluster, 1500, 1500);
     let log = offsets(&cluster).await;
     assert_eq!((log.start_offset, log.end_offset), (1500, 3000));
     begins_everywhere(&cluster, 1500, 3000).await;
@@ -251,11 +259,11 @@ async fn retention_by_time_keeps_what_is_new() {
     let described: Value = serde_json::from_slice(&described).expect("JSON");
     let partition = &described["partitions"][0];
     assert_eq!(partition["start_offset"], 1500);
-    assert_eq!(
-        partition["next_deletion"]["why_not"],
-        "the active segment is never deleted"
+    let why_not = partition["next_deletion"]["why_not"].to_string();
+    assert!(
+        why_not.contains("the oldest message expires in"),
+        "{why_not}"
     );
-    let group = group_of(&cluster).await;
     eventually("the first burst's file is gone everywhere", async || {
         let files = |node: &NodeProcess| disk::segments(&node.data_dir, group);
         let first = |node| {

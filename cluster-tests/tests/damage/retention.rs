@@ -87,6 +87,9 @@ async fn retention_under_load_with_deaths_in_the_middle_of_it() {
     for node in NODES {
         wait_for_start_above(&cluster, node, start).await;
     }
+    // Otherwise nothing would be left to audit.
+    cluster.imprint_ok(&["topic", "alter", TOPIC, "--unset", "retention_ms"]);
+    load.wait_for(100).await;
     below_the_start_is_out_of_range(&cluster).await;
     let mut ledger = load.finish().await;
     ledger.allow_trims();
@@ -107,7 +110,6 @@ async fn a_burst_that_expired_is_out_of_range_and_the_edges_are_exact() {
     let load = Load::start(&cluster, TOPIC, 8);
     load.wait_for(1500).await;
     load.finish().await;
-    // The old segment is sealed by a message that comes later, so a trickle has to follow.
     let pace = Pace {
         pause: Duration::from_millis(100),
         ..Pace::default()
@@ -116,6 +118,9 @@ async fn a_burst_that_expired_is_out_of_range_and_the_edges_are_exact() {
     for node in NODES {
         wait_for_start_above(&cluster, node, 1400).await;
     }
+    // The edges are checked on a log that holds still and is not empty.
+    cluster.imprint_ok(&["topic", "alter", TOPIC, "--unset", "retention_ms"]);
+    load.wait_for(5).await;
     load.finish().await;
     let leader = cluster.leader_of(TOPIC).await;
     let (start, end) = settled_range(&cluster, leader).await;

@@ -68,7 +68,7 @@ pub const SETTINGS: &[Setting] = &[
         max: HUNDRED_YEARS_MS,
         may_be_none: true,
         default: "none",
-        meaning: "How long messages are retained. Older messages are deleted at the next retention check.",
+        meaning: "How long messages are kept. Older ones become unreadable at the next retention check; a segment file is deleted when all its messages have expired.",
     },
     Setting {
         name: SEGMENT_BYTES,
@@ -86,7 +86,7 @@ pub const SETTINGS: &[Setting] = &[
         max: HUNDRED_YEARS_MS,
         may_be_none: true,
         default: "none",
-        meaning: "The log rolls to a new segment when a batch is this much newer than the segment's first.",
+        meaning: "The log rolls to a new segment when a batch is this much newer than the segment's first. With none, a topic that has retention_ms uses a tenth of that, at least 1s.",
     },
 ];
 

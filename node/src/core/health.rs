@@ -3,6 +3,7 @@
 use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, hex, local::LocalNode};
 use crate::{
     backend::{DamagedRange, Replica},
+    cluster_time::ClusterClock,
     controller::PartitionRecord,
 };
 use imprint_proto::{
@@ -26,6 +27,7 @@ fn join(ranges: &[DamagedRange]) -> String {
 pub(crate) struct Health {
     node: Arc<LocalNode>,
     disks: Arc<DiskGuard>,
+    clock: Option<Arc<ClusterClock>>,
     founders: usize,
     /// Set once, when every local replica was opened or found to need repair.
     has_opened: AtomicBool,
@@ -40,6 +42,7 @@ impl Health {
         Arc::new(Self {
             node: Arc::clone(node),
             disks: Arc::clone(disks),
+            clock: parts.room.clock().cloned(),
             founders: parts.founders,
             has_opened: AtomicBool::new(false),
         })
@@ -139,6 +142,7 @@ impl Health {
             })
             .collect();
         let state = self.node.controller();
+        problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {

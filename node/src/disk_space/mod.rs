@@ -12,6 +12,7 @@
 //!
 //! The decisions here are pure functions; `tasks::disk_monitor` measures the disk and acts on them.
 
+use crate::cluster_time::{ClusterClock, Reading};
 use crate::config::{StorageConfig, format_size};
 use crate::version::{NodeVersions, VersionBoard};
 use bytes::Bytes;
@@ -151,7 +152,7 @@ pub struct NodeRoom {
 envelope! {
     /// What a node says of its disk, and of the logical versions that it runs, with each ping.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct RoomNote: version 1, compat 0 {
+    pub(crate) struct RoomNote: version 2, compat 0 {
         level: u8,
         free_bytes: u64,
         total_bytes: u64,
@@ -169,6 +170,12 @@ envelope! {
         /// The version that the controller's leader wants noted; the first: none.
         #[since(1)]
         wanted_version: u32 = crate::version::FIRST,
+        /// The sender's wall clock. An old node sends none and has no vote on the time; an old reader uses its own clock.
+        #[since(2)]
+        clock_us: Option<u64> = None,
+        /// The median of the clocks that the sender knows. `None`: it knows too few, or is an old node.
+        #[since(2)]
+        median_clock_us: Option<u64> = None,
     }
 }
 
@@ -177,6 +184,7 @@ envelope! {
 pub struct RoomBoard {
     /// Told in the same note.
     versions: Option<Arc<VersionBoard>>,
+    clock: Option<Arc<ClusterClock>>,
     own: Mutex<NodeRoom>,
     hard_bytes: Mutex<u64>,
     waiting: AtomicU64,
@@ -190,6 +198,16 @@ impl RoomBoard {
             versions: Some(versions),
             ..Self::default()
         }
+    }
+
+    /// Has the pings carry clock readings too.
+    pub(crate) fn with_clock(mut self, clock: Arc<ClusterClock>) -> Self {
+        self.clock = Some(clock);
+        self
+    }
+
+    pub(crate) fn clock(&self) -> Option<&Arc<ClusterClock>> {
+        self.clock.as_ref()
     }
 
     /// This node's disk.
@@ -260,7 +278,13 @@ impl RoomBoard {
             .as_ref()
             .map(|board| board.own())
             .unwrap_or_default();
+        let time = self
+            .clock()
+            .map(|clock| clock.reading())
+            .unwrap_or_default();
         envelope::encode(&RoomNote {
+            clock_us: time.local_us,
+            median_clock_us: time.median_us,
             level: own.level as u8,
             free_bytes: own.free_bytes,
             total_bytes: own.total_bytes,
@@ -285,6 +309,13 @@ impl RoomBoard {
         let Ok(note) = envelope::decode::<RoomNote>(received) else {
             return;
         };
+        if let Some(clock) = &self.clock {
+            let reading = Reading {
+                local_us: note.clock_us,
+                median_us: note.median_clock_us,
+            };
+            clock.record(from, reading);
+        }
         if let Some(board) = &self.versions {
             let (versions, wanted) = versions_in(&note);
             board.heard(from, versions, wanted);

@@ -16,6 +16,7 @@ mod stop;
 mod storage;
 
 use crate::{
+    cluster_time::{ClockCollector, ClusterClock},
     config::{HostPort, NodeConfig},
     consumer_groups::Shards,
     core::{Core, CoreParts},
@@ -139,7 +140,10 @@ pub struct Node;
 impl Node {
     /// Opens the data directory, listens, and begins to form or find the cluster. Returns as soon as
     /// the node answers calls; [`RunningNode::wait_ready`] waits for more.
-    pub async fn start(config: NodeConfig, seams: Seams) -> Result<RunningNode, NodeError> {
+    pub async fn start(config: NodeConfig, mut seams: Seams) -> Result<RunningNode, NodeError> {
+        let members = crate::core::founders(&config);
+        let clock = Arc::new(ClusterClock::new(config.node_id, members, seams.io.clock));
+        seams.io.clock = Arc::clone(&clock) as _;
         let storage = Storage::open(&config, &seams).await?;
         let bound = Bound::listen(&config, seams.net.as_ref()).await?;
         let formation_cell: Arc<OnceLock<Arc<Formation>>> = Arc::default();
@@ -157,7 +161,7 @@ impl Node {
             meta: Arc::clone(&storage.meta),
             versions: Arc::clone(&versions),
         })?;
-        let room = Arc::new(RoomBoard::new(Arc::clone(&versions)));
+        let room = Arc::new(RoomBoard::new(Arc::clone(&versions)).with_clock(Arc::clone(&clock)));
         peers.set_ping_hook(Arc::clone(&room) as _);
         // Set once, right here.
         let _ = formation_cell.set(Arc::clone(&formation));
@@ -219,6 +223,8 @@ impl Node {
         core.metrics().add_collector(Box::new(collector));
         core.metrics()
             .add_collector(Box::new(RpcCollector::new(&peers)));
+        core.metrics()
+            .add_collector(Box::new(ClockCollector(Arc::clone(&clock))));
         let dispatcher = dispatch::NodeDispatcher {
             raft: RaftDispatcher::new(Arc::clone(&groups)),
             formation: Arc::clone(&formation),
@@ -243,6 +249,7 @@ impl Node {
             slow_sync: config.storage.slow_sync,
         };
         background.spawn(monitor.run());
+        background.spawn(clock.log_problems());
         background.spawn(look_after_quarantine(
             seams.io.clone(),
             config.data_dir.clone(),

@@ -1,12 +1,11 @@
-//! What time it is, for deleting: cautiously.
+//! The time by which data expires, guarded against jumps.
 //!
-//! A wall clock that jumps ahead would make everything old at once. So this clock follows the wall
-//! clock down at once and up at no more than twice the speed of the monotonic one: after a jump ahead
-//! of an hour it needs an hour to believe it. A wrong jump is seen, in the log and as a metric, long
-//! before it deletes what it shouldn't; a right one (a machine that slept) only deletes later.
+//! Cluster time outvotes a wrong minority, but a single node's clock, or all clocks at once, can still jump ahead and make
+//! everything old. So this clock follows cluster time down at once and up at no more than twice the speed of the monotonic
+//! clock: a jump of an hour takes an hour to be believed. A wrong jump shows in the log and the metrics long before it deletes
+//! anything; a right one (a machine that slept) only delays deletion.
 //!
-//! Nothing is known of the time before the first look, so whoever asks also hears for how long this
-//! clock has watched.
+//! A jump before the first reading can't be seen, so callers also learn for how long the clock has been watched.
 
 use std::time::Duration;
 use tokio::time::Instant;
@@ -22,7 +21,15 @@ pub struct Now {
     pub watched_us: u64,
 }
 
-/// See the module's text.
+impl Now {
+    /// Nothing is expired at this time: it stands in while no majority agrees on one.
+    pub(crate) const UNKNOWN: Self = Self {
+        us: 0,
+        watched_us: 0,
+    };
+}
+
+/// A clock that never runs at more than double speed.
 #[derive(Debug, Default)]
 pub struct SteadyClock {
     seen: Option<Seen>,

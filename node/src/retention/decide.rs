@@ -1,7 +1,6 @@
-//! Which segments of a partition go now, and which next: a plain function.
+//! Which sealed segments of a partition are deleted now, and which next: a pure function.
 //!
-//! Whole segments go, the oldest first, and one that stays keeps all behind it. The active segment
-//! never goes, nor one that isn't wholly committed.
+//! Segments go oldest first, and only if they are wholly committed. [`super::expiry`] then looks into the first that stays.
 //! * size: the oldest goes while what is left without it is at least the limit;
 //! * time: it goes when its last message is older than the limit, by a clock that has been watched
 //!   for as long, or for [`WATCHED_US`].

@@ -13,6 +13,7 @@
 
 mod clock;
 mod decide;
+pub(crate) mod expiry;
 pub(crate) mod words;
 
 #[doc(hidden)]
@@ -41,7 +42,8 @@ pub struct RetentionState {
 impl RetentionState {
     /// What time it is, for deleting.
     pub fn now(&self, clock: &dyn Clock) -> Now {
-        self.clock.lock().look(clock.now_micros(), Instant::now())
+        let look = |us| self.clock.lock().look(us, Instant::now());
+        clock.expiry_micros().map_or(Now::UNKNOWN, look)
     }
 
     pub fn forget(&self, group: GroupId) {
@@ -65,7 +67,7 @@ impl RetentionState {
             let kept = facts.iter_mut().filter(|s| s.end_offset > offsets.start);
             for segment in kept.take_while(may_go) {
                 segment.last_stamp_us = self.last_stamp(group, replica, segment).await?;
-                // Those behind are younger.
+                // Later ones are younger.
                 let stays = |stamp| !decide::is_expired(stamp, age_us, now);
                 if segment.last_stamp_us.is_none_or(stays) {
                     break;
@@ -78,7 +80,15 @@ impl RetentionState {
             start,
             commit,
         };
-        Ok(decide(log, retention, now))
+        let mut decision = decide(log, retention, now);
+        if let Some(age_us) = retention.age_us {
+            let refined = expiry::refine(&mut decision, replica, log, age_us, now).await;
+            // Damage in a segment that stays must not keep older ones.
+            if decision.trim_upto.is_none() {
+                refined?;
+            }
+        }
+        Ok(decision)
     }
 
     /// Stamp of a sealed and committed segment's last batch: it doesn't change any more.

@@ -1,11 +1,12 @@
 //! The retention loop: applies [`crate::retention`] to every partition that this node leads.
 
 use crate::{
-    backend::{ProposeError, Replica},
-    controller::{ControllerState, TopicRecord, settings},
+    backend::{ProposeError, Replica, RollSettings},
+    controller::{ControllerState, TopicRecord},
     core::Core,
     metrics::TrimCause,
-    retention::{Decision, Retention},
+    retention::{Decision, Retention, expiry},
+    version::SEGMENT_EXPIRY,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::GroupId;
@@ -135,14 +136,38 @@ impl Visit<'_> {
                 tracing::warn!(topic, group, %error, "retention can't inspect a partition");
             }
         }
+        if retention.age_us.is_some()
+            && let Err(error) = self.roll_if_empty().await
+        {
+            self.report("retention could not close the last segment", &error);
+        }
+    }
+
+    /// Appends a roll entry if every message is trimmed; each replica then deletes its last segment. If the usual settings
+    /// can't be restored after it, the next check does that, on whichever node leads.
+    async fn roll_if_empty(&self) -> Result<(), ProposeError> {
+        let log = self.replica.offsets();
+        let is_due = log.start == log.end && self.replica.active_segment().is_some();
+        if !is_due || !self.core.controller().versions.is_on(SEGMENT_EXPIRY) {
+            return Ok(());
+        }
+        let usual = self.replica.roll_settings();
+        let at_once = RollSettings {
+            segment_span_us: Some(0),
+            ..usual
+        };
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        self.replica.change_roll(at_once, deadline).await?;
+        self.replica.change_roll(usual, deadline).await
     }
 
     /// Has the log's segments end as the topic says, if they don't.
     async fn keep_roll(&self) -> Result<(), ProposeError> {
-        let wanted = settings::roll(&self.topic.settings);
-        let Some(wanted) = wanted.filter(|wanted| *wanted != self.replica.roll_settings()) else {
+        let current = self.replica.roll_settings();
+        let wanted = expiry::roll_settings(&self.topic.settings, current);
+        if wanted == current {
             return Ok(());
-        };
+        }
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         self.replica.change_roll(wanted, deadline).await?;
         tracing::info!(

@@ -69,6 +69,8 @@ pub const REPLICATION_COMPRESSION: &str = "replication-compression";
 pub const CONSUMER_GROUPS: &str = "consumer-groups";
 /// Producers whose batches are stored once, however often they are sent.
 pub const IDEMPOTENT_PRODUCERS: &str = "idempotent-producers";
+/// A roll entry closes the active segment, so that it can be deleted.
+pub(crate) const SEGMENT_EXPIRY: &str = "segment-expiry";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -95,6 +97,12 @@ pub const FEATURES: &[Feature] = &[
         since: 2,
         always: true,
         about: "a batch that names its producer is stored once, however often it is sent",
+    },
+    Feature {
+        name: SEGMENT_EXPIRY,
+        since: 3,
+        always: true,
+        about: "a partition's last segment file is deleted when all its messages have expired",
     },
 ];
 

@@ -85,7 +85,7 @@ async fn create(ports: Ports, partitions: u32) {
         .expect("created");
 }
 
-async fn page(port: u16, path: &str) -> String {
+pub async fn page(port: u16, path: &str) -> String {
     let mut stream = tokio::net::TcpStream::connect(("127.0.0.1", port))
         .await
         .expect("connected");

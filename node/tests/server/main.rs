@@ -10,3 +10,4 @@ mod layering;
 mod names;
 mod readiness;
 mod streams;
+mod time;

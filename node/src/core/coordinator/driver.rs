@@ -98,7 +98,7 @@ async fn coordinate(coordinator: &Coordinator, place: &Found, forget_after: Dura
         };
         turn.expire().await;
         turn.follow(&mut done).await;
-        if done.forgot.elapsed() >= FORGET_EVERY {
+        if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
             turn.forget(forget_after).await;
             done.forgot = Instant::now();
         }

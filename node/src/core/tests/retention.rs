@@ -83,10 +83,10 @@ async fn what_is_old_goes_once_the_clock_was_watched() {
     assert_eq!(next.up_to_offset, 2);
     assert_eq!(next.due_timestamp_us, Some(86_401_000_000));
     tokio::time::sleep(3 * EVERY).await;
-    // All but the active segment.
-    assert_eq!(trims(&cluster), [8]);
+    // The active segment too.
+    assert_eq!(trims(&cluster), [10]);
     let next = next_deletion(&cluster).await;
-    assert_eq!(next.why_not, "the active segment is never deleted");
+    assert_eq!(next.why_not, "nothing is stored");
 }
 
 #[tokio::test(start_paused = true)]

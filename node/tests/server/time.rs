@@ -1,0 +1,414 @@
+//! Expiry and timestamps on whole nodes, some of which have a wrong clock.
+
+use imprint_client::{
+    BatchBuilder, BatchLimits, Client, ClientOptions, Code, Message, NewTopic, PollOptions,
+    Position, SendOptions, v1,
+};
+use imprint_node::{
+    config::NodeConfig,
+    dev::{configs, ports},
+    node::{Node, RunningNode, Seams, open_sled},
+};
+use imprint_proto::batch::ProducerStamp;
+use imprint_raft::{
+    disk::{Io, RealDisk, RealOffload},
+    seams::{Clock, SystemClock, SystemEntropy, TcpNet},
+};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicI64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+use tokio::time::sleep;
+
+const TOPIC: &str = "timed";
+const DAY_US: i64 = 86_400_000_000;
+/// Of messages and of consumer groups.
+const RETENTION: Duration = Duration::from_secs(2);
+
+/// The machine's clock, so many days ahead.
+#[derive(Debug)]
+struct Skewed(AtomicI64);
+
+impl Clock for Skewed {
+    fn now_micros(&self) -> u64 {
+        let skew = self.0.load(Ordering::Relaxed) * DAY_US;
+        SystemClock.now_micros().saturating_add_signed(skew)
+    }
+
+    fn steady_micros(&self) -> u64 {
+        SystemClock.steady_micros()
+    }
+}
+
+/// Nodes by index, and a topic with one partition for each to lead.
+struct Nodes {
+    running: BTreeMap<usize, RunningNode>,
+    configs: Vec<NodeConfig>,
+    clocks: Vec<Arc<Skewed>>,
+    client: Client,
+    topic: v1::Topic,
+    producer_id: u64,
+    /// Messages in each partition.
+    sent: u32,
+    _data: tempfile::TempDir,
+}
+
+impl Nodes {
+    async fn start(skews_in_days: &[i64]) -> Self {
+        Self::start_at_version(skews_in_days, imprint_node::version::LATEST).await
+    }
+
+    async fn start_at_version(skews_in_days: &[i64], version: u32) -> Self {
+        let data = tempfile::tempdir().expect("a directory");
+        let count = u16::try_from(skews_in_days.len()).expect("a few");
+        let ports = ports(count, true).expect("free ports");
+        let mut configs = configs(data.path(), &ports);
+        for config in &mut configs {
+            config.storage.retention_check = Duration::from_millis(100);
+            config.storage.disk_reserve = Some(0);
+            config.forget_groups_after = RETENTION;
+            config.max_version = version;
+        }
+        let servers: Vec<_> = ports
+            .iter()
+            .map(|ports| format!("127.0.0.1:{}", ports.client))
+            .collect();
+        let clocks = skews_in_days.iter().map(|days| Skewed((*days).into()));
+        let mut nodes = Self {
+            running: BTreeMap::new(),
+            configs,
+            clocks: clocks.map(Arc::new).collect(),
+            client: Client::connect(&servers, ClientOptions::default()).expect("addresses"),
+            topic: v1::Topic::default(),
+            producer_id: 0,
+            sent: 0,
+            _data: data,
+        };
+        nodes.run(0..skews_in_days.len()).await;
+        let topic = NewTopic {
+            name: TOPIC.into(),
+            partitions: count.into(),
+            settings: [("retention_ms".into(), RETENTION.as_millis().to_string())].into(),
+            ..NewTopic::default()
+        };
+        nodes.topic = nodes
+            .client
+            .admin()
+            .create_topic(topic)
+            .await
+            .expect("created");
+        let context = imprint_node::forward::CallContext::new("default", Duration::from_secs(30));
+        let producer = nodes.running[&0]
+            .core()
+            .init_producer(v1::InitProducerRequest::default(), &context)
+            .await;
+        nodes.producer_id = producer.expect("an id").producer_id;
+        nodes
+    }
+
+    async fn run(&mut self, indexes: impl IntoIterator<Item = usize>) {
+        for index in indexes {
+            let offload = Arc::new(RealOffload::new(tokio::runtime::Handle::current()));
+            let seams = Seams {
+                io: Io::new(
+                    Arc::new(RealDisk),
+                    offload,
+                    Arc::clone(&self.clocks[index]) as _,
+                ),
+                net: Arc::new(TcpNet),
+                entropy: Arc::new(SystemEntropy),
+                open_meta: open_sled,
+            };
+            let node = Node::start(self.configs[index].clone(), seams).await;
+            self.running.insert(index, node.expect("started"));
+        }
+        for node in self.running.values() {
+            node.wait_ready().await.expect("ready");
+        }
+    }
+
+    async fn stop(&mut self, indexes: impl IntoIterator<Item = usize>) {
+        let nodes = indexes.into_iter().filter_map(|n| self.running.remove(&n));
+        futures_util::future::join_all(nodes.map(RunningNode::shutdown)).await;
+    }
+
+    async fn send(&self, partition: u32, first_sequence: u32) -> v1::SendResponse {
+        let mut builder = BatchBuilder::for_producer(BatchLimits::default());
+        builder
+            .push(Message {
+                payload: b"x",
+                ..Message::default()
+            })
+            .expect("fits");
+        let stamp = ProducerStamp {
+            producer_id: self.producer_id,
+            epoch: 0,
+            first_sequence,
+        };
+        let batch = builder.build_stamped(stamp).expect("a batch");
+        let mut reply = None;
+        eventually("the batch is stored", async || {
+            reply = self
+                .client
+                .send(TOPIC, partition, &batch, SendOptions::default())
+                .await
+                .ok();
+            reply.is_some()
+        })
+        .await;
+        reply.expect("stored")
+    }
+
+    /// One message to each partition: it must get the next offset and the true time.
+    async fn append(&mut self) {
+        for partition in &self.topic.partitions {
+            let reply = self.send(partition.index, self.sent).await;
+            assert_eq!(reply.base_offset, u64::from(self.sent));
+            let error_us = reply.base_timestamp_us.abs_diff(SystemClock.now_micros());
+            assert!(error_us < 60_000_000, "{reply:?}");
+        }
+        self.sent += 1;
+    }
+
+    /// Messages that can be read, over all partitions.
+    async fn kept(&self) -> Option<u64> {
+        let offsets = self.client.offsets(TOPIC, &[], None).await.ok()?;
+        Some(
+            offsets
+                .iter()
+                .map(|log| u64::from(self.sent) - log.start_offset)
+                .sum(),
+        )
+    }
+
+    async fn wait_all_expired(&self) {
+        eventually("all messages expire", async || self.kept().await == Some(0)).await;
+    }
+
+    /// The names of the first partition's segment files, for each running node.
+    fn files(&self) -> Vec<Vec<String>> {
+        let dir = format!("groups/{:020}", self.topic.partitions[0].partition_id);
+        let of_node = |index: &usize| {
+            let files = std::fs::read_dir(self.configs[*index].data_dir.join(&dir));
+            let files = files.into_iter().flatten().flatten();
+            let names = files.map(|file| file.file_name().to_string_lossy().into_owned());
+            let mut names: Vec<_> = names.filter(|name| name.ends_with(".seg")).collect();
+            names.sort();
+            names
+        };
+        self.running.keys().map(of_node).collect()
+    }
+
+    async fn wait_same_files(&self, wanted: impl Fn(&[String]) -> bool) {
+        eventually("all replicas have the expected files", async || {
+            let files = self.files();
+            files.iter().all(|own| *own == files[0] && wanted(own))
+        })
+        .await;
+    }
+
+    async fn keep_for_ever(&self) {
+        let (admin, unset) = (self.client.admin(), vec!["retention_ms".to_owned()]);
+        admin
+            .update_topic(TOPIC, [].into(), unset)
+            .await
+            .expect("updated");
+    }
+
+    async fn wait_problem(&self, words: &str) {
+        eventually(words, async || {
+            let status = self.client.admin().status().await.unwrap_or_default();
+            status
+                .problems
+                .iter()
+                .any(|problem| problem.contains(words))
+        })
+        .await;
+    }
+
+    async fn commit(&self, group: String) {
+        let offsets = vec![v1::OffsetCommit {
+            topic: TOPIC.into(),
+            next_offset: self.sent.into(),
+            ..Default::default()
+        }];
+        let request = v1::CommitOffsetsRequest {
+            group,
+            offsets,
+            ..Default::default()
+        };
+        let results = self
+            .client
+            .groups()
+            .commit(request)
+            .await
+            .expect("committed");
+        assert_eq!(results[0].reason, "");
+    }
+
+    async fn groups(&self) -> Option<usize> {
+        Some(self.client.groups().list().await.ok()?.len())
+    }
+}
+
+async fn eventually(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < Duration::from_secs(40), "never: {what}");
+        sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_partition_loses_its_messages_and_files_but_not_its_offsets_or_producers() {
+    let mut nodes = Nodes::start(&[0, 0, 0]).await;
+    nodes.append().await;
+    eventually("the version is active", async || {
+        nodes.running[&0]
+            .core()
+            .controller()
+            .versions
+            .is_on("segment-expiry")
+    })
+    .await;
+    nodes.stop([2]).await;
+    nodes.append().await;
+    nodes.wait_all_expired().await;
+    nodes.wait_same_files(<[String]>::is_empty).await;
+    let poll = nodes
+        .client
+        .poll(TOPIC, 0, Position::Offset(1), PollOptions::default())
+        .await;
+    assert_eq!(poll.expect_err("expired").code(), Code::OutOfRange);
+
+    nodes.run([2]).await;
+    nodes.wait_same_files(<[String]>::is_empty).await;
+    nodes.keep_for_ever().await;
+    nodes.stop(0..3).await;
+    nodes.run(0..3).await;
+    let repeated = nodes.send(0, 1).await;
+    assert_eq!((repeated.duplicate, repeated.base_offset), (true, 1));
+    nodes.append().await;
+    nodes.wait_same_files(|files| files.len() == 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trickle_expires_with_the_same_files_on_all_replicas() {
+    let mut nodes = Nodes::start(&[0, 0, 0]).await;
+    let first_is_gone = |files: &[String]| {
+        files
+            .first()
+            .is_some_and(|name| !name.starts_with(&"0".repeat(20)))
+    };
+    eventually("the first file is deleted", async || {
+        nodes.append().await;
+        first_is_gone(&nodes.files()[0])
+    })
+    .await;
+    nodes.keep_for_ever().await;
+    nodes.append().await;
+    nodes.wait_same_files(first_is_gone).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn at_logical_version_2_messages_expire_and_the_last_file_stays() {
+    let mut nodes = Nodes::start_at_version(&[0], 2).await;
+    nodes.append().await;
+    nodes.wait_all_expired().await;
+    sleep(Duration::from_millis(500)).await;
+    assert_eq!(nodes.files()[0].len(), 1);
+}
+
+/// Node 1 has a wrong clock. Leadership moves to it or away from it right after the writes.
+async fn all_expires_on_time(skew_in_days: i64, stopped: usize, problem: &str) {
+    let mut nodes = Nodes::start(&[skew_in_days, 0, 0]).await;
+    nodes.wait_problem(problem).await;
+    // By then every node has watched its clock for long enough to delete.
+    nodes.commit("first".into()).await;
+    eventually("it expires", async || nodes.groups().await == Some(0)).await;
+
+    let written = Instant::now();
+    nodes.append().await;
+    futures_util::future::join_all((0..12).map(|n| nodes.commit(format!("g{n}")))).await;
+    nodes.stop([stopped]).await;
+    eventually("messages and consumer groups expire", async || {
+        let Some(left) = nodes.kept().await.zip(nodes.groups().await) else {
+            return false;
+        };
+        // Cluster time is exact only to the delay of a ping.
+        assert!(
+            left == (3, 12) || written.elapsed() > RETENTION / 2,
+            "{left:?}"
+        );
+        left == (0, 0)
+    })
+    .await;
+    nodes.append().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_is_ahead_expires_nothing_early() {
+    all_expires_on_time(30, 1, "the clock of node 1 is 30d ahead of").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_clock_that_is_behind_expires_nothing_early() {
+    all_expires_on_time(-30, 0, "the clock of node 1 is 30d behind").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_clock_that_jumps_moves_no_timestamp_and_shows_in_the_metrics() {
+    let mut nodes = Nodes::start(&[0, 0, 0]).await;
+    nodes.append().await;
+    nodes.clocks[0].0.store(3650, Ordering::Relaxed);
+    nodes.append().await;
+    let port = nodes.running[&1].addresses().http.port;
+    eventually("another node's metrics name it", async || {
+        let page = crate::cluster::page(port, "/metrics").await;
+        page.contains("imprint_clock_offset_seconds{node=\"1\"} 3153")
+            && page.contains("imprint_clock_agreed 1")
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_restarts_with_a_wrong_clock_learns_the_time_from_the_only_other_one() {
+    let mut nodes = Nodes::start(&[0, 0, 0]).await;
+    nodes.stop([0, 2]).await;
+    nodes.clocks[0].0.store(3650, Ordering::Relaxed);
+    nodes.run([0]).await;
+    nodes.append().await;
+    nodes.wait_all_expired().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn two_nodes_that_disagree_take_writes_and_expire_nothing_until_the_third_is_back() {
+    for skew_in_days in [30, -30] {
+        let mut nodes = Nodes::start(&[skew_in_days, 0, 0]).await;
+        nodes.stop(0..3).await;
+        nodes.run([0, 1]).await;
+        nodes.append().await;
+        nodes.wait_problem("expiry is paused").await;
+        sleep(RETENTION + Duration::from_millis(500)).await;
+        assert_eq!(nodes.kept().await, Some(3));
+        nodes.run([2]).await;
+        nodes.wait_all_expired().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_follows_a_jump_of_its_clock_at_double_speed() {
+    let mut nodes = Nodes::start(&[0]).await;
+    nodes.append().await;
+    nodes.wait_all_expired().await;
+    let written = Instant::now();
+    nodes.append().await;
+    nodes.clocks[0].0.store(30, Ordering::Relaxed);
+    nodes.wait_all_expired().await;
+    assert!(written.elapsed() > RETENTION / 4);
+    nodes.wait_same_files(<[String]>::is_empty).await;
+}

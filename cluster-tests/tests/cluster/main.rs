@@ -7,6 +7,7 @@
 
 mod audit;
 mod chaos;
+mod connections;
 mod disk_faults;
 mod disk_full;
 mod fixtures;

@@ -9,5 +9,7 @@ mod cluster;
 mod layering;
 mod names;
 mod readiness;
+mod rust_client;
+mod stock_clients;
 mod streams;
 mod time;

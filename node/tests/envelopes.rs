@@ -61,9 +61,12 @@ fn damaged_messages_neither_panic_nor_take_memory() {
 
 #[test]
 fn each_type_of_the_previous_version_build_resolves_to_one_newer_type() {
-    let mut kinds = all();
-    kinds.extend(imprint_raft::envelopes::all());
-    for (name, previous) in imprint_proto::envelope::PREVIOUS_VERSIONS {
+    for (owner, name, previous) in imprint_proto::envelope::PREVIOUS_VERSIONS {
+        let kinds = match *owner {
+            "imprint_node" => all(),
+            "imprint_raft" => imprint_raft::envelopes::all(),
+            other => panic!("unknown crate {other}"),
+        };
         let named: Vec<_> = kinds.iter().filter(|kind| kind.name == *name).collect();
         assert_eq!(named.len(), 1, "types named {name}");
         assert!(named[0].version > *previous, "{name} has not grown");

@@ -7,25 +7,26 @@
 use super::Envelope;
 
 /// Types that have grown since the release before, and the version that they had.
-/// They go by [`Envelope::NAME`], which stays the same when a type moves to another module.
-pub const PREVIOUS_VERSIONS: &[(&str, u8)] = &[
-    ("AnswerRecord", 0),
-    ("StateRecord", 0),
-    ("FormationRecord", 0),
-    ("FoundingMember", 0),
-    ("WhoIsReply", 0),
-    ("RoomNote", 0),
-    ("GroupStateReply", 1),
-    ("SnapshotBody", 0),
+/// They go by crate and [`Envelope::NAME`], which stay the same when a type moves to another module.
+pub const PREVIOUS_VERSIONS: &[(&str, &str, u8)] = &[
+    ("imprint_node", "AnswerRecord", 0),
+    ("imprint_node", "StateRecord", 0),
+    ("imprint_node", "FormationRecord", 0),
+    ("imprint_node", "FoundingMember", 0),
+    ("imprint_node", "WhoIsReply", 0),
+    ("imprint_node", "RoomNote", 0),
+    ("imprint_raft", "GroupStateReply", 1),
+    ("imprint_raft", "SnapshotBody", 0),
 ];
 
 /// The version that this build writes, and the newest that it understands.
 #[cfg(feature = "previous-version")]
 pub fn spoken<T: Envelope>() -> u8 {
+    let path = std::any::type_name::<T>();
     let before = PREVIOUS_VERSIONS
         .iter()
-        .find(|(grown, _)| *grown == T::NAME);
-    before.map_or(T::VERSION, |(_, version)| *version)
+        .find(|(owner, name, _)| path.starts_with(*owner) && *name == T::NAME);
+    before.map_or(T::VERSION, |(.., version)| *version)
 }
 
 /// The version that this build writes, and the newest that it understands.

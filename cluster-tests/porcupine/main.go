@@ -34,16 +34,28 @@ type partition struct {
 	last string
 }
 
-var model = porcupine.Model{
-	Init: func() any { return partition{} },
-	Step: func(state, input, output any) (bool, any) {
-		before, request, reply := state.(partition), input.(event), output.(event)
-		if request.Event == "read" {
-			return before == partition{reply.End, reply.Last}, before
+// model is a log. An append without a reply can't have an offset that was acknowledged to another;
+// saying so up front spares the search from trying every subset of them at every step.
+func model(history []porcupine.Operation) porcupine.Model {
+	acknowledged := map[uint64]bool{}
+	for _, operation := range history {
+		if reply := operation.Output.(event); reply.Event == "appended" {
+			acknowledged[reply.Offset] = true
 		}
-		unanswered := reply.Event == ""
-		return unanswered || reply.Offset == before.end, partition{before.end + 1, request.Payload}
-	},
+	}
+	step := func(state, input, output any) (bool, any) {
+		before, request, reply := state.(partition), input.(event), output.(event)
+		after := partition{before.end + 1, request.Payload}
+		switch reply.Event {
+		case "saw":
+			return before == partition{reply.End, reply.Last}, before
+		case "appended":
+			return reply.Offset == before.end, after
+		default:
+			return !acknowledged[before.end], after
+		}
+	}
+	return porcupine.Model{Init: func() any { return partition{} }, Step: step}
 }
 
 // operations pairs requests with replies; line numbers serve as time.
@@ -100,7 +112,7 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	result := porcupine.CheckOperationsTimeout(model, history, searchTimeout)
+	result := porcupine.CheckOperationsTimeout(model(history), history, searchTimeout)
 	fmt.Printf("%s: %d operations\n", result, len(history))
 	if result != porcupine.Ok {
 		os.Exit(1)

@@ -114,6 +114,21 @@ async fn a_copy_from_before_the_last_start_is_refused_however_often_it_is_starte
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_old_copy_is_refused_by_peers_that_lost_their_meta_stores() {
+    let (mut cluster, data_dir, copy) = with_stopped_victim(false).await;
+    comes_back(&mut cluster).await;
+    verify_equal(&cluster, TOPIC).await;
+    cluster.kill_all();
+    restore(&copy, &data_dir);
+    for id in 1..=3 {
+        harm_meta(&cluster.node(id).data_dir, Harm::Absent);
+    }
+    cluster.start_node(1);
+    cluster.start_node(2);
+    ends(&mut cluster, EXIT_REFUSED, "the copy", &["older copy"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_can_be_derived_comes_back_by_itself() {
     let (mut cluster, data_dir, _) = with_stopped_victim(false).await;
     for harm in Harm::ALL {

@@ -161,6 +161,7 @@ impl Node {
             meta: Arc::clone(&storage.meta),
             versions: Arc::clone(&versions),
         })?;
+        formation.keep_starts_in(Arc::clone(&storage.state));
         let room = Arc::new(RoomBoard::new(Arc::clone(&versions)).with_clock(Arc::clone(&clock)));
         peers.set_ping_hook(Arc::clone(&room) as _);
         // Set once, right here.

@@ -58,8 +58,6 @@ use tokio::sync::Notify;
 pub use begin::Cut;
 pub use config::{AppendError, JournalConfig, OpenError, ReadError};
 pub use integrity::check::{CheckError, Checked, KeptDigests};
-#[cfg(test)]
-pub(crate) use integrity::damage;
 pub use integrity::damage::{BadRange, DamageKind};
 pub use lookup::{GroupDigest, SegmentDigest};
 pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};

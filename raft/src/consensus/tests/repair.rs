@@ -9,7 +9,7 @@ use super::super::{Group, Groups, GroupsConfig, OpenGroupError};
 use super::cluster::{TestCluster, batch, deadline, leader, until};
 use crate::consensus::repair::{ANSWERS_AT_A_TIME, wire::ReadLogMessage};
 use crate::disk::{Disk, Io, RealOffload, SimDisk};
-use crate::journal::damage::Companion;
+use crate::journal::integrity::damage::Companion;
 use crate::journal::{Journal, LogPos, ReadError, SegmentName};
 use crate::rpc::{CallOptions, Class, RpcError, methods, status};
 use crate::seams::SystemClock;

@@ -314,6 +314,14 @@ pub trait Peers: Send + Sync {
     fn is_alive(&self, node: NodeId) -> bool;
     /// Whether batches are compressed on their way to other replicas.
     fn compress_replication(&self, on: bool);
+    /// Whether `node` answers this node but cannot connect to it, so that it cannot replicate to it.
+    fn cannot_dial_us(&self, _node: NodeId) -> bool {
+        false
+    }
+    /// One sentence for each link that is too slow for the configured timeouts.
+    fn slow_links(&self) -> Vec<String> {
+        Vec::new()
+    }
 }
 
 /// What is known of the cluster as a whole on this node.

@@ -22,7 +22,7 @@ pub(crate) struct LocalNode {
     metrics: Arc<Metrics>,
     pub(super) replicas: Arc<dyn Replicas>,
     pub(super) cluster: Arc<dyn ClusterView>,
-    peers: Arc<dyn Peers>,
+    pub(super) peers: Arc<dyn Peers>,
     pub(super) controller: watch::Receiver<Arc<ControllerState>>,
     /// Set once, when the node stops accepting requests.
     stopping: watch::Sender<bool>,

@@ -27,6 +27,7 @@
 //! nothing else of the controller's state.
 
 mod answers;
+mod moves;
 mod processes;
 mod record;
 mod volumes;
@@ -57,8 +58,6 @@ use record::{read_record, record_path};
 pub use volumes::Access;
 use volumes::Standing;
 
-/// How long a seed may take to answer.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Between two rounds of asking while the cluster isn't formed; doubles up to the maximum.
 const ROUND_WAIT_MIN: Duration = Duration::from_millis(10);
 const ROUND_WAIT_MAX: Duration = Duration::from_millis(500);
@@ -320,7 +319,7 @@ impl Formation {
             return envelope::decode(self.who_is()).map_err(|e| Unanswered::Silent(e.to_string()));
         }
         let options = CallOptions {
-            timeout: ASK_TIMEOUT,
+            timeout: self.parts.peers.config().liveness_timeout,
             class: Class::Urgent,
             compress: false,
         };

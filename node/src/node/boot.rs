@@ -46,9 +46,20 @@ impl Boot {
         let lost_below = own.map(|own| own.lost_below).filter(|below| *below > 0);
         let begun = self.groups.begin(lost_below).await;
         begun.map_err(|error| NodeError::Replication(error.to_string()))?;
+        let registered = |node| {
+            Some(
+                self.core
+                    .controller()
+                    .nodes
+                    .get(&node)?
+                    .peer_address
+                    .clone(),
+            )
+        };
         tokio::select! {
             ended = self.take_part(&record, machine) => ended,
             refused = self.formation.discover() => Err(refused.into()),
+            never = self.formation.follow_moves(registered) => match never {},
         }
     }
 

@@ -147,24 +147,31 @@ impl Monitor {
 
     /// Gives away what should be led elsewhere because only a minority, this node with it, is short.
     async fn hand_over_short(&self) {
-        for replica in self.led_here() {
-            let nodes = replica.voter_nodes();
-            if self.core.disks.judge_room(&nodes) == Verdict::HandOver {
-                self.hand_over(replica.as_ref(), &nodes).await;
-            }
-        }
+        let mut led = self.led_here();
+        led.retain(|replica| {
+            self.core.disks.judge_room(&replica.voter_nodes()) == Verdict::HandOver
+        });
+        self.hand_over_all(&led).await;
+    }
+
+    /// Concurrently: each transfer takes a round trip, and may wait for its target to catch up.
+    async fn hand_over_all(&self, led: &[Arc<dyn Replica>]) {
+        futures_util::future::join_all(led.iter().map(|replica| self.hand_over(replica.as_ref())))
+            .await;
     }
 
     /// Asks a living replica with room and a quick disk to take over.
-    async fn hand_over(&self, replica: &dyn Replica, nodes: &[NodeId]) {
+    async fn hand_over(&self, replica: &dyn Replica) {
         let own = self.core.node_id();
         let fit = |node: &&NodeId| {
             let room = self.board().of(own, **node);
             let usable = room.level == SpaceLevel::Enough && !room.slow;
             **node != own && usable && self.core.node.is_alive(**node)
         };
-        if let Some(node) = nodes.iter().find(fit) {
-            replica.step_down_to(*node).await;
+        for node in replica.voter_nodes().iter().filter(fit) {
+            if replica.step_down_to(*node).await {
+                return;
+            }
         }
     }
 
@@ -185,10 +192,7 @@ impl Monitor {
                     tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow: transferring leadership");
                     self.board().set_slow(true);
                     self.core.metrics().slow_disk();
-                    for replica in self.led_here() {
-                        let nodes = replica.voter_nodes();
-                        self.hand_over(replica.as_ref(), &nodes).await;
-                    }
+                    self.hand_over_all(&self.led_here()).await;
                 }
                 None if slow => {
                     slow = false;

@@ -4,12 +4,12 @@
 //! stored, from the one that has the asked offset; nothing is cut or encoded again. What is damaged
 //! here is served by another replica, unless this one was asked for by name.
 //!
-//! | asked offset | on the leader | on another replica |
-//! |---|---|---|
-//! | below start | OUT_OF_RANGE | OUT_OF_RANGE |
-//! | start ..= commit | read, or wait | read, or wait |
-//! | above commit, ..= end | wait | wait |
-//! | above end | OUT_OF_RANGE | the leader is asked: OUT_OF_RANGE, or wait for this replica |
+//! | requested offset | result |
+//! |---|---|
+//! | below start | OUT_OF_RANGE |
+//! | start ..= commit | read, or wait |
+//! | above commit, ..= end | wait |
+//! | above end | OUT_OF_RANGE if a confirmed leader's log ends before it too; else wait |
 //!
 //! A long poll costs a task and a few hundred bytes; it draws on the read budget only when there is something to read.
 
@@ -392,14 +392,11 @@ impl Fetch {
         if offset <= log.end {
             return Ok(());
         }
-        if replica.is_leader() {
-            return Err(outside(log.start, log.end));
-        }
-        // This replica may only be behind: the leader knows. If it can't be asked, waiting is the
-        // honest answer, since nothing shows that the position is wrong.
+        // This replica may be lagging, or a leader that was just replaced: only a confirmed leader knows. If none can be
+        // asked, the poll waits, since nothing shows that the position is wrong.
         let asked = self
             .router
-            .describe_at_leader(found.group(), &found.nodes(), context, Op::Describe)
+            .describe_at_leader(found.group(), &found.nodes(), context, Op::ReadIndex)
             .await;
         match asked {
             Ok(leader) if offset > leader.end => Err(outside(leader.start, leader.end)),

@@ -18,7 +18,7 @@ use tokio::{
     time::Instant,
 };
 
-/// The first pause when nobody knows a leader; an election takes a few of them.
+/// The pause between tries is an eighth of the time waited so far, within these bounds, so it adds little to a failover.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Added to the time that another node has for a call, so that its own answer of "deadline" still
@@ -59,7 +59,7 @@ impl Router {
     where
         F: Future<Output = Result<T, Failure>>,
     {
-        let mut pause = PAUSE_MIN;
+        let begun = Instant::now();
         let mut tries = 0;
         let mut before = None;
         loop {
@@ -97,12 +97,12 @@ impl Router {
             if pointed_on && tries < call.nodes.len() * 2 {
                 continue;
             }
+            let pause = (begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX);
             if Instant::now() + pause >= call.context.looks_until() {
                 return Err(self.finish(failure, call.group));
             }
             before = Some(failure);
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
@@ -221,8 +221,16 @@ impl Router {
     /// Where to read a partition from: here if hosted, else its leader as far as known, else any
     /// living replica.
     pub(crate) fn read_target(&self, found: &Found, tries: usize) -> Option<NodeId> {
-        if tries == 0 && self.node.replica(found.group()).is_some() {
-            return Some(self.node.node_id());
+        if tries == 0
+            && let Some(replica) = self.node.replica(found.group())
+        {
+            // A replica that its leader cannot connect to would never see a new message.
+            let is_ahead = |node: &NodeId| self.node.peers.cannot_dial_us(*node);
+            let ahead = match replica.leader() {
+                Some(leader) => Some(leader).filter(is_ahead),
+                None => found.nodes().into_iter().find(is_ahead),
+            };
+            return ahead.or(Some(self.node.node_id()));
         }
         self.leader_guess(found.group(), &found.nodes(), tries)
     }

@@ -90,7 +90,7 @@ pub(crate) fn partition_in(
 }
 
 /// A look at the controller's leader may take this long before an unknown name is called unknown.
-const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
     /// What `look` makes of the controller's state. A refusal only counts once this node has caught up with the

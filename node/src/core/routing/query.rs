@@ -30,7 +30,7 @@ pub(crate) const QUESTIONS_AT_A_TIME: usize = 32;
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
 
 /// An answer about leadership from another node may take this long before the next one is asked.
-const ASK_TIMEOUT: Duration = Duration::from_millis(500);
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Router {
     /// How a group's leader stands; with [`Op::ReadIndex`], after it has confirmed that it leads.

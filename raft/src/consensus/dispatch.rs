@@ -211,7 +211,11 @@ impl RaftDispatcher {
             let response = if pre_vote {
                 group.raft().pre_vote(request).await
             } else {
-                group.raft().vote(request).await
+                let response = group.raft().vote(request.clone()).await;
+                if let Ok(answer) = &response {
+                    group.resolve_split_vote(&request, answer).await;
+                }
+                response
             };
             match response {
                 Ok(response) => reply.ok(vec![encode_vote_reply(&response)]),

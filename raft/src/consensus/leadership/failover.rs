@@ -10,13 +10,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use tokio::time::{Instant, sleep};
 
-use crate::consensus::types::Vote;
+use crate::consensus::types::{TypeConfig, Vote};
 use crate::consensus::{Group, Groups};
 
-/// The length of a turn in the first round, besides its round trips: time to sync a vote. It doubles each round.
+/// The length of a turn in the first round, besides its round trips: time to sync a vote. It grows each round.
 const FIRST_TURN: Duration = Duration::from_millis(20);
 
 impl Groups {
@@ -49,7 +49,11 @@ impl Group {
             if before > 0 {
                 sleep(turn * before).await;
             }
-            let (vote, current) = self.with_metrics(|m| (m.vote, m.current_term));
+            // Not from the metrics, which miss an election while its vote is being synced.
+            let Ok(vote) = self.raft.with_raft_state(|state| *state.vote_ref()).await else {
+                return;
+            };
+            let current = vote.leader_id.term;
             if (vote.committed && vote != old) || self.loyal_to(self.replica).is_some() {
                 return;
             }
@@ -62,7 +66,29 @@ impl Group {
                 return;
             }
             sleep(turn * (candidates - before)).await;
-            turn *= 2;
+            turn += turn / 4;
+        }
+    }
+
+    /// Called with this replica's `answer` to a vote request. If both are candidates of one term and neither can win without the
+    /// other, the one with the greater log, then id, campaigns again at once.
+    pub(crate) async fn resolve_split_vote(
+        &self,
+        rival: &VoteRequest<TypeConfig>,
+        answer: &VoteResponse<TypeConfig>,
+    ) {
+        let candidate = rival.vote.leader_id;
+        let is_split = answer.vote == Vote::new(candidate.term, self.replica);
+        let goes_first =
+            (answer.last_log_id, self.replica) > (rival.last_log_id, candidate.voted_for);
+        let is_needed = self.with_metrics(|m| {
+            let voters = || m.membership_config.membership().voter_ids();
+            let others = voters().filter(|id| *id != self.replica && self.reaches(m, *id));
+            others.count() * 2 <= voters().count()
+        });
+        if is_split && goes_first && is_needed && self.may_lead() {
+            // A core that has stopped is no candidate.
+            let _ = self.raft.trigger().elect(true).await;
         }
     }
 

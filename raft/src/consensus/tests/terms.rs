@@ -1,4 +1,4 @@
-//! A follower with a slow disk: it lags, and nobody has to be elected because of that.
+//! When terms change: not for a follower with a slow disk, and at once after a split vote.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use super::super::GroupsConfig;
 use super::cluster::{TestCluster, batch, deadline, leader};
+use super::links::{Fault, Links, ms, timing};
 use super::suspect::{io_on, until};
 use crate::disk::SimDisk;
 use crate::disk::sim::Call;
@@ -46,4 +47,25 @@ async fn a_follower_whose_syncs_take_long_follows_and_disturbs_nobody() {
     })
     .await;
     assert_eq!(leading.epoch(), term);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_split_vote_between_the_two_survivors_is_resolved_at_once() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    tokio::time::sleep(ms(500)).await;
+    links.cut(1, &[2, 3], Fault::Refuse);
+    let died = tokio::time::Instant::now();
+    for id in [2, 3] {
+        replicas[&id]
+            .raft()
+            .trigger()
+            .elect(false)
+            .await
+            .expect("it runs");
+    }
+    until("the higher id leads", || replicas[&3].is_leader()).await;
+    assert_eq!(replicas[&3].epoch(), 3);
+    assert!(died.elapsed() < ms(60), "{:?}", died.elapsed());
 }

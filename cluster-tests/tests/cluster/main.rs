@@ -18,6 +18,7 @@ mod idempotence;
 mod lost_volume;
 mod main_job;
 mod mixed_versions;
+mod network;
 mod producing;
 mod reading;
 mod refusals;

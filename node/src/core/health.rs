@@ -181,6 +181,7 @@ impl Health {
             let (replica, ranges) = (self.named(group), join(&damage));
             problems.push(format!("{replica} is damaged: {ranges}; {state}"));
         }
+        problems.extend(self.node.peers.slow_links());
         problems.truncate(MAX_PROBLEMS);
         problems
     }
@@ -259,6 +260,11 @@ impl Health {
             Some(leader) if !self.node.is_alive(leader) => {
                 return Err(format!(
                     "the controller's leader, node {leader}, is unreachable"
+                ));
+            }
+            Some(leader) if self.node.peers.cannot_dial_us(leader) => {
+                return Err(format!(
+                    "the controller's leader, node {leader}, cannot connect to this node: check the advertised peer address"
                 ));
             }
             Some(_) => {}

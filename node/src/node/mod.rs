@@ -11,6 +11,7 @@
 
 mod boot;
 mod dispatch;
+mod peers;
 mod replication;
 mod stop;
 mod storage;
@@ -33,7 +34,7 @@ use imprint_raft::{
     disk::Io,
     meta::{MetaError, MetaStore, SledMeta},
     quarantine,
-    rpc::{Hello, HelloSource, PeerTable, Refusal, RpcConfig, RpcServer, TableParts},
+    rpc::{Hello, HelloSource, PeerTable, Refusal, RpcServer, TableParts},
     seams::{Entropy, Listener, Net},
 };
 use std::{
@@ -193,7 +194,10 @@ impl Node {
                 shards: Arc::clone(&shards),
             }),
             shards,
-            peers: Arc::new(replication::RaftPeers(Arc::clone(&peers))),
+            peers: Arc::new(peers::RaftPeers {
+                table: Arc::clone(&peers),
+                election_timeout_min: config.raft.election_timeout_min,
+            }),
             cluster: Arc::new(replication::Formed {
                 formation: Arc::clone(&formation),
                 versions: Arc::clone(&versions),
@@ -450,10 +454,7 @@ fn peer_table(
             Some(formation) => formation.check_hello(theirs).map_err(Refusal),
             None => Ok(()),
         }),
-        config: RpcConfig {
-            ping_interval: config.raft.ping_interval,
-            ..RpcConfig::default()
-        },
+        config: peers::rpc_config(config),
     })
 }
 

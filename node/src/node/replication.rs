@@ -22,7 +22,7 @@ use imprint_raft::{
     consensus::{self, Group, GroupSpec, Groups, NoMachine, OpenGroupError},
     disk::Io,
     journal::{self, BadRange, Journal, SegmentInfo},
-    rpc::{CallOptions, Class, PeerTable, RpcError, methods},
+    rpc::PeerTable,
     statelog::StateLog,
 };
 use std::{path::PathBuf, sync::Arc, time::Duration};
@@ -359,10 +359,12 @@ impl Replica for RaftReplica {
         if !self.is_leader() {
             return false;
         }
-        match self.group.successors(&self.peers).first() {
-            Some((node, _)) => self.group.transfer_leader(*node).await,
-            None => false,
+        for (node, _) in self.group.successors(&self.peers) {
+            if self.group.transfer_leader(node).await {
+                return true;
+            }
         }
+        false
     }
 
     async fn step_down_to(&self, node: NodeId) -> bool {
@@ -458,49 +460,6 @@ impl Replicas for RaftReplicas {
     async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
         let dropped = self.groups.drop_group(group.0).await;
         dropped.map_err(|error| ReplicaError(with_causes(&error)))
-    }
-}
-
-/// The way to the other nodes.
-pub(super) struct RaftPeers(pub Arc<PeerTable>);
-
-#[async_trait]
-impl Peers for RaftPeers {
-    async fn forward(
-        &self,
-        node: NodeId,
-        request: Vec<Bytes>,
-        timeout: Duration,
-    ) -> Result<Bytes, PeerError> {
-        let Some(peer) = self.0.get(node) else {
-            let detail = "its address isn't known".to_string();
-            return Err(PeerError::NotSent { node, detail });
-        };
-        let options = CallOptions {
-            timeout,
-            class: Class::Bulk,
-            compress: false,
-        };
-        let answer = peer.call(methods::FORWARD, request.into(), options).await;
-        answer.map_err(|error: RpcError| {
-            let detail = match &error {
-                RpcError::Unreachable { reason, .. } => reason.clone(),
-                other => other.to_string(),
-            };
-            if error.outcome_unknown() {
-                PeerError::NoAnswer { node, detail }
-            } else {
-                PeerError::NotSent { node, detail }
-            }
-        })
-    }
-
-    fn is_alive(&self, node: NodeId) -> bool {
-        self.0.is_alive(node)
-    }
-
-    fn compress_replication(&self, on: bool) {
-        self.0.set_replication_compression(on);
     }
 }
 

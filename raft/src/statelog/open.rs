@@ -236,7 +236,11 @@ fn mend(
         }
         disk::replace_file(disk, &dir.join(name), &[&scan.good])?;
     }
-    open_files(disk, dir, scan.generation, scan.good.len() as u64, 0)
+    let files = open_files(disk, dir, scan.generation, scan.good.len() as u64, 0)?;
+    // A killed process may have left records, or a rename, in the page cache only. From here on they count as durable.
+    files.copies.iter().try_for_each(|copy| copy.sync_data())?;
+    disk.sync_dir(dir)?;
+    Ok(files)
 }
 
 fn open_files(

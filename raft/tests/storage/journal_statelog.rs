@@ -71,6 +71,20 @@ fn what_was_synced_is_there_after_a_power_cut() {
 }
 
 #[test]
+fn a_vote_that_a_start_finds_in_the_page_cache_survives_a_power_cut() {
+    let disk = SimDisk::new();
+    let log = five_votes(&disk);
+    // Killed between the write and the sync.
+    disk.ignore_syncs(true);
+    log.append_blocking(vec![vote(1, 6)]).unwrap();
+    disk.kill_process();
+    disk.ignore_syncs(false);
+    assert_eq!(term(&open(&disk).unwrap(), 1), 6);
+    disk.crash(0, Loss::DropAll);
+    assert_eq!(term(&open(&disk).unwrap(), 1), 6);
+}
+
+#[test]
 fn appends_that_arrive_during_a_sync_share_the_next() {
     let disk = SimDisk::new();
     let offload = ManualOffload::default();

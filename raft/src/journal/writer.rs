@@ -530,7 +530,8 @@ impl Journal {
             let busy = extent.zeroing || extent.closed;
             // What little room there is goes to data.
             let short = self.io.space.level() != SpaceLevel::Enough;
-            if step == 0 || busy || short || left > step / 2 || extent.frontier >= segment_bytes {
+            let complete = extent.zeroed_end.max(extent.frontier) >= segment_bytes;
+            if step == 0 || busy || short || left > step / 2 || complete {
                 return;
             }
             extent.zeroing = true;

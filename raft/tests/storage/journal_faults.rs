@@ -318,6 +318,23 @@ fn zeros_lie_ahead_of_small_appends_and_are_cut_when_the_segment_is_sealed() {
 }
 
 #[test]
+fn an_append_costs_one_sync_once_the_zeros_reach_the_end_of_the_segment() {
+    let disk = SimDisk::new();
+    let cfg = JournalConfig {
+        segment_bytes: 20_000,
+        ..JournalConfig::default()
+    };
+    let journal = open_sim(&disk, cfg).journal;
+    append_ok(&journal, vec![blank(1, 0), admit(1, 1, 1)]);
+    let segment = journal.segments()[0].path.clone();
+    let before = disk.syncs(&segment);
+    for index in 2..12 {
+        append_ok(&journal, vec![admit(1, index, 1)]);
+    }
+    assert_eq!(disk.syncs(&segment) - before, 10);
+}
+
+#[test]
 fn files_and_memory_stay_bounded_however_long_the_log() {
     let disk = SimDisk::new();
     let io = sim_io(&disk).with_warm_files(WarmFiles::new(2, 1 << 20));

@@ -68,13 +68,20 @@ fn next_index(id: Option<&super::types::LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
+/// Until a leader has committed an entry of its own term, its commit point may be behind its predecessor's.
+fn is_of_term(id: Option<&super::types::LogId>, term: u64) -> bool {
+    id.is_some_and(|id| id.leader_id.term == term)
+}
+
 impl Group {
     /// Notes what a message of a leader says about the commit point, if it is the leader that this replica follows.
     pub(crate) fn note_heard(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let applied = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
-            if metrics.vote != request.vote {
+            if metrics.vote != request.vote
+                || !is_of_term(request.leader_commit.as_ref(), metrics.current_term)
+            {
                 return;
             }
             next_index(metrics.last_applied.as_ref())
@@ -96,7 +103,8 @@ impl Group {
         let metrics = metrics.borrow_watched();
         let now = Instant::now();
         let age = |then: Instant| now.saturating_duration_since(then);
-        let leads = metrics.state == ServerState::Leader;
+        let leads = metrics.state == ServerState::Leader
+            && is_of_term(metrics.last_applied.as_ref(), metrics.current_term);
         let asleep = self.is_asleep();
         if leads && (asleep || self.has_lease(&metrics)) && self.reaches_quorum(&metrics) {
             return Some(Duration::ZERO);

@@ -156,6 +156,25 @@ async fn a_follower_that_its_leader_cannot_dial_reports_itself_stale() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_that_has_committed_nothing_yet_does_not_make_a_follower_fresh() {
+    use openraft::async_runtime::watch::WatchReceiver;
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let replicas = cluster.open_group(5).await;
+    sleep(ms(500)).await;
+    links.block(1, 3, Fault::Refuse);
+    sleep(ms(4000)).await;
+    let vote = replicas[&3].raft().metrics().borrow_watched().vote;
+    replicas[&3].note_heard(&openraft::raft::AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    });
+    assert!(replicas[&3].staleness(&cluster.nodes[&3].peers) >= Some(ms(4000)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn leadership_is_not_offered_to_a_replica_that_lags_or_may_not_campaign() {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;

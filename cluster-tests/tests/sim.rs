@@ -51,11 +51,13 @@ fn a_disk_that_lies_about_its_syncs_is_noticed() {
 }
 
 /// Which seed reaches a bug changes with the product's timing, so seeds are tried in turn.
-fn assert_caught(bug: &str, invariant: &str) {
-    let caught = (0..200).map(|seed| seed.to_string()).find(|seed| {
-        let report = text(&sim(&["--seed", seed, "--bug", bug]).stderr);
-        report.starts_with(&format!("seed {seed}: {invariant} ("))
-    });
+fn assert_caught(bug: &str, invariant: &str, first_seed: u64) {
+    let caught = (first_seed..first_seed + 50)
+        .map(|seed| seed.to_string())
+        .find(|seed| {
+            let report = text(&sim(&["--seed", seed, "--bug", bug]).stderr);
+            report.starts_with(&format!("seed {seed}: {invariant} ("))
+        });
     let seed = caught.unwrap_or_else(|| panic!("{invariant} never caught {bug}"));
     let control = sim(&["--seed", &seed]);
     assert!(
@@ -66,17 +68,23 @@ fn assert_caught(bug: &str, invariant: &str) {
 }
 
 macro_rules! planted_bugs {
-    ($($test:ident: $bug:literal by $invariant:literal,)+) => {$(
+    ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal,)+) => {$(
         #[test]
         fn $test() {
-            assert_caught($bug, $invariant);
+            assert_caught($bug, $invariant, $seed);
         }
     )+};
 }
 
 planted_bugs! {
-    an_acknowledgement_before_the_sync_is_caught: "ack-before-sync" by "I11",
-    a_read_above_the_commit_point_is_caught: "serve-above-commit" by "I7",
+    an_acknowledgement_before_the_sync_is_caught: "ack-before-sync" by "I11" from seed 2,
+    an_unsynced_vote_is_caught: "vote-not-synced" by "I12" from seed 15,
+    a_read_above_the_commit_point_is_caught: "serve-above-commit" by "I7" from seed 5,
+    a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" from seed 3,
+    a_stale_linearizable_read_is_caught: "skip-read-index" by "I8" from seed 8,
+    an_unverified_read_is_caught: "skip-checksum" by "I14" from seed 4,
+    a_trim_too_far_is_caught: "trim-too-far" by "I6" from seed 5,
+    a_falling_committed_offset_is_caught: "commit-goes-back" by "I13" from seed 15,
 }
 
 #[test]

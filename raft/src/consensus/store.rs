@@ -381,6 +381,11 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             voted_for: Some(vote.leader_id.voted_for),
             committed: vote.committed,
         };
+        if crate::planted::Bug::VoteNotSynced.is_planted() {
+            let journal = Arc::clone(&self.journal);
+            tokio::spawn(async move { journal.save_vote(record).await });
+            return Ok(());
+        }
         self.journal.save_vote(record).await
     }
 

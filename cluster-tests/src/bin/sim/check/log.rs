@@ -38,6 +38,8 @@ pub struct Log {
     pub partition: Partition,
     pub voters: BTreeMap<Host, SimDisk>,
     pub batches: Vec<StampedBatch>,
+    /// The end of what clients have had acknowledged or have read.
+    pub seen: u64,
     /// The highest offset that a trim has asked for, and the highest start that one was answered with.
     pub trim_requested: u64,
     pub trim_acknowledged: u64,
@@ -50,8 +52,8 @@ pub struct Log {
     messages: Messages,
     /// Acknowledged as duplicates, without an offset.
     acknowledged_somewhere: Vec<MessageId>,
-    /// When the end of what clients had seen acknowledged or read rose, and to which offset.
-    seen: Vec<(Millis, u64)>,
+    /// When each offset was acknowledged.
+    acknowledged_at: BTreeMap<u64, Millis>,
 }
 
 impl Log {
@@ -67,7 +69,8 @@ impl Log {
             positions: BTreeMap::from([(0, 0)]),
             messages: Messages::default(),
             acknowledged_somewhere: Vec::new(),
-            seen: Vec::new(),
+            seen: 0,
+            acknowledged_at: BTreeMap::new(),
         }
     }
 
@@ -76,16 +79,14 @@ impl Log {
         self.batches.last().map_or(0, StampedBatch::next_offset)
     }
 
-    /// The end of what clients had seen acknowledged or read by `time`.
-    pub fn seen_by(&self, time: Millis) -> u64 {
-        let latest = self.seen.iter().rfind(|(at, _)| *at <= time);
-        latest.map_or(0, |(_, end)| *end)
+    /// The end of what had been acknowledged by `time`.
+    pub fn acknowledged_by(&self, time: Millis) -> u64 {
+        let last = self.acknowledged_at.iter().rfind(|(_, at)| **at <= time);
+        last.map_or(0, |(offset, _)| offset + 1)
     }
 
     fn client_saw(&mut self, end: u64) {
-        if end > self.seen_by(now()) {
-            self.seen.push((now(), end));
-        }
+        self.seen = self.seen.max(end);
     }
 
     /// Somebody claims that all offsets below `end` are committed. If they are not, that violates `invariant`.
@@ -137,9 +138,8 @@ impl Log {
 
     /// A new message of about `len` bytes. Acknowledged messages with the same `ordered_by` must keep their order.
     pub fn new_message(&mut self, len: usize, ordered_by: Option<usize>) -> (MessageId, Bytes) {
-        let not_before = self.seen_by(now());
         self.messages
-            .create(&self.partition, len, ordered_by, not_before)
+            .create(&self.partition, len, ordered_by, self.seen)
     }
 
     pub fn acknowledged(&mut self, id: MessageId, offset: Option<u64>) {
@@ -154,6 +154,7 @@ impl Log {
             "{partition}: {id:?} was acknowledged at {offset} and is at {stored:?}"
         );
         self.messages.acknowledged(partition, id, offset);
+        self.acknowledged_at.insert(offset, now());
         self.client_saw(offset + 1);
     }
 

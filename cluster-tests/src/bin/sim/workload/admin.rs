@@ -10,7 +10,7 @@ use crate::check::Invariant::{DenseOffsets, Liveness};
 use crate::check::{Log, Partition};
 use crate::history::{note, require, violated};
 use crate::plan::Topic;
-use crate::world::{Host, now};
+use crate::world::Host;
 
 /// Nothing expires in a run, unless a node trusts a wrong clock.
 const SETTINGS: [(&str, &str); 2] = [("segment_bytes", "64KiB"), ("retention_ms", "7d")];
@@ -46,7 +46,7 @@ pub async fn trim(actor: &Actor) {
     while actor.next_turn(300..2000).await {
         let partition = actor.any_partition();
         let keep = actor.rng.pick(&[0, 3, 30]);
-        let before = actor.log(&partition).seen_by(now()).saturating_sub(keep);
+        let before = actor.log(&partition).seen.saturating_sub(keep);
         raise(&mut actor.log(&partition).trim_requested, before);
         note!("{actor} {partition} trim before {before}");
         let trim = TrimTopic {

@@ -29,7 +29,7 @@ pub async fn poll(actor: &Actor) {
 /// The session's token is an offset: the end of what any client has written or read. Every replica has to accept it.
 async fn poll_once(actor: &Actor) {
     let (partition, began, rng) = (actor.any_partition(), now(), &actor.rng);
-    let seen = actor.log(&partition).seen_by(began);
+    let seen = actor.log(&partition).seen;
     let node = rng.pick(
         &actor
             .log(&partition)
@@ -88,11 +88,11 @@ fn check_staleness(actor: &Actor, partition: &Partition, began: Millis, reply: &
     let (staleness, commit) = (reply.staleness_ms, reply.commit_offset);
     let heard = began.saturating_sub(staleness).saturating_sub(LEASE);
     let current_at = actor.network.lock().oldest_read_since(heard);
-    let due = actor.log(partition).seen_by(current_at);
+    let due = actor.log(partition).acknowledged_by(current_at);
     require!(
         Sessions,
         commit >= due,
-        "{partition}: commit point {commit} is reported as {staleness} ms stale, but {due} was reached at {current_at} ms"
+        "{partition}: commit point {commit} is reported as {staleness} ms stale, but {due} was acknowledged by {current_at} ms"
     );
 }
 

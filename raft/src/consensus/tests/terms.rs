@@ -56,6 +56,9 @@ async fn a_split_vote_between_the_two_survivors_is_resolved_at_once() {
     let replicas = cluster.open_group(GROUP).await;
     tokio::time::sleep(ms(500)).await;
     links.cut(1, &[2, 3], Fault::Refuse);
+    // Both notice the crash, and campaign before they hear from each other.
+    links.cut(2, &[3], Fault::Freeze);
+    tokio::time::sleep(ms(10)).await;
     let died = tokio::time::Instant::now();
     for id in [2, 3] {
         replicas[&id]
@@ -65,6 +68,9 @@ async fn a_split_vote_between_the_two_survivors_is_resolved_at_once() {
             .await
             .expect("it runs");
     }
+    tokio::time::sleep(ms(5)).await;
+    links.heal();
+    links.cut(1, &[2, 3], Fault::Refuse);
     until("the higher id leads", || replicas[&3].is_leader()).await;
     assert_eq!(replicas[&3].epoch(), 3);
     assert!(died.elapsed() < ms(60), "{:?}", died.elapsed());

@@ -570,7 +570,7 @@ pub(super) fn repair_counts(groups: &Groups) -> Vec<(&'static str, &'static str,
     vec![
         (
             "segments_repaired",
-            "Damaged segments repaired from other replicas",
+            "Damaged segments repaired from other replicas or from memory",
             counts.segments_repaired,
         ),
         (

@@ -253,7 +253,10 @@ impl Groups {
 
     /// What was repaired and scrubbed since the start.
     pub fn repair_counts(&self) -> RepairCounts {
-        self.repairs.counts()
+        let mut counts = self.repairs.counts();
+        let rewritten = &self.io().watch.rewritten_segments;
+        counts.segments_repaired += rewritten.load(std::sync::atomic::Ordering::Relaxed);
+        counts
     }
 
     /// A group that did not open because of damage.

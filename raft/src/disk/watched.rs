@@ -53,6 +53,8 @@ pub struct DiskWatch {
     failures: AtomicU64,
     written_bytes: AtomicU64,
     read_bytes: AtomicU64,
+    /// Active segments that were repaired from the tail cache.
+    pub(crate) rewritten_segments: AtomicU64,
     on_sync: OnceLock<SyncObserver>,
 }
 
@@ -72,6 +74,7 @@ impl DiskWatch {
             failures: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
             read_bytes: AtomicU64::new(0),
+            rewritten_segments: AtomicU64::new(0),
             on_sync: OnceLock::new(),
         }
     }

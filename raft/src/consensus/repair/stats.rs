@@ -16,7 +16,7 @@ pub struct RepairStats {
 /// The counters at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairCounts {
-    /// Segments that were repaired from other replicas.
+    /// Segments that were repaired from other replicas or from memory.
     pub segments_repaired: u64,
     /// Bytes fetched for them.
     pub bytes_fetched: u64,

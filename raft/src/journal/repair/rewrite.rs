@@ -5,6 +5,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use imprint_proto::batch::StampedBatch;
 
@@ -61,6 +62,7 @@ impl Journal {
                 written => written?,
             };
             if bytes > 0 {
+                journal.io.watch.rewritten_segments.fetch_add(1, Relaxed);
                 tracing::error!(
                     group = journal.group, path = %segment.path().display(), bytes,
                     "the active segment had lost batches; they were rewritten from memory"

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::ledger::Ledger;
 
 pub mod clients;
+pub mod expired;
 
 /// The topic in every fixture.
 pub const TOPIC: &str = "kept";

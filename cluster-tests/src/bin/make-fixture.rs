@@ -2,7 +2,7 @@
 //!
 //! `make-fixture DIR` makes `DIR/node-1` to `node-3` and `DIR/expected.json`, which has every message by
 //! offset. In them: several segments, control entries of several terms, changed settings, a trim and the
-//! snapshot that follows it, a consumer group and an idempotent producer.
+//! snapshot that follows it, a consumer group, an idempotent producer and an expired partition.
 //! Node 3 was killed and lacks what came later, the others were stopped in good
 //! order. Left out is what is made anew: the meta store, locks, the reserve, and zeros written ahead.
 
@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
-use imprint_cluster_tests::fixture::{Expected, TOPIC, clients};
+use imprint_cluster_tests::fixture::{Expected, TOPIC, clients, expired};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::{copy_dir, set_len};
@@ -42,6 +42,7 @@ async fn make(target: &Path) {
     let mut cluster = Cluster::start().await;
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
+    expired::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,
         pause: std::time::Duration::from_millis(100),
@@ -106,6 +107,7 @@ async fn make(target: &Path) {
     cluster.wait_ready().await;
     hold_audit(&cluster, &topic, &ledger).await;
     clients::check(&cluster).await;
+    expired::check(&cluster).await;
 }
 
 /// Takes out what is made anew.

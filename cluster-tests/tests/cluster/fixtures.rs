@@ -1,7 +1,7 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{self, Expected, TOPIC, clients};
+use imprint_cluster_tests::fixture::{self, Expected, TOPIC, clients, expired};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
@@ -27,8 +27,14 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let mut before = Ledger::default();
         expected.add_to(&mut before);
         hold_audit(&cluster, &topic, &before).await;
-        // Logical version 1 had no consumer groups and no idempotent producers.
-        if !dir.ends_with("data-v1") {
+        let version = dir
+            .to_str()
+            .and_then(|dir| dir.rsplit_once("data-v")?.1.parse().ok());
+        let version: u32 = version.expect("a fixture is named after its logical version");
+        if version >= 3 {
+            expired::check(&cluster).await;
+        }
+        if version >= 2 {
             clients::check(&cluster).await;
         }
 

@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 
 use imprint_cluster_tests::cluster::{Cluster, binary};
 
-/// The programs of the README, which are the client's examples.
+/// The programs of the client guide, which are the client's examples.
 mod produce {
     include!("../../../client/examples/produce.rs");
 
@@ -113,13 +113,13 @@ fn the_recipes_run_as_they_stand() {
 }
 
 #[test]
-fn the_readme_programs_run_as_they_stand() {
-    let readme = document("README.md");
+fn the_example_programs_run_as_they_stand() {
+    let guide = document("docs/clients.md");
     for example in ["produce", "consume"] {
         let program = document(&format!("client/examples/{example}.rs"));
         assert!(
-            readme.contains(&program),
-            "README.md shows another {example}.rs"
+            guide.contains(&program),
+            "docs/clients.md shows another {example}.rs"
         );
     }
     let _one_cluster_at_a_time = Cluster::lock();

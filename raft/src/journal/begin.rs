@@ -256,6 +256,9 @@ impl Journal {
             let mut work = self.plan_complete(cut);
             let noted = self.adopt_producers(&mut self.inner.lock(), cut);
             work.extend(noted.map(|record| Work::State(vec![record])));
+            // The snapshot may cover a trim that this replica has appended and will now never apply.
+            let trimmed = self.inner.lock().shape.trimmed_upto(Some(cut.upto));
+            work.extend(self.plan_trim(trimmed));
             work.extend(self.plan_purge(cut.upto));
             return work;
         }

@@ -251,7 +251,7 @@ impl Journal {
         work
     }
 
-    fn plan_trim(&self, upto: u64) -> Vec<Work> {
+    pub(super) fn plan_trim(&self, upto: u64) -> Vec<Work> {
         let start_offset = {
             let mut inner = self.inner.lock();
             if !inner.shape.pointers.trim(Offset(upto)) {

@@ -43,11 +43,11 @@ impl Shape {
         let jumped = self
             .jump
             .is_some_and(|jump| active.name.first_index <= jump);
-        too_long || too_old || jumped || self.roll_entry().is_some()
+        too_long || too_old || jumped || self.roll_entries().next().is_some()
     }
 
-    /// The first roll entry after the last batch.
-    fn roll_entry(&self) -> Option<LogPos> {
+    /// The roll entries after the last batch, newest first.
+    fn roll_entries(&self) -> impl Iterator<Item = LogPos> {
         let controls = self.controls.iter().rev();
         controls
             .take_while(|(_, control)| control.offset == self.next_offset())
@@ -56,15 +56,14 @@ impl Shape {
                 term: control.term,
                 index: *index,
             })
-            .min()
     }
 
-    /// The roll entry that closed the last segment, if it is at or before `upto` and every message is trimmed.
+    /// The newest roll entry at or before `upto` that closes the last segment, if every message is trimmed.
     pub(super) fn emptied_at(&self, upto: Option<LogPos>) -> Option<LogPos> {
         if self.segments.is_empty() || self.start_offset() < self.next_offset() {
             return None;
         }
-        self.roll_entry().filter(|roll| Some(*roll) <= upto)
+        self.roll_entries().find(|roll| Some(*roll) <= upto)
     }
 }
 

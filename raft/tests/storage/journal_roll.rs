@@ -12,16 +12,19 @@ use imprint_raft::journal::{ControlKind, Journal, NewEntry, RollSettings, Stored
 const ROLL_INDEX: u64 = 21;
 const NEXT_INDEX: u64 = 23;
 
-/// Several segments, a batch of an idempotent producer, a roll entry, and the usual settings again. Returns the end offset.
-fn fill_and_roll(journal: &Arc<Journal>) -> u64 {
-    fill(journal);
-    let settings = |index, segment_span_us| NewEntry::Control {
+fn settings(index: u64, segment_span_us: Option<u64>) -> NewEntry {
+    NewEntry::Control {
         pos: at(1, index),
         kind: ControlKind::Settings(RollSettings {
             segment_bytes: 1 << 20,
             segment_span_us,
         }),
-    };
+    }
+}
+
+/// Several segments, a batch of an idempotent producer, a roll entry, and the usual settings again. Returns the end offset.
+fn fill_and_roll(journal: &Arc<Journal>) -> u64 {
+    fill(journal);
     let idempotent = NewEntry::Admit {
         pos: at(1, 20),
         batch: sent(0, 1),
@@ -70,6 +73,41 @@ fn the_last_segment_stays_while_it_holds_a_message() {
     let end = fill_and_roll(&journal);
     expire(&journal, end - 1).unwrap();
     assert_eq!(segment_files(&disk), 1);
+}
+
+#[test]
+fn a_second_roll_entry_deletes_the_segment_that_a_truncated_batch_kept() {
+    let disk = SimDisk::new();
+    let journal = open_sim(&disk, small()).journal;
+    let end = fill_and_roll(&journal);
+    now(journal.trim(end)).unwrap();
+    append_ok(&journal, vec![admit(1, NEXT_INDEX, 1)]);
+    now(journal.purge(at(1, ROLL_INDEX))).unwrap();
+    now(journal.truncate_after(Some(NEXT_INDEX - 1))).unwrap();
+    append_ok(&journal, vec![settings(NEXT_INDEX, Some(0))]);
+    expire(&journal, end).unwrap();
+    assert_eq!(segment_files(&disk), 0);
+}
+
+#[test]
+fn a_snapshot_applies_the_trim_that_it_covers() {
+    let disks = [SimDisk::new(), SimDisk::new()];
+    let [leader, follower] = disks.each_ref().map(|disk| {
+        let journal = open_sim(disk, small()).journal;
+        let trim = NewEntry::Control {
+            pos: at(1, NEXT_INDEX),
+            kind: ControlKind::Trim {
+                upto: fill_and_roll(&journal),
+            },
+        };
+        append_ok(&journal, vec![trim, settings(NEXT_INDEX + 1, Some(0))]);
+        journal
+    });
+    now(leader.trim(leader.next_offset())).unwrap();
+    let cut = leader.cut(leader.last()).unwrap().expect("a cut");
+    now(follower.install_cut(cut)).unwrap();
+    assert_eq!(follower.start_offset(), leader.start_offset());
+    assert_eq!(segment_files(&disks[1]), 0);
 }
 
 #[test]

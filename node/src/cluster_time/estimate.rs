@@ -3,6 +3,9 @@
 /// Clocks this close agree. It is well above the delay of a ping, by which a peer's reading is too early.
 pub(super) const TOLERANCE_US: u64 = 5_000_000;
 
+/// How far into the future a guess may stamp: a day, which covers a clock that was set in the wrong time zone.
+const GUESS_AHEAD_US: u64 = 86_400_000_000;
+
 /// The size of a majority.
 pub(super) fn quorum(members: usize) -> usize {
     members / 2 + 1
@@ -28,18 +31,23 @@ pub(super) fn stamp(local: u64, agreed: u64) -> u64 {
     }
 }
 
-/// The likeliest reading when no majority agrees: the earliest that no stored timestamp refutes, or else the latest.
+/// The reading to stamp with when no majority agrees.
+///
+/// An early timestamp deletes a message early, and a late one only keeps it longer. So this is the latest reading within
+/// [`GUESS_AHEAD_US`] of the earliest that no stored timestamp refutes.
 pub(super) fn best_guess(readings: &[u64], newest_stamp: u64) -> Option<u64> {
     let readings = readings.iter().copied();
     let possible = |reading: &u64| reading.saturating_add(TOLERANCE_US) >= newest_stamp;
-    readings.clone().filter(possible).min().or(readings.max())
+    let earliest = readings.clone().filter(possible).min();
+    let limit = earliest.map_or(u64::MAX, |at| at.saturating_add(GUESS_AHEAD_US));
+    readings.filter(|reading| *reading <= limit).max()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const NOW: u64 = 1_000 * TOLERANCE_US;
+    const NOW: u64 = 1_000 * GUESS_AHEAD_US;
     const AHEAD: u64 = 2 * NOW;
     const BEHIND: u64 = NOW / 2;
 
@@ -68,6 +76,15 @@ mod tests {
         for local in [0, NOW - 7, NOW + TOLERANCE_US + 1, u64::MAX] {
             assert_eq!(stamp(local, NOW), NOW);
         }
+    }
+
+    #[test]
+    fn a_clock_that_is_hours_behind_does_not_stamp_after_a_longer_outage() {
+        const HOUR: u64 = 3_600_000_000;
+        assert_eq!(
+            best_guess(&[NOW - 2 * HOUR, NOW], NOW - 3 * HOUR),
+            Some(NOW)
+        );
     }
 
     #[test]

@@ -91,7 +91,8 @@ fn record(frame: &FrameView<'_>, offset: u64, timestamp_us: u64) -> v1::TextReco
         truncated: false,
     };
     let excess = record.encoded_len().saturating_sub(MAX_REPLY_BYTES);
-    if excess > 0 {
+    // Valid text is no longer than its batch. Binary grows threefold, and is lossy as text anyway.
+    if excess > 0 && record.binary {
         let kept = record.text.len().saturating_sub(excess);
         record.text.truncate(record.text.floor_char_boundary(kept));
         record.truncated = true;

@@ -255,7 +255,12 @@ impl Turn<'_> {
         context.patience = Some(Instant::now());
         let described = self
             .coordinator
-            .with_lag(topic_id, partition, &context)
+            .with_lag(
+                topic_id,
+                partition,
+                super::inspect::Leaderless::LocalReplica,
+                &context,
+            )
             .await;
         Some(Lag {
             group,

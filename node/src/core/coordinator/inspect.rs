@@ -3,7 +3,7 @@
 use super::{Coordinator, members::named, no_group, offsets::at_offset, seat::Seat};
 use crate::{
     consumer_groups::{Command, DeleteGroup, Group, Slot},
-    core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
+    core::routing::{Router, lookup::Found, query::QUESTIONS_AT_A_TIME},
     failure::Failure,
     forward::ops::PlaceState,
     request::CallContext,
@@ -44,6 +44,14 @@ fn partition(group: &Group, name: &str, partition: u32, slot: &Slot) -> v1::Grou
             .unwrap_or_default(),
         ..v1::GroupPartition::default()
     }
+}
+
+/// The lag of a partition whose leader is unreachable.
+#[derive(Clone, Copy)]
+pub(super) enum Leaderless {
+    Unknown,
+    /// For metrics: a series that disappears would reset its alerts.
+    LocalReplica,
 }
 
 impl Coordinator {
@@ -116,7 +124,9 @@ impl Coordinator {
         }
         let asks: Vec<_> = partitions
             .into_iter()
-            .map(|(topic_id, partition)| self.with_lag(topic_id, partition, context))
+            .map(|(topic_id, partition)| {
+                self.with_lag(topic_id, partition, Leaderless::Unknown, context)
+            })
             .collect();
         Ok(v1::GroupDescription {
             group: name.to_owned(),
@@ -130,11 +140,12 @@ impl Coordinator {
         })
     }
 
-    /// Adds the log's bounds and the lag, for `DescribeGroup` and the metrics alike. They stay unset if the leader is unreachable.
+    /// Adds the log's bounds and the lag, for `DescribeGroup` and the metrics alike.
     pub(super) async fn with_lag(
         &self,
         topic_id: u64,
         mut partition: v1::GroupPartition,
+        leaderless: Leaderless,
         context: &CallContext,
     ) -> v1::GroupPartition {
         let state = self.node.controller();
@@ -156,7 +167,13 @@ impl Coordinator {
             at: Some(At::First(true)),
         };
         let from = partition.next_offset.map_or(first, at_offset);
-        if let Ok(place) = self.router.place_of(&found, from, false, context).await {
+        let mut place = self.router.place_of(&found, from, false, context).await;
+        if let (Err(_), Leaderless::LocalReplica) = (&place, leaderless)
+            && let Some(replica) = self.node.replica(found.group())
+        {
+            place = Router::place_in(replica.as_ref(), from).await;
+        }
+        if let Ok(place) = place {
             let PlaceState {
                 start,
                 commit,

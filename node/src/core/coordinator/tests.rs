@@ -590,4 +590,13 @@ async fn the_lag_metric_equals_describe_where_no_offset_is_committed() {
         .iter()
         .map(|p| (p.partition, p.lag_messages));
     assert_eq!(described.collect::<Vec<_>>(), exported);
+
+    // The series stay while the partitions have no leader.
+    for partition in &core.controller().topics[&group.partitions[0].topic].partitions {
+        cluster.group(partition.partition_id).set_leader(None);
+    }
+    tokio::time::sleep(Duration::from_secs(30)).await;
+    let shards = (1..=3).flat_map(|node| cluster.core(node).parts.shards.lags());
+    let lags = shards.flat_map(|lags| lags.to_vec());
+    assert_eq!(lags.map(|lag| lag.messages).sum::<u64>(), 26);
 }

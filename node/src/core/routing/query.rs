@@ -142,7 +142,15 @@ impl Router {
             confirmed.map_err(linearize_failure)?;
         }
         let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
-        let offset = position::resolve(Some(&position), replica.as_ref()).await?;
+        Self::place_in(replica.as_ref(), position).await
+    }
+
+    /// Where a position lies in a local replica, which may lag.
+    pub(crate) async fn place_in(
+        replica: &dyn Replica,
+        position: v1::Position,
+    ) -> Result<PlaceState, Failure> {
+        let offset = position::resolve(Some(&position), replica).await?;
         let log = replica.offsets();
         let first = offset.max(log.start);
         let stamp_us = match first < log.commit {

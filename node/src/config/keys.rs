@@ -236,13 +236,13 @@ pub const KEYS: &[Key] = &[
         "raft.election_timeout_min",
         duration(50 * MS, 60 * SECOND),
         "500ms",
-        "Minimum time without a heartbeat before a follower starts an election.",
+        "Minimum time without a heartbeat before a follower starts an election, and the timeout of heartbeats and votes. Use at least 2.5 times the round trip between nodes.",
     ),
     key(
         "raft.election_timeout_max",
         duration(50 * MS, 120 * SECOND),
         "1000ms",
-        "Maximum election timeout; the random spread avoids split votes.",
+        "Maximum election timeout; the random spread avoids split votes. Also the leader lease and, from 1s, the timeout of pings.",
     ),
     key(
         "peer.ping_interval",

@@ -68,7 +68,7 @@ pub const SETTINGS: &[Setting] = &[
         max: HUNDRED_YEARS_MS,
         may_be_none: true,
         default: "none",
-        meaning: "How long messages are kept. Older ones become unreadable at the next retention check; a segment file is deleted when all its messages have expired.",
+        meaning: "How long messages are kept. Older ones become unreadable at the next retention check, or up to 0.1% of this time later; a segment file is deleted when all its messages have expired.",
     },
     Setting {
         name: SEGMENT_BYTES,

@@ -45,7 +45,8 @@ fn not_ready(node: &NodeConfig, flags: &str, reason: &[&str]) {
 }
 
 async fn start(nodes: Vec<NodeConfig>) -> DevCluster {
-    DevCluster::start(nodes).await.expect("ready")
+    let started = tokio::time::timeout(Duration::from_secs(60), DevCluster::start(nodes));
+    started.await.expect("in time").expect("ready")
 }
 
 async fn until(holds: impl Fn() -> bool) {
@@ -121,8 +122,11 @@ async fn a_lagging_replica_is_shown_awaited_and_unthrottled_once_the_quorum_need
     let nodes = throttled(&data);
     let mut cluster = start(nodes.clone()).await;
     succeeds(&nodes[0], "topic create t -p 1");
+    // A replica without the membership entry could never name its leader at this rate, and so never be ready.
+    write(&cluster).await;
+    succeeds(&nodes[0], "cluster wait-ready");
     cluster.nodes.remove(2).shutdown().await;
-    for _ in 0..48 {
+    for _ in 1..48 {
         write(&cluster).await;
     }
     let _returned = start(nodes[2..].to_vec()).await;

@@ -1,7 +1,7 @@
 //! `imprint serve` processes on loopback, usually three, each with its own data directory.
 //!
-//! All traffic between nodes goes through [`Links`], so that any pair can be cut. Only one cluster runs
-//! at a time on a machine (a file lock sees to it): the tests measure nothing while they share two cores,
+//! All traffic between nodes goes through [`Links`], so that any pair can be cut. At most two clusters run
+//! at a time on a machine (by file locks): the tests measure nothing while they share two cores,
 //! but elections must not starve. Dropping a cluster kills its processes; if the test is panicking, the
 //! nodes' logs are printed first.
 
@@ -44,7 +44,7 @@ pub struct Cluster {
     binaries: BTreeMap<u64, PathBuf>,
     is_direct: bool,
     dir: TempDir,
-    _one_at_a_time: File,
+    _slot_lock: File,
 }
 
 /// The `imprint` binary: `CLUSTER_TESTS_BIN`, or the one built beside this test.
@@ -76,29 +76,38 @@ pub fn previous_binary() -> PathBuf {
 
 /// Below this the system gives no port to whoever asks for any, so a node that is down keeps its own.
 const FIRST_PORT: u16 = 10_240;
-const PORTS: u16 = 20_480;
+/// Ports of each slot.
+const PORTS: u16 = 10_240;
+/// Clusters that may run at once. `.config/nextest.toml` has the same number.
+const SLOTS: u16 = 2;
 
 /// Ports that are free now, and that nobody takes who doesn't name them: neither a proxy, nor a connection that goes out while a
 /// node is down.
-fn free_ports(count: usize) -> Vec<u16> {
+fn free_ports(slot: u16, count: usize) -> Vec<u16> {
     let start = rand::random_range(0..PORTS);
-    let all = (0..PORTS).map(|n| FIRST_PORT + (start + n) % PORTS);
+    let all = (0..PORTS).map(|n| FIRST_PORT + slot * PORTS + (start + n) % PORTS);
     let free = all.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
     let ports: Vec<u16> = free.take(count).collect();
     assert_eq!(ports.len(), count, "the machine is short of ports");
     ports
 }
 
-fn lock_machine() -> File {
-    let path = std::env::temp_dir().join("imprint-cluster-tests.lock");
-    let file = File::options()
-        .create(true)
-        .truncate(false)
-        .write(true)
-        .open(path)
-        .expect("the temporary directory is writable");
-    file.lock().expect("a lock on a local file");
-    file
+fn slot_file(slot: u16) -> File {
+    let path = std::env::temp_dir().join(format!("imprint-cluster-tests-{slot}.lock"));
+    // Another user may own it.
+    let file = File::open(&path).or_else(|_| File::create(&path));
+    file.expect("the temporary directory is writable")
+}
+
+/// Waits for a free slot, which is held until the file is closed.
+async fn take_slot() -> (u16, File) {
+    loop {
+        let mut slots = (0..SLOTS).rev().map(|slot| (slot, slot_file(slot)));
+        match slots.find(|(_, file)| file.try_lock().is_ok()) {
+            Some(taken) => return taken,
+            None => tokio::time::sleep(LOOK_EVERY).await,
+        }
+    }
 }
 
 impl Cluster {
@@ -158,16 +167,18 @@ impl Cluster {
         self.wait_ready().await;
     }
 
-    /// Held while a cluster runs: one at a time on a machine.
+    /// Takes the first slot, for a cluster on the default ports: only one of those can run.
     pub fn lock() -> File {
-        lock_machine()
+        let file = slot_file(0);
+        file.lock().expect("a lock on a local file");
+        file
     }
 
     /// Assigns ports and directories, and starts no node.
     pub async fn prepare() -> Cluster {
-        let lock = lock_machine();
+        let (slot, lock) = take_slot().await;
         let dir = TempDir::new().expect("a temporary directory");
-        let ports = free_ports(9);
+        let ports = free_ports(slot, 9);
         let nodes: Vec<NodeProcess> = ports
             .chunks(3)
             .zip(1..)
@@ -190,7 +201,7 @@ impl Cluster {
             binaries: BTreeMap::new(),
             is_direct: false,
             dir,
-            _one_at_a_time: lock,
+            _slot_lock: lock,
         }
     }
 

@@ -227,8 +227,8 @@ impl Journal {
     /// Saves the producer table once `pos` is committed. Called before a segment is closed: from then on recovery does not
     /// search it for producers, unless the state log says so.
     fn checkpoint_producers(&self, inner: &mut Inner, pos: LogPos) {
-        if let Some(record) = inner.keeping.note(&inner.producers, self.group) {
-            inner.queue.push(Work::State(vec![record]));
+        for work in self.note_producers(inner) {
+            inner.queue.push(work);
         }
         inner.keeping.save_at(pos.index);
     }

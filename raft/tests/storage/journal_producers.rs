@@ -327,6 +327,21 @@ fn a_replica_that_begins_behind_a_snapshot_knows_who_wrote_before_it() {
 
 /// At every single change of the disk the power goes once.
 #[test]
+fn a_crash_after_the_first_roll_of_a_purged_log_forgets_no_producer() {
+    let disk = SimDisk::new();
+    let storage = filled(&disk, 0);
+    commit(&storage.journal);
+    now(storage.journal.purge(at(1, 0))).unwrap();
+    for sequence in 0..60 {
+        send(&storage.journal, sent(sequence, 0)).unwrap();
+    }
+    assert!(storage.journal.segments().len() > 1);
+    let last = storage.journal.last().unwrap();
+    let before = storage.journal.producer_table(last);
+    assert_eq!(crash(&disk, storage).journal.producer_table(last), before);
+}
+
+#[test]
 fn no_power_cut_makes_a_batch_stored_twice() {
     let mut cuts = 0;
     for n in 1.. {

@@ -146,14 +146,23 @@ impl Journal {
         self.enqueue(vec![Work::Disk(Box::new(Self::write_producers))]);
     }
 
+    /// Tells the state log, once, that producers wrote here. The file is written first: a start that finds the record without
+    /// it takes the table for lost, and a trimmed log then accepts any first sequence.
+    pub(in crate::journal) fn note_producers(&self, inner: &mut Inner) -> Vec<Work> {
+        let Some(record) = inner.keeping.note(&inner.producers, self.group) else {
+            return Vec::new();
+        };
+        let save = Work::Disk(Box::new(Self::write_producers));
+        vec![save, Work::State(vec![record])]
+    }
+
     /// What closing has to do about the table: nothing if the file has it all.
     pub(in crate::journal) fn producers_at_close(&self, inner: &mut Inner) -> Vec<Work> {
-        let note = inner.keeping.note(&inner.producers, self.group);
-        let mut work: Vec<Work> = note
-            .into_iter()
-            .map(|record| Work::State(vec![record]))
-            .collect();
-        if inner.keeping.noted && inner.keeping.saved < inner.producers.committed().upto() {
+        let mut work = self.note_producers(inner);
+        if work.is_empty()
+            && inner.keeping.noted
+            && inner.keeping.saved < inner.producers.committed().upto()
+        {
             work.push(Work::Disk(Box::new(Self::write_producers)));
         }
         work

@@ -70,8 +70,8 @@ impl Group {
         }
     }
 
-    /// Called with this replica's `answer` to a vote request. If both are candidates of one term and neither can win without the
-    /// other, the one with the greater log, then id, campaigns again at once.
+    /// Called with this replica's `answer` to a vote request. If both are candidates of one term and no third voter is in
+    /// reach, the one with the greater log, then id, campaigns again at once.
     pub(crate) async fn resolve_split_vote(
         &self,
         rival: &VoteRequest<TypeConfig>,
@@ -84,7 +84,8 @@ impl Group {
         let is_needed = self.with_metrics(|m| {
             let voters = || m.membership_config.membership().voter_ids();
             let others = voters().filter(|id| *id != self.replica && self.reaches(m, *id));
-            others.count() * 2 <= voters().count()
+            // In a larger group the rival may be winning with voters that only it reaches, and a new term would unseat it.
+            others.count() == 1
         });
         if is_split && goes_first && is_needed && self.may_lead() {
             // A core that has stopped is no candidate.

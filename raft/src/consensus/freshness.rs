@@ -41,9 +41,13 @@ impl Heard {
     fn note(&self, committed: u64, applied: u64, now: Instant) {
         let mut state = self.0.lock();
         state.look(applied);
+        // Known to be behind. A delayed append with an older commit point does not change that.
+        if state.awaited.is_some() {
+            return;
+        }
         if applied >= committed {
             state.up_to_date = Some(now);
-        } else if state.awaited.is_none() {
+        } else {
             state.awaited = Some((committed, now));
         }
     }
@@ -162,5 +166,7 @@ mod tests {
         heard.note(12, 8, at(4));
         heard.note(14, 12, at(5));
         assert_eq!(heard.up_to_date(12), Some(at(4)));
+        heard.note(11, 12, at(6));
+        assert_eq!(heard.up_to_date(12), Some(at(4)), "14 is still missing");
     }
 }

@@ -1,16 +1,24 @@
 #!/usr/bin/env bash
-# Builds the last release from git history, unoptimised, unless it is cached. Prints the binary's path.
+# Builds the last release from git history, unless it is cached. Prints the binary's path.
+#
+# usage: released-binary.sh [--release]      unoptimised by default
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-binary=$CACHE/imprint-$RELEASED
+case ${1-} in
+  '')
+    binary=$CACHE/imprint-$RELEASED profile=debug
+    flags=(--config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0')
+    ;;
+  --release) binary=$CACHE/imprint-$RELEASED-release profile=release flags=(--release --config profile.release.debug=false) ;;
+  *) die "unknown argument $1; the only one is --release" ;;
+esac
 if [[ ! -x $binary ]]; then
   use_pinned_toolchain
   export_released "$binary.src"
-  (cd "$binary.src" && CARGO_INCREMENTAL=0 cargo build --locked -p imprint-node --bin imprint --target-dir target \
-    --config profile.dev.debug=false --config 'profile.dev.package."*".opt-level=0')
-  mv "$binary.src/target/debug/imprint" "$binary"
+  (cd "$binary.src" && CARGO_INCREMENTAL=0 cargo build --locked -p imprint-node --bin imprint --target-dir target "${flags[@]}")
+  mv "$binary.src/target/$profile/imprint" "$binary"
   rm -r "$binary.src"
 fi
 echo "$binary"

@@ -1,0 +1,19 @@
+#!/usr/bin/env bash
+# Downloads Apache Kafka's jars with Maven, unless they are cached. Prints their directory.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+
+pom=$ROOT/cluster-tests/apache-kafka/pom.xml
+jars=$CACHE/kafka-jars-$(cksum <"$pom" | cut -d ' ' -f 1)
+mkdir -p "$CACHE"
+exec 9>"$jars.lock"
+flock 9
+have javac || install_packages default-jdk-headless
+if [[ ! -d $jars ]]; then
+  have mvn || install_packages maven
+  quietly mvn --batch-mode -f "$pom" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+    -DoutputDirectory="$jars.partial"
+  mv "$jars.partial" "$jars"
+fi
+echo "$jars"

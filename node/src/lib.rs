@@ -7,6 +7,7 @@
 //!
 //! Request handling knows no file format, openraft type or internal frame: those are behind [`backend`].
 
+mod access;
 pub mod audit;
 pub mod backend;
 pub mod cli;

@@ -12,6 +12,7 @@
 //! * Nothing above the commit point of the serving replica leaves the node.
 //! * Every call ends by its deadline.
 
+mod access;
 mod admin;
 mod control;
 pub(crate) mod coordinator;

@@ -1,0 +1,5 @@
+//! Users and their rights.
+
+mod rights;
+
+pub(crate) use rights::{Resource, Right};

@@ -12,6 +12,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use async_trait::async_trait;
+use imprint_proto::ids::NodeId;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -88,12 +89,32 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 /// One connection, whatever carries it.
 pub type BoxStream = Box<dyn Stream>;
 
+/// What the TLS handshake of an accepted connection has established. It is final once the first byte has been read from the
+/// connection. The default is a plaintext connection. Clones share their state.
+#[derive(Debug, Clone, Default)]
+pub struct Session(Arc<OnceLock<Option<String>>>);
+
+impl Session {
+    /// Records a completed handshake. Only the first call counts.
+    pub fn establish(&self, client_name: Option<String>) {
+        self.0.get_or_init(|| client_name);
+    }
+
+    pub fn is_encrypted(&self) -> bool {
+        self.0.get().is_some()
+    }
+
+    /// The name in the client's verified certificate, if it presented one.
+    pub fn client_name(&self) -> Option<&str> {
+        self.0.get()?.as_deref()
+    }
+}
+
 /// The place for TLS between nodes: turns a raw connection into the one that is spoken on.
 ///
-/// Both methods may take round trips. The transport calls them where only the connection itself waits: after the dial and
+/// All methods may take round trips. The transport calls them where only the connection itself waits: after the dial and
 /// within the time for connecting, after the accept and within the time for the hello. Neither sets a deadline of its own.
-/// What a handshake proves of the other side is for the wrapper to check; the transport's hello comes after it, through
-/// it, and stays as it is.
+/// The transport's hello follows on the wrapped connection, and is refused if it names another node than the handshake proved.
 #[async_trait]
 pub trait Wrap: Send + Sync + fmt::Debug + 'static {
     /// This side has dialled `addr` (`host:port`): the client of the handshake.
@@ -101,6 +122,24 @@ pub trait Wrap: Send + Sync + fmt::Debug + 'static {
 
     /// This side has accepted a connection: the server of the handshake.
     async fn incoming(&self, from: SocketAddr, stream: BoxStream) -> io::Result<BoxStream>;
+
+    /// [`Wrap::outgoing`], with the node that the other side has proved to be.
+    async fn outgoing_node(
+        &self,
+        addr: &str,
+        stream: BoxStream,
+    ) -> io::Result<(BoxStream, Option<NodeId>)> {
+        Ok((self.outgoing(addr, stream).await?, None))
+    }
+
+    /// [`Wrap::incoming`], with the node that the other side has proved to be.
+    async fn incoming_node(
+        &self,
+        from: SocketAddr,
+        stream: BoxStream,
+    ) -> io::Result<(BoxStream, Option<NodeId>)> {
+        Ok((self.incoming(from, stream).await?, None))
+    }
 }
 
 /// Dials and listens.
@@ -123,6 +162,12 @@ pub trait Net: Send + Sync + fmt::Debug + 'static {
 pub trait Listener: Send + fmt::Debug + 'static {
     /// Waits for the next connection. Safe to cancel: a connection is either returned or left in the backlog.
     async fn accept(&mut self) -> io::Result<(BoxStream, SocketAddr)>;
+
+    /// [`Listener::accept`], with the connection's TLS session.
+    async fn accept_session(&mut self) -> io::Result<(BoxStream, SocketAddr, Session)> {
+        let (stream, from) = self.accept().await?;
+        Ok((stream, from, Session::default()))
+    }
 
     /// The address it is bound to, with the port that the system chose.
     fn local_addr(&self) -> io::Result<SocketAddr>;

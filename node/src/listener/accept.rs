@@ -6,7 +6,7 @@
 
 use crate::{metrics::Metrics, permits::Budget};
 use futures_util::Stream;
-use imprint_raft::seams::{BoxStream, Listener};
+use imprint_raft::seams::{BoxStream, Listener, Session};
 use std::{
     io,
     net::SocketAddr,
@@ -55,10 +55,18 @@ pub struct Arrival {
 pub struct ClientStream {
     stream: BoxStream,
     arrival: Arrival,
+    session: Session,
     metrics: Arc<Metrics>,
     /// Until the first byte has come.
     silence: Option<Silence>,
     _place: OwnedSemaphorePermit,
+}
+
+impl ClientStream {
+    /// The connection's TLS session, which is final once the first byte has been read.
+    pub fn session(&self) -> Session {
+        self.session.clone()
+    }
 }
 
 impl Drop for ClientStream {
@@ -141,7 +149,7 @@ pub(super) fn connections(
         let stopping = stopping.clone();
         async move {
             let accepted = next(listener.as_mut(), &name, &places, &metrics, &mut said_full);
-            let (stream, from, place) = accepted.await;
+            let (stream, from, session, place) = accepted.await;
             metrics.connection_opened();
             let stream = ClientStream {
                 stream,
@@ -150,6 +158,7 @@ pub(super) fn connections(
                     from,
                     connection: Budget::new(connection_bytes),
                 },
+                session,
                 metrics,
                 silence: Some(silence(stopping)),
                 _place: place,
@@ -165,9 +174,9 @@ async fn next(
     places: &Arc<Semaphore>,
     metrics: &Arc<Metrics>,
     said_full: &mut Option<Instant>,
-) -> (BoxStream, SocketAddr, OwnedSemaphorePermit) {
+) -> (BoxStream, SocketAddr, Session, OwnedSemaphorePermit) {
     loop {
-        let (stream, from) = match listener.accept().await {
+        let (stream, from, session) = match listener.accept_session().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(listener = %name, %error, "a connection could not be accepted");
@@ -186,7 +195,7 @@ async fn next(
             }
             continue;
         };
-        return (stream, from, place);
+        return (stream, from, session, place);
     }
 }
 
@@ -204,6 +213,7 @@ mod tests {
                 from: ([127, 0, 0, 1], 1).into(),
                 connection: Budget::new(1),
             },
+            session: Session::default(),
             metrics: Metrics::new("test"),
             silence: Some(silence(CancellationToken::new())),
             _place: places.try_acquire_owned().expect("there is one"),

@@ -123,6 +123,17 @@ fn check_versions(own: &Hello, theirs: &Hello) -> Result<(), Refusal> {
     Ok(())
 }
 
+/// A node may only claim the id that its certificate names.
+pub(crate) fn check_certified(certified: Option<NodeId>, theirs: &Hello) -> Result<(), Refusal> {
+    match certified {
+        Some(node) if node != theirs.node_id => Err(Refusal(format!(
+            "node {} presented the certificate of node {node}",
+            theirs.node_id
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// The caller's extra check: the one who answers must be the one who was dialled.
 pub(crate) fn check_dialled(expected: Option<NodeId>, theirs: &Hello) -> Result<(), Refusal> {
     match expected {

@@ -40,6 +40,7 @@ pub use config::{
 pub use error::{Phase, RpcError};
 pub use hello::{Hello, HelloCheck, HelloSource, Refusal};
 pub use liveness::{PeerEvent, PeerEvents, PingHook};
+pub use notices::Notices;
 pub use server::{ConnInfo, Dispatcher, Replier, RpcServer};
 pub use stats::RpcStats;
 pub use table::{PeerTable, TableParts};

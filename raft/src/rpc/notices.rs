@@ -27,14 +27,14 @@ struct Fact {
 
 /// Decides which occurrences are written.
 #[derive(Debug)]
-pub(crate) struct Notices {
+pub struct Notices {
     lines: u32,
     facts: BTreeMap<String, Fact>,
 }
 
 impl Notices {
     /// Each fact is written `lines` times a minute at most.
-    pub(crate) fn new(lines: u32) -> Self {
+    pub fn new(lines: u32) -> Self {
         Notices {
             lines,
             facts: BTreeMap::new(),
@@ -42,7 +42,7 @@ impl Notices {
     }
 
     /// Whether to write this occurrence; if so, how many before it were not.
-    pub(crate) fn due(&mut self, fact: &str) -> Option<u64> {
+    pub fn due(&mut self, fact: &str) -> Option<u64> {
         let fact = &fact[..fact.floor_char_boundary(FACT_BYTES)];
         let now = Instant::now();
         if let Some(known) = self.facts.get_mut(fact) {

@@ -146,12 +146,12 @@ async fn dial(lane: &Lane, peer: &PeerShared) -> Result<(Reader, WriteHalf<BoxSt
         .await
         .map_err(|e| unreachable(&e))?;
     lane.dialled();
-    let stream = match peer.context.net.wrap() {
+    let (stream, certified) = match peer.context.net.wrap() {
         Some(wrap) => wrap
-            .outgoing(&address, stream)
+            .outgoing_node(&address, stream)
             .await
             .map_err(|e| unreachable(&e))?,
-        None => stream,
+        None => (stream, None),
     };
     let (read, mut writer) = tokio::io::split(stream);
     let (stall, received) = (lane.config.stall_timeout, Arc::clone(&lane.received));
@@ -161,7 +161,9 @@ async fn dial(lane: &Lane, peer: &PeerShared) -> Result<(Reader, WriteHalf<BoxSt
         .await
         .map_err(|e| unreachable(&e))?;
     let theirs = receive_hello(&mut reader, &unreachable).await?;
-    accept(peer, &own, &theirs).map_err(|refusal| Failure::Refused(refusal.0.into()))?;
+    hello::check_certified(certified, &theirs)
+        .and_then(|()| accept(peer, &own, &theirs))
+        .map_err(|refusal| Failure::Refused(refusal.0.into()))?;
     peer.met(theirs);
     Ok((reader, writer))
 }

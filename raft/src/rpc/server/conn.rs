@@ -100,8 +100,8 @@ async fn greet_wrapped(
     from: SocketAddr,
     stream: BoxStream,
 ) -> Result<Greeted, GreetError> {
-    let (mut reader, mut writer) = open(server, from, stream).await?;
-    let (theirs, urgent) = greet(server, &mut reader, &mut writer).await?;
+    let (mut reader, mut writer, certified) = open(server, from, stream).await?;
+    let (theirs, urgent) = greet(server, &mut reader, &mut writer, certified).await?;
     Ok(Greeted {
         reader,
         writer,
@@ -110,19 +110,19 @@ async fn greet_wrapped(
     })
 }
 
-/// Where TLS goes on this side.
+/// Runs the TLS handshake, if any. Also returns the node that the certificate names.
 async fn open(
     server: &ServerShared,
     from: SocketAddr,
     stream: BoxStream,
-) -> std::io::Result<(Reader, Writer)> {
-    let stream = match server.peers.wrap() {
-        Some(wrap) => wrap.incoming(from, stream).await?,
-        None => stream,
+) -> std::io::Result<(Reader, Writer, Option<NodeId>)> {
+    let (stream, certified) = match server.peers.wrap() {
+        Some(wrap) => wrap.incoming_node(from, stream).await?,
+        None => (stream, None),
     };
     let (read, writer) = tokio::io::split(stream);
     let reader = FrameReader::new(read, server.config().stall_timeout);
-    Ok((reader, writer))
+    Ok((reader, writer, certified))
 }
 
 async fn serve_peer(server: Arc<ServerShared>, conn_id: u64, mut greeted: Greeted) {
@@ -144,7 +144,7 @@ async fn serve_peer(server: Arc<ServerShared>, conn_id: u64, mut greeted: Greete
 /// Turns a connection away that is one too many: its hello is answered, so that the peer can log why.
 pub(crate) async fn turn_away(server: Arc<ServerShared>, from: SocketAddr, stream: BoxStream) {
     let answer = async {
-        let (mut reader, mut writer) = open(&server, from, stream).await?;
+        let (mut reader, mut writer, _) = open(&server, from, stream).await?;
         let (correlation_id, _) = read_hello(&server, &mut reader, &mut writer).await?;
         let reason = format!(
             "too many connections: {} are open",
@@ -167,11 +167,14 @@ async fn greet(
     server: &ServerShared,
     reader: &mut Reader,
     writer: &mut Writer,
+    certified: Option<NodeId>,
 ) -> Result<(Hello, bool), GreetError> {
     let (correlation_id, request) = read_hello(server, reader, writer).await?;
     let theirs = request.hello;
     let own = server.peers.own_hello();
-    let accepted = hello::check(&own, &theirs).and_then(|()| server.dispatcher.hello(&theirs));
+    let accepted = hello::check_certified(certified, &theirs)
+        .and_then(|()| hello::check(&own, &theirs))
+        .and_then(|()| server.dispatcher.hello(&theirs));
     match accepted {
         Ok(own) => {
             server.peers.heard(&theirs);

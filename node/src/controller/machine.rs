@@ -6,6 +6,7 @@
 
 use super::{
     command::{Answer, Command, Verdict},
+    mutation::StoredMutation,
     records::StateRecord,
     state::ControllerState,
 };
@@ -39,12 +40,16 @@ impl ControllerMachine {
 
     /// Applies every command of a batch; the answer is the last one's.
     pub fn apply_batch(&mut self, batch: &StampedBatch) -> Bytes {
-        let mut answer = Answer::refused(Verdict::Unknown, "the batch holds no command");
+        let mut answer = Answer::refused(Verdict::Unknown, "the batch holds no command").encode();
         for frame in batch.frames() {
-            answer = self.apply_command(Bytes::copy_from_slice(frame.payload));
+            let command = Bytes::copy_from_slice(frame.payload);
+            answer = match StoredMutation::decode(&command) {
+                Some(mutation) => mutation.apply(&mut self.state),
+                None => self.apply_command(command).encode(),
+            };
         }
         self.publish();
-        answer.encode()
+        answer
     }
 
     pub(super) fn apply_command(&mut self, payload: Bytes) -> Answer {
@@ -74,9 +79,9 @@ impl ControllerMachine {
 
     /// Replaces the state.
     pub fn restore_state(&mut self, snapshot: Bytes) -> Result<(), String> {
-        let record: StateRecord = envelope::decode_checked(snapshot)
+        self.state = envelope::decode_checked::<StateRecord>(snapshot)
+            .and_then(ControllerState::from_record)
             .map_err(|error| format!("the controller's snapshot can't be read: {error}"))?;
-        self.state = ControllerState::from_record(record);
         self.publish();
         Ok(())
     }

@@ -16,9 +16,11 @@
 
 pub(crate) mod command;
 mod machine;
+pub(crate) mod mutation;
 mod place;
 mod producers;
 pub(crate) mod records;
+mod registry;
 mod setting_values;
 pub mod settings;
 mod state;

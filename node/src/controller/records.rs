@@ -1,5 +1,6 @@
 //! The records of the controller's state, as encoded in snapshots and responses.
 
+use bytes::Bytes;
 use imprint_proto::envelope;
 use std::collections::BTreeMap;
 
@@ -137,7 +138,7 @@ envelope! {
 envelope! {
     /// The whole state.
     #[derive(Debug, Clone, PartialEq)]
-    pub struct StateRecord: version 2, compat 0 {
+    pub struct StateRecord: version 3, compat 0 {
         next_topic_id: u64,
         next_partition_id: u64,
         next_replica_id: u64,
@@ -154,6 +155,9 @@ envelope! {
         /// `None`: none was ever asked for, as with an old reader, which can't be asked.
         #[since(2)]
         producers: Option<ProducersRecord> = None,
+        /// Encoded sections by name. Empty: all have their defaults, as they do before logical version 3.
+        #[since(3)]
+        sections: BTreeMap<String, Bytes> = BTreeMap::new(),
     }
 }
 

@@ -6,11 +6,15 @@ use super::{
     place::Load,
     producers::Producers,
     records::{NodeRecord, PartitionRecord, ReplicaRecord, StateRecord, TopicRecord, roll_record},
+    registry::Sections,
     settings,
     versions::Versions,
     volumes::Volumes,
 };
-use imprint_proto::ids::{GroupId, NodeId};
+use imprint_proto::{
+    envelope::EnvelopeError,
+    ids::{GroupId, NodeId},
+};
 use std::{collections::BTreeMap, sync::Arc};
 
 /// Replica ids below this are the controller group's own, one a node.
@@ -29,9 +33,10 @@ pub struct ControllerState {
     pub volumes: Volumes,
     pub versions: Versions,
     pub producers: Producers,
+    pub(crate) sections: Sections,
     next_topic_id: u64,
-    next_partition_id: u64,
-    next_replica_id: u64,
+    pub(super) next_partition_id: u64,
+    pub(super) next_replica_id: u64,
 }
 
 impl Default for ControllerState {
@@ -42,6 +47,7 @@ impl Default for ControllerState {
             volumes: Volumes::default(),
             versions: Versions::default(),
             producers: Producers::default(),
+            sections: Sections::default(),
             next_topic_id: 1,
             next_partition_id: FIRST_PARTITION_ID,
             next_replica_id: FIRST_REPLICA_ID,
@@ -141,7 +147,7 @@ impl ControllerState {
     }
 
     /// Creates a topic whose name was checked and is free.
-    fn create_named(&mut self, create: CreateTopic) -> Answer {
+    pub(super) fn create_named(&mut self, create: CreateTopic) -> Answer {
         let checked = settings::check_partitions(create.partitions)
             .and_then(|()| settings::canonical("settings", &create.settings));
         let settings = match checked {
@@ -173,7 +179,7 @@ impl ControllerState {
     }
 
     /// Ids are never given out twice, so they can run out: after 2^64 of them, or where a damaged state says so.
-    fn has_ids_for(&self, partitions: u32, replication: usize) -> bool {
+    pub(super) fn has_ids_for(&self, partitions: u32, replication: usize) -> bool {
         let partitions = u64::from(partitions);
         let replicas = u64::try_from(replication).ok();
         let replicas = replicas.and_then(|replicas| replicas.checked_mul(partitions));
@@ -285,13 +291,15 @@ impl ControllerState {
             volumes: self.volumes.to_record(),
             versions: self.versions.to_record(),
             producers: self.producers.to_record(),
+            sections: self.sections.encode(),
         }
     }
 
-    pub(super) fn from_record(record: StateRecord) -> Self {
+    pub(super) fn from_record(record: StateRecord) -> Result<Self, EnvelopeError> {
         let nodes = record.nodes.into_iter();
         let topics = record.topics.into_iter();
-        Self {
+        Ok(Self {
+            sections: Sections::decode(&record.sections)?,
             nodes: nodes.map(|node| (NodeId(node.node_id), node)).collect(),
             topics: topics.map(|t| (t.name.clone(), Arc::new(t))).collect(),
             volumes: Volumes::from_record(record.volumes),
@@ -300,12 +308,12 @@ impl ControllerState {
             next_topic_id: record.next_topic_id,
             next_partition_id: record.next_partition_id,
             next_replica_id: record.next_replica_id,
-        }
+        })
     }
 }
 
 /// The next id; [`ControllerState::has_ids_for`] has seen to it that there is one.
-fn take(counter: &mut u64) -> u64 {
+pub(super) fn take(counter: &mut u64) -> u64 {
     let taken = *counter;
     *counter = counter.saturating_add(1);
     taken

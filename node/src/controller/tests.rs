@@ -270,7 +270,7 @@ fn ids_that_run_out_are_a_refusal_and_change_nothing() {
             record.next_partition_id,
             record.next_replica_id,
         ] = next;
-        ControllerState::from_record(record)
+        ControllerState::from_record(record).expect("its own record")
     };
     let most = u64::MAX;
     for next in [[most, 1, 1024], [1, most - 1, 1024], [1, 1, most - 5]] {

@@ -6,7 +6,9 @@
 
 use super::{Control, features::LOOK_EVERY, refusal};
 use crate::{
-    controller::{Command, ControllerState, ReplaceVolume, Verdict, version_step},
+    controller::{
+        Command, ControllerState, ReplaceVolume, Verdict, mutation::StoredMutation, version_step,
+    },
     core::hex,
     failure::{Failure, Reason},
     request::CallContext,
@@ -80,8 +82,14 @@ impl Control {
 
     /// What the controller's leader looks at before it proposes a command that another node may have taken.
     pub(super) fn check_command(&self, command: &Bytes) -> Result<(), Failure> {
-        let command = Command::decode(command.clone());
         let state = self.node.controller();
+        if let Some(mutation) = StoredMutation::decode(command) {
+            return match state.versions.is_on(mutation.feature()) {
+                true => Ok(()),
+                false => Err(self.feature_inactive(mutation.feature())),
+            };
+        }
+        let command = Command::decode(command.clone());
         let needed = command.as_ref().ok().and_then(Command::needs);
         if let Some(feature) = needed.filter(|feature| !state.versions.is_on(feature)) {
             if let Ok(Command::ReplaceVolume(replace)) = &command {

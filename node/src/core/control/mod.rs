@@ -13,9 +13,9 @@ use super::{
 };
 use crate::{
     backend::Replica,
-    controller::{Answer, Command, Verdict, batch_for},
+    controller::{Answer, Command, Verdict, batch_for, mutation::Mutation},
     failure::{Failure, Reason},
-    forward::ops::Op,
+    forward::{ForwardReply, ops::Op},
     request::CallContext,
     version::VersionBoard,
 };
@@ -67,9 +67,40 @@ impl Control {
         command: &Command,
         context: &CallContext,
     ) -> Result<Answer, Failure> {
+        let answer = self.propose(command.encode(), context).await?;
+        Answer::decode(answer).map_err(Failure::outcome_unknown)
+    }
+
+    /// Has the controller apply a mutation, and returns its reply. It waits for the mutation's feature, and retries
+    /// after an unknown outcome, so the mutation must be idempotent.
+    pub(crate) async fn mutate<M: Mutation>(
+        &self,
+        mutation: M,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        Box::pin(self.mutate_encoded(M::FEATURE, mutation.to_command(), context)).await
+    }
+
+    async fn mutate_encoded(
+        &self,
+        feature: &str,
+        command: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        self.node.check_formed()?;
+        self.need_feature(feature, context).await?;
+        let result = self.propose_until_known(command, context).await?;
+        let reply = ForwardReply::decode(result)
+            .map_err(Failure::outcome_unknown)?
+            .0?;
+        // So that the caller reads its own write here. The write stands even if this fails.
+        let _ = self.router.catch_up_with_controller(context).await;
+        Ok(reply)
+    }
+
+    async fn propose(&self, bytes: Bytes, context: &CallContext) -> Result<Bytes, Failure> {
         self.node.check_formed()?;
         let nodes = self.node.cluster.controller_nodes();
-        let bytes = command.encode();
         let call = LeaderCall {
             group: CONTROLLER,
             nodes: &nodes,
@@ -82,8 +113,7 @@ impl Control {
             let bytes = bytes.clone();
             async move { self.command_here(replica, bytes, context).await }
         };
-        let answer = self.router.at_leader(call, local, Ok).await?;
-        Answer::decode(answer).map_err(Failure::outcome_unknown)
+        self.router.at_leader(call, local, Ok).await
     }
 
     /// As [`Control::command`], for commands that find their own first effect when they are given
@@ -93,8 +123,17 @@ impl Control {
         command: &Command,
         context: &CallContext,
     ) -> Result<Answer, Failure> {
+        let answer = self.propose_until_known(command.encode(), context).await?;
+        Answer::decode(answer).map_err(Failure::outcome_unknown)
+    }
+
+    async fn propose_until_known(
+        &self,
+        command: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
         loop {
-            let result = self.command(command, context).await;
+            let result = self.propose(command.clone(), context).await;
             let unknown = matches!(
                 &result,
                 Err(failure) if matches!(

@@ -1,0 +1,46 @@
+//! The list of mutations, and of the sections of the controller's state that they change.
+
+use super::mutation::Handler;
+use bytes::Bytes;
+use imprint_proto::envelope::{self, EnvelopeError};
+use std::{collections::BTreeMap, sync::Arc};
+
+pub(super) const MUTATIONS: &[Handler] = &[
+    // 20 to 39: members and replica moves.
+    // 40 to 59: partitions, placement and maintenance.
+    // 60 to 79: users, rights and quotas.
+    // 80 to 99: the Kafka protocol.
+    // 100 to 119: transactions.
+];
+
+macro_rules! sections {
+    ($($name:ident: $section:ty,)*) => {
+        /// Each section is an envelope, shared between versions of the state. A snapshot stores it under the name of
+        /// its field, unless it has its default value.
+        #[derive(Debug, Clone, Default, PartialEq)]
+        pub(crate) struct Sections {
+            $(pub(crate) $name: Arc<$section>,)*
+        }
+
+        impl Sections {
+            pub(super) fn encode(&self) -> BTreeMap<String, Bytes> {
+                let mut stored = BTreeMap::new();
+                $(if *self.$name != <$section>::default() {
+                    stored.insert(stringify!($name).to_owned(), envelope::encode(&*self.$name));
+                })*
+                stored
+            }
+
+            pub(super) fn decode(stored: &BTreeMap<String, Bytes>) -> Result<Self, EnvelopeError> {
+                Ok(Self {
+                    $($name: match stored.get(stringify!($name)) {
+                        Some(bytes) => Arc::new(envelope::decode(bytes.clone())?),
+                        None => Arc::default(),
+                    },)*
+                })
+            }
+        }
+    };
+}
+
+sections! {}

@@ -4,10 +4,12 @@ use prost::Message as _;
 use std::{env, error::Error, fs, path::PathBuf};
 
 fn main() -> Result<(), Box<dyn Error>> {
-    let files = [
-        "proto/imprint/v1/imprint.proto",
-        "proto/imprint/v1/groups.proto",
-    ];
+    let mut files = Vec::new();
+    for entry in fs::read_dir("proto/imprint/v1")? {
+        files.push(entry?.path());
+    }
+    files.retain(|file| file.extension().is_some_and(|ending| ending == "proto"));
+    files.sort();
     println!("cargo:rerun-if-changed=proto");
     let descriptors = protox::compile(files, ["proto"])?;
     let out = PathBuf::from(env::var("OUT_DIR")?);

@@ -64,7 +64,7 @@ pub fn run(args: ServeArgs) -> ExitCode {
         .build();
     match runtime {
         Ok(runtime) => {
-            let code = runtime.block_on(serve(config));
+            let code = runtime.block_on(serve(config, config::Settings::of(&written)));
             // All is closed and synced: a blocking thread that still reads must not hold the process.
             runtime.shutdown_timeout(LAST_WAIT);
             code
@@ -105,7 +105,7 @@ fn watch_for_stuck_disk(io: Io, limit: Duration) -> io::Result<()> {
     thread.spawn(watch).map(drop)
 }
 
-async fn serve(mut config: NodeConfig) -> ExitCode {
+async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
     let mut stop = match StopSignals::listen() {
         Ok(stop) => stop,
         Err(error) => {
@@ -133,7 +133,7 @@ async fn serve(mut config: NodeConfig) -> ExitCode {
         tracing::error!(%error, "can't start the disk watchdog");
         return ExitCode::from(EXIT_FAILED);
     }
-    let node = match Node::start(config, seams).await {
+    let node = match Node::start_with(config, settings, seams).await {
         Ok(node) => node,
         Err(error) => return failed(&error),
     };

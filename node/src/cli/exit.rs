@@ -363,8 +363,8 @@ fn screaming(camel: &str) -> String {
 
 /// The exit status that stands for a reason, by its code.
 fn status_of_reason(reason: &str) -> ExitStatus {
-    let known = Reason::ALL.iter().find(|known| known.name() == reason);
-    known.map_or(ExitStatus::Failed, |known| status_of(known.code()))
+    let known = crate::failure::catalog().find(|(name, ..)| *name == reason);
+    known.map_or(ExitStatus::Failed, |(_, code, ..)| status_of(code))
 }
 
 /// The exit status that stands for a gRPC code.

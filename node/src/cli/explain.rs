@@ -3,7 +3,7 @@
 use super::args::Format;
 use super::exit::{CliError, reason_hint, status_of};
 use super::output::{self, Table};
-use crate::failure::Reason;
+use crate::failure::catalog;
 use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, UNREACHABLE};
 use serde_json::{Value, json};
 
@@ -66,11 +66,11 @@ pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
 }
 
 fn entries() -> impl Iterator<Item = Entry> {
-    let server = Reason::ALL.iter().map(|reason| Entry {
-        name: reason.name(),
-        code: reason.code(),
+    let server = catalog().map(|(name, code, reason, meaning)| Entry {
+        name,
+        code,
         safe_to_retry: reason.is_safe_to_retry(),
-        meaning: reason.meaning(),
+        meaning,
     });
     server.chain(
         CLIENT_REASONS.map(|(name, code, safe_to_retry, meaning)| Entry {

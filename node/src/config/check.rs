@@ -55,6 +55,8 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
         forget_groups_after: reader.duration("groups.forget_after"),
     };
     reader.contradictions(&config);
+    reader.kinds();
+    reader.rack();
     config
 }
 
@@ -179,6 +181,46 @@ impl Reader<'_> {
                 self.refuse(path, format!("is {error}"));
                 None
             }
+        }
+    }
+
+    /// Checks every written value against its key's kind, which [`super::Settings`] relies on.
+    fn kinds(&mut self) {
+        for key in keys::KEYS {
+            let path = key.path;
+            let refused = |problem: &ConfigError| matches!(problem, ConfigError::Value { key, .. } if key == path);
+            if !self.written.entries.contains_key(path) || self.problems.iter().any(refused) {
+                continue;
+            }
+            match key.kind {
+                Kind::Integer { .. } => _ = self.integer(path),
+                Kind::Size { .. } => _ = self.size(path),
+                Kind::Duration { .. } => _ = self.duration(path),
+                Kind::Text => _ = self.text(path),
+                Kind::Address => _ = self.address(path),
+                Kind::AddressList => {}
+                Kind::Choice(choices) => {
+                    if let Some(text) = self.text(path)
+                        && !choices
+                            .iter()
+                            .any(|choice| choice.eq_ignore_ascii_case(&text))
+                    {
+                        self.refuse(path, "is not a valid choice");
+                    }
+                }
+            }
+        }
+    }
+
+    fn rack(&mut self) {
+        let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        if let Some(Text::One(rack)) = self.entry("rack").map(|entry| entry.text)
+            && (rack.len() > 64 || !rack.bytes().all(plain))
+        {
+            self.refuse(
+                "rack",
+                "must be at most 64 letters, digits, '.', '_' or '-'",
+            );
         }
     }
 

@@ -146,6 +146,8 @@ const GIB: u64 = 1 << 30;
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000_000;
 
+const BOOLEAN: Kind = Kind::Choice(&["true", "false"]);
+
 const fn size(min: u64, max: u64) -> Kind {
     Kind::Size { min, max }
 }
@@ -183,6 +185,12 @@ pub const KEYS: &[Key] = &[
         Kind::AddressList,
         "",
         "Peer addresses of the nodes that form the cluster, the same list on every node. Default: this node's advertise.peer, which makes a cluster of one.",
+    ),
+    key(
+        "rack",
+        Kind::Text,
+        "",
+        "Rack or availability zone of this node, at most 64 letters, digits, '.', '_' or '-'. The replicas of a partition are spread over racks.",
     ),
     key(
         "log_format",
@@ -447,6 +455,18 @@ pub const KEYS: &[Key] = &[
         },
         "0",
         "Highest logical version that this node accepts; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.",
+    ),
+    key(
+        "balance.leaders",
+        BOOLEAN,
+        "true",
+        "Whether this node transfers leadership to even out the number of partitions that each node leads.",
+    ),
+    key(
+        "balance.interval",
+        duration(100 * MS, 3600 * SECOND),
+        "10s",
+        "Interval between leader balance checks. A node receives leaders once it has been healthy for two checks in a row.",
     ),
     key(
         "shutdown.grace",

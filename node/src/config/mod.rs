@@ -10,12 +10,14 @@ mod check;
 pub mod keys;
 mod log_level;
 mod print;
+mod settings;
 pub mod units;
 mod written;
 
 pub use args::ServeArgs;
 pub(crate) use log_level::LogLevel;
 pub use print::print;
+pub use settings::Settings;
 pub use units::HostPort;
 pub(crate) use units::{format_duration, format_size};
 pub use written::{Origin, Written};

@@ -1,7 +1,7 @@
 //! The effective configuration as TOML that can be used again, each value with its origin.
 
 use super::{
-    NodeConfig, Origin, Written,
+    NodeConfig, Origin, Settings, Written,
     keys::{KEYS, Key},
     units::{format_duration, format_size},
 };
@@ -11,6 +11,7 @@ use std::fmt::Write as _;
 /// Writes `config` as a TOML file; comments say where each value came from.
 pub fn print(config: &NodeConfig, written: &Written) -> String {
     let mut out = String::new();
+    let settings = Settings::of(written);
     let mut section = "";
     for key in KEYS {
         let (table, name) = key.path.rsplit_once('.').unwrap_or(("", key.path));
@@ -25,7 +26,10 @@ pub fn print(config: &NodeConfig, written: &Written) -> String {
         let _ = match derived(config, key) {
             Some(None) => writeln!(out, "# {name} follows from the size of the disk"),
             Some(Some(bytes)) => writeln!(out, "{name} = {:?} # {origin}", format_size(bytes)),
-            None => writeln!(out, "{name} = {} # {origin}", value(config, key)),
+            None => match value(config, &settings, key).as_str() {
+                "" => writeln!(out, "# {name} is not set"),
+                value => writeln!(out, "{name} = {value} # {origin}"),
+            },
         };
     }
     for (listener, from) in config.listeners.iter().skip(1).zip(&written.listeners) {
@@ -48,7 +52,8 @@ fn derived(config: &NodeConfig, key: &Key) -> Option<Option<u64>> {
     }
 }
 
-fn value(config: &NodeConfig, key: &Key) -> String {
+/// The value in TOML; empty if there is none.
+fn value(config: &NodeConfig, settings: &Settings, key: &Key) -> String {
     let limits = &config.limits;
     let text = match key.path {
         "node_id" => return config.node_id.0.to_string(),
@@ -101,10 +106,10 @@ fn value(config: &NodeConfig, key: &Key) -> String {
         "cluster.max_version" => config.max_version.to_string(),
         "shutdown.grace" => format_duration(config.shutdown_grace),
         "groups.forget_after" => format_duration(config.forget_groups_after),
-        other => {
-            debug_assert!(false, "{other} has no printed value");
-            String::new()
-        }
+        other => match settings.text(other) {
+            Some(text) => text.to_owned(),
+            None => return String::new(),
+        },
     };
     toml::Value::String(text).to_string()
 }

@@ -104,8 +104,8 @@ impl Peers for FakeNode {
             return Err(PeerError::NotSent { node, detail });
         }
         let core = cluster.core(node.0);
-        let request = ForwardRequest::decode(request.concat().into()).expect("its own");
-        let answer = core.handle_forwarded(request).await;
+        let (request, op) = ForwardRequest::decode_any(request.concat().into()).expect("its own");
+        let answer = core.handle_any(request, op).await;
         if cluster.lose_answers_of.lock().contains(&node.0) {
             let detail = "lost".into();
             return Err(PeerError::NoAnswer { node, detail });

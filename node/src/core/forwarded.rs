@@ -5,6 +5,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::{
         ForwardReply, ForwardRequest,
+        internal::InternalOp,
         ops::{ContentsQuery, Op, PlaceQuery, ReplicaQuery},
     },
     request::CallContext,
@@ -15,6 +16,33 @@ use prost::Message;
 use std::sync::Arc;
 
 impl Core {
+    /// Handles the result of [`ForwardRequest::decode_any`].
+    pub(crate) async fn handle_any(
+        self: Arc<Self>,
+        request: ForwardRequest,
+        op: Option<InternalOp>,
+    ) -> Vec<Bytes> {
+        let Some(op) = op else {
+            return self.handle_forwarded(request).await;
+        };
+        let result = Box::pin(self.handle_internal(op, request.body, &request.context)).await;
+        ForwardReply(result).encode()
+    }
+
+    async fn handle_internal(
+        self: &Arc<Self>,
+        op: InternalOp,
+        body: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        match op {
+            InternalOp::Status => {
+                v1::GetStatusRequest::decode(body).map_err(Failure::internal)?;
+                Ok(self.status(&context.listener).encode_to_vec().into())
+            }
+        }
+    }
+
     /// Carries out what another node passed on; the parts are the bytes of the answer.
     pub async fn handle_forwarded(self: Arc<Self>, request: ForwardRequest) -> Vec<Bytes> {
         let result = match request {

@@ -3,7 +3,7 @@
 use super::{CONTROLLER, CoreParts};
 use crate::{
     backend::{ClusterView, Peers, Replica, Replicas},
-    config::Limits,
+    config::{Limits, Settings},
     controller::ControllerState,
     failure::{Failure, Reason},
     metrics::Metrics,
@@ -19,6 +19,7 @@ use tokio::sync::watch;
 pub(crate) struct LocalNode {
     node_id: NodeId,
     limits: Limits,
+    pub(crate) settings: Settings,
     metrics: Arc<Metrics>,
     pub(super) replicas: Arc<dyn Replicas>,
     pub(super) cluster: Arc<dyn ClusterView>,
@@ -29,10 +30,11 @@ pub(crate) struct LocalNode {
 }
 
 impl LocalNode {
-    pub(super) fn new(parts: &CoreParts) -> Arc<Self> {
+    pub(super) fn new(parts: &CoreParts, settings: &Settings) -> Arc<Self> {
         Arc::new(Self {
             node_id: parts.node_id,
             limits: parts.limits.clone(),
+            settings: settings.clone(),
             metrics: Arc::clone(&parts.metrics),
             replicas: Arc::clone(&parts.replicas),
             cluster: Arc::clone(&parts.cluster),

@@ -38,7 +38,7 @@ mod tests;
 
 use crate::{
     backend::{ClusterView, Peers, Replicas},
-    config::{Limits, NodeConfig},
+    config::{Limits, NodeConfig, Settings},
     consumer_groups::Shards,
     controller::ControllerState,
     disk_space::RoomBoard,
@@ -113,7 +113,11 @@ pub struct Core {
 
 impl Core {
     pub fn new(parts: CoreParts) -> Arc<Self> {
-        let node = LocalNode::new(&parts);
+        Self::with_settings(parts, &Settings::default())
+    }
+
+    pub(crate) fn with_settings(parts: CoreParts, settings: &Settings) -> Arc<Self> {
+        let node = LocalNode::new(&parts, settings);
         let router = Router::new(&parts, &node);
         let control = Control::new(&parts, &node, &router);
         let disks = DiskGuard::new(&parts, &node);

@@ -48,6 +48,7 @@ fn error_info(reason: &str, facts: BTreeMap<String, String>) -> Any {
 fn facts(failure: &Failure, leader_address: Option<&str>) -> BTreeMap<String, String> {
     let short = |(name, value): &(String, String)| (name.clone(), shortened(value, MAX_FACT_BYTES));
     let mut facts: BTreeMap<String, String> = failure.facts.iter().map(short).collect();
+    facts.remove(super::subreason::FACT);
     if let Some(leader) = failure.leader {
         facts.insert("leader-node".into(), leader.0.to_string());
     }
@@ -94,8 +95,8 @@ pub(super) fn status(
 ) -> tonic::Status {
     let leader_address = failure.leader.and_then(address);
     let facts = facts(&failure, leader_address.as_deref());
-    let metadata = metadata(failure.reason.name(), &facts);
-    let mut details = vec![error_info(failure.reason.name(), facts)];
+    let metadata = metadata(failure.reason_name(), &facts);
+    let mut details = vec![error_info(failure.reason_name(), facts)];
     if failure.retry_after.is_some() {
         let retry = pb::RetryInfo::from(RetryInfo::new(failure.retry_after));
         details.push(any(RetryInfo::TYPE_URL, retry.encode_to_vec()));
@@ -109,7 +110,7 @@ pub(super) fn status(
         details.push(any(BadRequest::TYPE_URL, bad.encode_to_vec()));
     }
     let message = shortened(&failure.message, MAX_MESSAGE_BYTES);
-    let code = failure.reason.code();
+    let code = failure.code();
     let body = pb::Status {
         code: code as i32,
         message: message.clone(),

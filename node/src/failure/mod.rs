@@ -7,8 +7,11 @@
 
 mod details;
 mod reason;
+mod subreason;
 
 pub use reason::{Reason, reference};
+pub use subreason::Subreason;
+pub(crate) use subreason::catalog;
 
 use imprint_proto::ids::NodeId;
 use std::time::Duration;
@@ -18,7 +21,7 @@ pub const DOMAIN: &str = "imprint";
 
 /// Why a call has no result.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{message} [{reason}]")]
+#[error("{message} [{}]", self.reason_name())]
 pub struct Failure {
     pub reason: Reason,
     pub message: String,

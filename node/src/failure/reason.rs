@@ -193,7 +193,7 @@ impl Reason {
 pub fn reference() -> String {
     let mut page = String::from(
         "# Errors\n\n\
-         Generated from the table in `node/src/failure/reason.rs`. A failed call has a canonical gRPC code, and in \
+         Generated from the tables in `node/src/failure`. A failed call has a canonical gRPC code, and in \
          `grpc-status-details-bin` a `google.rpc.Status` with `ErrorInfo` (domain `imprint`, the reason below), \
          `RetryInfo` where a retry helps and `BadRequest` for bad arguments. The metadata keys `imprint-reason`, \
          `imprint-leader-node`, `imprint-leader-address`, `imprint-start-offset` and `imprint-end-offset` repeat the \
@@ -202,14 +202,12 @@ pub fn reference() -> String {
          producer may repeat a write; *no* that the same call fails the same way.\n\n\
          | reason | code | retry | meaning |\n|---|---|---|---|\n",
     );
-    for reason in Reason::ALL {
+    for (name, code, reason, meaning) in super::catalog() {
         let retry = match reason.retry() {
             Retry::No => "no",
             Retry::Safe => "safe",
             Retry::Unknown => "unknown",
         };
-        let (name, code) = (reason.name(), reason.code());
-        let meaning = reason.meaning();
         page.push_str(&format!("| `{name}` | {code:?} | {retry} | {meaning} |\n"));
     }
     page

@@ -3,7 +3,7 @@
 //! The body stays a part of its own, after the envelope, so that a batch is not copied into it:
 //! a request or reply is `u32 head length | head envelope | body`.
 
-use super::{CallContext, ops::Op};
+use super::{CallContext, internal::InternalOp, ops::Op};
 use crate::failure::{Failure, Reason};
 use bytes::{Buf, Bytes};
 use imprint_proto::{envelope, ids::NodeId};
@@ -84,8 +84,12 @@ fn split(mut bytes: Bytes) -> Result<(Bytes, Bytes), WireError> {
 
 /// Parts of a request; one hop fewer than `context` had.
 pub fn encode_request(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> {
+    encode_numbered(op.number(), context, body)
+}
+
+pub(crate) fn encode_numbered(op: u32, context: &CallContext, body: Bytes) -> Vec<Bytes> {
     let head = RequestHead {
-        op: op.number(),
+        op,
         listener: context.listener.to_string(),
         timeout_ms: u64::try_from(context.left().as_millis()).unwrap_or(u64::MAX),
         hops_left: context.hops_left.saturating_sub(1),
@@ -95,10 +99,15 @@ pub fn encode_request(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> 
 
 impl ForwardRequest {
     pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
+        Self::decode_any(bytes).map(|(request, _)| request)
+    }
+
+    /// Also returns the operation if it is an [`InternalOp`].
+    pub(crate) fn decode_any(bytes: Bytes) -> Result<(Self, Option<InternalOp>), WireError> {
         let (head, body) = split(bytes)?;
         let head: RequestHead = envelope::decode(head)?;
         let timeout = Duration::from_millis(head.timeout_ms.min(MAX_TIMEOUT_MS));
-        Ok(Self {
+        let request = Self {
             op: Op::from_number(head.op),
             context: CallContext {
                 listener: head.listener.into(),
@@ -108,7 +117,8 @@ impl ForwardRequest {
                 connection: None,
             },
             body,
-        })
+        };
+        Ok((request, InternalOp::from_number(head.op)))
     }
 }
 

@@ -289,9 +289,11 @@ impl Metrics {
     }
 
     pub fn forwarded(&self, op: Op) {
-        let operation = Operation {
-            operation: op.label(),
-        };
+        self.forwarded_as(op.label());
+    }
+
+    pub(crate) fn forwarded_as(&self, operation: &'static str) {
+        let operation = Operation { operation };
         self.forwarded.get_or_create(&operation).inc();
     }
 

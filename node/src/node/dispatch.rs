@@ -60,7 +60,7 @@ fn allowed(access: Access, method: u32) -> Result<(), &'static str> {
 
 impl NodeDispatcher {
     fn forwarded(&self, payload: Bytes, reply: Replier) {
-        let request = match ForwardRequest::decode(payload) {
+        let (request, op) = match ForwardRequest::decode_any(payload) {
             Ok(request) => request,
             Err(WireError::Head(error)) => return reply.unreadable(&error),
             Err(error) => return reply.distrust(&error.to_string()),
@@ -68,7 +68,7 @@ impl NodeDispatcher {
         match self.core.get() {
             Some(core) => {
                 let core = Arc::clone(core);
-                tokio::spawn(async move { reply.ok(core.handle_forwarded(request).await) });
+                tokio::spawn(async move { reply.ok(core.handle_any(request, op).await) });
             }
             None => reply.error(status::NOT_READY, "the node is starting"),
         }

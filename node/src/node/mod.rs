@@ -18,7 +18,7 @@ mod storage;
 
 use crate::{
     cluster_time::{ClockCollector, ClusterClock},
-    config::{HostPort, NodeConfig},
+    config::{HostPort, NodeConfig, Settings},
     consumer_groups::Shards,
     core::{Core, CoreParts},
     disk_space::RoomBoard,
@@ -141,7 +141,16 @@ pub struct Node;
 impl Node {
     /// Opens the data directory, listens, and begins to form or find the cluster. Returns as soon as
     /// the node answers calls; [`RunningNode::wait_ready`] waits for more.
-    pub async fn start(config: NodeConfig, mut seams: Seams) -> Result<RunningNode, NodeError> {
+    pub async fn start(config: NodeConfig, seams: Seams) -> Result<RunningNode, NodeError> {
+        Self::start_with(config, Settings::default(), seams).await
+    }
+
+    /// As [`Node::start`], with values for the keys that [`NodeConfig`] does not hold.
+    pub async fn start_with(
+        config: NodeConfig,
+        settings: Settings,
+        mut seams: Seams,
+    ) -> Result<RunningNode, NodeError> {
         let members = crate::core::founders(&config);
         let clock = Arc::new(ClusterClock::new(config.node_id, members, seams.io.clock));
         seams.io.clock = Arc::clone(&clock) as _;
@@ -181,7 +190,7 @@ impl Node {
         })?;
         let (machine, view) = crate::controller::ControllerMachine::new();
         let shards = Arc::new(Shards::default());
-        let core = Core::new(CoreParts {
+        let parts = CoreParts {
             node_id: config.node_id,
             limits: config.limits.clone(),
             segment_bytes: config.storage.segment_bytes,
@@ -211,7 +220,8 @@ impl Node {
             metrics: Metrics::new(VERSION),
             room: Arc::clone(&room),
             ids_may_repeat: storage.maybe_restored.into(),
-        });
+        };
+        let core = Core::with_settings(parts, &settings);
         let metrics = Arc::clone(core.metrics());
         seams
             .io

@@ -190,7 +190,7 @@ fn trimmed(
                 start_offset: start,
                 end_offset: end,
                 previous_start_offset: start,
-                reason: failure.reason.name().to_string(),
+                reason: failure.reason_name().to_string(),
                 error: failure.message,
             }
         }

@@ -315,7 +315,7 @@ impl Coordinator {
         }
         for (answer, result) in answers.iter_mut().zip(results) {
             if let Err(failure) = result {
-                answer.reason = failure.reason.name().to_owned();
+                answer.reason = failure.reason_name().to_owned();
                 answer.error = failure.message;
             }
         }
@@ -389,7 +389,7 @@ fn commit_result(
         ..v1::CommitResult::default()
     };
     if let Err(failure) = result {
-        answer.reason = failure.reason.name().to_owned();
+        answer.reason = failure.reason_name().to_owned();
         answer.error = format!("offsets[{at}]: {}", failure.message);
         (answer.start_offset, answer.end_offset) = failure.range.unwrap_or_default();
     }

@@ -7,7 +7,7 @@ use super::{FORWARDS_PER_NODE, Router, lookup::Found};
 use crate::{
     backend::{LinearizeError, PeerError, ProducerRefusal, ProposeError, ReadError, Replica},
     failure::{Failure, Reason},
-    forward::{ForwardReply, encode_request, ops::Op},
+    forward::{ForwardReply, internal::Operation, ops::Op, wire::encode_numbered},
     request::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
@@ -36,12 +36,12 @@ pub(crate) enum Effect {
 
 /// One call to be carried out at a group's leader.
 #[derive(Clone, Copy)]
-pub(crate) struct LeaderCall<'a> {
+pub(crate) struct LeaderCall<'a, O = Op> {
     pub group: GroupId,
     /// Where replicas are, the preferred leader first.
     pub nodes: &'a [NodeId],
     pub context: &'a CallContext,
-    pub op: Op,
+    pub op: O,
     pub effect: Effect,
     /// What is sent to another node, made only when it is.
     pub body: &'a (dyn Fn() -> Bytes + Sync),
@@ -52,7 +52,7 @@ impl Router {
     /// `decode` reads a forwarded answer.
     pub(crate) async fn at_leader<T, F>(
         &self,
-        call: LeaderCall<'_>,
+        call: LeaderCall<'_, impl Operation>,
         local: impl Fn(Arc<dyn Replica>) -> F,
         decode: impl Fn(Bytes) -> Result<T, Failure>,
     ) -> Result<T, Failure>
@@ -147,7 +147,11 @@ impl Router {
         self.hints.lock().insert(group, leader);
     }
 
-    async fn pass_on(&self, node: NodeId, call: &LeaderCall<'_>) -> Result<Bytes, Failure> {
+    async fn pass_on(
+        &self,
+        node: NodeId,
+        call: &LeaderCall<'_, impl Operation>,
+    ) -> Result<Bytes, Failure> {
         if call.context.hops_left == 0 {
             let message = format!(
                 "node {} does not lead Raft group {}",
@@ -164,7 +168,7 @@ impl Router {
     pub(crate) async fn forward(
         &self,
         node: NodeId,
-        op: Op,
+        op: impl Operation,
         context: &CallContext,
         effect: Effect,
         body: Bytes,
@@ -175,8 +179,8 @@ impl Router {
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         }
         let _place = self.forward_place(node, context).await?;
-        let request = encode_request(op, context, body);
-        self.node.metrics().forwarded(op);
+        let request = encode_numbered(op.number(), context, body);
+        self.node.metrics().forwarded_as(op.label());
         let answer = self.peers.forward(node, request, left + ANSWER_GRACE).await;
         match answer.map(ForwardReply::decode) {
             Ok(Ok(ForwardReply(result))) => result,

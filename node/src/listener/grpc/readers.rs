@@ -252,7 +252,7 @@ fn framed_one(one: PolledOne) -> Message {
             put_field(buffer, ANSWER_TAG, length);
         }),
         Err(failure) => {
-            response.reason = failure.reason.name().to_string();
+            response.reason = failure.reason_name().to_string();
             (response.start_offset, response.end_offset) = failure.range.unwrap_or_default();
             response.error = failure.message;
             let mut buffer = BytesMut::with_capacity(GRPC_HEAD + response.encoded_len());

@@ -93,7 +93,7 @@ impl Core {
 }
 
 /// Writes a result for the client.
-fn answer<T>(
+pub(super) fn answer<T>(
     core: &Core,
     context: &CallContext,
     result: Result<T, Failure>,

@@ -1,0 +1,84 @@
+//! Reasons that refine a [`Reason`], which is a public exhaustive enum and cannot gain variants.
+//!
+//! Clients see only the subreason's name and code. Inside the cluster it travels as a fact of a [`Failure`], whose base reason
+//! decides about retries and is what an older node reports.
+
+use super::{Failure, Reason};
+use tonic::Code;
+
+/// The fact that holds the name.
+pub(super) const FACT: &str = "subreason";
+
+macro_rules! subreasons {
+    ($($(#[doc = $doc:literal])* $variant:ident = $name:literal, $code:ident, $base:ident;)*) => {
+        /// Why a call failed, more precisely than its [`Reason`].
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Subreason { $($(#[doc = $doc])* $variant,)* }
+
+        impl Subreason {
+            pub const ALL: &[Self] = &[$(Self::$variant,)*];
+
+            /// The name that clients see.
+            pub const fn name(self) -> &'static str {
+                match self { $(Self::$variant => $name,)* }
+            }
+
+            /// The canonical gRPC code.
+            pub const fn code(self) -> Code {
+                match self { $(Self::$variant => Code::$code,)* }
+            }
+
+            /// The reason that it refines.
+            pub const fn base(self) -> Reason {
+                match self { $(Self::$variant => Reason::$base,)* }
+            }
+
+            /// What it means, for the reference page.
+            pub fn meaning(self) -> String {
+                let text = match self { $(Self::$variant => concat!($($doc,)*),)* };
+                text.trim().to_string()
+            }
+        }
+    };
+}
+
+subreasons! {
+    /// The operation would leave a Raft group without a quorum; the message names it. Nothing was changed.
+    QuorumAtRisk = "QUORUM_AT_RISK", FailedPrecondition, NotEnoughNodes;
+    /// No suitable replica can take over leadership; the message says why.
+    NoEligibleLeader = "NO_ELIGIBLE_LEADER", FailedPrecondition, NotEnoughNodes;
+}
+
+impl Subreason {
+    pub fn failure(self, message: impl Into<String>) -> Failure {
+        Failure::new(self.base(), message).with_fact(FACT, self.name())
+    }
+}
+
+impl Failure {
+    pub fn subreason(&self) -> Option<Subreason> {
+        let (_, name) = self.facts.iter().find(|(fact, _)| fact == FACT)?;
+        let mut all = Subreason::ALL.iter().copied();
+        all.find(|known| known.name() == name.as_str())
+    }
+
+    /// The reason that clients see.
+    pub fn reason_name(&self) -> &'static str {
+        self.subreason().map_or(self.reason.name(), Subreason::name)
+    }
+
+    /// The gRPC code that clients see.
+    pub fn code(&self) -> Code {
+        self.subreason().map_or(self.reason.code(), Subreason::code)
+    }
+}
+
+/// Every reason that clients can see: name, code, the reason that decides about retries, and meaning.
+pub(crate) fn catalog() -> impl Iterator<Item = (&'static str, Code, Reason, String)> {
+    let reasons = Reason::ALL.iter();
+    let subreasons = Subreason::ALL.iter();
+    reasons
+        .map(|reason| (reason.name(), reason.code(), *reason, reason.meaning()))
+        .chain(subreasons.map(|sub| (sub.name(), sub.code(), sub.base(), sub.meaning())))
+}

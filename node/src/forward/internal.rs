@@ -1,0 +1,52 @@
+//! Forwarded operations outside [`Op`], which is a public exhaustive enum and cannot gain variants.
+//!
+//! Both share one range of numbers. A node that does not know a number returns `UNSUPPORTED`.
+
+use super::ops::Op;
+
+/// An operation that can be forwarded.
+pub(crate) trait Operation: Copy + Send + Sync {
+    fn number(self) -> u32;
+    /// For metrics and log lines.
+    fn label(self) -> &'static str;
+}
+
+impl Operation for Op {
+    fn number(self) -> u32 {
+        Op::number(self)
+    }
+
+    fn label(self) -> &'static str {
+        Op::label(self)
+    }
+}
+
+macro_rules! internal_ops {
+    ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal;)*) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum InternalOp { $($(#[$doc])* $name,)* }
+
+        $(const _: () = assert!(Op::from_number($number).is_none());)*
+
+        impl InternalOp {
+            pub(crate) const fn from_number(number: u32) -> Option<Self> {
+                match number { $($number => Some(Self::$name),)* _ => None }
+            }
+        }
+
+        impl Operation for InternalOp {
+            fn number(self) -> u32 {
+                match self { $(Self::$name => $number,)* }
+            }
+
+            fn label(self) -> &'static str {
+                match self { $(Self::$name => $label,)* }
+            }
+        }
+    };
+}
+
+internal_ops! {
+    /// A node's status: an empty body to `GetStatusResponse`.
+    Status = 30, "status";
+}

@@ -71,6 +71,8 @@ pub const CONSUMER_GROUPS: &str = "consumer-groups";
 pub const IDEMPOTENT_PRODUCERS: &str = "idempotent-producers";
 /// A roll entry closes the active segment, so that it can be deleted.
 pub(crate) const SEGMENT_EXPIRY: &str = "segment-expiry";
+/// The Kafka listeners serve, and headers may be as long as a batch.
+pub(crate) const KAFKA: &str = "kafka";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -103,6 +105,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "a partition's last segment file is deleted when all its messages have expired",
+    },
+    Feature {
+        name: KAFKA,
+        since: 3,
+        always: true,
+        about: "the Kafka protocol, and keys and headers of any length",
     },
 ];
 

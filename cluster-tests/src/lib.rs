@@ -9,6 +9,7 @@
     reason = "these tests live in the real world"
 )]
 
+pub mod apache_kafka;
 pub mod audit;
 pub mod cluster;
 pub mod disk;

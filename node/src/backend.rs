@@ -13,6 +13,7 @@ use imprint_proto::{
     batch::AdmittedBatch,
     ids::{GroupId, NodeId, ReplicaId},
 };
+pub use imprint_raft::consensus::ReplicationProgress;
 pub use imprint_raft::journal::ProducerRefusal;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
@@ -216,6 +217,10 @@ pub trait Replica: Send + Sync {
     async fn step_down_to(&self, node: NodeId) -> bool;
     /// The nodes of the replicas that vote.
     fn voter_nodes(&self) -> Vec<NodeId>;
+    /// How far the Raft log is committed and replicated.
+    fn replication_progress(&self) -> ReplicationProgress {
+        ReplicationProgress::default()
+    }
 }
 
 /// Offsets of which this node's bytes are bad or missing.

@@ -5,6 +5,7 @@
 
 use crate::controller::ControllerMachine;
 use crate::controller::command::{self, Answer, Command};
+use crate::controller::maintenance;
 use crate::controller::records;
 use crate::failure::{Failure, Reason};
 use crate::forward::{ForwardReply, ForwardRequest, ops, wire};
@@ -31,6 +32,12 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<command::Text>(),
         Kind::of::<command::CommandRecord>(),
         Kind::of::<command::AnswerRecord>(),
+        Kind::of::<maintenance::SetRack>(),
+        Kind::of::<maintenance::SetDownNodes>(),
+        Kind::of::<maintenance::SetDrained>(),
+        Kind::of::<maintenance::SetLeaderBalance>(),
+        Kind::of::<maintenance::AddPartitions>(),
+        Kind::of::<maintenance::PlacementRecord>(),
         Kind::of::<records::NodeRecord>(),
         Kind::of::<records::TopicRecord>(),
         Kind::of::<records::RollRecord>(),

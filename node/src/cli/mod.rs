@@ -34,6 +34,7 @@ mod json;
 mod lines;
 mod log;
 mod member;
+mod operations;
 mod output;
 mod produce;
 #[cfg(test)]

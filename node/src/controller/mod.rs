@@ -16,8 +16,9 @@
 
 pub(crate) mod command;
 mod machine;
+pub(crate) mod maintenance;
 pub(crate) mod mutation;
-mod place;
+pub(crate) mod placement;
 mod producers;
 pub(crate) mod records;
 mod registry;

@@ -8,6 +8,11 @@ use std::{collections::BTreeMap, sync::Arc};
 pub(super) const MUTATIONS: &[Handler] = &[
     // 20 to 39: members and replica moves.
     // 40 to 59: partitions, placement and maintenance.
+    Handler::of::<super::maintenance::SetRack>(),
+    Handler::of::<super::maintenance::SetDownNodes>(),
+    Handler::of::<super::maintenance::SetDrained>(),
+    Handler::of::<super::maintenance::SetLeaderBalance>(),
+    Handler::of::<super::maintenance::AddPartitions>(),
     // 60 to 79: users, rights and quotas.
     // 80 to 99: the Kafka protocol.
     // 100 to 119: transactions.
@@ -43,4 +48,6 @@ macro_rules! sections {
     };
 }
 
-sections! {}
+sections! {
+    placement: super::maintenance::PlacementRecord,
+}

@@ -3,9 +3,8 @@
 use super::GROUPS_TOPIC;
 use super::{
     command::{Answer, Command, CreateTopic, ReplaceVolume, UpdateTopic, Verdict},
-    place::Load,
     producers::Producers,
-    records::{NodeRecord, PartitionRecord, ReplicaRecord, StateRecord, TopicRecord, roll_record},
+    records::{NodeRecord, PartitionRecord, StateRecord, TopicRecord, roll_record},
     registry::Sections,
     settings,
     versions::Versions,
@@ -154,15 +153,14 @@ impl ControllerState {
             Ok(settings) => settings,
             Err(refusal) => return Answer::invalid(refusal),
         };
+        let nodes = self.placeable_nodes().len();
         let replication = match create.replication {
-            0 => DEFAULT_REPLICATION.min(self.nodes.len()),
+            0 => DEFAULT_REPLICATION.min(nodes),
             given => usize::try_from(given).unwrap_or(usize::MAX),
         };
-        if replication == 0 || replication > self.nodes.len() {
-            let reason = format!(
-                "replication factor {replication} exceeds the {} registered nodes",
-                self.nodes.len()
-            );
+        if replication == 0 || replication > nodes {
+            let reason =
+                format!("replication factor {replication} exceeds the {nodes} registered nodes");
             return Answer::refused(Verdict::NotEnoughNodes, reason);
         }
         if !self.has_ids_for(create.partitions, replication) {
@@ -195,21 +193,7 @@ impl ControllerState {
         replication: usize,
         settings: BTreeMap<String, String>,
     ) -> TopicRecord {
-        let mut load = self.load();
-        let partitions = (0..create.partitions)
-            .map(|_| {
-                let nodes = load.place(replication);
-                let replicas = nodes.into_iter().map(|node_id| ReplicaRecord {
-                    replica_id: take(&mut self.next_replica_id),
-                    node_id,
-                });
-                let replicas = replicas.collect();
-                PartitionRecord {
-                    partition_id: take(&mut self.next_partition_id),
-                    replicas,
-                }
-            })
-            .collect();
+        let partitions = self.place_partitions(&[], create.partitions, replication);
         TopicRecord {
             name: create.name,
             topic_id: take(&mut self.next_topic_id),
@@ -219,14 +203,6 @@ impl ControllerState {
             partitions,
             token: create.token,
         }
-    }
-
-    fn load(&self) -> Load {
-        let mut load = Load::new(self.nodes.keys().map(|node| node.0));
-        for partition in self.topics.values().flat_map(|topic| &topic.partitions) {
-            load.count(partition.replicas.iter().map(|replica| replica.node_id));
-        }
-        load
     }
 
     fn update_topic(&mut self, update: &UpdateTopic) -> Answer {

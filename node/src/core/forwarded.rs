@@ -36,7 +36,7 @@ impl Core {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         match op {
-            InternalOp::Status => {
+            InternalOp::Report | InternalOp::TransferLeader => {
                 v1::GetStatusRequest::decode(body).map_err(Failure::internal)?;
                 Ok(self.status(&context.listener).encode_to_vec().into())
             }

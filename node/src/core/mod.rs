@@ -22,6 +22,7 @@ mod forwarded;
 mod front;
 mod health;
 mod local;
+pub(crate) mod operations;
 mod produce;
 mod routing;
 mod streams;
@@ -106,6 +107,7 @@ pub struct Core {
     produce: Arc<Produce>,
     fetch: Arc<Fetch>,
     admin: Arc<Admin>,
+    pub(crate) operations: operations::Operations,
     pub(crate) health: Arc<Health>,
     pub(crate) disks: Arc<DiskGuard>,
     pub(crate) coordinator: Arc<Coordinator>,
@@ -122,12 +124,14 @@ impl Core {
         let control = Control::new(&parts, &node, &router);
         let disks = DiskGuard::new(&parts, &node);
         let retention = Arc::new(RetentionState::default());
+        let health = Health::new(&parts, &node, &disks);
         Arc::new(Self {
             produce: Produce::new(&parts, &node, &router, &control, &disks),
             fetch: Fetch::new(&parts, &node, &router),
             admin: Admin::new(&parts, &node, &router, &control, &retention),
             coordinator: Coordinator::new(&parts, &node, &router, &control, &retention),
-            health: Health::new(&parts, &node, &disks),
+            operations: operations::Operations::new(&parts, &node, &router, &control, &health),
+            health,
             node,
             router,
             control,

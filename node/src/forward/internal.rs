@@ -47,6 +47,8 @@ macro_rules! internal_ops {
 }
 
 internal_ops! {
-    /// A node's status: an empty body to `GetStatusResponse`.
-    Status = 30, "status";
+    /// A node's leaders and replicas: an empty body to `NodeReport`.
+    Report = 30, "report";
+    /// Transfer a leadership of this node: `LeaderTransfer` to an empty reply.
+    TransferLeader = 31, "transfer_leader";
 }

@@ -371,6 +371,10 @@ impl Replica for RaftReplica {
         self.is_leader() && self.group.transfer_leader(node).await
     }
 
+    fn replication_progress(&self) -> crate::backend::ReplicationProgress {
+        self.group.replication_progress()
+    }
+
     fn voter_nodes(&self) -> Vec<NodeId> {
         let members = self.group.members().into_iter();
         members

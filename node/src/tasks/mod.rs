@@ -4,6 +4,7 @@
 
 pub(crate) mod collect;
 pub(crate) mod disk_monitor;
+pub(crate) mod leadership;
 pub mod reconciler;
 pub mod retention;
 pub mod version;

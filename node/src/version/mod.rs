@@ -73,6 +73,8 @@ pub const IDEMPOTENT_PRODUCERS: &str = "idempotent-producers";
 pub(crate) const SEGMENT_EXPIRY: &str = "segment-expiry";
 /// The Kafka listeners serve, and headers may be as long as a batch.
 pub(crate) const KAFKA: &str = "kafka";
+/// Placement by racks and liveness, added partitions and drains.
+pub(crate) const PLACEMENT: &str = "placement";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -111,6 +113,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "the Kafka protocol, and keys and headers of any length",
+    },
+    Feature {
+        name: PLACEMENT,
+        since: 3,
+        always: true,
+        about: "topics can gain partitions, placement follows racks, and nodes can be drained",
     },
 ];
 

@@ -51,6 +51,7 @@ pub use group::{Group, LinearizeError, ProposeError, Proposed};
 pub use groups::{GroupSpec, Groups, NewGroupsError, OpenGroupError};
 pub use integrity::scrub::ScrubConfig;
 pub use lane::{Lane, Submitted};
+pub use leadership::ReplicationProgress;
 pub use machine::{Machine, NoMachine};
 pub use membership::renewal::RenewError;
 pub use repair::{DownGroup, RepairCounts};

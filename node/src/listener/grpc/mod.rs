@@ -6,6 +6,7 @@
 mod deadline;
 mod health;
 mod observe;
+mod operations;
 mod outbox;
 mod readers;
 mod server;

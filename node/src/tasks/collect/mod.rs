@@ -2,6 +2,7 @@
 
 mod lag;
 mod process;
+mod replication;
 
 use crate::core::{CONTROLLER, Core};
 use crate::version::FEATURES;

@@ -5,6 +5,7 @@
 
 mod failover;
 mod heartbeat;
+mod progress;
 mod sleep;
 mod transfer;
 
@@ -18,6 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use super::group::Group;
 use super::types::TypeConfig;
 
+pub use progress::ReplicationProgress;
 pub(crate) use sleep::Sleep;
 
 type Metrics = RaftMetrics<TypeConfig>;

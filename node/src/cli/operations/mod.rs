@@ -1,0 +1,1 @@
+//! Routine operations: leadership, balance and node maintenance.

@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status};
 /// The administrative calls of a [`Client`].
 #[derive(Debug, Clone)]
 pub struct Admin {
-    client: Client,
+    pub(crate) client: Client,
 }
 
 /// A topic to create.

@@ -59,6 +59,7 @@ mod dial;
 mod error;
 pub mod group;
 mod liveness;
+mod members;
 mod operations;
 mod options;
 mod partition;

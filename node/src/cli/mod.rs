@@ -34,11 +34,15 @@ mod json;
 mod lines;
 mod log;
 mod member;
+mod moves;
 mod operations;
 mod output;
 mod produce;
+mod progress;
+mod recover;
 #[cfg(test)]
 mod reference;
+mod roster;
 mod template;
 mod time;
 mod topic;

@@ -17,11 +17,14 @@
 pub(crate) mod command;
 mod machine;
 pub(crate) mod maintenance;
+pub(crate) mod members;
+pub(crate) mod moves;
 pub(crate) mod mutation;
 pub(crate) mod placement;
 mod producers;
 pub(crate) mod records;
 mod registry;
+pub(crate) mod roster;
 mod setting_values;
 pub mod settings;
 mod state;

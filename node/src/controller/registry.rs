@@ -49,5 +49,7 @@ macro_rules! sections {
 }
 
 sections! {
+    roster: super::roster::RosterRecord,
+    moves: super::roster::MovesRecord,
     placement: super::maintenance::PlacementRecord,
 }

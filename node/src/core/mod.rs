@@ -22,6 +22,7 @@ mod forwarded;
 mod front;
 mod health;
 mod local;
+pub(crate) mod membership;
 pub(crate) mod operations;
 mod produce;
 mod routing;
@@ -108,6 +109,7 @@ pub struct Core {
     fetch: Arc<Fetch>,
     admin: Arc<Admin>,
     pub(crate) operations: operations::Operations,
+    pub(crate) membership: membership::Membership,
     pub(crate) health: Arc<Health>,
     pub(crate) disks: Arc<DiskGuard>,
     pub(crate) coordinator: Arc<Coordinator>,
@@ -127,6 +129,7 @@ impl Core {
         let health = Health::new(&parts, &node, &disks);
         Arc::new(Self {
             produce: Produce::new(&parts, &node, &router, &control, &disks),
+            membership: membership::Membership::new(&node, &router, &control),
             fetch: Fetch::new(&parts, &node, &router),
             admin: Admin::new(&parts, &node, &router, &control, &retention),
             coordinator: Coordinator::new(&parts, &node, &router, &control, &retention),

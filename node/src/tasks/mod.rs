@@ -5,6 +5,7 @@
 pub(crate) mod collect;
 pub(crate) mod disk_monitor;
 pub(crate) mod leadership;
+pub(crate) mod membership;
 pub mod reconciler;
 pub mod retention;
 pub mod version;

@@ -75,6 +75,8 @@ pub(crate) const SEGMENT_EXPIRY: &str = "segment-expiry";
 pub(crate) const KAFKA: &str = "kafka";
 /// Placement by racks and liveness, added partitions and drains.
 pub(crate) const PLACEMENT: &str = "placement";
+/// Members are added and removed, and replicas move.
+pub(crate) const MEMBERSHIP: &str = "membership";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -119,6 +121,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "topics can gain partitions, placement follows racks, and nodes can be drained",
+    },
+    Feature {
+        name: MEMBERSHIP,
+        since: 3,
+        always: true,
+        about: "nodes can be added and removed, and replicas moved",
     },
 ];
 

@@ -5,6 +5,7 @@
 
 mod deadline;
 mod health;
+mod members;
 mod observe;
 mod operations;
 mod outbox;

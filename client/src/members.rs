@@ -1,0 +1,139 @@
+//! Cluster membership and replica moves.
+//!
+//! A call that starts a long operation returns once the controller has recorded it. Poll [`Admin::list_moves`] or
+//! [`Admin::list_members`] for its progress. With `dry_run`, a call returns its plan or its refusal and changes nothing.
+
+use crate::admin::Admin;
+use crate::error::ClientError;
+use crate::retry::Repeat;
+use crate::routes::Want;
+use imprint_proto::v1::{self, member_service_client::MemberServiceClient};
+use std::time::Duration;
+
+/// Enough for a list of several hundred thousand moves.
+const MAX_REPLY_BYTES: usize = 64 << 20;
+
+/// Every call is idempotent, and any node answers it.
+macro_rules! call {
+    ($admin:ident.$method:ident($request:expr)) => {
+        $admin.client.ask(
+            Want::Any,
+            Repeat::Harmless,
+            Duration::ZERO,
+            $request,
+            |channel, request| async move {
+                MemberServiceClient::new(channel)
+                    .max_decoding_message_size(MAX_REPLY_BYTES)
+                    .$method(request)
+                    .await
+            },
+        )
+    };
+}
+
+impl Admin {
+    /// The members, including those that are joining or leaving.
+    pub async fn list_members(&self) -> Result<Vec<v1::ClusterMember>, ClientError> {
+        Ok(call!(self.list_members(v1::ListMembersRequest {}))
+            .await?
+            .members)
+    }
+
+    /// Allows a node to join. It then starts on an empty data directory, with any members as its seeds.
+    pub async fn add_member(
+        &self,
+        node_id: u64,
+        peer_address: &str,
+        dry_run: bool,
+    ) -> Result<v1::AddMemberResponse, ClientError> {
+        let request = v1::AddMemberRequest {
+            node_id,
+            peer_address: peer_address.to_owned(),
+            dry_run,
+        };
+        call!(self.add_member(request)).await
+    }
+
+    /// Starts to move a node's replicas away; the node is removed after that. It may be down.
+    pub async fn remove_member(
+        &self,
+        node_id: u64,
+        dry_run: bool,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::RemoveMemberRequest {
+            node_id,
+            dry_run,
+            cancel: false,
+        };
+        call!(self.remove_member(request)).await
+    }
+
+    /// Keeps a node that is leaving, and cancels the moves away from it.
+    pub async fn cancel_member_removal(
+        &self,
+        node_id: u64,
+        dry_run: bool,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::RemoveMemberRequest {
+            node_id,
+            dry_run,
+            cancel: true,
+        };
+        call!(self.remove_member(request)).await
+    }
+
+    /// Starts to move partitions to the given nodes, all or nothing.
+    pub async fn move_replicas(
+        &self,
+        moves: Vec<v1::ReplicaAssignment>,
+        dry_run: bool,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::MoveReplicasRequest { moves, dry_run };
+        call!(self.move_replicas(request)).await
+    }
+
+    /// Starts to change a topic's replication factor.
+    pub async fn set_replication(
+        &self,
+        topic: &str,
+        replication: u32,
+        dry_run: bool,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::SetReplicationRequest {
+            topic: topic.to_owned(),
+            replication,
+            dry_run,
+        };
+        call!(self.set_replication(request)).await
+    }
+
+    /// The moves in progress, and what blocks them.
+    pub async fn list_moves(&self) -> Result<v1::MovesStatus, ClientError> {
+        call!(self.list_moves(v1::ListMovesRequest {})).await
+    }
+
+    /// Returns moving partitions to their original nodes. Empty `partitions` means all of the topic; an empty `topic`
+    /// means all moves, and all removals of members.
+    pub async fn cancel_moves(
+        &self,
+        topic: &str,
+        partitions: Vec<u32>,
+        dry_run: bool,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::CancelMovesRequest {
+            topic: topic.to_owned(),
+            partitions,
+            dry_run,
+        };
+        call!(self.cancel_moves(request)).await
+    }
+
+    /// Limits what each node sends to new replicas; 0 is no limit.
+    pub async fn set_move_throttle(
+        &self,
+        bytes_per_second: u64,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let request = v1::SetMoveThrottleRequest { bytes_per_second };
+        call!(self.set_move_throttle(request)).await
+    }
+}

@@ -1,0 +1,1 @@
+//! `imprint member list`, `add` and `remove`.

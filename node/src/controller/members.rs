@@ -1,0 +1,1 @@
+//! Mutations that add and remove members.

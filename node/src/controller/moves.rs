@@ -1,0 +1,1 @@
+//! Mutations that move replicas.

@@ -1,0 +1,1 @@
+//! `imprint.v1.MemberService`.

@@ -1,0 +1,1 @@
+//! Drives replica moves and membership changes.

@@ -199,6 +199,7 @@ impl Client {
             max_wait_ms: wait_ms,
             linearizable: options.linearizable,
             at_node: options.at_node,
+            isolation: 0,
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

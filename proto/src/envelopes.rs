@@ -5,5 +5,8 @@ use crate::envelope::Kind;
 
 /// Every type.
 pub fn all() -> Vec<Kind> {
-    vec![Kind::of::<ProducerRecord>()]
+    vec![
+        Kind::of::<ProducerRecord>(),
+        Kind::of::<crate::batch::marker::MarkerRecord>(),
+    ]
 }

@@ -23,6 +23,10 @@ pub enum Bug {
     TrimTooFar,
     /// A consumer group accepts a commit below its committed offset.
     CommitGoesBack,
+    /// A partition opens a transaction without asking the coordinator.
+    UnverifiedTransaction,
+    /// The last stable offset ignores open transactions.
+    ServeAboveStable,
 }
 
 #[cfg(debug_assertions)]

@@ -317,6 +317,7 @@ impl Service {
             epochs,
             served_by: Some(self.node()),
             staleness_ms: if cut_off { 60_000 } else { 0 },
+            ..v1::PollResponse::default()
         })
     }
 }

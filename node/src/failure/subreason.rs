@@ -52,6 +52,22 @@ subreasons! {
     QuorumAtRisk = "QUORUM_AT_RISK", FailedPrecondition, NotEnoughNodes;
     /// No suitable replica can take over leadership; the message says why.
     NoEligibleLeader = "NO_ELIGIBLE_LEADER", FailedPrecondition, NotEnoughNodes;
+    /// The next batch is transactional, and the read does not set `isolation`. Upgrade the client.
+    ClientTooOld = "CLIENT_TOO_OLD", FailedPrecondition, FeatureInactive;
+    /// The topic does not have the setting `transactions=true`.
+    TransactionsDisabled = "TRANSACTIONS_DISABLED", FailedPrecondition, AppendRefused;
+    /// The transactional id was never initialized, or has expired.
+    TransactionalIdNotFound = "TRANSACTIONAL_ID_NOT_FOUND", NotFound, GroupNotFound;
+    /// The call is out of order, such as a batch for a partition that was not added, or a commit with no open transaction.
+    InvalidTransactionState = "INVALID_TRANSACTION_STATE", FailedPrecondition, AppendRefused;
+    /// The transaction timed out or was aborted. The producer can abort it too, and then start the next.
+    TransactionAborted = "TRANSACTION_ABORTED", FailedPrecondition, ProducerFenced;
+    /// The producer's previous transaction is still being completed.
+    ConcurrentTransaction = "CONCURRENT_TRANSACTION", Unavailable, NotReady;
+    /// A limit on transactions is reached; the message names it.
+    TransactionLimit = "TRANSACTION_LIMIT", ResourceExhausted, GroupLimit;
+    /// An open transaction may yet change the consumer group's committed offsets.
+    UnstableOffsets = "UNSTABLE_OFFSETS", Unavailable, NotReady;
 }
 
 impl Subreason {

@@ -71,6 +71,8 @@ pub const CONSUMER_GROUPS: &str = "consumer-groups";
 pub const IDEMPOTENT_PRODUCERS: &str = "idempotent-producers";
 /// A roll entry closes the active segment, so that it can be deleted.
 pub(crate) const SEGMENT_EXPIRY: &str = "segment-expiry";
+/// Transactional batches, markers and the `@transactions` topic.
+pub(crate) const TRANSACTIONS: &str = "transactions";
 /// The Kafka listeners serve, and headers may be as long as a batch.
 pub(crate) const KAFKA: &str = "kafka";
 /// Placement by racks and liveness, added partitions and drains.
@@ -127,6 +129,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "nodes can be added and removed, and replicas moved",
+    },
+    Feature {
+        name: TRANSACTIONS,
+        since: 3,
+        always: true,
+        about: "atomic writes to several partitions, together with consumer offsets",
     },
 ];
 

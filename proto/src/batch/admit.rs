@@ -31,7 +31,8 @@
 
 use super::frame::{FrameIter, FrameView, Frames};
 use super::header::{BatchHeader, Seal, reserved_fault};
-use super::producer::{ProducerHeaderError, ProducerStamp};
+use super::marker::{Marker, Ticket};
+use super::producer::{Flagged, ProducerHeaderError, ProducerStamp, TRANSACTIONAL};
 use super::user_headers::{self, HeadersError};
 use super::{HEADER_LEN, StampedBatch, TilingError};
 use crate::limits::BatchLimits;
@@ -130,7 +131,8 @@ pub struct AdmittedBatch {
     header: BatchHeader,
     blob: Bytes,
     seal: Seal,
-    producer: Option<ProducerStamp>,
+    producer: Option<Flagged>,
+    ticket: Option<Ticket>,
 }
 
 impl AdmittedBatch {
@@ -143,7 +145,28 @@ impl AdmittedBatch {
         partition_id: u64,
         limits: &BatchLimits,
     ) -> Result<Self, (AdmissionError, Bytes)> {
-        match inspect(&bytes, limits) {
+        Self::admit_flags(bytes, partition_id, limits, 0)
+    }
+
+    /// As [`AdmittedBatch::admit`], but the batch may be part of a transaction.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn admit_transactional(
+        bytes: Bytes,
+        partition_id: u64,
+        limits: &BatchLimits,
+    ) -> Result<Self, (AdmissionError, Bytes)> {
+        Self::admit_flags(bytes, partition_id, limits, TRANSACTIONAL)
+    }
+
+    pub(super) fn admit_flags(
+        bytes: Bytes,
+        partition_id: u64,
+        limits: &BatchLimits,
+        allowed: u8,
+    ) -> Result<Self, (AdmissionError, Bytes)> {
+        match inspect(&bytes, limits, allowed) {
             Ok((mut header, seal, producer)) => {
                 header.partition_id = partition_id;
                 Ok(Self {
@@ -151,6 +174,7 @@ impl AdmittedBatch {
                     blob: bytes.slice(HEADER_LEN..),
                     seal,
                     producer,
+                    ticket: None,
                 })
             }
             Err(error) => Err((error, bytes)),
@@ -184,7 +208,29 @@ impl AdmittedBatch {
 
     /// The producer that wants the batch stored once; `None`: an ordinary batch.
     pub fn producer(&self) -> Option<ProducerStamp> {
-        self.producer
+        self.producer.map(|(stamp, _)| stamp)
+    }
+
+    /// Whether the batch belongs to a transaction, as data or as its marker.
+    pub fn is_transactional(&self) -> bool {
+        self.producer.is_some_and(|(_, flags)| flags != 0)
+    }
+
+    /// `Some` for a batch from [`Marker::batch`].
+    pub fn marker(&self) -> Option<Marker> {
+        self.is_transactional().then(|| Marker::of(self.frames()))?
+    }
+
+    /// Notes that the coordinator confirmed the batch's transaction after `ticket` was taken.
+    #[must_use]
+    pub fn with_ticket(mut self, ticket: Ticket) -> Self {
+        self.ticket = Some(ticket);
+        self
+    }
+
+    /// See [`AdmittedBatch::with_ticket`].
+    pub fn ticket(&self) -> Option<Ticket> {
+        self.ticket
     }
 
     /// The checksum that [`AdmittedBatch::stamp`] would close the batch with: equal to a stored batch's at that place if and
@@ -226,7 +272,8 @@ impl AdmittedBatch {
 fn inspect(
     bytes: &[u8],
     limits: &BatchLimits,
-) -> Result<(BatchHeader, Seal, Option<ProducerStamp>), AdmissionError> {
+    allowed_flags: u8,
+) -> Result<(BatchHeader, Seal, Option<Flagged>), AdmissionError> {
     let header = inspect_header(bytes, limits)?;
     let mut seal = inspect_frames(&header, &bytes[HEADER_LEN..], limits)?;
     let computed = seal.checksum(&header);
@@ -249,7 +296,8 @@ fn inspect(
         });
     }
     let frames = FrameIter::new(&bytes[HEADER_LEN..], header.message_count);
-    let producer = ProducerStamp::of_frames(frames).map_err(AdmissionError::Producer)?;
+    let producer =
+        ProducerStamp::of_frames(frames, allowed_flags).map_err(AdmissionError::Producer)?;
     Ok((header, seal, producer))
 }
 

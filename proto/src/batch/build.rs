@@ -105,7 +105,8 @@ impl ProducerBatch {
         let headers_at = HEADER_LEN + FRAME_HEADER_LEN + first.payload.len();
         let value = producer::place_in(first.user_headers).ok_or(BuildError::NoPlaceForStamp)?;
         let mut bytes = self.0.to_vec();
-        put(&mut bytes, headers_at + value, &stamp.encode());
+        let flags = first.user_headers[value + producer::VALUE_LEN - 1];
+        put(&mut bytes, headers_at + value, &stamp.encode_flags(flags));
         let end = headers_at + first.user_headers.len();
         let checksum = xxh3_64(&bytes[HEADER_LEN + COVERED..end]);
         put(&mut bytes, HEADER_LEN + CHECKSUM, &checksum.to_le_bytes());
@@ -130,6 +131,8 @@ pub struct BatchBuilder {
     latest: u64,
     /// Where the producer's stamp will stand, in a batch that has one.
     producer: Option<ProducerPlace>,
+    /// Of the producer header.
+    flags: u8,
 }
 
 /// See [`BatchBuilder::for_producer`].
@@ -150,13 +153,24 @@ impl BatchBuilder {
             earliest: u64::MAX,
             latest: 0,
             producer: None,
+            flags: 0,
         }
     }
 
     /// A batch with room for a producer's stamp, which [`BatchBuilder::build_stamped`] fills in: epoch and sequence may change
     /// while messages gather.
     pub fn for_producer(limits: BatchLimits) -> Self {
+        Self::with_flags(limits, 0)
+    }
+
+    /// As [`BatchBuilder::for_producer`], for a batch that is part of a transaction.
+    pub fn for_transaction(limits: BatchLimits) -> Self {
+        Self::with_flags(limits, producer::TRANSACTIONAL)
+    }
+
+    pub(super) fn with_flags(limits: BatchLimits, flags: u8) -> Self {
         Self {
+            flags,
             producer: Some(ProducerPlace::Wanted),
             ..Self::new(limits)
         }
@@ -314,7 +328,7 @@ impl BatchBuilder {
             None => Err(BuildError::NoPlaceForStamp),
             Some(ProducerPlace::Wanted) => Err(BuildError::NoMessages),
             Some(ProducerPlace::At(at)) => {
-                put(&mut self.bytes, at, &stamp.encode());
+                put(&mut self.bytes, at, &stamp.encode_flags(self.flags));
                 self.close()
             }
         }

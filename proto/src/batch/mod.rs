@@ -30,6 +30,7 @@ mod admit;
 mod build;
 mod frame;
 mod header;
+pub(crate) mod marker;
 pub(crate) mod producer;
 mod stamp;
 pub mod user_headers;
@@ -38,6 +39,7 @@ pub use admit::{AdmissionError, AdmittedBatch, StampError};
 pub use build::{BatchBuilder, BuildError, Message, ProducerBatch};
 pub use frame::{FrameIter, FrameView, TilingError, whole_frames};
 pub use header::BatchHeader;
+pub use marker::{Marker, Ticket, TransactionFilter};
 pub use producer::{
     MAX_PRODUCER_EPOCH, MAX_SEQUENCE, ProducerHeaderError, ProducerStamp, sequence_after,
     sequence_distance,

@@ -17,6 +17,14 @@ pub const MAX_PRODUCER_EPOCH: u16 = 32_767;
 /// The highest sequence; after it comes 0.
 pub const MAX_SEQUENCE: u32 = i32::MAX as u32;
 
+/// Flag: the batch is part of a transaction.
+pub(super) const TRANSACTIONAL: u8 = 1;
+/// Flag: the batch is a marker. Always set together with [`TRANSACTIONAL`].
+pub(super) const CONTROL: u8 = 2;
+
+/// A producer header: the stamp and its flags.
+pub(super) type Flagged = (ProducerStamp, u8);
+
 crate::envelope! {
     /// The value of the header.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,7 +32,7 @@ crate::envelope! {
         producer_id: u64,
         epoch: u16,
         first_sequence: u32,
-        /// Bit 0: part of a transaction, bit 1: a control message. Both are refused until there are transactions.
+        /// [`TRANSACTIONAL`] and [`CONTROL`].
         flags: u8,
     }
 }
@@ -54,7 +62,7 @@ pub enum ProducerHeaderError {
     Epoch { epoch: u16 },
     #[error("first sequence {first_sequence}, the limit is {MAX_SEQUENCE}")]
     Sequence { first_sequence: u32 },
-    #[error("producer flags {flags:#04x}: transactions are not supported, flags must be 0")]
+    #[error("producer flags {flags:#04x}: must be 0, or 1 in a transaction")]
     Flags { flags: u8 },
 }
 
@@ -72,11 +80,15 @@ pub const fn sequence_distance(from: u32, to: u32) -> u32 {
 impl ProducerStamp {
     /// The header's value.
     pub fn encode(self) -> Bytes {
+        self.encode_flags(0)
+    }
+
+    pub(super) fn encode_flags(self, flags: u8) -> Bytes {
         envelope::encode(&ProducerRecord {
             producer_id: self.producer_id,
             epoch: self.epoch,
             first_sequence: self.first_sequence,
-            flags: 0,
+            flags,
         })
     }
 
@@ -85,6 +97,10 @@ impl ProducerStamp {
     /// # Errors
     /// What is wrong with it.
     pub fn decode(value: &[u8]) -> Result<Self, ProducerHeaderError> {
+        Self::decode_flags(value, 0).map(|(stamp, _)| stamp)
+    }
+
+    fn decode_flags(value: &[u8], allowed: u8) -> Result<Flagged, ProducerHeaderError> {
         let record: ProducerRecord = envelope::decode(Bytes::copy_from_slice(value))
             .map_err(ProducerHeaderError::Envelope)?;
         let ProducerRecord {
@@ -93,7 +109,7 @@ impl ProducerStamp {
             first_sequence,
             flags,
         } = record;
-        if flags != 0 {
+        if flags & !allowed != 0 {
             return Err(ProducerHeaderError::Flags { flags });
         }
         if epoch > MAX_PRODUCER_EPOCH {
@@ -102,11 +118,12 @@ impl ProducerStamp {
         if first_sequence > MAX_SEQUENCE {
             return Err(ProducerHeaderError::Sequence { first_sequence });
         }
-        Ok(Self {
+        let stamp = Self {
             producer_id,
             epoch,
             first_sequence,
-        })
+        };
+        Ok((stamp, flags))
     }
 
     /// The sequence that follows a batch of so many messages.
@@ -117,12 +134,18 @@ impl ProducerStamp {
     /// From a batch's first frame; `None` if it names no producer.
     pub(super) fn of_frames(
         mut frames: FrameIter<'_>,
-    ) -> Result<Option<Self>, ProducerHeaderError> {
+        allowed: u8,
+    ) -> Result<Option<Flagged>, ProducerHeaderError> {
         let first = frames.next();
-        first.map_or(Ok(None), |frame| Self::of_headers(frame.user_headers))
+        first.map_or(Ok(None), |frame| {
+            Self::of_headers(frame.user_headers, allowed)
+        })
     }
 
-    pub(super) fn of_headers(block: &[u8]) -> Result<Option<Self>, ProducerHeaderError> {
+    pub(super) fn of_headers(
+        block: &[u8],
+        allowed: u8,
+    ) -> Result<Option<Flagged>, ProducerHeaderError> {
         if block.is_empty() {
             return Ok(None);
         }
@@ -133,7 +156,7 @@ impl ProducerStamp {
             let kind = header.value_kind.0;
             return Err(ProducerHeaderError::Kind { kind });
         }
-        Self::decode(header.value).map(Some)
+        Self::decode_flags(header.value, allowed).map(Some)
     }
 }
 

@@ -7,7 +7,8 @@
 
 use super::frame::{FrameIter, Frames};
 use super::header::{BatchHeader, Seal};
-use super::producer::ProducerStamp;
+use super::marker::Marker;
+use super::producer::{CONTROL, Flagged, ProducerStamp, TRANSACTIONAL};
 use super::{HEADER_LEN, TilingError};
 use bytes::Bytes;
 
@@ -212,7 +213,21 @@ impl StampedBatch {
 
     /// The producer that wanted the batch stored once; `None`: an ordinary batch, or one whose header this build can't read.
     pub fn producer(&self) -> Option<ProducerStamp> {
-        ProducerStamp::of_frames(self.frames()).ok().flatten()
+        self.producer_header().map(|(stamp, _)| stamp)
+    }
+
+    /// Whether the batch belongs to a transaction, as data or as its marker.
+    pub fn is_transactional(&self) -> bool {
+        self.producer_header().is_some_and(|(_, flags)| flags != 0)
+    }
+
+    /// `Some` for a control batch, which applications must not see.
+    pub fn marker(&self) -> Option<Marker> {
+        Marker::of(self.frames())
+    }
+
+    pub(super) fn producer_header(&self) -> Option<Flagged> {
+        ProducerStamp::of_frames(self.frames(), TRANSACTIONAL | CONTROL).ok()?
     }
 
     /// The batch in one piece. Copies a batch that was stamped here; one that came in one piece

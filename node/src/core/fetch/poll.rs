@@ -318,6 +318,8 @@ impl Fetch {
             end_offset: log.end,
             next_offset: read.next_offset,
             position_offset: offset,
+            stable_offset: None,
+            aborted: Vec::new(),
             epochs: epochs(&read),
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
             staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),

@@ -55,6 +55,7 @@ impl Fetch {
             max_wait_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX),
             linearizable: false,
             at_node: request.at_node,
+            isolation: request.isolation,
         };
         loop {
             let slot = answers.slot().await?;

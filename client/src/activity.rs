@@ -1,6 +1,7 @@
 //! What has arrived from a server, observed at the byte level below HTTP/2.
 
 use crate::dial::BoxStream;
+use crate::tls;
 use parking_lot::Mutex;
 use std::io;
 use std::pin::Pin;
@@ -10,13 +11,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Instant;
 
 /// How a server began its latest connection.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 enum Greeting {
     /// With nothing so far, or with an unknown protocol.
     #[default]
     Other,
     Http1,
     Http2,
+    /// With a TLS alert, for this cause.
+    Alert(String),
 }
 
 impl Greeting {
@@ -25,6 +28,9 @@ impl Greeting {
             // A SETTINGS frame: three bytes of length, then type 4.
             [0] | [0, _] | [0, _, _] | [0, _, _, 4, ..] => Greeting::Http2,
             [b'H', b'T', b'T', b'P', ..] => Greeting::Http1,
+            [21, 3, ..] => {
+                Greeting::Alert("it requires TLS, and this client used plaintext".to_owned())
+            }
             _ => Greeting::Other,
         }
     }
@@ -34,6 +40,12 @@ impl Greeting {
 pub(crate) const HTTP_PORT: &str = "the server speaks HTTP, not gRPC: this looks like the HTTP port; use the node's client port (7460 by default)";
 const PEER_PORT: &str = "the server closed the connection without a gRPC handshake: this may be the peer port instead of \
      the client port (7460 by default), or the node is stopping or at limits.max_connections";
+
+/// Why a server never began HTTP/2.
+pub(crate) enum Diagnosis {
+    WrongPort(&'static str),
+    Tls(String),
+}
 
 /// Shared by all connections to one address.
 #[derive(Debug, Default)]
@@ -49,10 +61,11 @@ impl Activity {
     }
 
     /// The likely cause of a lost connection, if the server never began HTTP/2 on it.
-    pub fn diagnosis(&self) -> Option<&'static str> {
-        match *self.greeting.lock() {
-            Greeting::Other => Some(PEER_PORT),
-            Greeting::Http1 => Some(HTTP_PORT),
+    pub fn diagnosis(&self) -> Option<Diagnosis> {
+        match &*self.greeting.lock() {
+            Greeting::Other => Some(Diagnosis::WrongPort(PEER_PORT)),
+            Greeting::Http1 => Some(Diagnosis::WrongPort(HTTP_PORT)),
+            Greeting::Alert(cause) => Some(Diagnosis::Tls(cause.clone())),
             Greeting::Http2 => None,
         }
     }
@@ -82,7 +95,12 @@ impl AsyncRead for Observed {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let before = buf.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf)).inspect_err(|error| {
+            // In TLS 1.3 a server refuses a client certificate after the client has finished its handshake.
+            if let (false, Some(cause)) = (self.greeted, tls::cause(error)) {
+                *self.activity.greeting.lock() = Greeting::Alert(tls::describe(cause));
+            }
+        })?;
         let read = &buf.filled()[before..];
         if !read.is_empty() {
             *self.activity.last_read.lock() = Some(Instant::now());

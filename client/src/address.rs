@@ -23,11 +23,20 @@ pub enum ConnectError {
 
 /// Parses a list whose items may themselves be comma-separated lists. Empty items are skipped.
 pub(crate) fn parse_list<S: AsRef<str>>(given: &[S]) -> Result<Vec<Arc<str>>, ConnectError> {
+    parse_with(given, &["http", "grpc"])
+}
+
+/// Also accepts the schemes that promise encryption.
+pub(crate) fn parse_tls_list<S: AsRef<str>>(given: &[S]) -> Result<Vec<Arc<str>>, ConnectError> {
+    parse_with(given, &["http", "grpc", "https", "grpcs"])
+}
+
+fn parse_with<S: AsRef<str>>(given: &[S], schemes: &[&str]) -> Result<Vec<Arc<str>>, ConnectError> {
     let items = given.iter().flat_map(|list| list.as_ref().split(','));
     let mut servers = Vec::new();
     for item in items.filter(|item| !item.trim().is_empty()) {
         let address = item.to_owned();
-        servers.push(parse(item.trim()).ok_or(ConnectError::BadAddress { address })?);
+        servers.push(parse(item.trim(), schemes).ok_or(ConnectError::BadAddress { address })?);
     }
     if servers.is_empty() {
         return Err(ConnectError::NoServers);
@@ -35,14 +44,17 @@ pub(crate) fn parse_list<S: AsRef<str>>(given: &[S]) -> Result<Vec<Arc<str>>, Co
     Ok(servers)
 }
 
-fn parse(given: &str) -> Option<Arc<str>> {
+fn parse(given: &str, schemes: &[&str]) -> Option<Arc<str>> {
     let authority = match given.split_once("://") {
         None => given,
-        Some((scheme, rest)) => match scheme.to_ascii_lowercase().as_str() {
-            "http" | "grpc" => rest.strip_suffix('/').unwrap_or(rest),
-            // Accepting https would promise encryption.
-            _ => return None,
-        },
+        Some((scheme, rest))
+            if schemes
+                .iter()
+                .any(|known| known.eq_ignore_ascii_case(scheme)) =>
+        {
+            rest.strip_suffix('/').unwrap_or(rest)
+        }
+        Some(_) => return None,
     };
     let (host, port) = match authority.rsplit_once(':') {
         Some((host, port)) if !authority.ends_with(']') => (host, port.parse().ok()?),

@@ -6,13 +6,13 @@
 use crate::client::{ALL_THE_TIME, Client, Position};
 use crate::error::ClientError;
 use crate::options::RetryUnknown;
+use crate::pool::Channel;
 use crate::retry::Repeat;
 use crate::routes::Want;
 use imprint_proto::v1;
 use imprint_proto::v1::admin_service_client::AdminServiceClient;
 use std::collections::HashMap;
 use std::time::Duration;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 /// The administrative calls of a [`Client`].

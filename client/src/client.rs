@@ -9,9 +9,10 @@ use crate::dial::{Dial, TcpDial};
 use crate::error::ClientError;
 use crate::liveness::Liveness;
 use crate::options::{ClientOptions, RetryUnknown};
-use crate::pool::Pool;
+use crate::pool::{Channel, Pool};
 use crate::retry::Repeat;
 use crate::routes::{PartitionKey, Routes, Want};
+use crate::security::Security;
 use imprint_proto::batch::ProducerBatch;
 use imprint_proto::v1;
 use imprint_proto::v1::admin_service_client::AdminServiceClient;
@@ -20,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Request;
-use tonic::transport::Channel;
 
 /// A handle to a cluster.
 #[derive(Debug, Clone)]
@@ -106,21 +106,43 @@ impl Client {
         servers: &[S],
         options: ClientOptions,
     ) -> Result<Client, ConnectError> {
+        Client::connect_secure(servers, options, Security::default())
+    }
+
+    /// As [`Client::connect`], with TLS and credentials. With TLS, a server may also be written `https://host:port`.
+    pub fn connect_secure<S: AsRef<str>>(
+        servers: &[S],
+        options: ClientOptions,
+        security: Security,
+    ) -> Result<Client, ConnectError> {
         let dial = TcpDial {
             timeout: options.connect_timeout,
         };
-        Client::connect_with(servers, options, Arc::new(dial))
+        Client::connect_secure_with(servers, options, security, Arc::new(dial))
     }
 
-    /// The same over another network.
+    /// As [`Client::connect`], over another network.
     pub fn connect_with<S: AsRef<str>>(
         servers: &[S],
         options: ClientOptions,
         dial: Arc<dyn Dial>,
     ) -> Result<Client, ConnectError> {
-        let servers = address::parse_list(servers)?;
+        Client::connect_secure_with(servers, options, Security::default(), dial)
+    }
+
+    /// As [`Client::connect_secure`], over another network.
+    pub fn connect_secure_with<S: AsRef<str>>(
+        servers: &[S],
+        options: ClientOptions,
+        security: Security,
+        dial: Arc<dyn Dial>,
+    ) -> Result<Client, ConnectError> {
+        let (servers, dial) = match security.tls {
+            Some(tls) => (address::parse_tls_list(servers)?, tls.over(dial, &options)),
+            None => (address::parse_list(servers)?, dial),
+        };
         let routes = Routes::new(servers.clone(), options.ambient.random_u64());
-        let pool = Arc::new(Pool::new(dial, options.clone()));
+        let pool = Arc::new(Pool::new(dial, options.clone(), security.credentials));
         let shared = Shared {
             liveness: Liveness::new(Arc::clone(&pool), servers),
             options,
@@ -245,6 +267,16 @@ impl Client {
             })
             .await?;
         Ok(reply.partitions)
+    }
+
+    /// A gRPC stub on a connection of its own, with this client's TLS and credentials, for load generators.
+    #[doc(hidden)]
+    pub fn raw_log_service(
+        &self,
+        address: &str,
+    ) -> Result<LogServiceClient<Channel>, tonic::transport::Error> {
+        let channel = self.shared.pool.open(&address.into(), Arc::default())?;
+        Ok(self.log(channel))
     }
 
     pub(crate) fn learn_node(&self, node: u64, address: &str) {

@@ -5,8 +5,9 @@
 //! no answer came. Unknown is never turned into either of the others by a retry: a call that had one
 //! unknown attempt stays unknown unless a later attempt succeeded.
 
-use crate::activity::HTTP_PORT;
+use crate::activity::{Diagnosis, HTTP_PORT};
 use crate::details::{Details, FieldViolation, LeaderHint};
+use crate::tls;
 use std::fmt;
 use std::time::Duration;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
@@ -45,6 +46,8 @@ pub const CONNECTION_LOST: &str = "CONNECTION_LOST";
 /// Reason given when the time for an attempt was over before an answer came. A server that answers in
 /// time says `DEADLINE_EXCEEDED` (nothing was done) or `OUTCOME_UNKNOWN` instead.
 pub const NO_ANSWER: &str = "NO_ANSWER";
+/// Reason given when either side refused the TLS handshake, or only one side uses TLS.
+pub const TLS_FAILED: &str = "TLS_FAILED";
 
 impl ClientError {
     /// Makes sense of a failed attempt at `server`.
@@ -52,13 +55,20 @@ impl ClientError {
         // A status that was made on this side carries the transport's error as its source; one that
         // came from the server has none.
         match std::error::Error::source(status) {
-            Some(source) if is_connect_error(source) => ClientError::local(
-                Code::Unavailable,
-                UNREACHABLE,
-                root_message(source),
-                Outcome::NotSent,
-                server,
-            ),
+            Some(source) if is_connect_error(source) => match chain(source)
+                .find_map(|error| tls::cause(error.downcast_ref::<std::io::Error>()?))
+            {
+                Some(cause) => {
+                    ClientError::tls_failed(&tls::describe(cause), Outcome::NotSent, server)
+                }
+                None => ClientError::local(
+                    Code::Unavailable,
+                    UNREACHABLE,
+                    root_message(source),
+                    Outcome::NotSent,
+                    server,
+                ),
+            },
             Some(source) if chain(source).any(|error| error.is::<TimeoutExpired>()) => {
                 ClientError::timed_out(server)
             }
@@ -117,6 +127,11 @@ impl ClientError {
         }))
     }
 
+    fn tls_failed(cause: &str, outcome: Outcome, server: &str) -> ClientError {
+        let message = format!("TLS with {server} failed: {cause}");
+        ClientError::local(Code::Unavailable, TLS_FAILED, message, outcome, server)
+    }
+
     /// An attempt at `server` that was given up when its time was over.
     pub(crate) fn timed_out(server: &str) -> ClientError {
         ClientError::local(
@@ -145,9 +160,14 @@ impl ClientError {
     }
 
     /// Names the likely cause of a lost connection, if one is known.
-    pub(crate) fn diagnosed(mut self, cause: Option<&str>) -> ClientError {
-        if let (Some(CONNECTION_LOST), Some(cause)) = (self.reason(), cause) {
-            self.0.message = cause.to_owned();
+    pub(crate) fn diagnosed(mut self, cause: Option<Diagnosis>) -> ClientError {
+        match cause.filter(|_| self.reason() == Some(CONNECTION_LOST)) {
+            Some(Diagnosis::WrongPort(cause)) => self.0.message = cause.to_owned(),
+            // The outcome stays unknown: the call may have been sent on an earlier connection.
+            Some(Diagnosis::Tls(cause)) => {
+                return ClientError::tls_failed(&cause, self.outcome(), self.server());
+            }
+            None => {}
         }
         self
     }

@@ -33,6 +33,7 @@
 //!
 //! | to | use |
 //! |---|---|
+//! | connect with TLS and credentials | [`Client::connect_secure`] |
 //! | store messages | [`Client::producer`] |
 //! | read partitions of your choice | [`Client::consumer`] |
 //! | consume in a consumer group, with committed offsets | [`Client::group_consumer`], module [`group`] |
@@ -69,6 +70,9 @@ mod producer;
 mod reading;
 mod retry;
 mod routes;
+mod security;
+#[doc(hidden)]
+pub mod tls;
 mod trace;
 
 pub use address::ConnectError;
@@ -81,7 +85,7 @@ pub use consumer::{
 };
 pub use details::{FieldViolation, LeaderHint};
 pub use dial::{BoxStream, ByteStream, Dial, TcpDial};
-pub use error::{CONNECTION_LOST, ClientError, NO_ANSWER, Outcome, UNREACHABLE};
+pub use error::{CONNECTION_LOST, ClientError, NO_ANSWER, Outcome, TLS_FAILED, UNREACHABLE};
 pub use group::{
     DeadLetters, GroupConsumer, GroupError, GroupEvents, GroupOptions, Groups, Received, Revoked,
     SeekGroup,
@@ -92,6 +96,8 @@ pub use partitioner::partition_for_key;
 pub use producer::{
     Delivered, Delivery, Guarantee, KEY_HEADER, NewMessage, ProduceError, Producer, ProducerOptions,
 };
+pub use security::{Credentials, Security, Tls};
+pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};
 
 pub use imprint_proto::batch::{BatchBuilder, HeaderValue, Message, ProducerBatch, UserHeader};

@@ -5,11 +5,15 @@
 use crate::activity::Activity;
 use crate::dial::Dial;
 use crate::options::ClientOptions;
+use crate::security::Credentials;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
-use tonic::transport::{Channel, Endpoint, Uri};
+use std::task::{Context, Poll};
+use tonic::body::Body;
+use tonic::codegen::http::{Request, Response, header::AUTHORIZATION};
+use tonic::transport::{Endpoint, Uri};
 
 /// Bytes a server may have in flight to us per stream before it waits for credit: two of the largest
 /// default poll replies, so that a prefetched reply never stalls on the window.
@@ -22,11 +26,36 @@ const MAX_FRAME_BYTES: u32 = 1 << 20;
 /// keeps changing addresses must not grow this without end.
 const MAX_CHANNELS: usize = 256;
 
+/// A connection that adds the client's credentials to each call.
+#[derive(Debug, Clone)]
+pub struct Channel {
+    inner: tonic::transport::Channel,
+    credentials: Option<Credentials>,
+}
+
+impl tower::Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = tonic::transport::Error;
+    type Future = tonic::transport::channel::ResponseFuture;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        if let Some(Credentials(header)) = &self.credentials {
+            request.headers_mut().insert(AUTHORIZATION, header.clone());
+        }
+        self.inner.call(request)
+    }
+}
+
 /// Connections by address.
 #[derive(Debug)]
 pub(crate) struct Pool {
     dial: Arc<dyn Dial>,
     options: ClientOptions,
+    credentials: Option<Credentials>,
     channels: Mutex<HashMap<Arc<str>, Entry>>,
 }
 
@@ -38,10 +67,15 @@ struct Entry {
 }
 
 impl Pool {
-    pub fn new(dial: Arc<dyn Dial>, options: ClientOptions) -> Pool {
+    pub fn new(
+        dial: Arc<dyn Dial>,
+        options: ClientOptions,
+        credentials: Option<Credentials>,
+    ) -> Pool {
         Pool {
             dial,
             options,
+            credentials,
             channels: Mutex::new(HashMap::new()),
         }
     }
@@ -72,7 +106,8 @@ impl Pool {
         }
     }
 
-    fn open(
+    /// A connection that the pool does not keep.
+    pub fn open(
         &self,
         address: &Arc<str>,
         activity: Arc<Activity>,
@@ -93,6 +128,9 @@ impl Pool {
                     .map(|stream| TokioIo::new(activity.observe(stream)))
             }
         });
-        Ok(endpoint.connect_with_connector_lazy(connector))
+        Ok(Channel {
+            inner: endpoint.connect_with_connector_lazy(connector),
+            credentials: self.credentials.clone(),
+        })
     }
 }

@@ -8,14 +8,14 @@
 //! reset, and a write that was sent may still be stored.
 
 use super::{Client, Shared, timed};
-use crate::error::{ClientError, Outcome, UNREACHABLE};
+use crate::error::{ClientError, Outcome, TLS_FAILED, UNREACHABLE};
 use crate::options::RetryUnknown;
+use crate::pool::Channel;
 use crate::retry::{self, Next, Repeat};
 use crate::routes::Want;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 /// No further attempt is begun with less time than this left.
@@ -87,6 +87,7 @@ impl Client {
     {
         let deadline = Instant::now() + self.shared.options.deadline + plan.on_top();
         let mut progress = Progress::default();
+        let mut only_tls_failures = true;
         loop {
             let error = match self.attempt(&plan, &progress, deadline, &attempt).await {
                 Ok(reply) => return Ok(reply),
@@ -100,8 +101,11 @@ impl Client {
                 return Err(error.after(progress.attempts, progress.any_unknown));
             }
             let pause = self.prepare_next(&plan, &error, &mut progress);
+            // Waiting does not help a client whose handshake fails with every server.
+            only_tls_failures &= error.reason() == Some(TLS_FAILED);
+            let misconfigured = only_tls_failures && progress.rounds > 0;
             // An attempt that can't be answered in time would only hide what is known already.
-            if Instant::now() + pause + SHORTEST_ATTEMPT >= deadline {
+            if misconfigured || Instant::now() + pause + SHORTEST_ATTEMPT >= deadline {
                 let error = progress.in_the_end(error);
                 return Err(error.after(progress.attempts, progress.any_unknown));
             }
@@ -223,7 +227,7 @@ impl Client {
         let Shared {
             routes, options, ..
         } = &*self.shared;
-        if !error.is_silence() {
+        if !error.is_silence() || error.reason() == Some(TLS_FAILED) {
             progress.told = Some((progress.rounds, Instant::now(), error.clone()));
         }
         let address: Arc<str> = Arc::from(error.server());

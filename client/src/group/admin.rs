@@ -6,6 +6,7 @@ use crate::client::{Client, Position};
 use crate::error::{ClientError, Outcome};
 use crate::options::ClientOptions;
 use crate::partition::TopicPartition;
+use crate::pool::Channel;
 use crate::retry::Repeat;
 use crate::routes::Want;
 use imprint_proto::v1;
@@ -13,7 +14,6 @@ use imprint_proto::v1::group_service_client::GroupServiceClient;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
 /// The reason with which a group is said not to exist.

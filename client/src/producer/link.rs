@@ -2,6 +2,7 @@
 
 use crate::client::{Client, Plan, Progress};
 use crate::error::{CONNECTION_LOST, ClientError, Outcome};
+use crate::pool::Channel;
 use crate::routes::{PartitionKey, Want};
 use bytes::Bytes;
 use imprint_proto::v1::{self, send_stream_response::Kind};
@@ -9,7 +10,6 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
 /// See the module's text.

@@ -1,0 +1,189 @@
+//! TLS and credentials of a client.
+
+use crate::ambient::Ambient;
+use crate::dial::{BoxStream, Dial};
+use crate::options::ClientOptions;
+use crate::tls::{self, TlsError};
+use base64::prelude::{BASE64_STANDARD, Engine};
+use futures_util::future::BoxFuture;
+use rustls::pki_types::UnixTime;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::time_provider::TimeProvider;
+use rustls::{ClientConfig, RootCertStore};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+use tokio::io::BufReader;
+use tokio_rustls::TlsConnector;
+use tonic::codegen::http::HeaderValue;
+
+/// How a client protects its connections and says who it is. The default is plaintext and anonymous.
+///
+/// ```no_run
+/// # fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use imprint_client::{Client, ClientOptions, Credentials, Security, Tls};
+///
+/// let security = Security::default()
+///     .with_tls(Tls::new(Some(&std::fs::read("ca.crt")?))?)
+///     .with_credentials(Credentials::token(&std::env::var("IMPRINT_TOKEN")?));
+/// let client = Client::connect_secure(&["node1:7460"], ClientOptions::default(), security)?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, Default)]
+pub struct Security {
+    pub(crate) tls: Option<Tls>,
+    pub(crate) credentials: Option<Credentials>,
+}
+
+impl Security {
+    /// Uses TLS for every connection. There is no fallback to plaintext.
+    #[must_use]
+    pub fn with_tls(mut self, tls: Tls) -> Security {
+        self.tls = Some(tls);
+        self
+    }
+
+    /// Sends these with every call. They take precedence over a client certificate. Without TLS they travel in the clear.
+    #[must_use]
+    pub fn with_credentials(mut self, credentials: Credentials) -> Security {
+        self.credentials = Some(credentials);
+        self
+    }
+}
+
+/// A password or an API token. `Debug` does not show it.
+#[derive(Debug, Clone)]
+pub struct Credentials(pub(crate) HeaderValue);
+
+impl Credentials {
+    /// A user's name and password.
+    pub fn password(user: &str, password: &str) -> Credentials {
+        Credentials::new(
+            "Basic",
+            &BASE64_STANDARD.encode(format!("{user}:{password}")),
+        )
+    }
+
+    /// An API token. Surrounding whitespace is ignored.
+    pub fn token(token: &str) -> Credentials {
+        Credentials::new("Bearer", token.trim())
+    }
+
+    fn new(scheme: &str, secret: &str) -> Credentials {
+        // No valid token needs escaping, so the server refuses one that does like any other wrong token.
+        let text = format!("{scheme} {}", secret.escape_default());
+        let mut header = HeaderValue::try_from(text).expect("printable ASCII");
+        header.set_sensitive(true);
+        Credentials(header)
+    }
+}
+
+/// The certificate authorities that a client trusts, and its own certificate if it has one.
+#[derive(Clone)]
+pub struct Tls {
+    roots: Arc<RootCertStore>,
+    identity: Option<Arc<CertifiedKey>>,
+}
+
+impl fmt::Debug for Tls {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tls").finish_non_exhaustive()
+    }
+}
+
+impl Tls {
+    /// Trusts the CA certificates in `ca_pem`, or with `None` those of the operating system.
+    pub fn new(ca_pem: Option<&[u8]>) -> Result<Tls, TlsError> {
+        Ok(Tls {
+            roots: ca_pem.map_or_else(system_roots, tls::roots)?,
+            identity: None,
+        })
+    }
+
+    /// Presents a client certificate, whose common name is the user's name.
+    pub fn with_identity(mut self, chain_pem: &[u8], key_pem: &[u8]) -> Result<Tls, TlsError> {
+        self.identity = Some(tls::identity(chain_pem, key_pem)?);
+        Ok(self)
+    }
+
+    /// Adds a handshake to each connection of `inner`.
+    pub(crate) fn over(self, inner: Arc<dyn Dial>, options: &ClientOptions) -> Arc<dyn Dial> {
+        let time = Arc::new(AmbientTime(Arc::clone(&options.ambient)));
+        let builder = ClientConfig::builder_with_details(tls::provider(), time)
+            .with_safe_default_protocol_versions()
+            .expect("the provider supports the default versions")
+            .with_root_certificates(self.roots);
+        let mut config = match self.identity {
+            Some(key) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key))),
+            None => builder.with_no_client_auth(),
+        };
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Arc::new(TlsDial {
+            inner,
+            config: Arc::new(config),
+            timeout: options.connect_timeout,
+        })
+    }
+}
+
+fn system_roots() -> Result<Arc<RootCertStore>, TlsError> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    match roots.is_empty() {
+        true => Err(TlsError::NoSystemRoots),
+        false => Ok(Arc::new(roots)),
+    }
+}
+
+#[derive(Debug)]
+struct AmbientTime(Arc<dyn Ambient>);
+
+impl TimeProvider for AmbientTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_micros(
+            self.0.wall_micros(),
+        )))
+    }
+}
+
+#[derive(Debug)]
+struct TlsDial {
+    inner: Arc<dyn Dial>,
+    config: Arc<ClientConfig>,
+    timeout: Duration,
+}
+
+impl Dial for TlsDial {
+    fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<BoxStream>> {
+        let (name, dialing) = (tls::server_name(address), self.inner.dial(address));
+        let (connector, timeout) = (TlsConnector::from(Arc::clone(&self.config)), self.timeout);
+        Box::pin(async move {
+            let stream = BufReader::with_capacity(tls::READ_BUFFER_BYTES, dialing.await?);
+            let handshake = tokio::time::timeout(timeout, connector.connect(name?, stream));
+            let mut stream = handshake.await.map_err(|_| {
+                let message = format!("no TLS handshake within {timeout:?}");
+                io::Error::new(io::ErrorKind::TimedOut, message)
+            })??;
+            stream
+                .get_mut()
+                .1
+                .set_buffer_limit(Some(tls::WRITE_BUFFER_BYTES));
+            Ok(Box::new(stream) as BoxStream)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_become_a_header_that_debug_hides() {
+        // The example of RFC 7617.
+        let basic = Credentials::password("Aladdin", "open sesame");
+        assert_eq!(basic.0, "Basic QWxhZGRpbjpvcGVuIHNlc2FtZQ==");
+        assert_eq!(Credentials::token("secret\r\n").0, "Bearer secret");
+        assert!(!format!("{:?}", Credentials::token("secret\n\0é")).contains("secret"));
+    }
+}

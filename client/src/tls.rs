@@ -1,0 +1,143 @@
+//! The rustls set-up that the client and the node share. Not part of the stable API.
+
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
+use rustls::sign::CertifiedKey;
+use rustls::{AlertDescription, CertificateError, CipherSuite, Error, RootCertStore};
+use std::io;
+use std::sync::Arc;
+
+/// Read buffer below rustls, which by itself reads the socket 4 KiB at a time.
+pub const READ_BUFFER_BYTES: usize = 64 << 10;
+/// Ciphertext that rustls gathers for one vectored write.
+pub const WRITE_BUFFER_BYTES: usize = 256 << 10;
+
+/// Why certificates or a key cannot be used. Never contains key material.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TlsError {
+    #[error("expected PEM certificates (BEGIN CERTIFICATE)")]
+    NoCertificate,
+    #[error("expected an unencrypted PEM private key (PKCS #8, PKCS #1 or SEC1)")]
+    NoKey,
+    #[error("the private key does not belong to the certificate")]
+    KeyMismatch,
+    #[error("the system trusts no certificate authority; name the cluster's CA certificate")]
+    NoSystemRoots,
+    #[error("{0}")]
+    Invalid(String),
+}
+
+impl From<Error> for TlsError {
+    fn from(error: Error) -> TlsError {
+        match error {
+            Error::InconsistentKeys(_) => TlsError::KeyMismatch,
+            other => TlsError::Invalid(describe(&other)),
+        }
+    }
+}
+
+/// rustls's default algorithms, with the fastest cipher first.
+pub fn provider() -> Arc<CryptoProvider> {
+    let mut provider = ring::default_provider();
+    provider
+        .cipher_suites
+        .sort_by_key(|suite| suite.suite() != CipherSuite::TLS13_AES_128_GCM_SHA256);
+    Arc::new(provider)
+}
+
+/// Parses at least one certificate.
+pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(without_bom(pem)).collect();
+    parsed
+        .ok()
+        .filter(|all| !all.is_empty())
+        .ok_or(TlsError::NoCertificate)
+}
+
+/// Parses a bundle of CA certificates.
+pub fn roots(pem: &[u8]) -> Result<Arc<RootCertStore>, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(pem)? {
+        roots.add(certificate)?;
+    }
+    Ok(Arc::new(roots))
+}
+
+/// Parses a certificate chain and its key, and checks that they match.
+pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, TlsError> {
+    let chain = certificates(chain)?;
+    // The parser's error may quote the file.
+    let key = PrivateKeyDer::from_pem_slice(without_bom(key)).map_err(|_| TlsError::NoKey)?;
+    Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider())?))
+}
+
+fn without_bom(pem: &[u8]) -> &[u8] {
+    pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem)
+}
+
+/// The name that the certificate at `host:port` must have.
+pub fn server_name(address: &str) -> io::Result<ServerName<'static>> {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    let host = host.trim_matches(['[', ']']);
+    let host = host.split_once('%').map_or(host, |(ip, _zone)| ip);
+    ServerName::try_from(host.to_owned())
+        .map_err(|_| io::Error::other(format!("{host:?} is not a valid host name for TLS")))
+}
+
+/// The TLS error inside an I/O error.
+pub fn cause(error: &io::Error) -> Option<&Error> {
+    error.get_ref()?.downcast_ref()
+}
+
+/// Says why a handshake failed. The same cause always gives the same text, so that logs can suppress repeats.
+pub fn describe(error: &Error) -> String {
+    use {AlertDescription as Alert, CertificateError as Certificate};
+    let text = match error {
+        Error::InvalidCertificate(problem) => match problem {
+            Certificate::UnknownIssuer | Certificate::BadSignature => {
+                "its certificate is not signed by a trusted CA"
+            }
+            Certificate::Expired | Certificate::ExpiredContext { .. } => {
+                "its certificate has expired"
+            }
+            Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => {
+                "its certificate is not valid yet; check the clocks"
+            }
+            other => return other.to_string(),
+        },
+        Error::AlertReceived(Alert::CertificateExpired) => {
+            "it rejects our certificate as expired or not valid yet"
+        }
+        Error::AlertReceived(Alert::UnknownCA) => "it does not trust the CA of our certificate",
+        Error::AlertReceived(Alert::BadCertificate | Alert::UnsupportedCertificate) => {
+            "it rejects the name or purpose of our certificate"
+        }
+        Error::AlertReceived(Alert::CertificateRequired) => {
+            "it requires a certificate; this may be the peer port"
+        }
+        Error::AlertReceived(Alert::NoApplicationProtocol) => {
+            "it serves another protocol on this port"
+        }
+        Error::NoCertificatesPresented => "it presented no certificate",
+        Error::InvalidMessage(_) => "it speaks plaintext, not TLS",
+        other => return other.to_string(),
+    };
+    text.to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_server_name_is_the_host_without_port_brackets_or_zone() {
+        for (address, name) in [
+            ("imprint-1:7460", "imprint-1"),
+            ("10.0.0.1:1", "10.0.0.1"),
+            ("[fe80::1%eth0]:1", "fe80::1"),
+        ] {
+            assert_eq!(server_name(address).unwrap().to_str(), name);
+        }
+    }
+}

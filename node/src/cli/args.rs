@@ -61,6 +61,8 @@ pub struct GlobalArgs {
     /// Disable colour, as NO_COLOR does; colour is only used on a terminal
     #[arg(long, global = true)]
     pub no_color: bool,
+    #[command(flatten)]
+    pub connection: super::connection::ConnectionArgs,
 }
 
 /// Output format

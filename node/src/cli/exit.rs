@@ -73,6 +73,8 @@ pub enum CliError {
         /// Its path.
         path: String,
     },
+    #[error("no context named {0:?}; `imprint context list` shows them")]
+    NoSuchContext(String),
     /// Reading was to start above the end.
     #[error(
         "offset {offset} of partition {partition} is above the end; the log holds offsets {start}..{end}"
@@ -156,6 +158,7 @@ impl CliError {
                 error: ProduceError::UnknownPartition { .. },
                 ..
             })
+            | CliError::NoSuchContext(_)
             | CliError::NoSuchFile { .. } => ExitStatus::NotFound,
             CliError::Consume(error) | CliError::Group(GroupError::Read { error, .. }) => {
                 match error {
@@ -321,6 +324,11 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
         imprint_client::NO_ANSWER => {
             "`imprint cluster status` shows whether enough nodes are up; a write may still take effect, so check before retrying"
         }
+        imprint_client::TLS_FAILED => {
+            "a secured cluster needs --tls-ca with its CA certificate, or a --context, and a server name that its certificates list"
+        }
+        "UNAUTHENTICATED" => "log in with --context, --user, --token-file or --tls-cert",
+        "PERMISSION_DENIED" => "an administrator grants rights with `imprint acl`",
         "GROUP_NOT_FOUND" => {
             "a consumer group is created by `imprint consume TOPIC --group NAME` or `imprint group seek`"
         }

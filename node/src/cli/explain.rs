@@ -4,16 +4,22 @@ use super::args::Format;
 use super::exit::{CliError, reason_hint, status_of};
 use super::output::{self, Table};
 use crate::failure::catalog;
-use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, UNREACHABLE};
+use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, TLS_FAILED, UNREACHABLE};
 use serde_json::{Value, json};
 
 /// Reasons that the client reports itself, with whether a retry is safe.
-const CLIENT_REASONS: [(&str, Code, bool, &str); 4] = [
+const CLIENT_REASONS: [(&str, Code, bool, &str); 5] = [
     (
         UNREACHABLE,
         Code::Unavailable,
         true,
         "No connection to a server could be established.",
+    ),
+    (
+        TLS_FAILED,
+        Code::Unavailable,
+        false,
+        "The client or the server refused the other's certificate, or only one of them uses TLS.",
     ),
     (
         CONNECTION_LOST,

@@ -57,6 +57,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.contradictions(&config);
     reader.kinds();
     reader.rack();
+    reader.tls();
     config
 }
 
@@ -208,6 +209,22 @@ impl Reader<'_> {
                         self.refuse(path, "is not a valid choice");
                     }
                 }
+            }
+        }
+    }
+
+    /// Incomplete TLS settings must not leave the node in plaintext.
+    fn tls(&mut self) {
+        let settings = super::Settings::of(self.written);
+        let asks_for_tls = |key: &&str| {
+            key.starts_with("tls.") && settings.text(key).is_some() && !settings.is(key, "off")
+        };
+        let Some(asking) = keys::KEYS.iter().map(|key| key.path).find(asks_for_tls) else {
+            return;
+        };
+        for file in ["tls.cert", "tls.key", "tls.ca"] {
+            if settings.text(file).is_none() {
+                self.refuse(file, format!("must be set, since {asking} is"));
             }
         }
     }

@@ -146,6 +146,7 @@ const GIB: u64 = 1 << 30;
 const MS: u64 = 1_000;
 const SECOND: u64 = 1_000_000;
 
+const TLS_MODE: Kind = Kind::Choice(&["off", "optional", "required"]);
 const BOOLEAN: Kind = Kind::Choice(&["true", "false"]);
 
 const fn size(min: u64, max: u64) -> Kind {
@@ -467,6 +468,54 @@ pub const KEYS: &[Key] = &[
         duration(100 * MS, 3600 * SECOND),
         "10s",
         "Interval between leader balance checks. A node receives leaders once it has been healthy for two checks in a row.",
+    ),
+    key(
+        "tls.cert",
+        Kind::Text,
+        "",
+        "PEM file with this node's certificate, followed by any intermediates. Turns TLS on. The three TLS files are reloaded when they change.",
+    ),
+    key(
+        "tls.key",
+        Kind::Text,
+        "",
+        "PEM file with the unencrypted private key of tls.cert.",
+    ),
+    key(
+        "tls.ca",
+        Kind::Text,
+        "",
+        "PEM file with the CA certificates that sign those of nodes and clients.",
+    ),
+    key(
+        "tls.mode",
+        TLS_MODE,
+        "",
+        "TLS on all ports; optional accepts plaintext too, for a rolling move. Default: required if tls.cert is set.",
+    ),
+    key(
+        "tls.client",
+        TLS_MODE,
+        "",
+        "Overrides tls.mode for the gRPC listeners.",
+    ),
+    key(
+        "tls.kafka",
+        TLS_MODE,
+        "",
+        "Overrides tls.mode for the Kafka listeners.",
+    ),
+    key(
+        "tls.http",
+        TLS_MODE,
+        "",
+        "Overrides tls.mode for metrics and health checks.",
+    ),
+    key(
+        "tls.peer",
+        TLS_MODE,
+        "",
+        "Overrides tls.mode between nodes.",
     ),
     key(
         "shutdown.grace",

@@ -1,0 +1,1 @@
+//! Contexts: named connection settings of the command line, under the XDG configuration directory.

@@ -133,6 +133,7 @@ pub struct AdmittedBatch {
     seal: Seal,
     producer: Option<Flagged>,
     ticket: Option<Ticket>,
+    matches_by_sequence: bool,
 }
 
 impl AdmittedBatch {
@@ -175,10 +176,35 @@ impl AdmittedBatch {
                     seal,
                     producer,
                     ticket: None,
+                    matches_by_sequence: false,
                 })
             }
             Err(error) => Err((error, bytes)),
         }
+    }
+
+    /// A batch whose frames the server wrote itself, from a Kafka producer's records.
+    pub(super) fn assembled(
+        header: BatchHeader,
+        blob: Bytes,
+        seal: Seal,
+    ) -> Result<Self, ProducerHeaderError> {
+        let frames = FrameIter::new(&blob, header.message_count);
+        let producer = ProducerStamp::of_frames(frames, TRANSACTIONAL)?;
+        Ok(Self {
+            header,
+            blob,
+            seal,
+            producer,
+            ticket: None,
+            matches_by_sequence: true,
+        })
+    }
+
+    /// Whether a stored batch with the same sequence range counts as this one, whatever its bytes. True for Kafka producers,
+    /// some of which give a retry new timestamps.
+    pub fn matches_by_sequence(&self) -> bool {
+        self.matches_by_sequence
     }
 
     /// The header as the producer sent it, but for the partition. Its checksum is the producer's.

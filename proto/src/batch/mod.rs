@@ -27,10 +27,12 @@
 //! time; [`StampedBatch::verify_chain`] is its only look at a neighbour.
 
 mod admit;
+pub(crate) mod assemble;
 mod build;
 mod frame;
 mod header;
 pub(crate) mod marker;
+mod pieces;
 pub(crate) mod producer;
 mod stamp;
 pub mod user_headers;
@@ -40,6 +42,7 @@ pub use build::{BatchBuilder, BuildError, Message, ProducerBatch};
 pub use frame::{FrameIter, FrameView, TilingError, whole_frames};
 pub use header::BatchHeader;
 pub use marker::{Marker, Ticket, TransactionFilter};
+pub use pieces::batches_in;
 pub use producer::{
     MAX_PRODUCER_EPOCH, MAX_SEQUENCE, ProducerHeaderError, ProducerStamp, sequence_after,
     sequence_distance,

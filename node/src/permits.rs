@@ -168,9 +168,20 @@ impl Drop for Permit {
 /// What an append holds until it is answered.
 #[derive(Debug)]
 pub struct AppendPermit {
-    _node: Permit,
-    _partition: Permit,
-    _connection: Option<Permit>,
+    node: Permit,
+    partition: Permit,
+    connection: Option<Permit>,
+}
+
+impl AppendPermit {
+    /// Replaces an estimate by the batch's real size.
+    pub(crate) fn settle(&mut self, bytes: u64) {
+        self.node.settle(bytes);
+        self.partition.settle(bytes);
+        if let Some(connection) = &mut self.connection {
+            connection.settle(bytes);
+        }
+    }
 }
 
 /// What an append asks for.
@@ -215,13 +226,13 @@ impl AppendBudgets {
         };
         let this_connection = || "this connection".to_string();
         Ok(AppendPermit {
-            _connection: connection
+            connection: connection
                 .map(|budget| take(budget, &this_connection))
                 .transpose()?,
-            _partition: take(&self.partition(partition_id), &|| {
+            partition: take(&self.partition(partition_id), &|| {
                 format!("partition {partition_id}")
             })?,
-            _node: take(&self.node, &|| "this node".to_string())?,
+            node: take(&self.node, &|| "this node".to_string())?,
         })
     }
 
@@ -240,9 +251,9 @@ impl AppendBudgets {
             };
             let partition = self.partition(wanted.partition_id);
             AppendPermit {
-                _connection: connection,
-                _partition: partition.take_when_free(bytes).await,
-                _node: self.node.take_when_free(bytes).await,
+                connection,
+                partition: partition.take_when_free(bytes).await,
+                node: self.node.take_when_free(bytes).await,
             }
         };
         match tokio::time::timeout_at(deadline, waited).await {

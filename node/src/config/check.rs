@@ -57,6 +57,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.contradictions(&config);
     reader.kinds();
     reader.rack();
+    reader.kafka(config.node_id);
     reader.tls();
     config
 }
@@ -226,6 +227,22 @@ impl Reader<'_> {
             if settings.text(file).is_none() {
                 self.refuse(file, format!("must be set, since {asking} is"));
             }
+        }
+    }
+
+    fn kafka(&mut self, node: NodeId) {
+        let Some(Text::One(text)) = self.entry("kafka.listeners").map(|entry| entry.text) else {
+            return;
+        };
+        match super::kafka_listeners(&text) {
+            Err(problem) => self.refuse("kafka.listeners", problem),
+            Ok(listeners) if !listeners.is_empty() && i32::try_from(node.0).is_err() => {
+                self.refuse(
+                    "node_id",
+                    "is above 2147483647, the highest Kafka broker id",
+                );
+            }
+            Ok(_) => {}
         }
     }
 

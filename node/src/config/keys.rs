@@ -443,6 +443,36 @@ pub const KEYS: &[Key] = &[
         "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER.",
     ),
     key(
+        "kafka.listeners",
+        Kind::Text,
+        "",
+        "Listeners for Kafka clients, separated by commas, each `[NAME=]LISTEN[@ADVERTISE]`, for example `0.0.0.0:9092@node-1:9092`. Use the same names on every node. Default: none.",
+    ),
+    key(
+        "kafka.auto_create_topics",
+        BOOLEAN,
+        "false",
+        "Whether a Kafka client creates a topic by asking for its metadata.",
+    ),
+    key(
+        "kafka.default_partitions",
+        Kind::Integer { min: 1, max: 1000 },
+        "1",
+        "Partitions of a topic that a Kafka client creates without giving a count.",
+    ),
+    key(
+        "kafka.max_request_bytes",
+        size(MIB, 256 * MIB),
+        "16MiB",
+        "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes if that is higher.",
+    ),
+    key(
+        "kafka.idle_timeout",
+        duration(100 * MS, 24 * 3600 * SECOND),
+        "600s",
+        "A Kafka connection without a request for this long is closed.",
+    ),
+    key(
         "groups.forget_after",
         duration(60 * SECOND, 3650 * 24 * 3600 * SECOND),
         "7d",

@@ -7,6 +7,7 @@
 
 mod args;
 mod check;
+mod kafka;
 pub mod keys;
 mod log_level;
 mod print;
@@ -15,6 +16,7 @@ pub mod units;
 mod written;
 
 pub use args::ServeArgs;
+pub(crate) use kafka::kafka_listeners;
 pub(crate) use log_level::LogLevel;
 pub use print::print;
 pub use settings::Settings;

@@ -10,6 +10,7 @@ use crate::{
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
+    limits::BatchLimits,
     v1,
 };
 use std::sync::Arc;
@@ -50,6 +51,22 @@ impl LocalNode {
 
     pub fn limits(&self) -> &Limits {
         &self.limits
+    }
+
+    /// What a batch must stay within. With the feature `kafka`, only the batch's size bounds its headers.
+    pub fn batch_limits(&self) -> BatchLimits {
+        let mut limits = super::batch_limits(&self.limits);
+        if self
+            .controller
+            .borrow()
+            .versions
+            .is_on(crate::version::KAFKA)
+        {
+            let bytes = u32::try_from(limits.batch_bytes()).unwrap_or(u32::MAX);
+            limits.max_user_headers_bytes = limits.max_user_headers_bytes.max(bytes);
+            limits.max_header_field_bytes = limits.max_header_field_bytes.max(bytes);
+        }
+        limits
     }
 
     pub fn metrics(&self) -> &Arc<Metrics> {

@@ -186,7 +186,7 @@ impl Admin {
     /// What a client must stay within.
     pub fn get_limits(&self) -> v1::GetLimitsResponse {
         let limits = self.node.limits();
-        let batch: BatchLimits = batch_limits(limits);
+        let batch: BatchLimits = self.node.batch_limits();
         let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
         v1::GetLimitsResponse {
             max_batch_bytes: batch.max_batch_bytes,

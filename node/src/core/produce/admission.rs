@@ -56,8 +56,8 @@ impl Produce {
     }
 
     /// A topic may allow less than the node, never more.
-    fn limits_of(&self, found: &Found) -> BatchLimits {
-        let mut limits = batch_limits(self.node.limits());
+    pub(super) fn limits_of(&self, found: &Found) -> BatchLimits {
+        let mut limits = self.node.batch_limits();
         if let Some(bytes) = settings::number(&found.topic.settings, "max_batch_bytes") {
             limits.max_batch_bytes = limits.max_batch_bytes.min(bytes);
         }
@@ -83,7 +83,7 @@ impl Produce {
     /// A batch that names its producer is for a cluster in which every node knows what that means. If another one has taken the
     /// producer's name over, it may ask for batches of old, but stores nothing new: the log itself knows that only where its
     /// successor has written.
-    async fn check_producer(
+    pub(super) async fn check_producer(
         &self,
         batch: &AdmittedBatch,
         replica: &dyn Replica,

@@ -2,7 +2,6 @@
 
 use super::Produce;
 use crate::{
-    core::batch_limits,
     failure::{Failure, Reason},
     request::CallContext,
 };
@@ -68,7 +67,7 @@ impl Produce {
     }
 
     fn build(&self, messages: &[v1::TextMessage]) -> Result<Bytes, Failure> {
-        let mut builder = BatchBuilder::new(batch_limits(self.node.limits()));
+        let mut builder = BatchBuilder::new(self.node.batch_limits());
         let now = self.clock.now_micros();
         for message in messages {
             let mut id = [0; 16];

@@ -1,1 +1,134 @@
-//! Routine operations: leadership, balance and node maintenance.
+//! Routine operations: more partitions, leadership, balance and node maintenance.
+
+use crate::admin::Admin;
+use crate::client::ALL_THE_TIME;
+use crate::error::ClientError;
+use crate::options::RetryUnknown;
+use crate::retry::Repeat;
+use crate::routes::Want;
+use imprint_proto::v1;
+use imprint_proto::v1::operations_service_client::OperationsServiceClient;
+use std::time::Duration;
+
+/// Calls a method of the service on any node.
+macro_rules! call {
+    ($admin:ident.$method:ident($request:expr)) => {
+        call!($admin.$method($request), Repeat::Harmless, Duration::ZERO)
+    };
+    ($admin:ident.$method:ident($request:expr), $repeat:expr, $wait:expr) => {
+        $admin.client.ask(
+            Want::Any,
+            $repeat,
+            $wait,
+            $request,
+            |channel, request| async move {
+                OperationsServiceClient::new(channel).$method(request).await
+            },
+        )
+    };
+}
+
+impl Admin {
+    /// Grows a topic to `total` partitions, which are usable when this returns. Keys then map to other partitions.
+    pub async fn add_partitions(
+        &self,
+        topic: &str,
+        total: u32,
+        dry_run: bool,
+    ) -> Result<v1::AddPartitionsResponse, ClientError> {
+        let request = v1::AddPartitionsRequest {
+            topic: topic.to_owned(),
+            total,
+            dry_run,
+        };
+        let once = Repeat::Writes(RetryUnknown::No);
+        call!(self.add_partitions(request), once, ALL_THE_TIME).await
+    }
+
+    /// Moves a partition's leadership to a node, by default to the in-sync follower that leads the fewest partitions.
+    pub async fn transfer_leader(
+        &self,
+        topic: &str,
+        partition: u32,
+        to: Option<u64>,
+        dry_run: bool,
+    ) -> Result<v1::TransferLeaderResponse, ClientError> {
+        let request = v1::TransferLeaderRequest {
+            topic: topic.to_owned(),
+            partition,
+            to_node: to.unwrap_or(0),
+            dry_run,
+        };
+        call!(self.transfer_leader(request)).await
+    }
+
+    /// Switches automatic leader balance for the whole cluster.
+    pub async fn set_leader_balance(&self, enabled: bool) -> Result<(), ClientError> {
+        let request = v1::SetLeaderBalanceRequest { enabled };
+        call!(self.set_leader_balance(request)).await.map(|_| ())
+    }
+
+    /// The replica moves that would even out nodes and racks. Nothing is changed.
+    pub async fn plan_rebalance(&self) -> Result<v1::RebalancePlan, ClientError> {
+        call!(self.plan_rebalance(v1::PlanRebalanceRequest {})).await
+    }
+
+    /// Has a node give up its leaderships until it is undrained. Fails with `QUORUM_AT_RISK` unless all drained nodes could stop.
+    pub async fn drain(&self, node: u64, dry_run: bool) -> Result<v1::DrainStatus, ClientError> {
+        self.request_drain(v1::DrainRequest {
+            node_id: node,
+            dry_run,
+            force: false,
+        })
+        .await
+    }
+
+    /// As [`Admin::drain`], without the quorum check.
+    pub async fn force_drain(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
+        self.request_drain(v1::DrainRequest {
+            node_id: node,
+            dry_run: false,
+            force: true,
+        })
+        .await
+    }
+
+    /// Whether a node is drained, what it still leads, and what blocks the drain.
+    pub async fn drain_status(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
+        self.request_drain(v1::DrainRequest {
+            node_id: node,
+            dry_run: true,
+            force: true,
+        })
+        .await
+    }
+
+    async fn request_drain(
+        &self,
+        request: v1::DrainRequest,
+    ) -> Result<v1::DrainStatus, ClientError> {
+        call!(self.drain(request)).await
+    }
+
+    /// Ends or cancels a drain.
+    pub async fn undrain(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
+        let request = v1::UndrainRequest {
+            node_id: node,
+            dry_run: false,
+        };
+        call!(self.undrain(request)).await
+    }
+
+    /// Whether every Raft group keeps a quorum of in-sync replicas without these nodes.
+    pub async fn can_stop(&self, nodes: &[u64]) -> Result<v1::CanStopResponse, ClientError> {
+        let request = v1::CanStopRequest {
+            node_ids: nodes.to_vec(),
+        };
+        call!(self.can_stop(request)).await
+    }
+
+    /// Leaders and replicas by node, and the partitions that are leaderless, under-replicated or moving.
+    pub async fn replication_status(&self) -> Result<v1::ReplicationStatus, ClientError> {
+        call!(self.get_replication_status(v1::GetReplicationStatusRequest {})).await
+    }
+}

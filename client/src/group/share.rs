@@ -165,8 +165,17 @@ impl GroupConsumer {
         let mut ids = Vec::with_capacity(partitions.len());
         for partition in partitions {
             let topic = &partition.topic;
-            if !topics.contains_key(topic) {
-                let found = self.client.partition_ids(topic).await?;
+            let knows = |ids: &BTreeMap<u32, u64>| ids.contains_key(&partition.partition);
+            if !topics.get(topic).is_some_and(knows) {
+                let mut found = self.client.partition_ids(topic).await?;
+                if !knows(&found) {
+                    // The server may lag behind the coordinator. Asking for the added partition makes it catch up.
+                    let _ = self
+                        .client
+                        .offsets(topic, &[partition.partition], None)
+                        .await;
+                    found = self.client.partition_ids(topic).await?;
+                }
                 topics.insert(Arc::clone(topic), found);
             }
             let of_topic = topics.get(topic);

@@ -1,4 +1,4 @@
-//! Which lane a message goes to, also when the topic is deleted and re-created under the producer.
+//! Which lane a message goes to, also when the topic gains partitions, or is deleted and re-created under the producer.
 //!
 //! A lane belongs to one topic id. When the id changes, all lanes are retired: each waits for the replies on its stream,
 //! moves its remaining messages to the lanes of the new topic and ends. New messages wait until all have ended. The
@@ -12,13 +12,15 @@ use crate::partitioner::partition_for_key;
 use imprint_proto::v1;
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Messages for a partition that does not exist cause a lookup at most this often.
 const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
+/// How often a producer checks for added partitions.
+const REFRESH_EVERY: Duration = Duration::from_secs(5);
 
 /// What decides a message's partition.
 #[derive(Debug, Clone, Copy)]
@@ -67,7 +69,7 @@ pub(super) struct Router {
 
 impl Router {
     pub fn new(shared: Arc<Shared>, topic: &v1::Topic) -> Arc<Router> {
-        Arc::new(Router {
+        let router = Arc::new(Router {
             shared,
             table: RwLock::new(Table {
                 topic_id: topic.topic_id,
@@ -77,14 +79,30 @@ impl Router {
             }),
             retired_ended: Notify::new(),
             looked_up: Mutex::default(),
-        })
+        });
+        tokio::spawn(Router::refresh_periodically(Arc::downgrade(&router)));
+        router
+    }
+
+    async fn refresh_periodically(router: Weak<Router>) {
+        loop {
+            sleep(REFRESH_EVERY).await;
+            let Some(router) = router
+                .upgrade()
+                .filter(|router| !router.table.read().closed)
+            else {
+                return;
+            };
+            // Without a reply the known count stands.
+            let _ = router.refresh(None).await;
+        }
     }
 
     pub fn partitions(&self) -> u32 {
         self.table.read().partitions()
     }
 
-    /// Fails if the partition does not exist, even after looking whether the topic was re-created with more.
+    /// Fails if the partition does not exist, even after looking whether the topic has more by now.
     pub async fn check_exists(&self, partition: u32) -> Result<(), ProduceError> {
         if partition < self.partitions() {
             return Ok(());
@@ -118,7 +136,7 @@ impl Router {
         }
     }
 
-    /// Looks the topic up and retires the lanes if it was re-created.
+    /// Looks the topic up, adds lanes for new partitions, and retires the lanes if it was re-created.
     ///
     /// Ids rise, so a lower one comes from a node that lags, unless the whole cluster was replaced: it is believed only if a
     /// stream has `seen` it too.
@@ -126,11 +144,13 @@ impl Router {
         let shared = &self.shared;
         let topic = shared.client.admin().get_topic(&shared.topic).await?;
         let mut table = self.table.write();
-        let id = topic.topic_id;
+        let (id, partitions) = (topic.topic_id, topic.partitions.len());
+        if id == table.topic_id && partitions > table.lanes.len() {
+            table.lanes.resize_with(partitions, OnceLock::new);
+        }
         if id == table.topic_id || (id < table.topic_id && Some(id) != seen) {
             return Ok(());
         }
-        let partitions = topic.partitions.len();
         tracing::warn!(
             topic = &*shared.topic,
             partitions,

@@ -7,6 +7,7 @@ use crate::controller::ControllerMachine;
 use crate::controller::command::{self, Answer, Command};
 use crate::controller::maintenance;
 use crate::controller::records;
+use crate::core::operations;
 use crate::failure::{Failure, Reason};
 use crate::forward::{ForwardReply, ForwardRequest, ops, wire};
 use crate::{consumer_groups, disk_space, formation};
@@ -72,6 +73,9 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::GroupTopicRecord>(),
         Kind::of::<consumer_groups::SlotRecord>(),
         Kind::of::<consumer_groups::CommittedRecord>(),
+        Kind::of::<operations::survey::NodeReport>(),
+        Kind::of::<operations::survey::LedGroup>(),
+        Kind::of::<operations::LeaderTransfer>(),
         Kind::of::<ops::GroupCallRecord>(),
         Kind::of::<ops::PlaceQuery>(),
         Kind::of::<ops::ContentsQuery>(),

@@ -95,6 +95,9 @@ pub enum Command {
     Cluster(super::cluster::ClusterArgs),
     /// Manage the nodes of the cluster
     Member(MemberArgs),
+    /// Transfer and balance the leadership of partitions
+    #[command(subcommand)]
+    Leader(super::operations::leader::LeaderCommand),
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
     /// Record a workload under your own faults, then check every replica against it
@@ -150,6 +153,8 @@ pub enum TopicCommand {
         #[arg(long, value_name = "KEY")]
         unset: Vec<String>,
     },
+    /// Add partitions to a topic; keys then map to other partitions
+    AddPartitions(super::operations::partitions::AddPartitionsArgs),
     /// Permanently delete the oldest messages of a topic
     Trim(TrimArgs),
     /// List the topic settings with their ranges and defaults
@@ -465,6 +470,8 @@ pub struct MemberArgs {
 /// What to do with a member.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
+    #[command(flatten)]
+    Maintenance(super::operations::maintenance::MaintenanceCommand),
     /// Retire the lost volume of a stopped node, so that the node can rejoin with an empty data directory. The old
     /// volume can never rejoin
     Replace {

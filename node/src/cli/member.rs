@@ -14,6 +14,9 @@ const NAMED_AT_MOST: usize = 10;
 /// Runs a member command.
 pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CliError> {
     match args.command {
+        MemberCommand::Maintenance(command) => {
+            super::operations::maintenance::run(context, command).await
+        }
         MemberCommand::Replace { node, yes, dry_run } => replace(context, node, yes, dry_run).await,
     }
 }

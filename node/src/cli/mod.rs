@@ -130,6 +130,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Group(args) => group::run(context, args).await,
         Command::Cluster(args) => cluster::run(context, args).await,
         Command::Member(args) => member::run(context, args).await,
+        Command::Leader(command) => operations::leader::run(context, command).await,
         Command::Verify(args) => verify::run(context, args).await,
         // Handled before a runtime existed or by `dispatch`.
         Command::Serve(_)

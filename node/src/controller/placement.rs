@@ -136,7 +136,7 @@ pub(crate) fn nodes_of(partition: &PartitionRecord) -> Vec<u64> {
 impl ControllerState {
     /// The nodes that may receive replicas.
     pub(crate) fn placeable_nodes(&self) -> Vec<u64> {
-        self.nodes.keys().map(|node| node.0).collect()
+        self.staying_nodes().map(|node| node.0).collect()
     }
 
     /// Places `count` more partitions of a topic that has `existing` ones, and gives them ids.

@@ -36,9 +36,11 @@ impl Core {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         match op {
-            InternalOp::Report | InternalOp::TransferLeader => {
-                v1::GetStatusRequest::decode(body).map_err(Failure::internal)?;
-                Ok(self.status(&context.listener).encode_to_vec().into())
+            InternalOp::Report => Ok(envelope::encode(&self.operations.report())),
+            InternalOp::TransferLeader => {
+                let transfer = envelope::decode(body).map_err(Failure::internal)?;
+                self.operations.transfer_here(transfer, context).await?;
+                Ok(Bytes::new())
             }
         }
     }

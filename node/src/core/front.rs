@@ -76,6 +76,23 @@ unary! {
     admin.update_topic(v1::UpdateTopicRequest) -> v1::UpdateTopicResponse;
     /// Deletes a topic with all its data.
     admin.delete_topic(v1::DeleteTopicRequest) -> v1::DeleteTopicResponse;
+    /// Adds partitions to a topic, and waits until they have leaders.
+    admin.add_partitions(v1::AddPartitionsRequest) -> v1::AddPartitionsResponse;
+
+    /// Moves a partition's leadership.
+    operations.transfer_leader(v1::TransferLeaderRequest) -> v1::TransferLeaderResponse;
+    /// Switches automatic leader balance.
+    operations.set_leader_balance(v1::SetLeaderBalanceRequest) -> v1::SetLeaderBalanceResponse;
+    /// The replica moves that would even out nodes and racks.
+    operations.plan_rebalance(v1::PlanRebalanceRequest) -> v1::RebalancePlan;
+    /// Has a node give up its leaderships.
+    operations.drain(v1::DrainRequest) -> v1::DrainStatus;
+    /// Ends a drain.
+    operations.undrain(v1::UndrainRequest) -> v1::DrainStatus;
+    /// Whether every Raft group keeps its quorum without some nodes.
+    operations.can_stop(v1::CanStopRequest) -> v1::CanStopResponse;
+    /// Leaders and replicas of all nodes.
+    operations.get_replication_status(v1::GetReplicationStatusRequest) -> v1::ReplicationStatus;
 
     /// Adds a member to a group, or takes a known one back.
     coordinator.join_group(v1::JoinGroupRequest) -> v1::GroupAssignment;

@@ -4,7 +4,7 @@ use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, hex, local::LocalNode}
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
-    controller::PartitionRecord,
+    controller::{ControllerState, PartitionRecord},
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
@@ -113,18 +113,39 @@ impl Health {
     /// write goes through it.
     fn partitions_without_leader(&self) -> u64 {
         let state = self.node.controller();
-        let is_led = |partition: &PartitionRecord, replica: &dyn Replica| {
-            let nodes = partition.replicas.iter().map(|r| NodeId(r.node_id));
-            let alive = nodes.filter(|node| self.node.is_alive(*node)).count();
-            let leader = replica.leader();
-            leader.is_some_and(|leader| self.node.is_alive(leader))
-                && alive > partition.replicas.len() / 2
-        };
         let without = state.partitions().filter(|(_, partition)| {
-            let replica = self.node.replica(GroupId(partition.partition_id));
-            replica.is_some_and(|replica| !is_led(partition, replica.as_ref()))
+            self.node.replica(GroupId(partition.partition_id)).is_some()
+                && self.is_leaderless(&state, partition)
         });
         without.count() as u64
+    }
+
+    /// The same for all partitions, so that those whose only nodes are down are counted too.
+    pub(crate) fn leaderless_partitions(&self) -> u64 {
+        let state = self.node.controller();
+        let partitions = state.partitions();
+        partitions
+            .filter(|(_, partition)| self.is_leaderless(&state, partition))
+            .count() as u64
+    }
+
+    fn is_leaderless(&self, state: &ControllerState, partition: &PartitionRecord) -> bool {
+        let nodes = partition.replicas.iter().map(|r| NodeId(r.node_id));
+        let voters: Vec<NodeId> = nodes
+            .filter(|node| !state.is_adding(partition, node.0))
+            .collect();
+        let alive = voters.iter().filter(|node| self.node.is_alive(**node));
+        // A new replica knows no leader until its move begins.
+        let local = self
+            .node
+            .replica(GroupId(partition.partition_id))
+            .filter(|_| voters.contains(&self.node.node_id()));
+        alive.count() <= voters.len() / 2
+            || local.is_some_and(|replica| {
+                replica
+                    .leader()
+                    .is_none_or(|leader| !self.node.is_alive(leader))
+            })
     }
 
     /// What an operator should know of this node though the cluster works.
@@ -273,7 +294,7 @@ impl Health {
         if !state.nodes.contains_key(&self.node.node_id()) {
             return Err("this node hasn't registered with the controller yet".into());
         }
-        if state.nodes.len() < self.founders {
+        if !state.is_founded(self.founders) {
             let (known, all) = (state.nodes.len(), self.founders);
             return Err(format!("{known} of {all} nodes have registered"));
         }

@@ -4,7 +4,10 @@
 //! Counters are updated where the event happens. Gauges that mirror state are read at scrape time by `tasks::collect`.
 
 mod envelopes;
+#[cfg(target_os = "linux")]
+mod process;
 mod rpc;
+pub(crate) mod traffic;
 
 #[doc(hidden)]
 pub use crate::tasks::collect::NodeCollector;
@@ -120,6 +123,8 @@ pub struct Metrics {
     connections: Gauge,
     syncs: Histogram,
     slow_disk: Counter,
+    errors: Family<Refusal, Counter>,
+    pub(crate) traffic: traffic::Traffic,
 }
 
 impl Metrics {
@@ -145,6 +150,8 @@ impl Metrics {
             connections: Gauge::default(),
             syncs: latency_buckets(),
             slow_disk: Counter::default(),
+            errors: Family::default(),
+            traffic: traffic::Traffic::default(),
         };
         metrics.register(version);
         Arc::new(metrics)
@@ -208,6 +215,11 @@ impl Metrics {
             "refused_producer_batches",
             "Batches rejected for their producer's sequence or epoch, by reason",
             self.refused_producers.clone(),
+        );
+        registry.register(
+            "errors",
+            "Requests and streams that failed, by reason",
+            self.errors.clone(),
         );
         let trims = [
             (
@@ -297,6 +309,11 @@ impl Metrics {
         self.forwarded.get_or_create(&operation).inc();
     }
 
+    /// A client is told of a failure.
+    pub(crate) fn error(&self, reason: &'static str) {
+        self.errors.get_or_create(&Refusal { reason }).inc();
+    }
+
     pub fn refused(&self, reason: &'static str) {
         self.refused.get_or_create(&Refusal { reason }).inc();
     }
@@ -363,6 +380,8 @@ impl Metrics {
     /// The page for a scraper.
     pub fn encode(&self) -> Result<String, std::fmt::Error> {
         let mut page = String::new();
+        #[cfg(target_os = "linux")]
+        process::encode(&mut page)?;
         prometheus_text::encode(&mut page, &self.registry.read())?;
         Ok(page)
     }

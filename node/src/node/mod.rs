@@ -264,6 +264,7 @@ impl Node {
             slow_sync: config.storage.slow_sync,
         };
         background.spawn(monitor.run());
+        background.spawn(crate::tasks::leadership::run(Arc::clone(&core)));
         background.spawn(clock.log_problems());
         background.spawn(look_after_quarantine(
             seams.io.clone(),

@@ -1,1 +1,103 @@
-//! Routine operations: leadership, balance and node maintenance.
+//! The loops behind [`crate::core::operations`]: sampling, rack registration, drain, and leader balance.
+
+use crate::{
+    config::DEFAULT_LISTENER,
+    controller::maintenance::SetRack,
+    core::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY},
+    request::CallContext,
+    version::PLACEMENT,
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use tokio::time::sleep;
+
+/// The longest round of transfers; later ones would rest on an outdated survey.
+const ROUND: Duration = Duration::from_secs(5);
+const RETRY_AFTER: Duration = Duration::from_millis(500);
+
+/// Runs until the node stops.
+pub(crate) async fn run(core: Arc<Core>) {
+    let mut stopping = core.stopping();
+    let loops = async {
+        tokio::join!(
+            sample(&core),
+            register_rack(&core),
+            drain(&core),
+            balance(&core)
+        )
+    };
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|stopping| *stopping) => {}
+        _ = Box::pin(loops) => {}
+    }
+}
+
+fn context() -> CallContext {
+    CallContext::new(DEFAULT_LISTENER, ROUND)
+}
+
+async fn sample(core: &Core) {
+    loop {
+        sleep(SAMPLE_EVERY).await;
+        core.operations.tracker.sample();
+        let state = core.controller();
+        core.metrics()
+            .traffic
+            .retain(&state.topics.values().map(|topic| topic.topic_id).collect());
+    }
+}
+
+async fn register_rack(core: &Core) {
+    let (own, rack) = (core.node_id(), core.node.settings.text("rack"));
+    let mut states = core.parts.controller.clone();
+    loop {
+        let differs = states.wait_for(|state| {
+            state.versions.is_on(PLACEMENT)
+                && state.nodes.contains_key(&own)
+                && state.rack(own) != rack
+        });
+        if differs.await.is_err() {
+            return;
+        }
+        let set = SetRack {
+            node_id: own.0,
+            rack: rack.map(str::to_owned),
+        };
+        if let Err(failure) = core.control.mutate(set, &context()).await {
+            tracing::debug!(%failure, "could not register the rack yet");
+        }
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+async fn drain(core: &Core) {
+    let mut states = core.parts.controller.clone();
+    while states
+        .wait_for(|state| state.is_drained(core.node_id()))
+        .await
+        .is_ok()
+    {
+        core.operations.shed_leaders(&context()).await;
+        sleep(RETRY_AFTER).await;
+    }
+}
+
+/// Only the controller's leader balances, so that no two plans compete.
+async fn balance(core: &Core) {
+    let mut fit = BTreeSet::new();
+    loop {
+        sleep(core.node.settings.duration("balance.interval")).await;
+        let leads = core
+            .node
+            .replica(CONTROLLER)
+            .is_some_and(|replica| replica.is_leader());
+        let state = core.controller();
+        // Without the feature, the off-switch could not be used.
+        if leads && state.versions.is_on(PLACEMENT) && !state.sections.placement.leader_balance_off
+        {
+            fit = core.operations.balance_leaders(&fit, &context()).await;
+        } else {
+            fit.clear();
+        }
+    }
+}

@@ -4,6 +4,7 @@ mod args;
 mod features;
 mod health;
 pub(super) mod ready;
+mod replication;
 
 pub use args::ClusterArgs;
 
@@ -17,10 +18,7 @@ use serde_json::{Value, json};
 /// Runs a cluster command.
 pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
     match args.command {
-        ClusterCommand::Status => {
-            let status = context.admin().status().await?;
-            show(context, &status)
-        }
+        ClusterCommand::Status => replication::show_status(context).await,
         ClusterCommand::WaitReady { local: true } => show(context, &ready::node(context).await?),
         ClusterCommand::WaitReady { local: false } => {
             show(context, &ready::cluster(context).await?)

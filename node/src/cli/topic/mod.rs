@@ -20,6 +20,9 @@ pub async fn run(context: &Context, args: TopicArgs) -> Result<(), CliError> {
         TopicCommand::List => list(context).await,
         TopicCommand::Describe { name } => describe::run(context, &name).await,
         TopicCommand::Alter { name, set, unset } => alter(context, &name, set, unset).await,
+        TopicCommand::AddPartitions(args) => {
+            super::operations::partitions::run(context, args).await
+        }
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Options => options::run(context),
         TopicCommand::Delete(args) => delete(context, &args).await,

@@ -2,6 +2,7 @@
 
 mod features;
 mod member;
+mod placement;
 
 use super::{
     CONTROLLER, CoreParts,
@@ -51,10 +52,14 @@ impl Control {
     pub(super) async fn wait_all_registered(&self, context: &CallContext) -> Result<(), Failure> {
         let mut states = self.node.controller.clone();
         let founders = self.founders;
-        let all = states.wait_for(|state| state.nodes.len() >= founders);
-        match tokio::time::timeout_at(context.deadline, all).await {
-            Ok(Ok(_)) => Ok(()),
-            _ => Err(Failure::new(
+        let all = states.wait_for(|state| state.is_founded(founders));
+        let registered = matches!(
+            tokio::time::timeout_at(context.deadline, all).await,
+            Ok(Ok(_))
+        );
+        match registered {
+            true => self.prepare_placement(context).await,
+            false => Err(Failure::new(
                 Reason::NotReady,
                 format!("fewer than {founders} nodes have registered with the controller"),
             )),

@@ -1,7 +1,18 @@
 //! Routine operations: leadership, balance and node maintenance.
+//!
+//! The controller does not know who leads a partition. So each decision starts with a [`survey`] of the nodes, which reads their
+//! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
+
+mod even;
+mod leaders;
+mod maintenance;
+mod rebalance;
+pub(crate) mod survey;
+pub(crate) mod tracker;
 
 use super::{CoreParts, control::Control, health::Health, local::LocalNode, routing::Router};
 use crate::disk_space::RoomBoard;
+pub(crate) use leaders::LeaderTransfer;
 use std::sync::Arc;
 
 /// Serves the requests about leadership, balance and maintenance.
@@ -11,6 +22,7 @@ pub(crate) struct Operations {
     control: Arc<Control>,
     health: Arc<Health>,
     disks: Arc<RoomBoard>,
+    pub(crate) tracker: tracker::Tracker,
 }
 
 impl Operations {
@@ -27,6 +39,7 @@ impl Operations {
             control: Arc::clone(control),
             health: Arc::clone(health),
             disks: Arc::clone(&parts.room),
+            tracker: tracker::Tracker::new(node),
         }
     }
 }

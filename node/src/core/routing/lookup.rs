@@ -181,17 +181,10 @@ impl Router {
         context: &CallContext,
     ) -> Result<Vec<Found>, Failure> {
         self.node.check_formed()?;
-        let topic = self.find_topic(topic, context).await?;
-        let mut wanted = all_partitions(&topic);
-        if partitions.is_empty() {
-            return Ok(wanted);
-        }
-        let count = topic.partitions.len();
-        let missing = partitions.iter().find(|index| **index as usize >= count);
-        if let Some(index) = missing {
-            return Err(Failure::partition_not_found(&topic.name, *index, count));
-        }
-        wanted.retain(|found| partitions.contains(&found.index));
+        // A partition that was just added may not be known here yet.
+        let last = partitions.iter().copied().max().unwrap_or(0);
+        let mut wanted = all_partitions(&self.find(topic, last, context).await?.topic);
+        wanted.retain(|found| partitions.is_empty() || partitions.contains(&found.index));
         Ok(wanted)
     }
 }

@@ -87,6 +87,7 @@ pub(super) fn undecodable(status: &Status, batch_limit: Option<u64>) -> Failure 
 impl Core {
     /// A failure as a client of that listener hears it.
     pub(super) fn status_of(&self, failure: Failure, listener: &str) -> Status {
+        self.metrics().error(failure.reason_name());
         let state = self.controller();
         failure.into_status(|node| state.client_address(node, listener))
     }

@@ -263,6 +263,7 @@ impl Collector for NodeCollector {
             counter.encode(metric)?;
         }
         Self::features(&mut encoder, &core)?;
+        replication::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)
     }

@@ -1,1 +1,99 @@
-//! Routine operations: leadership, balance and node maintenance.
+//! Replication health, and traffic by topic.
+
+use super::{NodeCollector, number};
+use crate::{core::Core, metrics::traffic::TopicTraffic};
+use imprint_proto::ids::GroupId;
+use prometheus_client::{
+    encoding::{DescriptorEncoder, EncodeMetric},
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+};
+use std::fmt;
+
+pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    let (state, tracker) = (core.controller(), &core.operations.tracker);
+    let led = state.partitions().filter_map(|(_, partition)| {
+        let group = GroupId(partition.partition_id);
+        tracker.led(group, core.node.replica(group)?.as_ref())
+    });
+    let gauges = [
+        (
+            "partitions_leaderless",
+            "Partitions without a majority of live nodes, or whose replica on this node knows no live leader",
+            core.health.leaderless_partitions(),
+        ),
+        (
+            "partitions_under_replicated",
+            "Partitions led by this node with a voter that is down or lagging",
+            led.filter(|group| group.is_under_replicated()).count() as u64,
+        ),
+        (
+            "partitions_moving",
+            "Partitions in the cluster whose replicas are being moved",
+            state.sections.moves.active.len() as u64,
+        ),
+        (
+            "drained",
+            "1 while this node is drained",
+            u64::from(state.is_drained(core.node_id())),
+        ),
+    ];
+    for (name, help, value) in gauges {
+        NodeCollector::gauge(encoder, name, help, value)?;
+    }
+    let help = "Elections in the Raft groups of this node's replicas, including leader transfers";
+    let metric = encoder.encode_descriptor("elections", help, None, MetricType::Counter)?;
+    ConstCounter::new(tracker.elections()).encode(metric)?;
+    follower_lag(encoder, core)?;
+    traffic(encoder, core)
+}
+
+fn follower_lag(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    let help =
+        "Committed Raft entries (batches) that a follower has not acknowledged to this leader";
+    let mut metric =
+        encoder.encode_descriptor("follower_lag_entries", help, None, MetricType::Gauge)?;
+    for topic in core.controller().topics.values() {
+        for (index, partition) in topic.partitions.iter().enumerate() {
+            let replica = core.node.replica(GroupId(partition.partition_id));
+            let progress = replica
+                .map(|replica| replica.replication_progress())
+                .unwrap_or_default();
+            for (node, matched) in &progress.matched {
+                let labels = [
+                    ("topic", topic.name.clone()),
+                    ("partition", index.to_string()),
+                    ("follower", node.to_string()),
+                ];
+                let lag = number(progress.committed.saturating_sub(*matched));
+                ConstGauge::new(lag).encode(metric.encode_family(&labels)?)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+fn traffic(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    type Read = fn(TopicTraffic) -> u64;
+    let counters: [(&str, &str, Read); 2] = [
+        (
+            "topic_in_bytes",
+            "Bytes appended to a topic by this node as leader",
+            |topic| topic.bytes_in.get(),
+        ),
+        (
+            "topic_out_bytes",
+            "Bytes of a topic read by consumers from this node's replicas",
+            |topic| topic.bytes_out.get(),
+        ),
+    ];
+    let state = core.controller();
+    for (name, help, read) in counters {
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for topic in state.topics.values().filter(|topic| !topic.is_internal()) {
+            let bytes = read(core.metrics().traffic.of(topic.topic_id));
+            ConstCounter::new(bytes)
+                .encode(metric.encode_family(&[("topic", topic.name.as_str())])?)?;
+        }
+    }
+    Ok(())
+}

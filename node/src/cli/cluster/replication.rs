@@ -1,0 +1,74 @@
+//! `imprint cluster status`: the answering node's view, and the state of replication on all nodes.
+
+use super::{described, status_value};
+use crate::cli::context::Context;
+use crate::cli::exit::CliError;
+use crate::cli::output::{self, Table};
+use imprint_client::v1;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// The node's own view must not wait long for the others.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn show_status(context: &Context) -> Result<(), CliError> {
+    let admin = context.admin();
+    let status = admin.status().await?;
+    let replication = if status.nodes.is_empty() {
+        Err("no node is registered".to_owned())
+    } else {
+        match tokio::time::timeout(SURVEY_TIMEOUT, admin.replication_status()).await {
+            Ok(reply) => reply.map_err(|error| error.to_string()),
+            Err(_) => Err("not all nodes answered in time".to_owned()),
+        }
+    };
+    let mut document = status_value(&status);
+    document["replication"] = replication.as_ref().map_or(Value::Null, value);
+    output::document(context.format, &document, || match &replication {
+        Ok(replication) => format!("{}\n{}", described(&status), text(replication)),
+        Err(why) => format!(
+            "{}\nreplication          unknown: {why}\n",
+            described(&status)
+        ),
+    })
+}
+
+fn value(status: &v1::ReplicationStatus) -> Value {
+    let nodes = status.nodes.iter().map(|node| {
+        json!({
+            "node_id": node.node_id,
+            "rack": (!node.rack.is_empty()).then_some(&node.rack),
+            "drained": node.drained,
+            "replicas": node.replicas,
+            "leaders": node.leaders,
+        })
+    });
+    json!({
+        "leaderless_partitions": status.leaderless_partitions,
+        "under_replicated_partitions": status.under_replicated_partitions,
+        "moves": status.moves,
+        "leader_balance": status.leader_balance,
+        "nodes": Value::from_iter(nodes),
+    })
+}
+
+fn text(status: &v1::ReplicationStatus) -> String {
+    let mut table = Table::new(&["NODE", "REPLICAS", "LEADERS", "DRAINED", "RACK"]);
+    for node in &status.nodes {
+        table.row([
+            node.node_id.to_string(),
+            node.replicas.to_string(),
+            node.leaders.to_string(),
+            if node.drained { "yes" } else { "no" }.to_owned(),
+            node.rack.clone(),
+        ]);
+    }
+    format!(
+        "leaderless           {}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{}",
+        status.leaderless_partitions,
+        status.under_replicated_partitions,
+        status.moves,
+        if status.leader_balance { "on" } else { "off" },
+        table.render(),
+    )
+}

@@ -1,0 +1,88 @@
+//! Adds partitions to a topic.
+
+use super::Admin;
+use crate::{
+    controller::{ControllerState, TopicRecord, maintenance::AddPartitions, mutation::Mutation},
+    core::routing::lookup::check_not_internal,
+    failure::{Failure, Reason},
+    request::CallContext,
+};
+use imprint_proto::{envelope, v1};
+use std::sync::Arc;
+
+impl Admin {
+    pub async fn add_partitions(
+        &self,
+        request: v1::AddPartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddPartitionsResponse, Failure> {
+        self.node.check_not_stopping()?;
+        check_not_internal(&request.topic)?;
+        self.node.check_formed()?;
+        self.control
+            .need_feature(AddPartitions::FEATURE, context)
+            .await?;
+        self.router.catch_up_with_controller(context).await?;
+        let before = self.router.find_topic(&request.topic, context).await?;
+        let (previous_total, total) = (before.partitions.len() as u32, request.total);
+        if total <= previous_total {
+            let problem = format!(
+                "{total} is not more than the {previous_total} partition(s) that topic {:?} has; partitions cannot be removed",
+                before.name
+            );
+            return Err(Failure::field(Reason::InvalidArgument, "total", problem));
+        }
+        let add = AddPartitions {
+            topic: request.topic,
+            topic_id: before.topic_id,
+            total,
+        };
+        let reply = if request.dry_run {
+            let mut state = ControllerState::clone(&self.node.controller());
+            self.control.down_nodes().apply(&mut state)?;
+            add.apply(&mut state)?
+        } else {
+            self.control.prepare_placement(context).await?;
+            self.control.mutate(add, context).await?
+        };
+        let topic: TopicRecord = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
+        if !request.dry_run {
+            let mut added = topic.clone();
+            added.partitions.drain(..before.partitions.len());
+            if self
+                .router
+                .wait_usable(&Arc::new(added), context)
+                .await
+                .is_err()
+            {
+                let message = "the partitions are added, but not all of them have a leader yet";
+                return Err(Failure::new(Reason::NotUsableYet, message));
+            }
+        }
+        Ok(v1::AddPartitionsResponse {
+            topic: Some(to_wire(&topic)),
+            previous_total,
+        })
+    }
+}
+
+pub(super) fn to_wire(topic: &TopicRecord) -> v1::Topic {
+    let partitions = (0..).zip(&topic.partitions).map(|(index, partition)| {
+        let replicas = partition.replicas.iter().map(|replica| v1::Replica {
+            replica_id: replica.replica_id,
+            node_id: replica.node_id,
+        });
+        v1::Partition {
+            index,
+            partition_id: partition.partition_id,
+            replicas: replicas.collect(),
+        }
+    });
+    v1::Topic {
+        name: topic.name.clone(),
+        topic_id: topic.topic_id,
+        replication: topic.replication,
+        settings: topic.settings.clone().into_iter().collect(),
+        partitions: partitions.collect(),
+    }
+}

@@ -1,0 +1,232 @@
+//! Asks every reachable node which Raft groups it leads and which of its replicas are healthy.
+
+use super::Operations;
+use crate::{
+    controller::ControllerState, core::routing::leader::Effect, failure::Failure,
+    forward::internal::InternalOp, request::CallContext,
+};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_raft::disk::SpaceLevel;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::Instant;
+
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A refusal is checked again for this long, since a survey may coincide with a leader transfer.
+const RECHECK_FOR: Duration = Duration::from_secs(1);
+const RECHECK_EVERY: Duration = Duration::from_millis(200);
+
+envelope! {
+    /// One node's reply.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct NodeReport: version 0, compat 0 {
+        /// It is ready, and its disk is neither low nor slow.
+        fit: bool,
+        /// Its setting `balance.leaders`.
+        balances: bool,
+        /// The Raft groups whose replica there is open and may lead.
+        healthy: BTreeSet<u64>,
+        led: BTreeMap<u64, LedGroup>,
+    }
+}
+
+envelope! {
+    /// A Raft group as its leader sees it. All members are given as node ids.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct LedGroup: version 0, compat 0 {
+        leader: u64,
+        epoch: u64,
+        /// Two during a membership change.
+        voter_sets: Vec<Vec<u64>>,
+        /// Voters only, the leader among them.
+        in_sync: BTreeSet<u64>,
+    }
+}
+
+impl LedGroup {
+    pub(super) fn has_quorum(&self, counts: impl Fn(u64) -> bool) -> bool {
+        let mut sets = self.voter_sets.iter();
+        sets.all(|set| set.iter().filter(|node| counts(**node)).count() > set.len() / 2)
+    }
+
+    pub(super) fn voters(&self) -> BTreeSet<u64> {
+        self.voter_sets.iter().flatten().copied().collect()
+    }
+
+    pub(crate) fn is_under_replicated(&self) -> bool {
+        self.in_sync.len() < self.voters().len()
+    }
+}
+
+/// The replies of all nodes, merged.
+pub(super) struct Survey {
+    pub state: Arc<ControllerState>,
+    pub reports: BTreeMap<u64, NodeReport>,
+    /// Nodes that are up and did not reply, so that their leaderships are unknown.
+    pub silent: BTreeMap<u64, Failure>,
+    /// By Raft group.
+    pub led: BTreeMap<u64, LedGroup>,
+}
+
+impl Survey {
+    /// Why a node should not be given leaderships.
+    pub fn unfit(&self, node: u64) -> Option<&'static str> {
+        match self.reports.get(&node) {
+            None => Some("is down or does not answer"),
+            Some(_) if self.state.is_drained(NodeId(node)) => Some("is drained"),
+            Some(_) if self.state.is_leaving(NodeId(node)) => Some("is being removed"),
+            Some(report) if !report.fit => Some("is not ready, or its disk is low or slow"),
+            Some(_) => None,
+        }
+    }
+
+    /// The nodes that may lead this group.
+    pub fn candidates(&self, group: &LedGroup) -> Vec<u64> {
+        let in_sync = group.in_sync.iter().copied();
+        in_sync.filter(|node| self.unfit(*node).is_none()).collect()
+    }
+
+    /// The number of partitions that a node leads.
+    pub fn leaders_on(&self, node: u64) -> usize {
+        let partitions = self.state.partitions();
+        let led = partitions.filter_map(|(_, partition)| self.led.get(&partition.partition_id));
+        led.filter(|group| group.leader == node).count()
+    }
+}
+
+impl Operations {
+    pub(crate) fn report(&self) -> NodeReport {
+        let disk = self.disks.own();
+        let mut report = NodeReport {
+            fit: disk.level == SpaceLevel::Enough && !disk.slow && self.health.readiness().is_ok(),
+            balances: self.node.settings.flag("balance.leaders"),
+            healthy: BTreeSet::new(),
+            led: BTreeMap::new(),
+        };
+        for (group, replica) in self.tracker.replicas() {
+            if !self.node.is_stopping()
+                && !replica.has_stopped()
+                && replica.replication_progress().may_lead
+            {
+                report.healthy.insert(group.0);
+            }
+            if let Some(led) = self.tracker.led(group, replica.as_ref()) {
+                report.led.insert(group.0, led);
+            }
+        }
+        report
+    }
+
+    async fn report_of(&self, node: NodeId, context: &CallContext) -> Result<NodeReport, Failure> {
+        if node == self.node.node_id() {
+            return Ok(self.report());
+        }
+        let mut context = context.clone();
+        context.deadline = context.deadline.min(Instant::now() + REPORT_TIMEOUT);
+        let reply = self.router.forward(
+            node,
+            InternalOp::Report,
+            &context,
+            Effect::Reads,
+            Bytes::new(),
+        );
+        envelope::decode(reply.await?).map_err(Failure::internal)
+    }
+
+    pub(super) async fn survey(&self, context: &CallContext) -> Survey {
+        let state = self.node.controller();
+        let mut nodes: Vec<NodeId> = state.nodes.keys().copied().collect();
+        nodes.retain(|node| self.node.is_alive(*node));
+        let asked: Vec<_> = nodes
+            .iter()
+            .map(|node| self.report_of(*node, context))
+            .collect();
+        let replies = join_all(asked).await;
+        let mut survey = Survey {
+            state,
+            reports: BTreeMap::new(),
+            silent: BTreeMap::new(),
+            led: BTreeMap::new(),
+        };
+        for (node, reply) in nodes.into_iter().zip(replies) {
+            match reply {
+                Ok(report) => _ = survey.reports.insert(node.0, report),
+                Err(failure) => _ = survey.silent.insert(node.0, failure),
+            }
+        }
+        for (id, group) in survey.reports.values().flat_map(|report| &report.led) {
+            if survey
+                .led
+                .get(id)
+                .is_none_or(|known| known.epoch < group.epoch)
+            {
+                // A sleeping leader does not notice that a follower's replica has closed.
+                let mut group = group.clone();
+                group.in_sync.retain(|node| {
+                    survey
+                        .reports
+                        .get(node)
+                        .is_some_and(|at| at.healthy.contains(id))
+                });
+                survey.led.insert(*id, group);
+            }
+        }
+        survey
+    }
+
+    /// Surveys until the result is `good`, or [`RECHECK_FOR`] has passed.
+    pub(super) async fn survey_until(
+        &self,
+        context: &CallContext,
+        good: &(dyn Fn(&Survey) -> bool + Sync),
+    ) -> Survey {
+        let until = Instant::now() + RECHECK_FOR.min(context.left() / 2);
+        loop {
+            let survey = self.survey(context).await;
+            if good(&survey) || Instant::now() + RECHECK_EVERY > until {
+                return survey;
+            }
+            tokio::time::sleep(RECHECK_EVERY).await;
+        }
+    }
+
+    pub async fn get_replication_status(
+        &self,
+        _request: v1::GetReplicationStatusRequest,
+        context: &CallContext,
+    ) -> Result<v1::ReplicationStatus, Failure> {
+        self.node.check_formed()?;
+        let mut survey = self.survey(context).await;
+        if let Some((_, failure)) = survey.silent.pop_first() {
+            return Err(failure);
+        }
+        let state = &survey.state;
+        let partitions = || state.partitions().map(|(_, partition)| partition);
+        let led = || partitions().map(|partition| survey.led.get(&partition.partition_id));
+        let nodes = state.nodes.keys().map(|node| v1::NodeLoad {
+            node_id: node.0,
+            rack: state.rack(*node).unwrap_or_default().to_owned(),
+            drained: state.is_drained(*node),
+            replicas: partitions()
+                .filter_map(|partition| partition.replica_on(node.0))
+                .count() as u64,
+            leaders: survey.leaders_on(node.0) as u64,
+        });
+        Ok(v1::ReplicationStatus {
+            nodes: nodes.collect(),
+            leaderless_partitions: led().filter(Option::is_none).count() as u64,
+            under_replicated_partitions: led()
+                .flatten()
+                .filter(|group| group.is_under_replicated())
+                .count() as u64,
+            moves: state.sections.moves.active.len() as u64,
+            leader_balance: !state.sections.placement.leader_balance_off
+                && survey.reports.values().any(|report| report.balances),
+        })
+    }
+}

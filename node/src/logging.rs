@@ -21,13 +21,21 @@ fn quiet(level: &str) -> String {
     }
 }
 
+/// The audit log is written at any level, unless the level names it.
+fn with_audit(level: String) -> String {
+    match level.split(',').any(|item| item.starts_with("audit=")) {
+        true => level,
+        false => level + ",audit=info",
+    }
+}
+
 /// Starts logging for this process. A second call in one process changes nothing.
 pub fn start(config: &LogConfig) {
     let level = LogLevel::parse(&config.level);
     // The level was checked with the configuration; should it not parse here, "info" is better
     // than silence.
-    let filter =
-        EnvFilter::try_new(quiet(&level.directives)).unwrap_or_else(|_| EnvFilter::new("info"));
+    let filter = EnvFilter::try_new(with_audit(quiet(&level.directives)))
+        .unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);

@@ -548,6 +548,24 @@ pub const KEYS: &[Key] = &[
         "Overrides tls.mode between nodes.",
     ),
     key(
+        "auth.required",
+        BOOLEAN,
+        "false",
+        "Whether clients must authenticate. Rights, quotas and the audit log apply only then.",
+    ),
+    key(
+        "auth.admins",
+        Kind::Text,
+        "admin",
+        "Comma-separated users who have every right and need no user record. Use the same list on every node.",
+    ),
+    key(
+        "auth.admin_password_file",
+        Kind::Text,
+        "",
+        "File with the password of the first of auth.admins, read at start. Not needed if that user has a client certificate.",
+    ),
+    key(
         "shutdown.grace",
         duration(0, 600 * SECOND),
         "10s",

@@ -68,6 +68,22 @@ subreasons! {
     TransactionLimit = "TRANSACTION_LIMIT", ResourceExhausted, GroupLimit;
     /// An open transaction may yet change the consumer group's committed offsets.
     UnstableOffsets = "UNSTABLE_OFFSETS", Unavailable, NotReady;
+    /// The node requires authentication, and the credentials are missing, wrong, revoked or expired, or too many logins failed.
+    Unauthenticated = "UNAUTHENTICATED", Unauthenticated, InvalidArgument;
+    /// The user lacks a right; the message names it. `imprint acl grant` adds it.
+    PermissionDenied = "PERMISSION_DENIED", PermissionDenied, InvalidArgument;
+    /// The user's write quota is used up; the details say for how long.
+    QuotaExceeded = "QUOTA_EXCEEDED", ResourceExhausted, OverloadedBytes;
+    /// No user of that name.
+    UserNotFound = "USER_NOT_FOUND", NotFound, InvalidArgument;
+    /// A user of that name already exists.
+    UserExists = "USER_EXISTS", AlreadyExists, InvalidArgument;
+    /// No token with that id.
+    TokenNotFound = "TOKEN_NOT_FOUND", NotFound, InvalidArgument;
+    /// `imprint acl revoke` named a right that was not granted in that form.
+    AclNotFound = "ACL_NOT_FOUND", NotFound, InvalidArgument;
+    /// A limit on users, tokens or ACLs is reached; the message names it.
+    AccessLimit = "ACCESS_LIMIT", FailedPrecondition, InvalidArgument;
 }
 
 impl Subreason {

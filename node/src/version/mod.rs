@@ -79,6 +79,8 @@ pub(crate) const KAFKA: &str = "kafka";
 pub(crate) const PLACEMENT: &str = "placement";
 /// Members are added and removed, and replicas move.
 pub(crate) const MEMBERSHIP: &str = "membership";
+/// Users, tokens and ACLs in the controller.
+pub(crate) const ACCESS_CONTROL: &str = "access-control";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -135,6 +137,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "atomic writes to several partitions, together with consumer offsets",
+    },
+    Feature {
+        name: ACCESS_CONTROL,
+        since: 3,
+        always: true,
+        about: "users, tokens, rights and quotas",
     },
 ];
 

@@ -28,6 +28,7 @@ pub struct NodeProcess {
     pub id: u64,
     pub client: String,
     pub http: String,
+    kafka: String,
     peer_port: u16,
     pub data_dir: PathBuf,
     log: PathBuf,
@@ -43,6 +44,7 @@ pub struct Cluster {
     /// What nodes run that don't run [`binary`].
     binaries: BTreeMap<u64, PathBuf>,
     is_direct: bool,
+    has_kafka: bool,
     dir: TempDir,
     _slot_lock: File,
 }
@@ -148,6 +150,31 @@ impl Cluster {
         cluster
     }
 
+    /// As [`Cluster::start_with`], with Kafka listeners.
+    pub async fn start_kafka(settings: &[(&str, &str)]) -> Cluster {
+        let mut cluster = Cluster::prepare().await;
+        cluster.set(settings);
+        cluster.enable_kafka();
+        cluster.start_all().await;
+        cluster.wait_version(3).await;
+        cluster
+    }
+
+    /// Gives every node a Kafka listener from its next start on.
+    pub fn enable_kafka(&mut self) {
+        self.has_kafka = true;
+    }
+
+    pub fn kafka_address(&self, id: u64) -> String {
+        self.node(id).kafka.clone()
+    }
+
+    /// A value for `bootstrap.servers`.
+    pub fn kafka_bootstrap(&self) -> String {
+        let addresses: Vec<&str> = self.nodes.iter().map(|node| node.kafka.as_str()).collect();
+        addresses.join(",")
+    }
+
     /// What a node runs from its next start on.
     pub fn use_binary(&mut self, id: u64, binary: PathBuf) {
         self.binaries.insert(id, binary);
@@ -178,13 +205,14 @@ impl Cluster {
     pub async fn prepare() -> Cluster {
         let (slot, lock) = take_slot().await;
         let dir = TempDir::new().expect("a temporary directory");
-        let ports = free_ports(slot, 9);
+        let ports = free_ports(slot, 12);
         let nodes: Vec<NodeProcess> = ports
-            .chunks(3)
+            .chunks(4)
             .zip(1..)
             .map(|(ports, id)| NodeProcess {
                 id,
                 client: format!("127.0.0.1:{}", ports[0]),
+                kafka: format!("127.0.0.1:{}", ports[3]),
                 peer_port: ports[1],
                 http: format!("127.0.0.1:{}", ports[2]),
                 data_dir: dir.path().join(format!("node-{id}")),
@@ -200,6 +228,7 @@ impl Cluster {
             settings: Vec::new(),
             binaries: BTreeMap::new(),
             is_direct: false,
+            has_kafka: false,
             dir,
             _slot_lock: lock,
         }
@@ -236,7 +265,10 @@ impl Cluster {
     pub fn start_node(&mut self, id: u64) {
         let seeds: Vec<String> = (1..=3).map(|node| self.peer_address(node)).collect();
         let advertised = self.peer_address(id);
-        let settings = self.settings.clone();
+        let mut settings = self.settings.clone();
+        if self.has_kafka {
+            settings.push(("IMPRINT_KAFKA_LISTENERS".into(), self.kafka_address(id)));
+        }
         let program = self.binaries.get(&id).cloned().unwrap_or_else(binary);
         let node = self.node_mut(id);
         assert!(node.process.is_none(), "node {id} runs already");

@@ -92,7 +92,7 @@ pub use group::{
 };
 pub use options::{ClientOptions, RetryUnknown};
 pub use partition::TopicPartition;
-pub use partitioner::partition_for_key;
+pub use partitioner::{Partitioner, partition_for_key};
 pub use producer::{
     Delivered, Delivery, Guarantee, KEY_HEADER, NewMessage, ProduceError, Producer, ProducerOptions,
 };

@@ -29,6 +29,44 @@ pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
     (xxh3_64(key) % count) as u32
 }
 
+/// How a producer maps keys to partitions. All producers of a topic must agree, or a key's messages lose their order.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Partitioner {
+    /// [`partition_for_key`].
+    #[default]
+    Xxh3,
+    /// The default of Kafka's Java client.
+    Murmur2,
+}
+
+impl Partitioner {
+    /// The partition of `key` among `partitions`; 0 if there are none.
+    pub fn partition(self, key: &[u8], partitions: u32) -> u32 {
+        match self {
+            Self::Xxh3 => partition_for_key(key, partitions),
+            Self::Murmur2 => (murmur2(key) & 0x7fff_ffff) % partitions.max(1),
+        }
+    }
+}
+
+/// 32-bit MurmurHash2 with Kafka's seed.
+fn murmur2(key: &[u8]) -> u32 {
+    let mix = |value: u32| value.wrapping_mul(0x5bd1_e995);
+    let mut hash = 0x9747_b28c ^ key.len() as u32;
+    for chunk in key.chunks(4) {
+        let word = chunk
+            .iter()
+            .rfold(0_u32, |word, byte| (word << 8) | u32::from(*byte));
+        hash = match chunk.len() {
+            4 => mix(hash) ^ mix(mix(word) ^ (mix(word) >> 24)),
+            _ => mix(hash ^ word),
+        };
+    }
+    hash = mix(hash ^ (hash >> 13));
+    hash ^ (hash >> 15)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -50,6 +88,14 @@ mod tests {
             let found = [3, 8, 1000].map(|count| partition_for_key(key, count));
             assert_eq!(found, expected, "{key:?}");
         }
+    }
+
+    /// The expected partitions come from kafka-clients 4.
+    #[test]
+    fn murmur2_agrees_with_kafka() {
+        let keys = ["", "a", "customer-7", "Zoë", "order-éx", "abc"];
+        let found = keys.map(|key| Partitioner::Murmur2.partition(key.as_bytes(), 1000));
+        assert_eq!(found, [681, 524, 111, 334, 427, 107,]);
     }
 
     #[test]

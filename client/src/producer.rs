@@ -382,6 +382,13 @@ impl Client {
 }
 
 impl Producer {
+    /// Chooses how keys map to partitions. Call it before the first message.
+    #[must_use]
+    pub fn with_partitioner(self, partitioner: crate::Partitioner) -> Self {
+        self.router.set_partitioner(partitioner);
+        self
+    }
+
     /// Number of partitions of the topic, as last seen.
     pub fn partitions(&self) -> u32 {
         self.router.partitions()

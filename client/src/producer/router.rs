@@ -8,7 +8,7 @@ use super::lane::Lane;
 use super::rebatch::{self, Unsent};
 use super::{ProduceError, Shared, batch_limit_of, courier};
 use crate::error::ClientError;
-use crate::partitioner::partition_for_key;
+use crate::partitioner::Partitioner;
 use imprint_proto::v1;
 use parking_lot::{Mutex, RwLock};
 use std::sync::atomic::Ordering;
@@ -34,6 +34,7 @@ pub(super) enum Target<'a> {
 #[derive(Debug)]
 struct Table {
     topic_id: u64,
+    partitioner: Partitioner,
     /// One per partition, started by its first message.
     lanes: Vec<OnceLock<Arc<Lane>>>,
     /// Lanes of earlier topics that have not ended yet, oldest first.
@@ -76,6 +77,7 @@ impl Router {
                 lanes: vec![OnceLock::new(); topic.partitions.len()],
                 retired: Vec::new(),
                 closed: false,
+                partitioner: Partitioner::default(),
             }),
             retired_ended: Notify::new(),
             looked_up: Mutex::default(),
@@ -96,6 +98,10 @@ impl Router {
             // Without a reply the known count stands.
             let _ = router.refresh(None).await;
         }
+    }
+
+    pub fn set_partitioner(&self, partitioner: Partitioner) {
+        self.table.write().partitioner = partitioner;
     }
 
     pub fn partitions(&self) -> u32 {
@@ -207,7 +213,7 @@ impl Router {
         let count = table.partitions();
         let partition = match target {
             Target::Partition(partition) => partition,
-            Target::Key(key) => partition_for_key(key, count),
+            Target::Key(key) => table.partitioner.partition(key, count),
             Target::Any(turn) => turn % count.max(1),
         };
         if partition < count {

@@ -270,6 +270,9 @@ pub struct ProduceArgs {
     /// Split each line into key and payload at the first occurrence of this text; an empty key means no key
     #[arg(long, short = 'K', value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub key_delimiter: Option<units::Delimiter>,
+    /// How keys map to partitions
+    #[arg(long, value_name = "HASH", value_enum, ignore_case = true, default_value_t = KeyHash::Xxh3)]
+    pub partitioner: KeyHash,
     /// Input format
     #[arg(long, value_name = "FORMAT", value_enum, ignore_case = true, default_value_t = InputFormat::Lines)]
     pub input: InputFormat,
@@ -300,6 +303,15 @@ pub struct ProduceArgs {
     /// Fail instead of retrying when an acknowledgement is lost
     #[arg(long)]
     pub at_most_once: bool,
+}
+
+/// The partitioners of `produce`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum KeyHash {
+    /// The default of Imprint's clients
+    Xxh3,
+    /// The default of Kafka's Java client
+    Murmur2,
 }
 
 /// What `produce` reads.

@@ -3,13 +3,15 @@
 //! A thread of its own reads, because a read of a terminal or a pipe can't be cancelled; two chunks
 //! wait at most. The producer's buffer bounds the rest.
 
-use super::args::{Format, ProduceArgs};
+use super::args::{Format, KeyHash, ProduceArgs};
 use super::context::{Context, interrupted, interrupted_again};
 use super::exit::CliError;
 use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
-use imprint_client::{Guarantee, NewMessage, ProduceError, Producer, ProducerOptions, UserHeader};
+use imprint_client::{
+    Guarantee, NewMessage, Partitioner, ProduceError, Producer, ProducerOptions, UserHeader,
+};
 use imprint_raft::causes::with_causes;
 use serde_json::json;
 use std::fs::File;
@@ -39,6 +41,10 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
     let format = context.format;
     let options = options(context, &args);
     let producer = context.client.producer(&args.topic, options).await?;
+    let producer = producer.with_partitioner(match args.partitioner {
+        KeyHash::Xxh3 => Partitioner::Xxh3,
+        KeyHash::Murmur2 => Partitioner::Murmur2,
+    });
     check_partition(&producer, &args)?;
     check_key(&producer, &args)?;
     let limit = usize::try_from(producer.limits().max_batch_bytes).unwrap_or(usize::MAX);

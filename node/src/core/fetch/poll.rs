@@ -308,7 +308,10 @@ impl Fetch {
                 read => break (offset, read?),
             }
         };
-        self.node.metrics().polled(byte_count(&read));
+        let (metrics, bytes) = (self.node.metrics(), byte_count(&read));
+        metrics.polled(bytes);
+        let traffic = metrics.traffic.of(found.topic.topic_id);
+        traffic.bytes_out.inc_by(bytes);
         let log = replica.offsets();
         let staleness = replica.staleness().map(|age| age.as_millis());
         let head = v1::PollResponse {

@@ -132,12 +132,17 @@ impl Produce {
     pub(super) fn record_outcome(
         &self,
         result: Result<Proposed, ProposeError>,
+        topic_id: u64,
         bytes: u64,
         messages: u32,
     ) -> Result<Proposed, Failure> {
         match &result {
             Ok(proposed) if proposed.duplicate => self.node.metrics().repeated(),
-            Ok(_) => self.node.metrics().appended(bytes, messages),
+            Ok(_) => {
+                let metrics = self.node.metrics();
+                metrics.appended(bytes, messages);
+                metrics.traffic.of(topic_id).bytes_in.inc_by(bytes);
+            }
             Err(_) => {}
         }
         result.map_err(|error| self.append_failure(error))

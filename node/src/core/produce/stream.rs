@@ -54,6 +54,7 @@ type Place = OwnedSemaphorePermit;
 /// A batch that is on its way into the log.
 struct Submitted {
     outcome: Outcome,
+    topic_id: u64,
     bytes: u64,
     messages: u32,
     _permit: AppendPermit,
@@ -256,6 +257,7 @@ impl Reader {
             Ok(outcome) => {
                 let submitted = Submitted {
                     outcome,
+                    topic_id: found.topic.topic_id,
                     bytes,
                     messages,
                     _permit: permit,
@@ -353,9 +355,12 @@ impl Answerer {
 
     async fn outcome_of(&self, submitted: Submitted) -> Result<v1::SendResponse, Failure> {
         let outcome = submitted.outcome.await;
-        let settled = self
-            .produce
-            .record_outcome(outcome, submitted.bytes, submitted.messages);
+        let settled = self.produce.record_outcome(
+            outcome,
+            submitted.topic_id,
+            submitted.bytes,
+            submitted.messages,
+        );
         match settled {
             Ok(proposed) => Ok(acknowledgement(&proposed, self.served_by.clone())),
             Err(failure) => {

@@ -11,7 +11,7 @@ use crate::{
     backend::Replica,
     core::routing::{
         leader::{Effect, LeaderCall, unknown_outcome},
-        lookup::check_not_internal,
+        lookup::{Found, check_not_internal},
     },
     failure::{Failure, Reason},
     forward::ops::Op,
@@ -53,7 +53,7 @@ impl Produce {
             body: &|| request.encode_to_vec().into(),
         };
         let local = |replica: Arc<dyn Replica>| {
-            self.append_here(replica, &request, partition, &limits, &permit, context)
+            self.append_here(replica, &request, &found, &limits, &permit, context)
         };
         self.router.at_leader(call, local, decode_response).await
     }
@@ -62,11 +62,12 @@ impl Produce {
         &self,
         replica: Arc<dyn Replica>,
         request: &v1::SendRequest,
-        partition: u64,
+        found: &Found,
         limits: &BatchLimits,
         permit: &Arc<AppendPermit>,
         context: &CallContext,
     ) -> Result<v1::SendResponse, Failure> {
+        let partition = found.partition().partition_id;
         if !replica.is_leader() {
             let message = format!(
                 "node {} does not lead partition {partition}",
@@ -88,7 +89,7 @@ impl Produce {
             result
         });
         let proposed = match proposal.await {
-            Ok(result) => self.record_outcome(result, bytes, messages)?,
+            Ok(result) => self.record_outcome(result, found.topic.topic_id, bytes, messages)?,
             Err(error) => return Err(unknown_outcome(error.to_string(), false)),
         };
         let served_by = self.node.node_ref(self.node.node_id(), &context.listener);

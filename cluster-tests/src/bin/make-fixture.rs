@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
-use imprint_cluster_tests::fixture::{Expected, TOPIC, clients, expired};
+use imprint_cluster_tests::fixture::{Expected, TOPIC, clients, expired, placement};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::{copy_dir, set_len};
@@ -40,6 +40,7 @@ async fn main() -> ExitCode {
 
 async fn make(target: &Path) {
     let mut cluster = Cluster::start().await;
+    placement::write(&mut cluster).await;
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
     expired::write(&cluster).await;
@@ -108,6 +109,7 @@ async fn make(target: &Path) {
     hold_audit(&cluster, &topic, &ledger).await;
     clients::check(&cluster).await;
     expired::check(&cluster).await;
+    placement::check(&cluster).await;
 }
 
 /// Takes out what is made anew.

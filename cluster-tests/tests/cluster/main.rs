@@ -19,6 +19,7 @@ mod lost_volume;
 mod main_job;
 mod mixed_versions;
 mod network;
+mod operations;
 mod producing;
 mod reading;
 mod refusals;

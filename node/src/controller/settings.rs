@@ -1,12 +1,16 @@
 //! Names and settings of topics: what is allowed, and how settings are written canonically.
 //!
-//! [`SETTINGS`] is the one list of settings: checks, refusals and `imprint topic options` follow it.
+//! [`SETTINGS`] and `CHOICES` list the settings: checks, refusals and `imprint topic options` follow them.
 //! Checked by the service, so that the caller hears of it before anything is proposed, and again
 //! when the command is applied, which is the authority. Only canonical names and plain numbers are
 //! proposed, so replicas of older versions never see a spelling that they would reject.
 //!
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.
+
+mod choices;
+
+pub(crate) use choices::{CHOICES, CLEANUP_POLICY, Choice, TIMESTAMP_TYPE, TRANSACTIONS};
 
 use super::RollSettings;
 use super::setting_values as values;
@@ -41,7 +45,7 @@ pub struct Setting {
 
 const HUNDRED_YEARS_MS: u64 = 36_500 * 86_400_000;
 
-/// Every setting, by name.
+/// Every numeric setting, by name.
 pub const SETTINGS: &[Setting] = &[
     Setting {
         name: MAX_BATCH_BYTES,
@@ -157,14 +161,18 @@ fn refuse(field: impl Into<String>, problem: impl Into<String>) -> Refusal {
     }
 }
 
-/// Looks a setting up by its name or by Kafka's: `retention.ms`, `max.message.bytes`.
-fn known(field: &str, name: &str) -> Result<&'static Setting, Refusal> {
+/// The canonical name of a setting, from that name or Kafka's: `retention.ms`, `max.message.bytes`.
+fn known(field: &str, name: &str) -> Result<&'static str, Refusal> {
+    let numbers = SETTINGS.iter().map(|setting| setting.name);
+    let known: Vec<_> = numbers
+        .chain(CHOICES.iter().map(|choice| choice.name))
+        .collect();
     let found = match name.to_ascii_lowercase().replace(['.', '-'], "_").as_str() {
-        "max_message_bytes" => find(MAX_BATCH_BYTES),
-        name => find(name),
+        "max_message_bytes" => Some(MAX_BATCH_BYTES),
+        "message_timestamp_type" => Some(TIMESTAMP_TYPE.name),
+        name => known.iter().copied().find(|known| *known == name),
     };
     found.ok_or_else(|| {
-        let known: Vec<&str> = SETTINGS.iter().map(|setting| setting.name).collect();
         let problem = format!("unknown setting {name:?}; known: {}", known.join(", "));
         refuse(field, problem)
     })
@@ -206,12 +214,15 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
     let mut canonical = BTreeMap::new();
     for (name, value) in settings {
         let field = format!("{field}.{name}");
-        let setting = known(&field, name)?;
-        let value = setting
-            .canonical(value)
-            .map_err(|problem| refuse(&field, problem))?;
-        if canonical.insert(setting.name.to_owned(), value).is_some() {
-            return Err(refuse(field, format!("{} is set twice", setting.name)));
+        let name = known(&field, name)?;
+        let value = match (find(name), Choice::find(name)) {
+            (Some(setting), _) => setting.canonical(value),
+            (_, Some(choice)) => choice.canonical(value),
+            (None, None) => unreachable!("a known setting is in one of the lists"),
+        };
+        let value = value.map_err(|problem| refuse(&field, problem))?;
+        if canonical.insert(name.to_owned(), value).is_some() {
+            return Err(refuse(field, format!("{name} is set twice")));
         }
     }
     Ok(canonical)
@@ -249,7 +260,7 @@ impl Change {
         let set = canonical("set", set)?;
         let names = unset
             .iter()
-            .map(|name| Ok(known("unset", name)?.name.to_owned()));
+            .map(|name| Ok(known("unset", name)?.to_owned()));
         let unset = names.collect::<Result<Vec<_>, Refusal>>()?;
         for name in &unset {
             if set.contains_key(name) {

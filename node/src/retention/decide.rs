@@ -22,6 +22,9 @@ pub struct Retention {
 
 impl Retention {
     pub fn of(settings: &Settings) -> Self {
+        if !settings::CLEANUP_POLICY.of(settings).contains("delete") {
+            return Self::default();
+        }
         let age_ms = settings::number(settings, "retention_ms");
         Self {
             bytes: settings::number(settings, "retention_bytes"),

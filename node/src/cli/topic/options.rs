@@ -3,7 +3,7 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
-use crate::controller::settings::{self, SETTINGS, Unit};
+use crate::controller::settings::{self, CHOICES, CLEANUP_POLICY, SETTINGS, Unit};
 use imprint_client::v1;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -23,6 +23,16 @@ pub(super) fn run(context: &Context) -> Result<(), CliError> {
                 "meaning": setting.meaning,
             })
         })
+        .chain(CHOICES.iter().map(|choice| {
+            json!({
+                "name": choice.name,
+                "unit": "choice",
+                "values": choice.values,
+                "may_be_none": false,
+                "default": choice.values[0],
+                "meaning": choice.meaning,
+            })
+        }))
         .collect();
     output::document(context.format, &value, || {
         let mut table = Table::new(&["NAME", "ALLOWED", "DEFAULT", "MEANING"]);
@@ -32,6 +42,14 @@ pub(super) fn run(context: &Context) -> Result<(), CliError> {
                 setting.range(),
                 setting.default.to_owned(),
                 setting.meaning.to_owned(),
+            ]);
+        }
+        for choice in CHOICES {
+            table.row([
+                choice.name.to_owned(),
+                choice.allowed(),
+                choice.values[0].to_owned(),
+                choice.meaning.to_owned(),
             ]);
         }
         table.render()
@@ -55,6 +73,9 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
     }
     for (name, value) in rows {
         let shown = match (value, settings::find(name)) {
+            (Some(value), _) if name == CLEANUP_POLICY.name && value.contains("compact") => {
+                format!("{value} (nothing is compacted)")
+            }
             (Some(value), _) => settings::show(name, value),
             (None, setting) => format!("default: {}", setting.map_or("", |s| s.default)),
         };

@@ -233,6 +233,7 @@ impl GroupService for Service {
             coordinator_node: 1,
             members: Vec::new(),
             partitions: log.groups.committed.iter().map(partition).collect(),
+            ..v1::GroupDescription::default()
         }))
     }
 

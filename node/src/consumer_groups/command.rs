@@ -153,7 +153,12 @@ impl Command {
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {
-        let CommandRecord { kind, body } = envelope::decode_checked(bytes)?;
+        Self::from_record(envelope::decode_checked(bytes)?)
+    }
+
+    pub(super) fn from_record(
+        CommandRecord { kind, body }: CommandRecord,
+    ) -> Result<Self, CommandError> {
         Ok(match kind {
             kind::JOIN => Self::Join(envelope::decode(body)?),
             kind::LEAVE => Self::Leave(envelope::decode(body)?),
@@ -186,7 +191,7 @@ impl Refusal {
 pub struct Answer {
     /// Of the command as a whole.
     pub done: Result<(), Refusal>,
-    /// Of each offset of a commit, in its order.
+    /// Of each part of the command, such as the offsets of a commit, in order.
     pub offsets: Vec<Result<(), Refusal>>,
 }
 

@@ -5,6 +5,7 @@
 
 use super::{
     assign::{Piece, share_out},
+    classic::ClassicGroup,
     command::{JoinGroup, NewOffset, Refusal, TopicFacts, TopicSlots},
 };
 use crate::failure::Reason;
@@ -93,9 +94,38 @@ pub struct Group {
     pub(super) next_member: u64,
     /// Numbers by member id.
     pub(super) ids: BTreeMap<String, u64>,
+    /// Its Kafka members. While there are any, `members` is empty.
+    pub(crate) classic: ClassicGroup,
+    /// The leader epochs that Kafka clients committed with their offsets, by topic id and partition.
+    pub(crate) leader_epochs: BTreeMap<(u64, u32), i32>,
 }
 
 impl Group {
+    /// Native or classic.
+    pub(crate) fn member_count(&self) -> usize {
+        self.members.len() + self.classic.members.len()
+    }
+
+    /// The generation of the kind of members that it has, or had last.
+    pub(crate) fn current_generation(&self) -> u64 {
+        match self.classic.protocol_type.is_empty() {
+            true => self.generation,
+            false => self.classic.generation.unsigned_abs().into(),
+        }
+    }
+
+    pub(crate) fn committed(&self, topic: &str, partition: u32) -> Option<&Committed> {
+        let slot = self.topics.get(topic)?.slots.get(partition as usize)?;
+        slot.committed.as_ref()
+    }
+
+    /// Whether a known topic has gained partitions.
+    pub(super) fn is_outgrown_by(&self, facts: &TopicFacts) -> bool {
+        self.topics.get(&facts.name).is_some_and(|known| {
+            known.topic_id == facts.topic_id && known.slots.len() < facts.partitions as usize
+        })
+    }
+
     /// The member of that id, with its number.
     pub fn member(&self, id: &str) -> Result<(u64, &Member), Refusal> {
         let number = self.ids.get(id).copied();
@@ -187,6 +217,7 @@ impl Group {
 
     /// Adds a member or brings it up to date.
     pub(super) fn join(&mut self, join: &JoinGroup) {
+        self.classic = ClassicGroup::default();
         let mut touched = self.note_topics(&join.topics);
         let number = self.place_of(join);
         let reads = join.topics.iter().map(|facts| facts.name.clone());
@@ -368,6 +399,10 @@ impl Group {
         // What the group doesn't know of, nobody in it can own; for an outsider it was just noted.
         let slot = slot.ok_or_else(|| not_owner(name, partition))?;
         check_right(by, slot, name, partition)?;
+        if !self.classic.members.is_empty() {
+            let text = "the consumer group has Kafka members: stop them first";
+            return Err(Refusal::new(Reason::PartitionOwned, text));
+        }
         let before = slot.committed.as_ref();
         if let Some(before) = before.filter(|before| before.next_offset > offset.next_offset)
             && by != By::Seeker
@@ -388,6 +423,7 @@ impl Group {
             metadata: offset.metadata.clone(),
             at_us,
         });
+        self.leader_epochs.remove(&(facts.topic_id, partition));
         Ok(())
     }
 
@@ -402,7 +438,7 @@ impl Group {
 
     /// Shares out, hands over what is free, and counts the generation of all whose share is another one now; `touched` are
     /// those of whom that is known already.
-    fn settle(&mut self, mut touched: BTreeSet<u64>) {
+    pub(super) fn settle(&mut self, mut touched: BTreeSet<u64>) {
         let before = self.holders();
         self.balance();
         let generation = self.generation.saturating_add(1);
@@ -431,8 +467,13 @@ impl Group {
         let read: BTreeSet<&String> = self.members.values().flat_map(|m| &m.reads).collect();
         self.topics.retain(|name, topic| {
             let in_use = |slot: &Slot| slot.owner.is_some() || slot.committed.is_some();
-            read.contains(name) || topic.slots.iter().any(in_use)
+            read.contains(name)
+                || self.classic.topics.contains(name)
+                || topic.slots.iter().any(in_use)
         });
+        let kept: BTreeSet<u64> = self.topics.values().map(|topic| topic.topic_id).collect();
+        self.leader_epochs
+            .retain(|(topic_id, _), _| kept.contains(topic_id));
     }
 
     fn balance(&mut self) {
@@ -466,7 +507,7 @@ impl Group {
 
     /// True when there is nothing worth keeping.
     pub(super) fn is_empty(&self) -> bool {
-        self.members.is_empty() && self.topics.is_empty()
+        self.member_count() == 0 && self.topics.is_empty()
     }
 
     /// What it takes in memory, about.
@@ -483,7 +524,7 @@ impl Group {
             });
             ENTRY_BYTES + name.len() as u64 + slots.sum::<u64>()
         });
-        ENTRY_BYTES + members.sum::<u64>() + topics.sum::<u64>()
+        ENTRY_BYTES + members.sum::<u64>() + topics.sum::<u64>() + self.classic.bytes()
     }
 }
 

@@ -2,11 +2,15 @@
 
 use super::{
     Answer, Command, GroupsState, Refusal,
+    classic::{self, ClassicCommand},
     proposals::Proposals,
     records::GroupsRecord,
     sessions::{SessionClock, Sessions},
 };
-use crate::failure::Reason;
+use crate::{
+    controller::command::{CommandError, CommandRecord},
+    failure::Reason,
+};
 use bytes::Bytes;
 use imprint_proto::{batch::StampedBatch, envelope, ids::GroupId};
 use parking_lot::{Mutex, RwLock};
@@ -103,6 +107,29 @@ impl Shards {
     }
 }
 
+impl GroupsState {
+    /// Applies a command of any kind. Also says whether waiting requests must look at the state again.
+    fn apply_encoded(
+        &mut self,
+        command: Bytes,
+        stamp_us: u64,
+    ) -> Result<(Answer, bool), CommandError> {
+        let record: CommandRecord = envelope::decode_checked(command)?;
+        Ok(match record.kind {
+            kind if classic::KINDS.contains(&kind) => {
+                let command = ClassicCommand::from_record(record)?;
+                let is_commit = matches!(command, ClassicCommand::Commit(_));
+                (self.apply_classic(&command, stamp_us), !is_commit)
+            }
+            _ => {
+                let command = Command::from_record(record)?;
+                let is_commit = matches!(command, Command::Commit(_));
+                (self.apply(&command, stamp_us), !is_commit)
+            }
+        })
+    }
+}
+
 /// Applies committed commands to a shard's state.
 #[derive(Debug)]
 pub struct GroupsMachine {
@@ -130,11 +157,11 @@ impl GroupsMachine {
             *state = GroupsState::default();
         }
         for frame in batch.frames() {
-            let command = Command::decode(Bytes::copy_from_slice(frame.payload));
-            answers.push(match command {
-                Ok(command) => {
-                    is_news |= !matches!(command, Command::Commit(_));
-                    state.apply(&command, stamp)
+            let command = Bytes::copy_from_slice(frame.payload);
+            answers.push(match state.apply_encoded(command, stamp) {
+                Ok((answer, wakes_waiters)) => {
+                    is_news |= wakes_waiters;
+                    answer
                 }
                 // Every node that can't read it refuses it alike; nothing is changed.
                 Err(error) => {

@@ -11,6 +11,8 @@
 //! The leader of such a partition is the coordinator of its consumer groups ([`Shard`]). Heartbeat times are kept in
 //! memory only; a new coordinator gives every member a fresh session.
 //!
+//! What follows is the native protocol. `classic` has Kafka's, which shares the committed offsets.
+//!
 //! # How is a partition reassigned?
 //!
 //! In two steps, so that it never has two owners. Each partition has an *owner*, who may read and commit, and a *next*
@@ -25,12 +27,13 @@
 //!
 //! Invariants:
 //! * A partition has one owner. Commits from a generation before its assignment are rejected.
-//! * A committed offset never decreases, except by a seek.
+//! * A committed offset never decreases, except by a seek or a Kafka client's commit.
 //! * All state is bounded: see [`BOUNDS`].
 //!
 //! This module knows neither gRPC nor how a request reaches the coordinator: that is `core::coordinator`.
 
 mod assign;
+pub(crate) mod classic;
 mod command;
 mod group;
 mod machine;

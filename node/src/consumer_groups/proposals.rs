@@ -2,7 +2,7 @@
 //!
 //! A thousand members that commit at once cost a few log entries, and a single commit is not delayed.
 
-use super::{Answer, Command};
+use super::Answer;
 use crate::{
     backend::{ProposeError, Replica},
     controller::batch_of,
@@ -72,9 +72,8 @@ pub(crate) struct Log {
 
 impl Proposals {
     /// Puts a command in line, behind all that were put there before; the answer comes once it is committed.
-    pub(crate) fn propose(&self, log: &Log, command: &Command) -> oneshot::Receiver<Outcome> {
+    pub(crate) fn propose(&self, log: &Log, command: Bytes) -> oneshot::Receiver<Outcome> {
         let (answer, answered) = oneshot::channel();
-        let command = command.encode();
         let mut queue = self.queue.lock();
         if queue.bytes + command.len() > MOST_WAITING_BYTES {
             // The receiver is right here.

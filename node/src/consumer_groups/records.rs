@@ -1,7 +1,11 @@
 //! The snapshot format of consumer group state.
 
-use super::group::{Committed, Group, Member, Slot, Topic};
+use super::{
+    classic::ClassicGroup,
+    group::{Committed, Group, Member, Slot, Topic},
+};
 use imprint_proto::envelope;
+use std::collections::BTreeMap;
 
 envelope! {
     /// All groups of one log.
@@ -15,13 +19,19 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupRecord: version 0, compat 0 {
+    pub(crate) struct GroupRecord: version 1, compat 0 {
         name: String,
         generation: u64,
         active_us: u64,
         next_member: u64,
         members: Vec<MemberRecord>,
         topics: Vec<GroupTopicRecord>,
+        /// Empty: its latest members were not Kafka clients.
+        #[since(1)]
+        classic: ClassicGroup = ClassicGroup::default(),
+        /// By topic id and partition. Empty: no offset was committed with one.
+        #[since(1)]
+        leader_epochs: BTreeMap<(u64, u32), i32> = BTreeMap::new(),
     }
 }
 
@@ -94,6 +104,8 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         next_member: group.next_member,
         members: members.collect(),
         topics: topics.collect(),
+        classic: group.classic.clone(),
+        leader_epochs: group.leader_epochs.clone(),
     }
 }
 
@@ -130,6 +142,8 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
         active_us: record.active_us,
         next_member: record.next_member,
         members: members.collect(),
+        classic: record.classic,
+        leader_epochs: record.leader_epochs,
         ..Group::default()
     };
     let is_member = |number: &u64| group.members.contains_key(number);

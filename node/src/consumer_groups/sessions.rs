@@ -3,10 +3,13 @@
 //! Sessions use their own clock, which advances in small ticks. It ignores wall clock jumps, and barely advances while
 //! the process is paused, starved or suspended, so a stall does not expire every member.
 
-use super::{CONFIRM_EVERY, Group, GroupsState};
+use super::{
+    CONFIRM_EVERY, Group, GroupsState,
+    classic::{ClassicCommand, ClassicLeave, Identity, Phase, RebalanceTimeout},
+};
 use parking_lot::Mutex;
 use std::{
-    collections::HashMap,
+    collections::{HashMap, VecDeque},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -19,6 +22,9 @@ const LONGEST_STEP: Duration = Duration::from_millis(500);
 /// A member has fallen silent this long after its session: a majority's word on who leads may be that old, and so may the time
 /// at which it was heard.
 const GRACE_MS: u64 = (CONFIRM_EVERY.as_millis() + TICK.as_millis()) as u64;
+
+/// Member ids that were issued and not yet used. A client whose id is evicted asks for another.
+const ISSUED_IDS: usize = 4096;
 
 /// Milliseconds for which this process has really run.
 #[derive(Debug, Default)]
@@ -61,6 +67,10 @@ pub struct Sessions {
     pub confirmed: Instant,
     /// By group, then member id.
     heard: HashMap<String, HashMap<String, Heard>>,
+    /// The oldest first.
+    issued: VecDeque<String>,
+    /// When each rebalancing classic group entered its phase, by name, generation and whether it is preparing.
+    phases: HashMap<(String, i32, bool), u64>,
 }
 
 impl Sessions {
@@ -69,7 +79,66 @@ impl Sessions {
             epoch,
             confirmed,
             heard: HashMap::new(),
+            issued: VecDeque::new(),
+            phases: HashMap::new(),
         }
+    }
+
+    /// Lets a classic member join with this id.
+    pub(crate) fn issue(&mut self, member_id: String) {
+        if self.issued.len() == ISSUED_IDS {
+            self.issued.pop_front();
+        }
+        self.issued.push_back(member_id);
+    }
+
+    /// True once for each issued id, so that an expired member cannot return with the partitions that it has lost.
+    pub(crate) fn redeem(&mut self, member_id: &str) -> bool {
+        let at = self.issued.iter().rposition(|id| id == member_id);
+        at.and_then(|at| self.issued.remove(at)).is_some()
+    }
+
+    /// The commands for the session and rebalance timeouts of classic groups that have passed.
+    pub(crate) fn classic_timeouts(
+        &mut self,
+        state: &GroupsState,
+        now_ms: u64,
+    ) -> Vec<ClassicCommand> {
+        let mut commands = Vec::new();
+        let phases = std::mem::take(&mut self.phases);
+        let groups = state.groups().iter();
+        for (name, group) in groups.filter(|(_, group)| !group.classic.members.is_empty()) {
+            let (generation, preparing) = (group.classic.generation, group.classic.preparing);
+            let member_ids = silent(self.heard.entry(name.clone()).or_default(), group, now_ms);
+            if !member_ids.is_empty() {
+                tracing::info!(group = ?name, ?member_ids, "consumer group members timed out; rebalancing");
+                let members = member_ids.into_iter().map(|member_id| Identity {
+                    member_id,
+                    instance_id: String::new(),
+                    generation,
+                });
+                commands.push(ClassicCommand::Leave(ClassicLeave {
+                    group: name.clone(),
+                    members: members.collect(),
+                }));
+            }
+            if group.classic.phase() == Phase::Stable {
+                continue;
+            }
+            let phase = (name.clone(), generation, preparing);
+            let since_ms = phases.get(&phase).copied().unwrap_or(now_ms);
+            if now_ms - since_ms > u64::from(group.classic.rebalance_timeout_ms()) {
+                tracing::info!(group = ?name, generation, "a rebalance timed out; removing the members that held it up");
+                commands.push(ClassicCommand::Timeout(RebalanceTimeout {
+                    group: name.clone(),
+                    generation,
+                    preparing,
+                }));
+            } else {
+                self.phases.insert(phase, since_ms);
+            }
+        }
+        commands
     }
 
     /// Notes a sign of life of somebody who is a member.
@@ -98,7 +167,11 @@ impl Sessions {
     /// The members that have been silent for too long, by group. A session that isn't known begins now; what is known of others
     /// than members is dropped.
     pub fn expired(&mut self, state: &GroupsState, now_ms: u64) -> Vec<(String, Vec<String>)> {
-        self.heard.retain(|group, _| state.group(group).is_some());
+        self.heard.retain(|group, _| {
+            state
+                .group(group)
+                .is_some_and(|group| group.member_count() > 0)
+        });
         let groups = state.groups().iter();
         let groups = groups.filter(|(_, group)| !group.members.is_empty());
         let expired = groups.filter_map(|(name, group)| {
@@ -113,20 +186,28 @@ impl Sessions {
 }
 
 fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec<String> {
-    if known.len() > group.members.len() {
-        known.retain(|id, _| group.member(id).is_ok());
+    let classic = &group.classic.members;
+    if known.len() > group.member_count() {
+        known.retain(|id, _| classic.contains_key(id) || group.member(id).is_ok());
     }
     let begins = Heard {
         at_ms: now_ms,
         really: false,
     };
-    let silent = group.members.values().filter(|member| {
-        let Some(heard) = known.get(&member.id) else {
-            known.insert(member.id.clone(), begins);
+    let native = group
+        .members
+        .values()
+        .map(|member| (&member.id, member.session_timeout_ms));
+    let classic = classic
+        .iter()
+        .map(|(id, member)| (id, member.session_timeout_ms));
+    let silent = native.chain(classic).filter(|&(id, session_timeout_ms)| {
+        let Some(heard) = known.get(id) else {
+            known.insert(id.clone(), begins);
             return false;
         };
-        let patience = u64::from(member.session_timeout_ms) + GRACE_MS;
+        let patience = u64::from(session_timeout_ms) + GRACE_MS;
         now_ms.saturating_sub(heard.at_ms) > patience
     });
-    silent.map(|member| member.id.clone()).collect()
+    silent.map(|(id, _)| id.clone()).collect()
 }

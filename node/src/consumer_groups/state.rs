@@ -17,7 +17,7 @@ pub struct GroupsState {
     forgotten_generation: u64,
     /// What the groups take, about.
     bytes: u64,
-    bounds: Bounds,
+    pub(super) bounds: Bounds,
 }
 
 impl Default for GroupsState {
@@ -84,7 +84,11 @@ impl GroupsState {
     }
 
     /// Changes a group that is there, and forgets it if nothing is left of it.
-    fn change<T>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
+    pub(super) fn change<T>(
+        &mut self,
+        name: &str,
+        change: impl FnOnce(&mut Group) -> T,
+    ) -> Option<T> {
         let group = self.groups.get_mut(name)?;
         let before = group.bytes();
         let result = change(group);
@@ -97,7 +101,11 @@ impl GroupsState {
     }
 
     /// As [`GroupsState::change`], also for a group that isn't there yet.
-    fn change_or_make<T>(&mut self, name: &str, change: impl FnOnce(&mut Group) -> T) -> Option<T> {
+    pub(super) fn change_or_make<T>(
+        &mut self,
+        name: &str,
+        change: impl FnOnce(&mut Group) -> T,
+    ) -> Option<T> {
         if !self.groups.contains_key(name) {
             let group = Group {
                 generation: self.forgotten_generation,
@@ -136,6 +144,10 @@ impl GroupsState {
             ));
         }
         let group = group.unwrap_or(&none);
+        if !group.classic.members.is_empty() {
+            let text = "the consumer group has Kafka members: stop them before native clients join";
+            return Err(Refusal::new(Reason::GroupHasMembers, text));
+        }
         let is_new = group.member(&join.member_id).is_err();
         let (topics, partitions) = group.added_by(&join.topics);
         if is_new && group.members.len() >= bounds.members {
@@ -171,16 +183,15 @@ impl GroupsState {
             .map(|topic| topic.topic.clone())
             .collect();
         if !matches!(by, By::Member(..))
-            && let Err(refusal) = self.check_outsider(commit, &topics)
+            && let Err(refusal) = self.check_bounds(&commit.group, &topics, 0)
         {
             return Answer::new(Err(refusal));
         }
         let mut room = self.room();
         let offsets = self.change_or_make(&commit.group, |group| {
             let outside = !matches!(by, By::Member(..));
-            if outside {
-                group.note_topics(&topics);
-            }
+            let grows = outside && topics.iter().any(|topic| group.is_outgrown_by(topic));
+            let touched = group.note_topics(if outside { &topics[..] } else { &[] });
             let mut results = Vec::new();
             for topic in &commit.topics {
                 for offset in &topic.offsets {
@@ -192,7 +203,10 @@ impl GroupsState {
                     results.push(result);
                 }
             }
-            if outside {
+            if grows {
+                // The group knows the new partitions now, so no later command would assign them.
+                group.settle(touched);
+            } else if outside {
                 group.prune();
             }
             results
@@ -216,14 +230,31 @@ impl GroupsState {
         }
     }
 
-    /// What an outsider's commit would add to the state.
-    fn check_outsider(
+    /// As [`Self::check_bounds`], but a change that adds nothing is accepted even when the state is full.
+    pub(super) fn check_growth(
         &self,
-        commit: &CommitOffsets,
+        group: &str,
         topics: &[super::TopicFacts],
+        more_bytes: u64,
+    ) -> Result<(), Refusal> {
+        match (
+            self.group(group).map(|group| group.added_by(topics)),
+            more_bytes,
+        ) {
+            (Some((0, 0)), 0) => Ok(()),
+            _ => self.check_bounds(group, topics, more_bytes),
+        }
+    }
+
+    /// Whether there is space for the group with these topics, and for `more_bytes`.
+    fn check_bounds(
+        &self,
+        group: &str,
+        topics: &[super::TopicFacts],
+        more_bytes: u64,
     ) -> Result<(), Refusal> {
         let none = Group::default();
-        let group = self.groups.get(&commit.group);
+        let group = self.groups.get(group);
         if group.is_none() && self.groups.len() >= self.bounds.groups {
             return Err(too_many(
                 "consumer groups per partition of @groups",
@@ -238,7 +269,7 @@ impl GroupsState {
         }
         let names: usize = topics.iter().map(|topic| topic.name.len()).sum();
         let bytes = (1 + new as u64) * ENTRY_BYTES + names as u64 + partitions as u64 * SLOT_BYTES;
-        match bytes > self.room() {
+        match bytes + more_bytes > self.room() {
             true => Err(full()),
             false => Ok(()),
         }
@@ -250,8 +281,8 @@ impl GroupsState {
             let text = format!("there is no consumer group {name:?}");
             return Err(Refusal::new(Reason::GroupNotFound, text));
         };
-        if !group.members.is_empty() {
-            let members = group.members.len();
+        let members = group.member_count();
+        if members > 0 {
             let text = format!(
                 "consumer group {name:?} has {members} members; only an empty one can be deleted"
             );
@@ -292,6 +323,6 @@ impl GroupsState {
     }
 }
 
-fn too_many(what: &str, most: usize) -> Refusal {
+pub(super) fn too_many(what: &str, most: usize) -> Refusal {
     Refusal::new(Reason::GroupLimit, format!("at most {most} {what}"))
 }

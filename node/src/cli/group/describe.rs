@@ -18,12 +18,19 @@ pub(super) async fn run(context: &Context, group: &str) -> Result<(), CliError> 
 fn described(group: &v1::GroupDescription) -> String {
     let mut text = format!(
         "group        {}\ncoordinator  node {}\ngeneration   {}\nmembers      {}\nlag          {}\n",
-        group.group,
+        crate::escape::line(&group.group),
         group.coordinator_node,
         group.generation,
         group.members.len(),
         lag(group),
     );
+    if !group.kafka_state.is_empty() {
+        let state = format!("{} {}", group.kafka_state, group.kafka_protocol);
+        text.push_str(&format!(
+            "kafka        {}\n",
+            crate::escape::line(state.trim_end())
+        ));
+    }
     for problem in problems(group) {
         text.push_str(&format!("attention    {}\n", crate::escape::line(&problem)));
     }
@@ -224,6 +231,8 @@ fn value(group: &v1::GroupDescription) -> Value {
         "group": group.group,
         "generation": group.generation,
         "coordinator_node": group.coordinator_node,
+        "kafka_state": (!group.kafka_state.is_empty()).then_some(&group.kafka_state),
+        "kafka_protocol": (!group.kafka_protocol.is_empty()).then_some(&group.kafka_protocol),
         "problems": problems(group),
         "members": members.collect::<Value>(),
         "partitions": partitions.collect::<Value>(),
@@ -275,6 +284,7 @@ mod tests {
                 partition(1, "", "", 3),
                 partition(2, "m1", "m2", 0),
             ],
+            ..v1::GroupDescription::default()
         };
         let text = described(&group);
         for expected in [

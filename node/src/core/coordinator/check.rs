@@ -1,6 +1,7 @@
 //! Validates consumer group requests. Later stages rely on these checks.
 
 use crate::{
+    consumer_groups::classic::ClassicJoin,
     controller::settings,
     failure::{Failure, Reason},
 };
@@ -9,8 +10,11 @@ use std::collections::BTreeSet;
 
 const MAX_ID_BYTES: usize = 100;
 const MAX_CLIENT_BYTES: usize = 256;
+/// Of a group, an instance or a protocol, as Kafka clients name them.
+const MAX_NAME_BYTES: usize = 255;
+const MAX_PROTOCOLS: usize = 32;
 const MAX_TOPICS: usize = 100;
-const MAX_METADATA_BYTES: usize = 4096;
+pub(crate) const MAX_METADATA_BYTES: usize = 4096;
 /// Partitions in one request: as many as a group may have.
 const MAX_PARTITIONS: usize = 10_000;
 const SESSION_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
@@ -46,7 +50,23 @@ fn count(field: &str, count: usize, least: usize, most: usize) -> Result<(), Fai
     ))
 }
 
-/// A group's name is made like a topic's.
+/// The name of a group that Kafka clients may have created.
+pub(super) fn any_group(name: &str) -> Result<(), Failure> {
+    within("group", name.len(), 1..=MAX_NAME_BYTES)
+}
+
+pub(super) fn classic_join(join: &ClassicJoin) -> Result<(), Failure> {
+    let member = &join.member;
+    within("instance_id", member.instance_id.len(), 0..=MAX_NAME_BYTES)?;
+    within("protocols", join.protocol_type.len(), 1..=MAX_NAME_BYTES)?;
+    count("protocols", member.protocols.len(), 1, MAX_PROTOCOLS)?;
+    for (name, _) in &member.protocols {
+        within("protocols", name.len(), 0..=MAX_NAME_BYTES)?;
+    }
+    session(member.session_timeout_ms)
+}
+
+/// Native members name their group like a topic.
 pub(super) fn group(name: &str) -> Result<(), Failure> {
     settings::check_name(name).map_err(|refusal| {
         let problem = refusal.problem.replace("topic name", "group name");
@@ -64,7 +84,10 @@ pub(super) fn join(request: &v1::JoinGroupRequest) -> Result<(), Failure> {
     within("static_name", request.static_name.len(), 0..=MAX_ID_BYTES)?;
     within("client", request.client.len(), 0..=MAX_CLIENT_BYTES)?;
     count("topics", request.topics.len(), 1, MAX_TOPICS)?;
-    let session = session_ms(request);
+    session(session_ms(request))
+}
+
+fn session(session: u32) -> Result<(), Failure> {
     if !SESSION_MS.contains(&session) {
         let (least, most) = SESSION_MS.into_inner();
         let problem =
@@ -110,12 +133,12 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
 }
 
 pub(super) fn fetch(request: &v1::FetchOffsetsRequest) -> Result<(), Failure> {
-    group(&request.group)?;
+    any_group(&request.group)?;
     count("partitions", request.partitions.len(), 0, MAX_PARTITIONS)
 }
 
 pub(super) fn seek(request: &v1::SeekGroupRequest) -> Result<(), Failure> {
-    group(&request.group)?;
+    any_group(&request.group)?;
     count("partitions", request.partitions.len(), 0, MAX_PARTITIONS)?;
     if request.partitions.is_empty() && request.topic.is_empty() {
         let problem = "is required when no partitions are listed";

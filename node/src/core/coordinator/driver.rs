@@ -8,6 +8,7 @@ use crate::{
     config::DEFAULT_LISTENER,
     consumer_groups::{
         Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, Lag, LeaveGroup, TICK,
+        classic::ClassicCommand,
     },
     controller::ControllerState,
     core::routing::{
@@ -17,6 +18,7 @@ use crate::{
     request::CallContext,
     retention::is_expired,
 };
+use bytes::Bytes;
 use futures_util::{StreamExt, future::join_all, stream};
 use imprint_proto::v1;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -131,10 +133,15 @@ struct Turn<'a> {
 impl Turn<'_> {
     /// What fails is tried again at the next turn, perhaps by another node.
     async fn propose(&self, commands: Vec<Command>) -> bool {
+        self.propose_encoded(commands.iter().map(Command::encode).collect())
+            .await
+    }
+
+    async fn propose_encoded(&self, commands: Vec<Bytes>) -> bool {
         let deadline = Instant::now() + PATIENCE;
         let proposals = commands
-            .iter()
-            .map(|command| self.seat.propose(command, deadline));
+            .into_iter()
+            .map(|command| self.seat.propose_encoded(command, deadline));
         let results = join_all(proposals).await;
         results.iter().all(|result| match result {
             Ok(_) => true,
@@ -149,12 +156,17 @@ impl Turn<'_> {
     async fn expire(&self) {
         let shard = &self.seat.shard;
         let now_ms = self.coordinator.shards.clock.now_ms();
-        let silent = {
+        let (silent, classic) = {
             let mut sessions = shard.sessions.lock();
             let Some(sessions) = sessions.as_mut() else {
                 return;
             };
-            shard.read(|state| sessions.expired(state, now_ms))
+            shard.read(|state| {
+                (
+                    sessions.expired(state, now_ms),
+                    sessions.classic_timeouts(state, now_ms),
+                )
+            })
         };
         let leave = silent.into_iter().map(|(group, member_ids)| {
             tracing::info!(
@@ -165,6 +177,8 @@ impl Turn<'_> {
             Command::Leave(LeaveGroup { group, member_ids })
         });
         self.propose(leave.collect()).await;
+        self.propose_encoded(classic.iter().map(ClassicCommand::encode).collect())
+            .await;
     }
 
     /// Tells groups what became of their topics.
@@ -196,7 +210,7 @@ impl Turn<'_> {
         let dead = self.seat.shard.read(|state| {
             let groups = state.groups().iter();
             let dead = groups.filter(|(_, group)| {
-                group.members.is_empty() && is_expired(group.active_us, after_us, now)
+                group.member_count() == 0 && is_expired(group.active_us, after_us, now)
             });
             let delete = dead.map(|(name, group)| {
                 tracing::info!(group = name, "deleting an expired consumer group");

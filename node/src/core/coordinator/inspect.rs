@@ -71,12 +71,17 @@ impl Coordinator {
             let groups = groups.take(request.page_size as usize);
             let groups = groups.map(|(name, group)| {
                 let in_use = |slot: &Slot| slot.owner.is_some() || slot.committed.is_some();
-                let partitions = group.slots().filter(|(.., slot)| in_use(slot)).count();
+                let partitions = group
+                    .slots()
+                    .filter(|(topic, .., slot)| {
+                        in_use(slot) || group.classic.topics.contains(*topic)
+                    })
+                    .count();
                 v1::GroupSummary {
                     group: name.clone(),
-                    members: u32::try_from(group.members.len()).unwrap_or(u32::MAX),
+                    members: u32::try_from(group.member_count()).unwrap_or(u32::MAX),
                     partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
-                    generation: group.generation,
+                    generation: group.current_generation(),
                 }
             });
             groups.collect()
@@ -99,7 +104,7 @@ impl Coordinator {
             let partitions = group
                 .slots()
                 .map(|(name, topic, at, slot)| (topic.topic_id, partition(group, name, at, slot)));
-            let partitions: Vec<_> = partitions.collect();
+            let (topic_ids, partitions): (Vec<_>, Vec<_>) = partitions.unzip();
             let members = group.members.iter().map(|(number, member)| {
                 // Also what it is to let go of: until then it is its own.
                 let owned = group.slots();
@@ -114,30 +119,35 @@ impl Coordinator {
                     partitions: owned.collect(),
                 }
             });
-            Some((group.generation, members.collect::<Vec<_>>(), partitions))
+            let mut description = v1::GroupDescription {
+                group: name.to_owned(),
+                generation: group.current_generation(),
+                coordinator_node: self.node.node_id().0,
+                members: members.collect(),
+                partitions,
+                ..v1::GroupDescription::default()
+            };
+            super::classic_view::add_members(group, &mut description);
+            Some((description, topic_ids))
         });
-        let (generation, mut members, partitions) = described.ok_or_else(|| no_group(name))?;
+        let (mut description, topic_ids) = described.ok_or_else(|| no_group(name))?;
         if let Some(sessions) = seat.shard.sessions.lock().as_ref() {
-            for member in &mut members {
+            for member in &mut description.members {
                 member.last_heartbeat_ms = sessions.silence_ms(name, &member.member_id, now_ms);
             }
         }
-        let asks: Vec<_> = partitions
+        let asks: Vec<_> = topic_ids
             .into_iter()
+            .zip(std::mem::take(&mut description.partitions))
             .map(|(topic_id, partition)| {
                 self.with_lag(topic_id, partition, Leaderless::Unknown, context)
             })
             .collect();
-        Ok(v1::GroupDescription {
-            group: name.to_owned(),
-            generation,
-            coordinator_node: self.node.node_id().0,
-            members,
-            partitions: stream::iter(asks)
-                .buffered(QUESTIONS_AT_A_TIME)
-                .collect()
-                .await,
-        })
+        description.partitions = stream::iter(asks)
+            .buffered(QUESTIONS_AT_A_TIME)
+            .collect()
+            .await;
+        Ok(description)
     }
 
     /// Adds the log's bounds and the lag, for `DescribeGroup` and the metrics alike.

@@ -6,12 +6,15 @@
 //!
 //! A request is validated where it arrives and served by the leader of the `@groups` partition that stores the consumer
 //! group. `seat` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
-//! work.
+//! work. The `classic` modules serve Kafka clients.
 //!
 //! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
 
 mod calls;
 mod check;
+mod classic;
+mod classic_offsets;
+mod classic_view;
 pub(crate) mod driver;
 mod inspect;
 mod members;
@@ -19,6 +22,8 @@ mod offsets;
 mod seat;
 #[cfg(test)]
 mod tests;
+
+pub(crate) use check::MAX_METADATA_BYTES;
 
 use super::{
     CoreParts,
@@ -38,12 +43,12 @@ use crate::{
     forward::ops::{GroupCallRecord, Op},
     request::CallContext,
     retention::RetentionState,
-    version::CONSUMER_GROUPS,
+    version::{CONSUMER_GROUPS, KAFKA},
 };
 use bytes::Bytes;
 use calls::GroupCall;
 use imprint_proto::{envelope, v1};
-use imprint_raft::seams::Clock;
+use imprint_raft::seams::{Clock, Entropy};
 use prost::Message;
 use seat::refused;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -63,6 +68,7 @@ pub(crate) struct Coordinator {
     control: Arc<Control>,
     shards: Arc<Shards>,
     clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
     retention: Arc<RetentionState>,
 }
 
@@ -80,6 +86,7 @@ impl Coordinator {
             control: Arc::clone(control),
             shards: Arc::clone(&parts.shards),
             clock: Arc::clone(&parts.clock),
+            entropy: Arc::clone(&parts.entropy),
             retention: Arc::clone(retention),
         })
     }
@@ -198,7 +205,7 @@ impl Coordinator {
         request: v1::DescribeGroupRequest,
         context: &CallContext,
     ) -> Result<v1::GroupDescription, Failure> {
-        check::group(&request.group)?;
+        check::any_group(&request.group)?;
         let place = self.known_group_place(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Describe(request), context)
             .await
@@ -211,6 +218,10 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
         check::seek(&request)?;
+        // Older nodes could neither describe nor delete a group with such a name.
+        if !self.node.controller().versions.is_on(KAFKA) {
+            check::group(&request.group)?;
+        }
         // A dry run must not create the offsets topic.
         if request.dry_run && self.groups_topic(context).await?.is_none() {
             return self.seek_here(None, request, context).await;
@@ -226,7 +237,7 @@ impl Coordinator {
         request: v1::DeleteGroupRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteGroupResponse, Failure> {
-        check::group(&request.group)?;
+        check::any_group(&request.group)?;
         let place = self.known_group_place(&request.group, context).await?;
         self.ask_group(&place, GroupCall::Delete(request), context)
             .await

@@ -92,7 +92,7 @@ impl Coordinator {
     }
 
     /// Partitions by name, each with its own failure. The controller is asked once at most, however many are unknown here.
-    async fn find_all<'a>(
+    pub(super) async fn find_all<'a>(
         &self,
         names: impl Iterator<Item = (&'a str, u32)>,
         context: &CallContext,
@@ -202,9 +202,7 @@ impl Coordinator {
         let offsets = seat.shard.read(|state| {
             let group = state.group(&request.group)?;
             let committed = |(topic, partition): (&str, u32)| {
-                let topic_of = group.topics.get(topic)?;
-                let slot = topic_of.slots.get(usize::try_from(partition).ok()?)?;
-                let committed = slot.committed.as_ref()?;
+                let committed = group.committed(topic, partition)?;
                 Some(v1::CommittedOffset {
                     topic: topic.to_owned(),
                     partition,
@@ -260,12 +258,12 @@ impl Coordinator {
         for (at, (topic, partition, place)) in places.into_iter().enumerate() {
             let current = |seat: &Seat| {
                 seat.shard.read(|state| {
-                    let topic = state
-                        .group(&request.group)
-                        .and_then(|group| group.topics.get(&topic));
+                    let group = state.group(&request.group);
+                    let topic = group.and_then(|group| group.topics.get(&topic));
                     let slot = topic.and_then(|t| t.slots.get(usize::try_from(partition).ok()?));
                     let committed = slot.and_then(|slot| slot.committed.as_ref());
-                    let owned = slot.is_some_and(|slot| slot.owner.is_some());
+                    let owned = slot.is_some_and(|slot| slot.owner.is_some())
+                        || group.is_some_and(|group| !group.classic.members.is_empty());
                     (owned, committed.map(|committed| committed.next_offset))
                 })
             };

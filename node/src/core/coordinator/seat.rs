@@ -7,9 +7,15 @@ use crate::{
     core::routing::leader::{linearize_failure, propose_failure, unknown_outcome},
     failure::{Failure, Reason},
 };
+use bytes::Bytes;
 use imprint_proto::ids::{GroupId, NodeId};
 use std::sync::Arc;
 use tokio::time::Instant;
+
+/// A command must fit in one batch.
+const MAX_COMMAND_BYTES: usize = 4_000_000;
+const _: () =
+    assert!(MAX_COMMAND_BYTES as u64 + 1024 < imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES);
 
 /// One log of groups on this node.
 pub(super) struct Seat {
@@ -99,6 +105,22 @@ impl Seat {
 
     /// Has a command committed; a refusal of the whole is a failure.
     pub async fn propose(&self, command: &Command, deadline: Instant) -> Result<Answer, Failure> {
+        self.propose_encoded(command.encode(), deadline).await
+    }
+
+    /// As [`Seat::propose`], for a command of any kind.
+    pub async fn propose_encoded(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<Answer, Failure> {
+        if command.len() > MAX_COMMAND_BYTES {
+            let message = format!(
+                "the consumer group update has {} bytes; allowed: {MAX_COMMAND_BYTES}",
+                command.len()
+            );
+            return Err(Failure::new(Reason::GroupLimit, message));
+        }
         let answer = self.shard.proposals.propose(&self.log, command);
         let answer = match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(answer)) => answer.map_err(not_proposed)?,

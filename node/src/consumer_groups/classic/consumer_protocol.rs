@@ -1,0 +1,69 @@
+//! The metadata and assignments of the protocol type `consumer`.
+//!
+//! Every version starts with the same fields, and only those are read. Clients write these bytes, so nothing is
+//! allocated by a claimed count, and malformed input reads as `None`.
+
+use crate::consumer_groups::TopicSlots;
+use bytes::{Buf, BufMut, Bytes};
+use std::collections::BTreeSet;
+
+pub(crate) const PROTOCOL_TYPE: &str = "consumer";
+
+/// The topics in a member's metadata.
+pub(crate) fn subscription(mut bytes: &[u8]) -> Option<BTreeSet<&str>> {
+    let _version = bytes.try_get_i16().ok()?;
+    let topics = 0..bytes.try_get_i32().ok()?;
+    topics.map(|_| string(&mut bytes)).collect()
+}
+
+/// The partitions in a member's assignment.
+pub(crate) fn assignment(mut bytes: &[u8]) -> Option<BTreeSet<(&str, u32)>> {
+    let _version = bytes.try_get_i16().ok()?;
+    let mut partitions = BTreeSet::new();
+    for _ in 0..bytes.try_get_i32().ok()? {
+        let topic = string(&mut bytes)?;
+        for _ in 0..bytes.try_get_i32().ok()? {
+            partitions.insert((topic, bytes.try_get_u32().ok()?));
+        }
+    }
+    Some(partitions)
+}
+
+/// Version 0 of a member's metadata.
+pub(crate) fn encode_subscription(topics: &BTreeSet<String>) -> Bytes {
+    encode(topics.len(), |out| {
+        topics.iter().for_each(|topic| put_string(out, topic));
+    })
+}
+
+/// Version 0 of a member's assignment.
+pub(crate) fn encode_assignment(topics: &[TopicSlots]) -> Bytes {
+    encode(topics.len(), |out| {
+        for TopicSlots { topic, partitions } in topics {
+            put_string(out, topic);
+            out.put_u32(partitions.len() as u32);
+            partitions.iter().for_each(|index| out.put_u32(*index));
+        }
+    })
+}
+
+/// The version, an array of topics, and empty user data.
+fn encode(topics: usize, put_topics: impl FnOnce(&mut Vec<u8>)) -> Bytes {
+    let mut out = vec![0, 0];
+    out.put_u32(topics as u32);
+    put_topics(&mut out);
+    out.put_u32(0);
+    out.into()
+}
+
+fn put_string(out: &mut Vec<u8>, topic: &str) {
+    out.put_u16(topic.len() as u16);
+    out.put_slice(topic.as_bytes());
+}
+
+fn string<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let length = usize::try_from(bytes.try_get_i16().ok()?).ok()?;
+    let (text, rest) = bytes.split_at_checked(length)?;
+    *bytes = rest;
+    std::str::from_utf8(text).ok()
+}

@@ -1,0 +1,276 @@
+//! Membership requests of Kafka's classic consumer groups.
+//!
+//! Kafka clients connect to the coordinator themselves, so nothing here is forwarded: any other node answers
+//! [`Reason::NotLeader`].
+
+use super::{
+    Coordinator, check,
+    members::facts,
+    seat::{Seat, refused},
+};
+use crate::{
+    consumer_groups::{
+        CONFIRM_EVERY, GroupsState, Refusal,
+        classic::{
+            ClassicCommand, ClassicGroup, ClassicJoin, ClassicLeave, ClassicMember, ClassicSync,
+            Identity, Phase, consumer_protocol, rebalancing,
+        },
+        unknown_member,
+    },
+    core::hex,
+    failure::{Failure, Reason},
+    forward::ops::Op,
+    request::CallContext,
+};
+use bytes::Bytes;
+use imprint_proto::ids::NodeId;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+/// A waiting request fails if the coordinator's leadership cannot be confirmed within this time.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// How much of a client id or instance id goes into a member id.
+const ID_PREFIX_BYTES: usize = 200;
+
+/// The outcome of a join.
+pub(crate) struct Joined {
+    pub generation: i32,
+    pub protocol: String,
+    pub leader: String,
+    /// Empty except for the leader.
+    pub members: BTreeMap<String, ClassicMember>,
+    /// The generation already has its assignment.
+    pub assigned: bool,
+}
+
+/// The outcome of a sync.
+pub(crate) struct Synced {
+    pub protocol_type: String,
+    pub protocol: String,
+    pub assignment: Bytes,
+}
+
+impl Coordinator {
+    /// The node that coordinates a group. Creates `@groups` on first use.
+    pub async fn find_coordinator(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<NodeId, Failure> {
+        let place = self.group_place_or_make(group, context).await?;
+        let nodes = place.nodes();
+        let state = self
+            .router
+            .describe_at_leader(place.group(), &nodes, context, Op::Describe);
+        Ok(NodeId(state.await?.leader))
+    }
+
+    /// The group's partition of `@groups`, if this node leads it.
+    pub(super) async fn local_seat(
+        &self,
+        group: &str,
+        context: &CallContext,
+    ) -> Result<Seat, Failure> {
+        check::any_group(group)?;
+        let place = Box::pin(self.group_place(group, context)).await?;
+        let seat = place
+            .and_then(|place| Some(self.seat(place.group(), self.node.replica(place.group())?)));
+        let seat = seat.ok_or_else(|| {
+            let message = format!("this node is not the coordinator of consumer group {group:?}");
+            Failure::new(Reason::NotLeader, message)
+        })?;
+        seat.take(context.deadline).await?;
+        Ok(seat)
+    }
+
+    /// Issues the id with which a new member may join. Assignors sort by it, so it starts with a stable name.
+    pub async fn issue_member_id(
+        &self,
+        group: &str,
+        name: &str,
+        context: &CallContext,
+    ) -> Result<String, Failure> {
+        let seat = self.local_seat(group, context).await?;
+        let mut random = [0; 16];
+        self.entropy.fill(&mut random);
+        let prefix = &name[..name.floor_char_boundary(ID_PREFIX_BYTES)];
+        let id = format!("{prefix}-{}", hex(&random));
+        if let Some(sessions) = seat.shard.sessions.lock().as_mut() {
+            sessions.issue(id.clone());
+        }
+        Ok(id)
+    }
+
+    /// Joins, and waits for the other members. The rebalance timeout limits that wait, not the context's deadline.
+    pub async fn classic_join(
+        &self,
+        mut join: ClassicJoin,
+        context: &CallContext,
+    ) -> Result<Joined, Failure> {
+        check::classic_join(&join)?;
+        let seat = self.local_seat(&join.group, context).await?;
+        if let Some(sessions) = seat.shard.sessions.lock().as_mut() {
+            join.is_new = sessions.redeem(&join.member_id);
+        }
+        let (name, id) = (join.group.clone(), join.member_id.clone());
+        let instance_id = join.member.instance_id.clone();
+        let command = ClassicCommand::Join(join).encode();
+        seat.propose_encoded(command, context.deadline).await?;
+        self.wait_for(&seat, &name, &id, |state| {
+            let group = &state
+                .group(&name)
+                .ok_or_else(|| unknown_member(&id))?
+                .classic;
+            match (group.member(&id, &instance_id)?.waiting, group.preparing) {
+                (true, _) => Ok(None),
+                // The next rebalance has already begun.
+                (false, true) => Err(rebalancing()),
+                (false, false) => Ok(Some(joined(group, &id))),
+            }
+        })
+        .await
+    }
+
+    /// Stores the assignments if the member is the group leader, and waits for the member's own.
+    /// `protocol` is the type and name that the member expects, where it says so.
+    pub async fn classic_sync(
+        &self,
+        name: &str,
+        member: &Identity,
+        protocol: (Option<&str>, Option<&str>),
+        assignments: BTreeMap<String, Bytes>,
+        context: &CallContext,
+    ) -> Result<Synced, Failure> {
+        let seat = self.local_seat(name, context).await?;
+        let checked = seat.shard.read(|state| {
+            let group = state.classic_member(name, member)?;
+            if protocol
+                .0
+                .is_some_and(|expected| expected != group.protocol_type)
+                || protocol
+                    .1
+                    .is_some_and(|expected| expected != group.protocol)
+            {
+                let text = "the consumer group has selected another protocol";
+                return Err(Refusal::new(Reason::GroupHasMembers, text));
+            }
+            match group.preparing {
+                true => Err(rebalancing()),
+                false => Ok((
+                    !group.assigned && group.leader == member.member_id,
+                    group.has_consumers(),
+                )),
+            }
+        });
+        let (assigns, has_consumers) = checked.map_err(refused)?;
+        if assigns {
+            let topics = self.node.controller();
+            let readable = assignments.values().filter(|_| has_consumers);
+            let partitions = readable.filter_map(|bytes| consumer_protocol::assignment(bytes));
+            let names: BTreeSet<&str> = partitions.flatten().map(|(topic, _)| topic).collect();
+            let known = names.into_iter().filter_map(|name| topics.topics.get(name));
+            let sync = ClassicCommand::Sync(ClassicSync {
+                group: name.to_owned(),
+                leader: member.clone(),
+                topics: known
+                    .filter(|topic| !topic.is_internal())
+                    .map(|topic| facts(topic))
+                    .collect(),
+                assignments,
+            });
+            seat.propose_encoded(sync.encode(), context.deadline)
+                .await?;
+        }
+        self.wait_for(&seat, name, &member.member_id, |state| {
+            let group = state.classic_member(name, member)?;
+            let member = group.member(&member.member_id, &member.instance_id)?;
+            match (group.assigned, group.preparing) {
+                (true, _) => Ok(Some(Synced {
+                    protocol_type: group.protocol_type.clone(),
+                    protocol: group.protocol.clone(),
+                    assignment: member.assignment.clone(),
+                })),
+                (false, true) => Err(rebalancing()),
+                (false, false) => Ok(None),
+            }
+        })
+        .await
+    }
+
+    /// Renews a member's session, and tells it when it must rejoin.
+    pub async fn classic_heartbeat(
+        &self,
+        group: &str,
+        member: &Identity,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let seat = self.local_seat(group, context).await?;
+        let phase = seat
+            .shard
+            .read(|state| state.classic_member(group, member).map(ClassicGroup::phase));
+        let phase = phase.map_err(refused)?;
+        seat.hear(group, &member.member_id, self.shards.clock.now_ms());
+        match phase {
+            Phase::Preparing => Err(refused(rebalancing())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Removes members, each with its own result.
+    pub async fn classic_leave(
+        &self,
+        leave: ClassicLeave,
+        context: &CallContext,
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
+        let seat = self.local_seat(&leave.group, context).await?;
+        let command = ClassicCommand::Leave(leave).encode();
+        let results = seat
+            .propose_encoded(command, context.deadline)
+            .await?
+            .offsets;
+        Ok(results
+            .into_iter()
+            .map(|result| result.map_err(refused))
+            .collect())
+    }
+
+    /// Waits until the state has a response for a member, which cannot send heartbeats meanwhile.
+    async fn wait_for<T>(
+        &self,
+        seat: &Seat,
+        group: &str,
+        member: &str,
+        response: impl Fn(&GroupsState) -> Result<Option<T>, Refusal>,
+    ) -> Result<T, Failure> {
+        let mut changes = seat.shard.watch();
+        loop {
+            let response = seat.shard.read(&response).map_err(refused)?;
+            seat.hear(group, member, self.shards.clock.now_ms());
+            if let Some(response) = response {
+                return Ok(response);
+            }
+            tokio::select! {
+                biased;
+                failure = self.node.stopped() => return Err(failure),
+                _ = tokio::time::timeout(CONFIRM_EVERY, changes.changed()) => {}
+            }
+            seat.take(Instant::now() + CONFIRM_TIMEOUT).await?;
+        }
+    }
+}
+
+fn joined(group: &ClassicGroup, member: &str) -> Joined {
+    Joined {
+        generation: group.generation,
+        protocol: group.protocol.clone(),
+        leader: group.leader.clone(),
+        members: match group.leader == member {
+            true => group.members.clone(),
+            false => BTreeMap::new(),
+        },
+        assigned: group.assigned,
+    }
+}

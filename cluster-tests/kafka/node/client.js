@@ -1,0 +1,49 @@
+// Produces or consumes with KafkaJS.
+
+import { readFileSync } from "node:fs";
+import { Kafka } from "kafkajs";
+
+const [command, bootstrap, topic, groupId, count] = process.argv.slice(2);
+// KafkaJS logs through this, and standard output is for the records.
+console.info = console.error;
+const kafka = new Kafka({ brokers: bootstrap.split(",") });
+
+/**
+ * @param {string} line
+ * @returns {import("kafkajs").Message}
+ */
+function parse(line) {
+  const [key, timestamp, headers, value] = line.split("\t");
+  return { key, timestamp, value, headers: Object.fromEntries(headers.split(",").map((header) => header.split("="))) };
+}
+
+/** @returns {Promise<void>} */
+async function produce() {
+  const producer = kafka.producer();
+  await producer.connect();
+  await producer.send({ topic, messages: readFileSync(0, "utf8").trimEnd().split("\n").map(parse) });
+  await producer.disconnect();
+}
+
+/** @returns {Promise<void>} */
+async function consume() {
+  const consumer = kafka.consumer({ groupId });
+  await consumer.connect();
+  await consumer.subscribe({ topic, fromBeginning: true });
+  let left = Number(count);
+  const done = new Promise((resolve, reject) => {
+    consumer.on(consumer.events.END_BATCH_PROCESS, () => left <= 0 && resolve(undefined));
+    consumer.on(consumer.events.CRASH, (event) => reject(event.payload.error));
+  });
+  await consumer.run({
+    eachMessage: async ({ message }) => {
+      const headers = Object.entries(message.headers ?? {}).map(([name, value]) => `${name}=${value}`);
+      console.log([message.key, message.timestamp, headers.join(","), message.value].join("\t"));
+      left -= 1;
+    },
+  });
+  await done;
+  await consumer.disconnect();
+}
+
+await (command === "produce" ? produce() : consume());

@@ -1,0 +1,34 @@
+"""Produces or consumes with confluent-kafka."""
+
+from collections.abc import Iterable
+from typing import cast
+
+from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer
+
+from lines import Record, main
+
+
+def check(error: KafkaError | None, _message: Message) -> None:
+    if error is not None:
+        raise KafkaException(error)
+
+
+def produce(bootstrap: str, topic: str, records: Iterable[Record]) -> None:
+    producer = Producer({"bootstrap.servers": bootstrap})
+    for key, timestamp, headers, value in records:
+        producer.produce(topic, value, key, timestamp=timestamp, headers=[*headers], on_delivery=check)
+    producer.flush()
+
+
+def consume(bootstrap: str, topic: str, group: str, count: int) -> Iterable[Record]:
+    consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "auto.offset.reset": "earliest"})
+    consumer.subscribe([topic])
+    for message in consumer.consume(count):
+        check(message.error(), message)
+        headers = cast("list[tuple[str, bytes]]", message.headers())
+        yield Record(message.key() or b"", message.timestamp()[1], headers, message.value() or b"")
+    consumer.close()
+
+
+if __name__ == "__main__":
+    main(produce, consume)

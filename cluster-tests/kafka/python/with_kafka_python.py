@@ -1,0 +1,29 @@
+"""Produces or consumes with kafka-python."""
+
+from collections.abc import Iterable
+from itertools import islice
+
+from kafka import KafkaConsumer, KafkaProducer
+
+from lines import Record, main
+
+
+def produce(bootstrap: str, topic: str, records: Iterable[Record]) -> None:
+    producer = KafkaProducer(bootstrap_servers=bootstrap.split(","))
+    sent = [producer.send(topic, r.value, r.key, headers=r.headers, timestamp_ms=r.timestamp) for r in records]
+    for result in sent:
+        result.get()
+    producer.close()
+
+
+def consume(bootstrap: str, topic: str, group: str, count: int) -> Iterable[Record]:
+    consumer = KafkaConsumer(
+        topic, bootstrap_servers=bootstrap.split(","), group_id=group, auto_offset_reset="earliest"
+    )
+    for message in islice(consumer, count):
+        yield Record(message.key, message.timestamp, message.headers, message.value)
+    consumer.close()
+
+
+if __name__ == "__main__":
+    main(produce, consume)

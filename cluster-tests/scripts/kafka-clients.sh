@@ -1,0 +1,59 @@
+#!/usr/bin/env bash
+# Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
+#
+# usage: kafka-clients.sh [kcat|java|python|go|node]...     default: all
+# Prints the directory of each.
+set -euo pipefail
+# shellcheck source-path=SCRIPTDIR
+source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
+
+# Each of these runs in the sources' directory and fills $1.
+install_java() {
+  local jars
+  jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh")
+  ln -s "$jars" "$1/jars"
+  quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -cp "$jars/*" -d "$1" ./*.java
+}
+
+install_python() {
+  python3 -c 'import ensurepip' 2>/dev/null || install_packages python3-venv
+  quietly python3 -m venv "$1"
+  quietly "$1/bin/pip" install --no-compile -r requirements.txt
+}
+
+install_go() {
+  have go || install_packages golang-go
+  quietly go build -buildvcs=false -o "$1/client" .
+}
+
+install_node() {
+  have npm || install_packages nodejs npm
+  cp ./*.js ./*.json "$1"
+  quietly npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund
+}
+
+(($#)) || set -- kcat java python go node
+mkdir -p "$CACHE/kafka-clients"
+for client; do
+  case $client in
+    kcat)
+      have kcat || install_packages kcat
+      dirname "$(command -v kcat)"
+      continue
+      ;;
+    java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
+    python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
+    go | node) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
+    *) die "no client $client; there are: kcat java python go node" ;;
+  esac
+  dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
+  exec 9>"$dir.lock"
+  flock 9
+  if [[ ! -e $dir/installed ]]; then
+    rm -rf "$dir" && mkdir "$dir"
+    cd "$ROOT/cluster-tests/kafka/$client"
+    "install_$client" "$dir"
+    touch "$dir/installed"
+  fi
+  echo "$dir"
+done

@@ -97,6 +97,25 @@ impl Shards {
         }
     }
 
+    /// The name, member count and generation of each group that this node coordinates.
+    pub(crate) fn memberships(&self) -> Vec<(String, usize, u64)> {
+        let shards: Vec<_> = self.by_group.lock().values().cloned().collect();
+        let mut all = Vec::new();
+        for shard in shards
+            .iter()
+            .filter(|shard| shard.sessions.lock().is_some())
+        {
+            for (name, group) in shard.state.read().groups() {
+                all.push((
+                    name.clone(),
+                    group.member_count(),
+                    group.current_generation(),
+                ));
+            }
+        }
+        all
+    }
+
     /// How far the groups that this node coordinates are behind.
     pub fn lags(&self) -> Vec<Arc<[Lag]>> {
         let shards = self.by_group.lock();

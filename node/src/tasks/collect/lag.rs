@@ -1,9 +1,9 @@
-//! Consumer group lag, exported only by the group's coordinator.
+//! Consumer group lag and membership, exported only by the group's coordinator.
 
 use crate::core::Core;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::gauge::ConstGauge,
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use std::fmt;
 
@@ -24,6 +24,23 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
     for lag in lags() {
         let seconds = lag.age_ms as f64 / 1000.0;
         ConstGauge::new(seconds).encode(metric.encode_family(&labels(lag))?)?;
+    }
+    encode_memberships(encoder, core)
+}
+
+fn encode_memberships(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    let groups = core.parts.shards.memberships();
+    let help = "Members of a consumer group";
+    let mut metric = encoder.encode_descriptor("group_members", help, None, MetricType::Gauge)?;
+    for (name, members, _) in &groups {
+        ConstGauge::new(*members as i64)
+            .encode(metric.encode_family(&[("group", name.clone())])?)?;
+    }
+    let help = "Rebalances of a consumer group: its generation";
+    let mut metric =
+        encoder.encode_descriptor("group_rebalances", help, None, MetricType::Counter)?;
+    for (name, _, generation) in &groups {
+        ConstCounter::new(*generation).encode(metric.encode_family(&[("group", name.clone())])?)?;
     }
     Ok(())
 }

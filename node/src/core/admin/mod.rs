@@ -1,6 +1,7 @@
 //! Administration of topics: create, change, delete, describe, trim and verify.
 
 mod describe;
+mod dry_run;
 mod partitions;
 mod topics;
 mod trim;

@@ -32,6 +32,23 @@ impl Admin {
         request: v1::CreateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::CreateTopicResponse, Failure> {
+        let command = self.create_command(request, context).await?;
+        let answer = self.control.repeatable_command(&command, context).await?;
+        let topic = match (answer.verdict, answer.topic.clone()) {
+            (Verdict::Done, Some(topic)) => Arc::new(topic),
+            _ => return Err(refusal(answer)),
+        };
+        self.router.wait_usable(&topic, context).await?;
+        Ok(v1::CreateTopicResponse {
+            topic: Some(to_wire(&topic)),
+        })
+    }
+
+    pub(super) async fn create_command(
+        &self,
+        request: v1::CreateTopicRequest,
+        context: &CallContext,
+    ) -> Result<Command, Failure> {
         self.node.check_not_stopping()?;
         let given = request.settings.into_iter().collect();
         let mut settings = settings::check_name(&request.name)
@@ -42,24 +59,51 @@ impl Admin {
         settings::write_out_roll(&mut settings, self.segment_bytes);
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
+        self.need_features(&settings, &[], context).await?;
         let mut token = [0; 16];
         self.entropy.fill(&mut token);
-        let command = Command::CreateTopic(CreateTopic {
+        Ok(Command::CreateTopic(CreateTopic {
             name: request.name,
             partitions: request.partitions,
             replication: request.replication,
             settings,
             token,
-        });
-        let answer = self.control.repeatable_command(&command, context).await?;
-        let topic = match (answer.verdict, answer.topic.clone()) {
-            (Verdict::Done, Some(topic)) => Arc::new(topic),
-            _ => return Err(refusal(answer)),
-        };
-        self.router.wait_usable(&topic, context).await?;
-        Ok(v1::CreateTopicResponse {
-            topic: Some(to_wire(&topic)),
-        })
+        }))
+    }
+
+    pub(super) async fn update_command(
+        &self,
+        request: v1::UpdateTopicRequest,
+        context: &CallContext,
+    ) -> Result<Command, Failure> {
+        self.node.check_not_stopping()?;
+        check_not_internal(&request.name)?;
+        let set = request.set.into_iter().collect();
+        let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
+        self.check_batch_bytes("set", &change.set)?;
+        let change = change.write_out_roll(self.segment_bytes);
+        self.need_features(&change.set, &change.unset, context)
+            .await?;
+        Ok(Command::UpdateTopic(UpdateTopic {
+            name: request.name,
+            set: change.set,
+            unset: change.unset,
+        }))
+    }
+
+    /// Fails unless every replica of the controller knows these settings.
+    async fn need_features(
+        &self,
+        set: &settings::Settings,
+        unset: &[String],
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        for choice in settings::CHOICES {
+            if set.contains_key(choice.name) || unset.iter().any(|name| name == choice.name) {
+                Box::pin(self.control.need_feature(choice.feature, context)).await?;
+            }
+        }
+        Ok(())
     }
 
     fn check_batch_bytes(&self, field: &str, settings: &settings::Settings) -> Result<(), Failure> {
@@ -120,17 +164,7 @@ impl Admin {
         request: v1::UpdateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
-        self.node.check_not_stopping()?;
-        check_not_internal(&request.name)?;
-        let set = request.set.into_iter().collect();
-        let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
-        self.check_batch_bytes("set", &change.set)?;
-        let change = change.write_out_roll(self.segment_bytes);
-        let command = Command::UpdateTopic(UpdateTopic {
-            name: request.name,
-            set: change.set,
-            unset: change.unset,
-        });
+        let command = self.update_command(request, context).await?;
         let answer = self.control.repeatable_command(&command, context).await?;
         let topic = match (answer.verdict, answer.topic.clone()) {
             (Verdict::Done, Some(topic)) => topic,
@@ -205,7 +239,7 @@ fn invalid(refusal: settings::Refusal) -> Failure {
     Failure::field(Reason::InvalidArgument, &refusal.field, refusal.problem)
 }
 
-fn to_wire(topic: &TopicRecord) -> v1::Topic {
+pub(super) fn to_wire(topic: &TopicRecord) -> v1::Topic {
     let partitions = all_partitions(&Arc::new(topic.clone()));
     v1::Topic {
         name: topic.name.clone(),

@@ -5,6 +5,8 @@
 //! but elections must not starve. Dropping a cluster kills its processes; if the test is panicking, the
 //! nodes' logs are printed first.
 
+pub mod tls;
+
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
@@ -44,6 +46,7 @@ pub struct Cluster {
     /// What nodes run that don't run [`binary`].
     binaries: BTreeMap<u64, PathBuf>,
     is_direct: bool,
+    tls: tls::TlsUse,
     has_kafka: bool,
     dir: TempDir,
     _slot_lock: File,
@@ -228,6 +231,7 @@ impl Cluster {
             settings: Vec::new(),
             binaries: BTreeMap::new(),
             is_direct: false,
+            tls: tls::TlsUse::Nobody,
             has_kafka: false,
             dir,
             _slot_lock: lock,
@@ -269,6 +273,7 @@ impl Cluster {
         if self.has_kafka {
             settings.push(("IMPRINT_KAFKA_LISTENERS".into(), self.kafka_address(id)));
         }
+        let tls = self.node_tls_env(id);
         let program = self.binaries.get(&id).cloned().unwrap_or_else(binary);
         let node = self.node_mut(id);
         assert!(node.process.is_none(), "node {id} runs already");
@@ -286,6 +291,7 @@ impl Cluster {
             )
             .env("IMPRINT_ADVERTISE_PEER", advertised)
             .env("IMPRINT_LISTEN_HTTP", &node.http)
+            .envs(tls)
             .envs(settings)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
@@ -382,7 +388,7 @@ impl Cluster {
     }
 
     pub fn client_with(&self, options: ClientOptions) -> Client {
-        Client::connect(&self.servers(), options).expect("valid addresses")
+        Client::connect_secure(&self.servers(), options, self.security()).expect("valid addresses")
     }
 
     /// Runs the command line against this cluster.
@@ -390,6 +396,7 @@ impl Cluster {
         Command::new(binary())
             .args(args)
             .env("IMPRINT_SERVER", self.servers().join(","))
+            .envs(self.client_tls_env())
             .stdin(Stdio::null())
             .output()
             .expect("the binary runs")
@@ -400,6 +407,7 @@ impl Cluster {
         Command::new(binary())
             .args(args)
             .env("IMPRINT_SERVER", &self.node(id).client)
+            .envs(self.client_tls_env())
             .stdin(Stdio::null())
             .output()
             .expect("the binary runs")

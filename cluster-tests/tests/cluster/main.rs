@@ -27,4 +27,5 @@ mod released;
 mod restored;
 mod retention;
 mod terms;
+mod tls;
 mod tour;

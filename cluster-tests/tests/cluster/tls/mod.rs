@@ -1,0 +1,1 @@
+//! TLS: refusals, changes under load, the set-up commands, and its cost.

@@ -8,5 +8,6 @@ pub fn all() -> Vec<Kind> {
     vec![
         Kind::of::<ProducerRecord>(),
         Kind::of::<crate::batch::marker::MarkerRecord>(),
+        Kind::of::<crate::kafka::extra::KafkaExtra>(),
     ]
 }

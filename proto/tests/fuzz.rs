@@ -9,6 +9,8 @@ mod batch_admission;
 mod envelope;
 #[path = "targets/frame.rs"]
 mod frame;
+#[path = "targets/kafka.rs"]
+mod kafka;
 
 use common::{from_hex, model, vector, vector_bytes};
 use imprint_corpus::memory::{Counting, peak_of};
@@ -16,6 +18,7 @@ use imprint_corpus::target::{self, assert_modest};
 use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::envelope::Kind;
 use imprint_proto::frame::{Compression, decompress};
+use imprint_proto::kafka::requests;
 use imprint_proto::limits::BatchLimits;
 use std::path::Path;
 
@@ -84,4 +87,50 @@ fn damaged_frames() {
         // The output while it grows; what zstd itself keeps is bounded by the greatest window.
         assert!(held <= 4 * frame::LIMIT as usize, "held {held}");
     });
+}
+
+#[test]
+fn the_kafka_request_check_agrees_with_the_decoder_at_every_version() {
+    for request in requests::specimens() {
+        let checked = requests::check(&request).unwrap();
+        assert_eq!(
+            kafka::request(&request).as_ref(),
+            Some(&request),
+            "{checked:?}"
+        );
+        for len in 0..request.len() {
+            assert!(
+                requests::check(&request[..len]).is_err(),
+                "{checked:?}, {len} bytes"
+            );
+        }
+    }
+}
+
+#[test]
+fn damaged_kafka_requests() {
+    target::run("kafka_request", &requests::specimens(), 100_000, |input| {
+        let (_, held) = peak_of(|| kafka::request(input));
+        // What the listener charges to its budget.
+        let elements = requests::check(input).map_or(0, |checked| checked.elements);
+        assert_modest("request", input.len(), held.saturating_sub(256 * elements));
+    });
+}
+
+#[test]
+fn damaged_and_expanding_kafka_records() {
+    use common::kafka::{CODECS, Record, batch, samples};
+    let seeds = CODECS.map(|codec| batch(&samples(), codec).to_vec());
+    target::run("kafka_records", &seeds[..1], 30_000, kafka::records);
+    target::run("kafka_compressed", &seeds, 10_000, kafka::records);
+    let zeros = [Record {
+        value: Some(vec![0; 32 << 20]),
+        ..Record::default()
+    }];
+    for codec in &CODECS[1..] {
+        let bomb = batch(&zeros, *codec);
+        let ((), held) = peak_of(|| kafka::records(&bomb));
+        // LZ4 needs two buffers of its largest block, 4 MiB.
+        assert!(held < 9 << 20, "{codec:?} held {held}");
+    }
 }

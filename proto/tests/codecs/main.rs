@@ -15,4 +15,5 @@ mod envelope_refusals;
 mod envelope_vectors;
 mod envelopes;
 mod frame;
+mod kafka_records;
 mod shared_bytes;

@@ -1,6 +1,7 @@
 //! What several test programs share: reading the golden vectors, and the slow model of a batch.
 #![allow(dead_code, reason = "each test program uses a part")]
 
+pub mod kafka;
 pub mod model;
 pub mod sound;
 

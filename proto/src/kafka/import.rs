@@ -1,0 +1,333 @@
+//! From a producer's record batch to an admitted batch.
+//!
+//! A first walk reads only the records' lengths and timestamps, to find the batch's origin and size. The second copies each value
+//! to its final place and hashes it there.
+
+use super::extra::{EXTRA_HEADER, KafkaExtra};
+use super::wire::{Reader, put_nullable, put_varint};
+use super::{
+    CODEC, CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, MAGIC, RECORDS_AT, RecordError,
+    TRANSACTIONAL, compression,
+};
+use crate::batch::{
+    AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, PRODUCER_HEADER_KEY, assemble::Assembler,
+    producer::ProducerRecord,
+};
+use crate::{envelope, limits::BatchLimits};
+use bytes::Bytes;
+
+/// Header names that could pose as a key, a producer or an extra.
+const RESERVED_PREFIX: &[u8] = b"imprint.";
+/// Stored bytes of a header beside its name and value.
+const HEADER_OVERHEAD: usize = 10;
+/// Enough for the producer header and a small extra.
+const FIRST_FRAME_RESERVE: usize = 128;
+
+/// What the partition and its topic demand of a batch.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ImportOptions {
+    pub partition_id: u64,
+    /// Only the batch's bytes and messages are limited, not its headers.
+    pub limits: BatchLimits,
+    /// Consumers get the server's time instead of the producer's.
+    pub log_append_time: bool,
+    pub require_keys: bool,
+}
+
+impl ImportOptions {
+    pub fn new(partition_id: u64, limits: BatchLimits) -> Self {
+        Self {
+            partition_id,
+            limits,
+            log_append_time: false,
+            require_keys: false,
+        }
+    }
+}
+
+/// A record batch with a valid header and CRC. Its records have not been read.
+#[derive(Clone, Debug)]
+pub struct RecordBatch {
+    attributes: i16,
+    base_timestamp: i64,
+    producer: Option<ProducerRecord>,
+    count: u32,
+    records: Bytes,
+}
+
+impl RecordBatch {
+    /// Reads the one batch that a Produce request has for a partition.
+    ///
+    /// # Errors
+    /// The first fault of the header.
+    pub fn parse(bytes: &Bytes) -> Result<Self, RecordError> {
+        use RecordError::{Invalid, Truncated};
+        let mut header = Reader(bytes);
+        let _base_offset = header.i64();
+        let length = header.i32().and_then(|len| usize::try_from(len).ok());
+        let length = LENGTH_COVERS + length.ok_or(Truncated)?;
+        let _leader_epoch = header.i32().ok_or(Truncated)?;
+        match header.u8().ok_or(Truncated)? {
+            MAGIC => {}
+            other => return Err(RecordError::Magic(other)),
+        }
+        if length < RECORDS_AT || length > bytes.len() {
+            return Err(Truncated);
+        }
+        if length < bytes.len() {
+            return Err(Invalid("a request may hold only one batch per partition"));
+        }
+        let stored = header.i32().ok_or(Truncated)? as u32;
+        let computed = crc32c::crc32c(&bytes[CRC_COVERS..]);
+        if stored != computed {
+            return Err(RecordError::Crc { stored, computed });
+        }
+        let attributes = header.i16().ok_or(Truncated)?;
+        let last_offset_delta = header.i32().ok_or(Truncated)?;
+        let base_timestamp = header.i64().ok_or(Truncated)?;
+        let _max_timestamp = header.i64();
+        let producer = read_producer(&mut header, attributes)?;
+        let count = header.i32().ok_or(Truncated)?;
+        if attributes & CONTROL != 0 {
+            return Err(Invalid("clients may not write control batches"));
+        }
+        if count < 1 || last_offset_delta != count - 1 {
+            return Err(Invalid(
+                "the record count must be positive and match the last offset delta",
+            ));
+        }
+        Ok(Self {
+            attributes,
+            base_timestamp,
+            producer,
+            count: count as u32,
+            records: bytes.slice(RECORDS_AT..),
+        })
+    }
+
+    pub fn is_compressed(&self) -> bool {
+        self.attributes & CODEC != 0
+    }
+
+    /// The bytes to reserve before [`RecordBatch::admit`]: about the stored size, or the limit where that is unknown.
+    pub fn reservation(&self, limits: &BatchLimits) -> u64 {
+        if self.is_compressed() {
+            return limits.batch_bytes();
+        }
+        let frames = u64::from(self.count) * FRAME_HEADER_LEN as u64;
+        limits
+            .batch_bytes()
+            .min((HEADER_LEN + self.records.len()) as u64 + frames)
+    }
+
+    /// Decompresses and checks the records, and maps them to frames.
+    ///
+    /// # Errors
+    /// The first fault of a record, or the limit that the mapped batch exceeds.
+    pub fn admit(&self, options: &ImportOptions) -> Result<AdmittedBatch, RecordError> {
+        let limit = options.limits.batch_bytes();
+        // A frame is longer than its record, so records beyond the limit need not be decompressed.
+        let records = match self.attributes & CODEC {
+            0 => self.records.clone(),
+            codec => compression::decompress(codec, &self.records, limit)?.into(),
+        };
+        let (origin_us, bytes) = self.survey(&records, options)?;
+        let mut out = Assembler::with_capacity(self.count, bytes.min(limit as usize));
+        let mut rest = Reader(&records);
+        for index in 0..self.count {
+            let record = self.next_record(&mut rest, index)?;
+            record.write(
+                &mut out,
+                origin_us,
+                index == 0 && options.log_append_time,
+                limit,
+            )?;
+            if index == 0
+                && let Some(producer) = &self.producer
+            {
+                out.header(PRODUCER_HEADER_KEY.as_bytes(), &envelope::encode(producer));
+            }
+            check_fits(&out, 0, limit)?;
+            out.end();
+        }
+        out.finish(options.partition_id, origin_us)
+            .map_err(RecordError::Producer)
+    }
+
+    /// Checks that the records fill their bytes. Returns the earliest representable time, and an estimate of the frames' bytes.
+    fn survey(&self, records: &[u8], options: &ImportOptions) -> Result<(u64, usize), RecordError> {
+        let mut rest = Reader(records);
+        let (mut origin_us, mut bytes) = (None::<u64>, FIRST_FRAME_RESERVE);
+        for index in 0..self.count {
+            let record = self.next_record(&mut rest, index)?;
+            if options.require_keys && record.key.is_none() {
+                return Err(RecordError::MissingKey { index });
+            }
+            if let Some(time) = record.time_us() {
+                origin_us = Some(origin_us.map_or(time, |origin| origin.min(time)));
+            }
+            bytes += record.frame_estimate();
+        }
+        if !rest.0.is_empty() {
+            return Err(RecordError::Invalid("bytes follow the last record"));
+        }
+        let (count, limit) = (self.count, options.limits.max_messages);
+        if count > limit {
+            return Err(RecordError::TooManyRecords { count, limit });
+        }
+        Ok((origin_us.unwrap_or(0), bytes))
+    }
+
+    #[inline]
+    fn next_record<'a>(
+        &self,
+        rest: &mut Reader<'a>,
+        index: u32,
+    ) -> Result<Record<'a>, RecordError> {
+        Record::read(rest, index, self.base_timestamp).ok_or(RecordError::Record { index })
+    }
+}
+
+fn read_producer(
+    header: &mut Reader<'_>,
+    attributes: i16,
+) -> Result<Option<ProducerRecord>, RecordError> {
+    let (Some(id), Some(epoch), Some(sequence)) = (header.i64(), header.i16(), header.i32()) else {
+        return Err(RecordError::Truncated);
+    };
+    let transactional = attributes & TRANSACTIONAL != 0;
+    match (
+        u64::try_from(id),
+        u16::try_from(epoch),
+        u32::try_from(sequence),
+    ) {
+        (Err(_), ..) if !transactional => Ok(None),
+        (Ok(producer_id), Ok(epoch), Ok(first_sequence)) => Ok(Some(ProducerRecord {
+            producer_id,
+            epoch,
+            first_sequence,
+            flags: u8::from(transactional),
+        })),
+        _ => Err(RecordError::Invalid(
+            "the producer id, epoch or sequence is negative",
+        )),
+    }
+}
+
+fn check_fits(out: &Assembler, more: usize, limit: u64) -> Result<(), RecordError> {
+    if out.batch_length() + more as u64 > limit {
+        return Err(RecordError::TooLarge { limit });
+    }
+    Ok(())
+}
+
+/// A record whose headers have not been read.
+struct Record<'a> {
+    index: u32,
+    timestamp_ms: i64,
+    key: Option<&'a [u8]>,
+    value: Option<&'a [u8]>,
+    header_count: usize,
+    headers: Reader<'a>,
+}
+
+impl<'a> Record<'a> {
+    #[inline]
+    fn read(rest: &mut Reader<'a>, index: u32, base_timestamp: i64) -> Option<Self> {
+        let mut record = Reader(rest.nullable()??);
+        let _attributes = record.u8()?;
+        let timestamp_ms = base_timestamp.wrapping_add(record.varint()?);
+        // The position in the batch decides the offset.
+        let _offset_delta = record.varint()?;
+        let (key, value) = (record.nullable()?, record.nullable()?);
+        let header_count = usize::try_from(record.varint()?).ok()?;
+        (header_count <= record.0.len()).then_some(Self {
+            index,
+            timestamp_ms,
+            key,
+            value,
+            header_count,
+            headers: record,
+        })
+    }
+
+    fn time_us(&self) -> Option<u64> {
+        u64::try_from(self.timestamp_ms).ok()?.checked_mul(1000)
+    }
+
+    fn frame_estimate(&self) -> usize {
+        let key = self
+            .key
+            .map_or(0, |key| HEADER_OVERHEAD + KEY_HEADER.len() + key.len());
+        let headers = self.headers.0.len() + self.header_count * HEADER_OVERHEAD;
+        FRAME_HEADER_LEN + self.value.map_or(0, <[u8]>::len) + key + headers
+    }
+
+    /// Begins the record's frame and adds its headers.
+    fn write(
+        &self,
+        out: &mut Assembler,
+        origin_us: u64,
+        log_append_time: bool,
+        limit: u64,
+    ) -> Result<(), RecordError> {
+        let (delta, timestamp_ms) = match self.time_us().map(|time| u32::try_from(time - origin_us))
+        {
+            Some(Ok(delta)) => (delta, None),
+            Some(Err(_)) => (u32::MAX, Some(self.timestamp_ms)),
+            None => (0, Some(self.timestamp_ms)),
+        };
+        let (key, value) = (self.key.unwrap_or_default(), self.value.unwrap_or_default());
+        check_fits(out, key.len() + value.len() + self.headers.0.len(), limit)?;
+        out.begin(delta, value);
+        if !key.is_empty() {
+            out.header(KEY_HEADER.as_bytes(), key);
+        }
+        let displaced = self.write_headers(out, limit)?;
+        let (null_value, empty_key) = (self.value.is_none(), self.key.is_some() && key.is_empty());
+        if null_value
+            || empty_key
+            || log_append_time
+            || timestamp_ms.is_some()
+            || !displaced.is_empty()
+        {
+            let extra = KafkaExtra {
+                null_value,
+                empty_key,
+                log_append_time,
+                timestamp_ms,
+                headers: displaced.into(),
+            };
+            out.header(EXTRA_HEADER.as_bytes(), &envelope::encode_checked(&extra));
+        }
+        Ok(())
+    }
+
+    /// Returns the headers that belong in the extra.
+    fn write_headers(&self, out: &mut Assembler, limit: u64) -> Result<Vec<u8>, RecordError> {
+        let malformed = || RecordError::Record { index: self.index };
+        let (mut headers, mut displaced) = (self.headers, Vec::new());
+        for position in 0..self.header_count {
+            let name = headers.nullable().flatten().ok_or_else(malformed)?;
+            let value = headers.nullable().ok_or_else(malformed)?;
+            let plain_name = !name.is_empty()
+                && !name.starts_with(RESERVED_PREFIX)
+                && str::from_utf8(name).is_ok();
+            match value {
+                Some(value) if plain_name && !value.is_empty() => out.header(name, value),
+                _ => {
+                    put_varint(&mut displaced, position as i64);
+                    put_nullable(&mut displaced, Some(name));
+                    put_nullable(&mut displaced, value);
+                }
+            }
+            check_fits(out, displaced.len(), limit)?;
+        }
+        headers
+            .0
+            .is_empty()
+            .then_some(displaced)
+            .ok_or_else(malformed)
+    }
+}

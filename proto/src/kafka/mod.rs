@@ -1,0 +1,67 @@
+//! The Kafka protocol's bytes: a check in front of the request decoder, and the mapping between record batches and stored batches.
+//!
+//! ```text
+//! Produce: RecordBatch::parse ─▶ RecordBatch::admit ─▶ AdmittedBatch
+//! Fetch:   StampedBatch ─▶ render
+//! ```
+//!
+//! One record batch becomes exactly one stored batch, so it commits atomically. The mapping loses nothing but the compression:
+//! what a frame cannot express goes into one more header, the *extra*. `docs/on-disk.md` has the table.
+
+mod compression;
+pub(crate) mod extra;
+mod import;
+mod render;
+pub mod requests;
+mod wire;
+
+pub use import::{ImportOptions, RecordBatch};
+pub use render::{render, timestamps};
+
+use crate::batch::ProducerHeaderError;
+
+/// The header that holds a record's key.
+const KEY_HEADER: &str = "imprint.key";
+
+/// The record batch format.
+const MAGIC: u8 = 2;
+/// Positions in a record batch.
+const LENGTH_COVERS: usize = 12;
+const CRC_COVERS: usize = 21;
+const RECORDS_AT: usize = 61;
+
+/// Bits of a record batch's attributes.
+const CODEC: i16 = 0b111;
+const LOG_APPEND_TIME: i16 = 1 << 3;
+const TRANSACTIONAL: i16 = 1 << 4;
+const CONTROL: i16 = 1 << 5;
+
+/// Why a record batch is refused.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecordError {
+    #[error("the record batch is truncated or has a false length")]
+    Truncated,
+    #[error("record format {0} is not supported, only format 2")]
+    Magic(u8),
+    #[error("the record batch has CRC {stored:#010x}, its bytes have {computed:#010x}")]
+    Crc { stored: u32, computed: u32 },
+    #[error("compression type {0} is unknown")]
+    Codec(i16),
+    #[error("the records can't be decompressed: {0}")]
+    Decompression(String),
+    #[error(
+        "uncompressed and in its stored layout, the batch exceeds {limit} bytes (max_batch_bytes)"
+    )]
+    TooLarge { limit: u64 },
+    #[error("{count} records, the limit is {limit}")]
+    TooManyRecords { count: u32, limit: u32 },
+    #[error("invalid record batch: {0}")]
+    Invalid(&'static str),
+    #[error("record {index} is malformed or missing")]
+    Record { index: u32 },
+    #[error("record {index} has no key, which cleanup.policy=compact requires")]
+    MissingKey { index: u32 },
+    #[error(transparent)]
+    Producer(ProducerHeaderError),
+}

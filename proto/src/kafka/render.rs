@@ -1,0 +1,189 @@
+//! From a stored batch to an uncompressed record batch.
+//!
+//! Any stored batch can be rendered. A native producer may have written any header, so nothing about the extra is assumed.
+
+use super::extra::{EXTRA_HEADER, KafkaExtra};
+use super::wire::{Reader, nullable_len, put_nullable, put_varint, varint_len};
+use super::{
+    CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, LOG_APPEND_TIME, MAGIC, RECORDS_AT,
+    TRANSACTIONAL,
+};
+use crate::batch::{
+    FrameView, HeaderKind, Marker, PRODUCER_HEADER_KEY, StampedBatch, user_headers,
+};
+use bytes::BufMut;
+
+/// Appends `batch` to `out` as a record batch.
+pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
+    let start = out.len();
+    out.resize(start + RECORDS_AT, 0);
+    let producer = batch.producer();
+    let (mut first_time, mut max_time) = (None, i64::MIN);
+    let (mut headers, marker) = (Headers::default(), batch.marker());
+    for frame in batch.frames() {
+        let extra = extra_of(&frame);
+        let extra = extra.as_ref();
+        let time = create_time(batch, &frame, extra);
+        let time_delta = time.wrapping_sub(*first_time.get_or_insert(time));
+        max_time = max_time.max(time);
+        if let Some(marker) = &marker {
+            put_control_record(out, marker);
+            continue;
+        }
+        let key = headers.collect(&frame, extra, producer.is_some() && frame.offset_delta == 0);
+        let is_null = frame.payload.is_empty() && extra.is_some_and(|extra| extra.null_value);
+        let value = (!is_null).then_some(frame.payload);
+        put_record(
+            out,
+            time_delta,
+            frame.offset_delta.into(),
+            key,
+            value,
+            &headers,
+        );
+    }
+    let append_time = log_append_time(batch);
+    let mut header = &mut out[start + CRC_COVERS..];
+    let transactional = if batch.is_transactional() {
+        TRANSACTIONAL
+    } else {
+        0
+    };
+    header.put_i16(
+        append_time.map_or(0, |_| LOG_APPEND_TIME) | transactional | marker.map_or(0, |_| CONTROL),
+    );
+    header.put_u32(batch.message_count() - 1);
+    header.put_i64(first_time.unwrap_or(-1));
+    header.put_i64(append_time.unwrap_or(max_time));
+    header.put_i64(producer.map_or(-1, |stamp| stamp.producer_id as i64));
+    header.put_i16(producer.map_or(-1, |stamp| stamp.epoch as i16));
+    let sequenced = producer.filter(|_| marker.is_none());
+    header.put_i32(sequenced.map_or(-1, |stamp| stamp.first_sequence as i32));
+    header.put_u32(batch.message_count());
+    seal(&mut out[start..], batch.base_offset(), leader_epoch);
+}
+
+/// The offset of each record, and its timestamp as a Kafka consumer sees it.
+pub fn timestamps(batch: &StampedBatch) -> impl Iterator<Item = (u64, i64)> + '_ {
+    let append_time = log_append_time(batch);
+    batch.frames().map(move |frame| {
+        let time =
+            append_time.unwrap_or_else(|| create_time(batch, &frame, extra_of(&frame).as_ref()));
+        (frame.offset(batch.base_offset()), time)
+    })
+}
+
+/// Fills in the fields up to the CRC.
+fn seal(batch: &mut [u8], base_offset: u64, leader_epoch: i32) {
+    let (length, crc) = (
+        batch.len() - LENGTH_COVERS,
+        crc32c::crc32c(&batch[CRC_COVERS..]),
+    );
+    let mut header = batch;
+    header.put_u64(base_offset);
+    header.put_u32(length as u32);
+    header.put_i32(leader_epoch);
+    header.put_u8(MAGIC);
+    header.put_u32(crc);
+}
+
+fn put_record(
+    out: &mut Vec<u8>,
+    time_delta: i64,
+    offset_delta: i64,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: &Headers,
+) {
+    let numbers = 1 + varint_len(time_delta) + varint_len(offset_delta) + varint_len(headers.count);
+    let length = numbers + nullable_len(key) + nullable_len(value) + headers.bytes.len();
+    put_varint(out, length as i64);
+    out.push(0);
+    put_varint(out, time_delta);
+    put_varint(out, offset_delta);
+    put_nullable(out, key);
+    put_nullable(out, value);
+    put_varint(out, headers.count);
+    out.extend_from_slice(&headers.bytes);
+}
+
+/// The key is a version and the outcome; the value is a version and the coordinator's epoch.
+fn put_control_record(out: &mut Vec<u8>, marker: &Marker) {
+    let key = [0, 0, 0, u8::from(marker.committed)];
+    let mut value = vec![0, 0];
+    value.put_i32(marker.coordinator_term.try_into().unwrap_or(i32::MAX));
+    put_record(out, 0, 0, Some(&key), Some(&value), &Headers::default());
+}
+
+fn extra_of(frame: &FrameView<'_>) -> Option<KafkaExtra> {
+    KafkaExtra::decode(user_headers::find(frame.user_headers, EXTRA_HEADER)?.value)
+}
+
+fn log_append_time(batch: &StampedBatch) -> Option<i64> {
+    let flagged = extra_of(&batch.frames().next()?)?.log_append_time;
+    flagged.then_some((batch.base_timestamp() / 1000) as i64)
+}
+
+fn create_time(batch: &StampedBatch, frame: &FrameView<'_>, extra: Option<&KafkaExtra>) -> i64 {
+    let stored = frame.origin_timestamp(batch.header().origin_timestamp) / 1000;
+    extra
+        .and_then(|extra| extra.timestamp_ms)
+        .unwrap_or(stored as i64)
+}
+
+/// One record's headers in Kafka's encoding. The buffer is reused for the next record.
+#[derive(Default)]
+struct Headers {
+    count: i64,
+    bytes: Vec<u8>,
+}
+
+impl Headers {
+    /// Encodes the headers that a consumer sees, and returns the key.
+    fn collect<'a>(
+        &mut self,
+        frame: &FrameView<'a>,
+        extra: Option<&KafkaExtra>,
+        mut has_producer: bool,
+    ) -> Option<&'a [u8]> {
+        self.count = 0;
+        self.bytes.clear();
+        let mut displaced = Reader(extra.map(|extra| &extra.headers[..]).unwrap_or_default());
+        let (mut key, mut has_extra) = (None, extra.is_some());
+        for header in frame.headers().flatten() {
+            let is =
+                |name: &str| header.key_kind == HeaderKind::STRING && header.key == name.as_bytes();
+            if key.is_none() && is(KEY_HEADER) {
+                key = Some(header.value);
+            } else if has_extra && is(EXTRA_HEADER) {
+                has_extra = false;
+            } else if has_producer && is(PRODUCER_HEADER_KEY) {
+                has_producer = false;
+            } else {
+                while self.restore(&mut displaced, self.count).is_some() {}
+                // Some clients fail the whole fetch on a name that is not UTF-8.
+                self.push(
+                    String::from_utf8_lossy(header.key).as_bytes(),
+                    Some(header.value),
+                );
+            }
+        }
+        while self.restore(&mut displaced, i64::MAX).is_some() {}
+        key.or(extra.filter(|extra| extra.empty_key).map(|_| &[][..]))
+    }
+
+    /// Adds the extra's next header, unless its position is after `upto`.
+    fn restore(&mut self, displaced: &mut Reader<'_>, upto: i64) -> Option<()> {
+        let mut next = *displaced;
+        next.varint().filter(|position| *position <= upto)?;
+        self.push(next.nullable()??, next.nullable()?);
+        *displaced = next;
+        Some(())
+    }
+
+    fn push(&mut self, name: &[u8], value: Option<&[u8]>) {
+        put_nullable(&mut self.bytes, Some(name));
+        put_nullable(&mut self.bytes, value);
+        self.count += 1;
+    }
+}

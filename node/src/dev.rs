@@ -3,7 +3,7 @@
 //! The addresses go to standard output as one line, ready to paste; all other output goes to standard error.
 
 use crate::{
-    config::{HostPort, LogConfig, LogFormat, NodeConfig},
+    config::{ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, Settings},
     file_limit, logging,
     node::{Node, NodeError, RunningNode, Seams},
     serve::{LAST_WAIT, StopSignals},
@@ -32,7 +32,7 @@ pub struct DevArgs {
     /// Data directory [default: a temporary one, removed on exit]
     #[arg(long, value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Choose free ports instead of 7460, 7470, 7480
+    /// Choose free ports instead of 7460, 7470, 7480 and, for Kafka, 9092 to 9094
     #[arg(long)]
     pub ephemeral: bool,
     /// error, warn, info, debug, trace, or directives
@@ -54,6 +54,9 @@ const FIRST: Ports = Ports {
     peer: 7461,
     http: 7462,
 };
+
+/// The first node's Kafka port; each further node has the next one.
+const FIRST_KAFKA_PORT: u16 = 9092;
 
 /// 7460 and on, or whatever is free.
 pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
@@ -110,9 +113,21 @@ impl DevCluster {
     /// Starts a node for each configuration and waits until all are ready. On the real disk and
     /// network; a failed write or sync is logged and stops the partitions that it concerns.
     pub async fn start(configs: Vec<NodeConfig>) -> Result<Self, Arc<NodeError>> {
+        let configs = configs
+            .into_iter()
+            .map(|config| (config, Settings::default()));
+        Self::start_with(configs.collect()).await
+    }
+
+    /// As [`DevCluster::start`], with settings for each node.
+    pub async fn start_with(configs: Vec<(NodeConfig, Settings)>) -> Result<Self, Arc<NodeError>> {
         let mut nodes = Vec::new();
-        for config in configs {
-            nodes.push(Node::start(config, seams()).await.map_err(Arc::new)?);
+        for (config, settings) in configs {
+            nodes.push(
+                Node::start_with(config, settings, seams())
+                    .await
+                    .map_err(Arc::new)?,
+            );
         }
         let ready = nodes.iter().map(RunningNode::wait_ready);
         for ready in futures_util::future::join_all(ready).await {
@@ -125,6 +140,16 @@ impl DevCluster {
     pub fn servers(&self) -> String {
         let clients = self.nodes.iter().flat_map(|node| &node.addresses().clients);
         let addresses: Vec<String> = clients.map(|(_, address)| address.to_string()).collect();
+        addresses.join(",")
+    }
+
+    /// A value for a Kafka client's `bootstrap.servers`: each node's first Kafka listener.
+    pub fn kafka_servers(&self) -> String {
+        let listeners = self
+            .nodes
+            .iter()
+            .filter_map(|node| node.kafka_addresses().first());
+        let addresses: Vec<String> = listeners.map(|(_, address)| address.to_string()).collect();
         addresses.join(",")
     }
 
@@ -195,7 +220,11 @@ async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
         config.limits.max_connections =
             file_limit::client_connections(open_files, replicas, config.limits.max_connections);
     }
-    let starting = DevCluster::start(configs);
+    let settings: Result<Vec<_>, _> = (0..args.nodes).map(|index| settings(args, index)).collect();
+    let starting = match settings {
+        Ok(settings) => DevCluster::start_with(configs.into_iter().zip(settings).collect()),
+        Err(errors) => return complain(&errors.to_string()),
+    };
     let cluster = tokio::select! {
         cluster = starting => cluster,
         () = stop.asked() => return ExitCode::SUCCESS,
@@ -208,6 +237,31 @@ async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
     stop.asked().await;
     cluster.shutdown().await;
     ExitCode::SUCCESS
+}
+
+fn settings(args: &DevArgs, index: u16) -> Result<Settings, ConfigErrors> {
+    let port = if args.ephemeral {
+        0
+    } else {
+        kafka_port(FIRST_KAFKA_PORT + index)
+    };
+    Settings::from_pairs(&[
+        ("kafka.listeners", &format!("127.0.0.1:{port}")),
+        ("kafka.auto_create_topics", "true"),
+    ])
+}
+
+/// `wanted`, or 0 for any free port: a developer's machine may run a Kafka broker too.
+fn kafka_port(wanted: u16) -> u16 {
+    match TcpListener::bind(("127.0.0.1", wanted)) {
+        Ok(_) => wanted,
+        Err(error) => {
+            eprintln!(
+                "warning: can't listen on port {wanted} for Kafka clients, using a free port instead: {error}"
+            );
+            0
+        }
+    }
 }
 
 fn announce(cluster: &DevCluster, data: &DataDir, started: Instant) {
@@ -227,6 +281,7 @@ fn announce(cluster: &DevCluster, data: &DataDir, started: Instant) {
     if let Some(node) = cluster.nodes.first() {
         eprintln!("metrics: http://{}/metrics", node.addresses().http);
     }
+    eprintln!("kafka: {}", cluster.kafka_servers());
     eprintln!("try: imprint topic create hello --server {servers}");
 }
 
@@ -266,5 +321,16 @@ impl Drop for DataDir {
                 self.path.display()
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_taken_kafka_port_gives_way_to_a_free_one() {
+        let taken = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
+        assert_eq!(kafka_port(taken.local_addr().expect("bound").port()), 0);
     }
 }

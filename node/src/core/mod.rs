@@ -21,6 +21,7 @@ mod fetch;
 mod forwarded;
 mod front;
 mod health;
+mod hosted;
 mod local;
 pub(crate) mod membership;
 pub(crate) mod operations;
@@ -31,6 +32,9 @@ mod streams;
 #[doc(hidden)]
 pub use crate::request::Caller as StreamCaller;
 pub use fetch::{poll::Polled, poll_stream::PolledOne};
+pub(crate) use hosted::Hosted;
+pub(crate) use produce::pipeline::Pipeline;
+pub(crate) use routing::lookup::{Found, all_partitions};
 pub use streams::Items;
 
 #[cfg(test)]

@@ -6,3 +6,4 @@ mod accept;
 mod evict;
 pub mod grpc;
 pub mod http;
+pub(crate) mod kafka;

@@ -3,11 +3,12 @@
 
 use super::{Addresses, NodeError, VERSION, replication::bootstrap_delay};
 use crate::{
-    config::NodeConfig,
+    config::{HostPort, NodeConfig},
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
     core::{CONTROLLER, Core, coordinator},
     formation::{Formation, FormationRecord, Formed},
     forward::{CallContext, ForwardReply, encode_request, ops::Op},
+    listener::kafka::registered_name,
     tasks::{reconciler, retention, version},
 };
 use imprint_proto::ids::NodeId;
@@ -31,6 +32,7 @@ const CONTROLLER_SEGMENT_BYTES: u64 = 16 << 20;
 pub(super) struct Boot {
     pub config: NodeConfig,
     pub addresses: Addresses,
+    pub kafka_addresses: Vec<(String, HostPort)>,
     pub core: Arc<Core>,
     pub groups: Arc<Groups>,
     pub formation: Arc<Formation>,
@@ -168,11 +170,13 @@ impl Boot {
     fn node_record(&self) -> NodeRecord {
         let listeners = self.addresses.clients.iter();
         let listeners = listeners.map(|(name, address)| (name.clone(), address.to_string()));
+        let kafka = self.kafka_addresses.iter();
+        let kafka = kafka.map(|(name, address)| (registered_name(name), address.to_string()));
         NodeRecord {
             node_id: self.config.node_id.0,
             storage_id: self.storage_id,
             peer_address: self.addresses.peer.to_string(),
-            listeners: listeners.collect(),
+            listeners: listeners.chain(kafka).collect(),
             version: VERSION.to_string(),
         }
     }

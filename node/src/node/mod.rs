@@ -23,7 +23,7 @@ use crate::{
     core::{Core, CoreParts},
     disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
-    listener::{grpc, http},
+    listener::{grpc, http, kafka},
     metrics::{Metrics, RpcCollector},
     tasks::{collect::NodeCollector, disk_monitor::Monitor},
     version::{self, VersionBoard},
@@ -120,6 +120,7 @@ pub struct Addresses {
 /// A node that runs.
 pub struct RunningNode {
     addresses: Addresses,
+    kafka_addresses: Vec<(String, HostPort)>,
     core: Arc<Core>,
     groups: Arc<Groups>,
     peers: Arc<PeerTable>,
@@ -156,6 +157,10 @@ impl Node {
         seams.io.clock = Arc::clone(&clock) as _;
         let storage = Storage::open(&config, &seams).await?;
         let bound = Bound::listen(&config, seams.net.as_ref()).await?;
+        let kafka_endpoints = bind_kafka(&settings, seams.net.as_ref()).await?;
+        let advertised =
+            |endpoint: &kafka::Endpoint| (endpoint.name.clone(), endpoint.advertised.clone());
+        let kafka_addresses: Vec<_> = kafka_endpoints.iter().map(advertised).collect();
         let formation_cell: Arc<OnceLock<Arc<Formation>>> = Arc::default();
         let versions = Arc::new(VersionBoard::new(storage.mark, config.max_version));
         let hello = hello(&config, &storage, &bound.addresses, &formation_cell);
@@ -248,7 +253,19 @@ impl Node {
         };
         let rpc = RpcServer::serve(bound.peer, Arc::new(dispatcher), Arc::clone(&peers));
         let close = watch::Sender::new(false);
-        let servers = serve_clients(&config, &core, bound.clients, bound.http, &close);
+        let connections = Arc::new(Semaphore::new(config.limits.max_connections));
+        let kafka = kafka::Server::new(&core, seams.io.clone(), Arc::clone(&connections));
+        let mut servers = serve_clients(
+            &config,
+            &core,
+            connections,
+            bound.clients,
+            bound.http,
+            &close,
+        );
+        for endpoint in kafka_endpoints {
+            servers.spawn(Arc::clone(&kafka).serve(endpoint, close.subscribe()));
+        }
         let (failed_tx, failed) = watch::channel(None);
         let mut background = JoinSet::new();
         background.spawn(Arc::clone(&groups).run());
@@ -273,6 +290,7 @@ impl Node {
         let boot = boot::Boot {
             config: config.clone(),
             addresses: bound.addresses.clone(),
+            kafka_addresses: kafka_addresses.clone(),
             core: Arc::clone(&core),
             groups: Arc::clone(&groups),
             formation,
@@ -289,6 +307,7 @@ impl Node {
         });
         Ok(RunningNode {
             addresses: bound.addresses,
+            kafka_addresses,
             core,
             groups,
             peers,
@@ -307,6 +326,11 @@ impl Node {
 impl RunningNode {
     pub fn addresses(&self) -> &Addresses {
         &self.addresses
+    }
+
+    /// The advertised address of each Kafka listener, by name.
+    pub fn kafka_addresses(&self) -> &[(String, HostPort)] {
+        &self.kafka_addresses
     }
 
     /// What the node serves its callers with; for in-process callers and tests.
@@ -381,6 +405,22 @@ impl Bound {
             http,
         })
     }
+}
+
+async fn bind_kafka(settings: &Settings, net: &dyn Net) -> Result<Vec<kafka::Endpoint>, NodeError> {
+    let text = settings.text("kafka.listeners").unwrap_or_default();
+    let mut endpoints = Vec::new();
+    // `Settings` are validated.
+    for listener in crate::config::kafka_listeners(text).unwrap_or_default() {
+        let purpose = format!("Kafka clients ({})", listener.name);
+        let socket = bind(net, &listener.listen, &purpose).await?;
+        endpoints.push(kafka::Endpoint {
+            advertised: with_port(&listener.advertise, socket.as_ref()),
+            name: listener.name,
+            socket,
+        });
+    }
+    Ok(endpoints)
 }
 
 async fn bind(
@@ -472,12 +512,12 @@ fn peer_table(
 fn serve_clients(
     config: &NodeConfig,
     core: &Arc<Core>,
+    connections: Arc<Semaphore>,
     clients: Vec<(String, Box<dyn Listener>)>,
     pages: Box<dyn Listener>,
     close: &watch::Sender<bool>,
 ) -> JoinSet<()> {
     let mut servers = JoinSet::new();
-    let connections = Arc::new(Semaphore::new(config.limits.max_connections));
     let calls = Arc::new(Semaphore::new(config.limits.max_calls));
     for (name, listener) in clients {
         let parts = grpc::ServerParts {

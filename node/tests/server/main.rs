@@ -6,6 +6,7 @@
 )]
 
 mod cluster;
+mod kafka;
 mod layering;
 mod names;
 mod readiness;

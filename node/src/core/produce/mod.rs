@@ -1,6 +1,7 @@
-//! The write path. A batch arrives by `unary` or `stream`, passes the same `admission`, and is proposed to the Raft log.
+//! The write path. A batch arrives by `unary`, `stream` or `pipeline`, passes the same `admission`, and is proposed to the Raft log.
 
 mod admission;
+pub(super) mod pipeline;
 mod producers;
 mod stream;
 mod text;

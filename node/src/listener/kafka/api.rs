@@ -1,0 +1,132 @@
+//! The table of handlers, and ApiVersions, which advertises it. The versions are those of [`requests::versions`].
+
+use super::{Call, connection::Closed, produce};
+use crate::core::Pipeline;
+use bytes::{BufMut, Bytes, BytesMut};
+use futures_util::future::BoxFuture;
+use imprint_proto::kafka::requests::{self, RequestError};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        ApiKey, ApiVersionsRequest, ApiVersionsResponse, api_versions_response::ApiVersion,
+    },
+    protocol::{Decodable, Encodable, HeaderVersion},
+};
+
+/// The bytes to write for a request; none for `acks=0`.
+pub(super) type Reply = BoxFuture<'static, Result<Bytes, Closed>>;
+
+macro_rules! handlers {
+    ($($key:ident => $($handler:ident)::+,)*) => {
+        const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$key,)*];
+
+        /// Decodes a checked request. Its handler runs when the reply is awaited.
+        pub(super) fn dispatch(key: ApiKey, call: Call, correlation_id: i32, body: Bytes) -> Result<Reply, Closed> {
+            let version = call.version;
+            match key {
+                $(ApiKey::$key => {
+                    let request = decode(body, version)?;
+                    Ok(Box::pin(async move {
+                        let response = Box::pin(super::$($handler)::+(&call, request)).await;
+                        encode(&response, version, correlation_id)
+                    }))
+                })*
+                _ => refuse(RequestError::Unsupported { key: key as i16, version, correlation_id }),
+            }
+        }
+    };
+}
+
+handlers! {
+    ApiVersions => api::api_versions,
+    Metadata => cluster::metadata,
+    DescribeCluster => cluster::describe,
+    Fetch => fetch::fetch,
+    ListOffsets => offsets::list,
+    OffsetForLeaderEpoch => offsets::for_leader_epoch,
+    InitProducerId => produce::init_producer_id,
+}
+
+/// Decodes a checked Produce request and proposes its batches.
+pub(super) async fn pipelined(
+    call: Call,
+    pipeline: &mut Pipeline,
+    correlation_id: i32,
+    body: Bytes,
+) -> Result<Reply, Closed> {
+    let request = decode(body, call.version)?;
+    let submitted = produce::submit(&call, pipeline, request).await;
+    Ok(Box::pin(async move {
+        match submitted.response(&call).await {
+            Some(response) => encode(&response, call.version, correlation_id),
+            None => Ok(Bytes::new()),
+        }
+    }))
+}
+
+/// Only an ApiVersions that is too new gets an answer, in version 0, which every client reads.
+pub(super) fn refuse(error: RequestError) -> Result<Reply, Closed> {
+    match error {
+        RequestError::Unsupported {
+            key,
+            correlation_id,
+            ..
+        } if key == ApiKey::ApiVersions as i16 => {
+            let response = advertised().with_error_code(ResponseError::UnsupportedVersion.code());
+            Ok(Box::pin(std::future::ready(encode(
+                &response,
+                0,
+                correlation_id,
+            ))))
+        }
+        error => Err(error.into()),
+    }
+}
+
+async fn api_versions(_: &Call, _: ApiVersionsRequest) -> ApiVersionsResponse {
+    advertised()
+}
+
+pub(super) fn advertised() -> ApiVersionsResponse {
+    let entry = |key: &ApiKey| {
+        let (min, max) = requests::versions(*key)?.into_inner();
+        // Older librdkafka silently stops compressing unless Produce 0 is listed.
+        let min = if *key == ApiKey::Produce { 0 } else { min };
+        Some(
+            ApiVersion::default()
+                .with_api_key(*key as i16)
+                .with_min_version(min)
+                .with_max_version(max),
+        )
+    };
+    let mut apis: Vec<_> = SERVED.iter().filter_map(entry).collect();
+    apis.sort_by_key(|api| api.api_key);
+    ApiVersionsResponse::default().with_api_keys(apis)
+}
+
+/// `body` must have passed [`requests::check`].
+pub(super) fn decode<R: Decodable>(mut body: Bytes, version: i16) -> Result<R, RequestError> {
+    R::decode(&mut body, version).map_err(|_| RequestError::Malformed)
+}
+
+/// A response with its size and header.
+pub(super) fn encode<R: Encodable + HeaderVersion>(
+    response: &R,
+    version: i16,
+    correlation_id: i32,
+) -> Result<Bytes, Closed> {
+    let encoded = response.compute_size(version).and_then(|size| {
+        let tagged_fields = usize::from(R::header_version(version) >= 1);
+        let mut out = BytesMut::with_capacity(8 + tagged_fields + size);
+        out.put_u32((4 + tagged_fields + size) as u32);
+        out.put_i32(correlation_id);
+        out.put_bytes(0, tagged_fields);
+        response.encode(&mut out, version).map(|()| out.freeze())
+    });
+    encoded.map_err(|error| {
+        Closed::Encoding(format!(
+            "{} version {version}: {error}",
+            std::any::type_name::<R>()
+        ))
+    })
+}

@@ -1,0 +1,119 @@
+//! What a handler knows beside its request.
+
+use super::{Server, registered_name};
+use crate::{
+    config::HostPort,
+    core::Core,
+    listener::accept::ClientStream,
+    request::{CallContext, Caller},
+};
+use imprint_proto::ids::NodeId;
+use kafka_protocol::protocol::StrBytes;
+use parking_lot::Mutex;
+use std::{
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+use tokio_util::sync::CancellationToken;
+use tonic::transport::server::Connected;
+
+/// A client's connection.
+pub(crate) struct Connection {
+    /// Higher for a later connection to this node.
+    pub id: u64,
+    pub listener: Arc<str>,
+    pub peer: SocketAddr,
+    pub caller: Mutex<Caller>,
+    pub(super) server: Arc<Server>,
+    advertised: HostPort,
+    /// No further request is read.
+    pub(super) closing: CancellationToken,
+    /// No further response is written.
+    pub(super) aborted: CancellationToken,
+}
+
+impl Connection {
+    pub(super) fn new(
+        server: &Arc<Server>,
+        stream: &ClientStream,
+        advertised: &HostPort,
+        stopping: &CancellationToken,
+    ) -> Arc<Self> {
+        let arrival = stream.connect_info();
+        Arc::new(Self {
+            id: server.next_connection.fetch_add(1, Ordering::Relaxed),
+            listener: Arc::clone(&arrival.listener),
+            peer: arrival.from,
+            caller: Mutex::new(Caller {
+                listener: arrival.listener,
+                connection: Some(arrival.connection),
+                ends: None,
+            }),
+            server: Arc::clone(server),
+            advertised: advertised.clone(),
+            closing: stopping.child_token(),
+            aborted: CancellationToken::new(),
+        })
+    }
+}
+
+/// One request.
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub core: Arc<Core>,
+    pub version: i16,
+    pub client_id: StrBytes,
+    pub connection: Arc<Connection>,
+}
+
+impl Call {
+    /// A context with the default deadline.
+    pub fn context(&self) -> CallContext {
+        self.context_for(self.core.limits().default_deadline)
+    }
+
+    pub fn context_for(&self, timeout: Duration) -> CallContext {
+        self.connection.caller.lock().context(timeout)
+    }
+
+    /// Host and port of a node, on the listener that the client came in on.
+    pub fn broker(&self, node: NodeId) -> Option<(StrBytes, i32)> {
+        let address = if node == self.core.node_id() {
+            self.connection.advertised.clone()
+        } else {
+            let (state, name) = (
+                self.core.controller(),
+                registered_name(&self.connection.listener),
+            );
+            state
+                .nodes
+                .get(&node)?
+                .listeners
+                .get(&name)?
+                .parse::<HostPort>()
+                .ok()?
+        };
+        Some((address.host.into(), address.port.into()))
+    }
+
+    /// Closes the connection after this request's response.
+    pub fn close(&self) {
+        self.connection.closing.cancel();
+    }
+
+    /// Closes the connection without a response.
+    pub fn disconnect(&self) {
+        self.close();
+        self.connection.aborted.cancel();
+    }
+
+    pub(super) fn server(&self) -> &Server {
+        &self.connection.server
+    }
+}
+
+/// A duration from a request; a negative one is zero.
+pub(super) fn millis(ms: i32) -> Duration {
+    Duration::from_millis(ms.try_into().unwrap_or(0))
+}

@@ -1,0 +1,302 @@
+//! Metadata and DescribeCluster.
+
+use super::{
+    Call, errors,
+    partitions::{broker_id, epoch},
+};
+use crate::{
+    access::{Resource, Right},
+    controller::{TopicRecord, settings},
+    core::{Core, Found, all_partitions, hex},
+    failure::Reason,
+    request::CallContext,
+};
+use futures_util::{StreamExt, stream};
+use imprint_proto::{ids::NodeId, v1};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        BrokerId, DescribeClusterRequest, DescribeClusterResponse, MetadataRequest,
+        MetadataResponse, TopicName,
+        describe_cluster_response::DescribeClusterBroker,
+        metadata_request::MetadataRequestTopic,
+        metadata_response::{
+            MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
+        },
+    },
+    protocol::StrBytes,
+};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+use uuid::Uuid;
+
+/// For other nodes to answer; after it, what this node knows must do.
+const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+const PARTITIONS_AT_A_TIME: usize = 32;
+
+/// A topic, or the response that says why there is none.
+type Resolved = Result<Arc<TopicRecord>, MetadataResponseTopic>;
+
+pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
+    let resolved = match request.topics {
+        // Version 0 has no null array.
+        Some(wanted) if call.version > 0 || !wanted.is_empty() => {
+            let auto_create = request.allow_auto_topic_creation
+                && call.core.node.settings.flag("kafka.auto_create_topics");
+            named_topics(call, wanted, auto_create).await
+        }
+        _ => all_topics(call).await,
+    };
+    let (brokers, context) = (brokers(call), call.context_for(ASK_TIMEOUT));
+    let mut topics = Vec::new();
+    for topic in resolved {
+        topics.push(match topic {
+            Ok(topic) => describe_topic(call, &topic, &brokers, &context).await,
+            Err(refused) => refused,
+        });
+    }
+    MetadataResponse::default()
+        .with_cluster_id(Some(cluster_id(&call.core)))
+        .with_controller_id(controller(call, &brokers))
+        .with_brokers(brokers)
+        .with_topics(topics)
+}
+
+pub(super) async fn describe(call: &Call, _: DescribeClusterRequest) -> DescribeClusterResponse {
+    let brokers = brokers(call);
+    let convert = |broker: MetadataResponseBroker| {
+        DescribeClusterBroker::default()
+            .with_broker_id(broker.node_id)
+            .with_host(broker.host)
+            .with_port(broker.port)
+            .with_rack(broker.rack)
+    };
+    DescribeClusterResponse::default()
+        .with_cluster_id(cluster_id(&call.core))
+        .with_controller_id(controller(call, &brokers))
+        .with_brokers(brokers.into_iter().map(convert).collect())
+}
+
+fn cluster_id(core: &Core) -> StrBytes {
+    hex(&core.parts.cluster.cluster_id().unwrap_or_default()).into()
+}
+
+/// Clients need it to notice that a topic was recreated, after which its leader epochs start again.
+fn topic_uuid(core: &Core, topic: &TopicRecord) -> Uuid {
+    let cluster = Uuid::from_bytes(core.parts.cluster.cluster_id().unwrap_or_default());
+    // Without the top bit, its base64 form never starts with a dash.
+    Uuid::from_u64_pair(cluster.as_u64_pair().0 >> 1, topic.topic_id)
+}
+
+/// The live nodes that have the client's listener.
+fn brokers(call: &Call) -> Vec<MetadataResponseBroker> {
+    let state = call.core.controller();
+    let live = state
+        .nodes
+        .keys()
+        .filter(|node| call.core.node.is_alive(**node));
+    let broker = |node: &NodeId| {
+        let (host, port) = call.broker(*node)?;
+        let rack = state
+            .rack(*node)
+            .map(|rack| StrBytes::from_string(rack.to_owned()));
+        Some(
+            MetadataResponseBroker::default()
+                .with_node_id(broker_id(*node))
+                .with_host(host)
+                .with_port(port)
+                .with_rack(rack),
+        )
+    };
+    live.filter_map(broker).collect()
+}
+
+fn listed(brokers: &[MetadataResponseBroker], node: NodeId) -> Option<BrokerId> {
+    brokers
+        .iter()
+        .map(|broker| broker.node_id)
+        .find(|id| *id == broker_id(node))
+}
+
+/// Any node serves admin requests, so this one stands in for a leader that the client can't reach.
+fn controller(call: &Call, brokers: &[MetadataResponseBroker]) -> BrokerId {
+    let leader = call.core.known_controller_leader();
+    leader
+        .and_then(|node| listed(brokers, node))
+        .unwrap_or(broker_id(call.core.node_id()))
+}
+
+async fn all_topics(call: &Call) -> Vec<Resolved> {
+    let (core, context) = (&call.core, call.context_for(ASK_TIMEOUT));
+    if core.refresh_topics(&context).await.is_err() && !core.knows_topics() {
+        // The response has no error code, and a short list would unsubscribe consumers.
+        call.disconnect();
+    }
+    visible_topics(call).into_iter().map(Ok).collect()
+}
+
+fn visible_topics(call: &Call) -> Vec<Arc<TopicRecord>> {
+    let (state, context) = (call.core.controller(), call.context());
+    let users = state.topics.values().filter(|topic| !topic.is_internal());
+    users
+        .filter(|topic| {
+            call.core
+                .may(&context, Right::Describe, Resource::Topic(&topic.name))
+        })
+        .cloned()
+        .collect()
+}
+
+async fn named_topics(
+    call: &Call,
+    mut wanted: Vec<MetadataRequestTopic>,
+    auto_create: bool,
+) -> Vec<Resolved> {
+    let mut seen = HashSet::new();
+    wanted.retain_mut(|topic| {
+        topic
+            .name
+            .take_if(|name| name.is_empty() && !topic.topic_id.is_nil());
+        if topic.name.is_some() {
+            topic.topic_id = Uuid::nil();
+        }
+        seen.insert((topic.name.clone(), topic.topic_id))
+    });
+    let (core, state) = (&call.core, call.core.controller());
+    let all_known = wanted.iter().all(|topic| {
+        topic
+            .name
+            .as_ref()
+            .is_some_and(|name| state.topics.contains_key(name.as_str()))
+    });
+    let is_current = all_known
+        || core
+            .refresh_topics(&call.context_for(ASK_TIMEOUT))
+            .await
+            .is_ok();
+    let (context, mut resolved) = (call.context(), Vec::new());
+    let mut by_id = HashMap::new();
+    if wanted.iter().any(|topic| topic.name.is_none()) {
+        by_id.extend(
+            visible_topics(call)
+                .into_iter()
+                .map(|topic| (topic_uuid(core, &topic), topic)),
+        );
+    }
+    for topic in wanted {
+        let found = match &topic.name {
+            None => by_id
+                .get(&topic.topic_id)
+                .cloned()
+                .ok_or(ResponseError::UnknownTopicId),
+            Some(name) => match look_up(core, name, &context) {
+                Err(ResponseError::UnknownTopicOrPartition) if !is_current => {
+                    Err(ResponseError::LeaderNotAvailable)
+                }
+                Err(ResponseError::UnknownTopicOrPartition) if auto_create => {
+                    create(core, name, &context).await
+                }
+                found => found,
+            },
+        };
+        resolved.push(match found {
+            Ok(found) => Ok(found),
+            Err(error) => Err(MetadataResponseTopic::default()
+                .with_error_code(error.code())
+                .with_name(topic.name)
+                .with_topic_id(topic.topic_id)),
+        });
+    }
+    resolved
+}
+
+fn look_up(
+    core: &Core,
+    name: &str,
+    context: &CallContext,
+) -> Result<Arc<TopicRecord>, ResponseError> {
+    let allowed = core.authorize(context, Right::Describe, Resource::Topic(name));
+    allowed.map_err(|failure| errors::error(&failure))?;
+    settings::check_name(name).map_err(|_| ResponseError::InvalidTopicException)?;
+    core.controller()
+        .topics
+        .get(name)
+        .cloned()
+        .ok_or(ResponseError::UnknownTopicOrPartition)
+}
+
+async fn create(
+    core: &Core,
+    name: &str,
+    context: &CallContext,
+) -> Result<Arc<TopicRecord>, ResponseError> {
+    if context.left().is_zero() {
+        return Err(ResponseError::LeaderNotAvailable);
+    }
+    let request = v1::CreateTopicRequest {
+        name: name.to_owned(),
+        partitions: core.node.settings.integer("kafka.default_partitions") as u32,
+        ..Default::default()
+    };
+    if let Err(failure) = Box::pin(core.create_topic(request, context)).await {
+        let error = errors::error(&failure);
+        if failure.reason != Reason::TopicExists && !error.is_retriable() {
+            return Err(error);
+        }
+    }
+    look_up(core, name, context).map_err(|_| ResponseError::LeaderNotAvailable)
+}
+
+async fn describe_topic(
+    call: &Call,
+    topic: &Arc<TopicRecord>,
+    brokers: &[MetadataResponseBroker],
+    context: &CallContext,
+) -> MetadataResponseTopic {
+    let partitions = stream::iter(all_partitions(topic))
+        .map(|found| describe_partition(call, found, brokers, context));
+    let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
+    MetadataResponseTopic::default()
+        .with_name(Some(TopicName(topic.name.clone().into())))
+        .with_topic_id(topic_uuid(&call.core, topic))
+        .with_partitions(partitions)
+}
+
+async fn describe_partition(
+    call: &Call,
+    found: Found,
+    brokers: &[MetadataResponseBroker],
+    context: &CallContext,
+) -> MetadataResponsePartition {
+    let leader = call.server().leaders.of(&call.core, &found, context).await;
+    let mut partition = MetadataResponsePartition::default()
+        .with_partition_index(found.index as i32)
+        .with_leader_epoch(leader.map_or(-1, |leader| epoch(leader.term)));
+    // Only the leader knows which followers lag.
+    let replica = call.core.node.replica(found.group());
+    let led = replica.and_then(|replica| {
+        call.core
+            .operations
+            .tracker
+            .led(found.group(), replica.as_ref())
+    });
+    for node in found.nodes() {
+        partition.replica_nodes.push(broker_id(node));
+        match call.core.node.is_alive(node) {
+            true if led
+                .as_ref()
+                .is_some_and(|led| !led.in_sync.contains(&node.0)) => {}
+            true => partition.isr_nodes.push(broker_id(node)),
+            false => partition.offline_replicas.push(broker_id(node)),
+        }
+    }
+    match leader.and_then(|leader| listed(brokers, leader.node)) {
+        Some(leader) => partition.with_leader_id(leader),
+        None => partition
+            .with_leader_id(BrokerId(-1))
+            .with_error_code(ResponseError::LeaderNotAvailable.code()),
+    }
+}

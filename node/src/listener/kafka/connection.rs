@@ -1,0 +1,224 @@
+//! One connection: requests take effect in order and are answered in order.
+//!
+//! The reader turns each request into a future of its response, and the writer awaits those in turn. Only Produce is pipelined: the
+//! reader proposes its batches and continues. Any other request runs in the writer, and the next request waits for it.
+
+use super::{
+    Call, Connection,
+    api::{self, Reply},
+};
+use crate::{
+    core::{Core, Pipeline},
+    failure::Failure,
+    listener::accept::ClientStream,
+    version::KAFKA,
+};
+use imprint_proto::kafka::requests::{self, RequestError};
+use kafka_protocol::{
+    messages::{ApiKey, RequestHeader},
+    protocol::{Decodable, StrBytes},
+};
+use std::{io, sync::Arc, time::Duration};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf},
+    sync::{Mutex, mpsc},
+    time::{Instant, error::Elapsed, timeout},
+};
+
+/// Requests whose responses have not been written.
+const MAX_IN_FLIGHT: usize = 32;
+/// How long requests in flight may continue once no more are read. A client may commit or leave its group and close at once.
+const LINGER: Duration = Duration::from_secs(1);
+/// Memory for an array element of a request, decoded and answered.
+const ELEMENT_BYTES: usize = 256;
+
+/// Why a connection ends.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Closed {
+    #[error("the client closed it")]
+    ByClient,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("it was idle or stalled")]
+    Idle(#[from] Elapsed),
+    #[error(
+        "a request of {size} bytes exceeds kafka.max_request_bytes ({limit}), or the client uses another protocol"
+    )]
+    TooLarge { size: u32, limit: u64 },
+    #[error(transparent)]
+    Request(#[from] RequestError),
+    #[error("a response can't be encoded: {0}")]
+    Encoding(String),
+    #[error(transparent)]
+    Unavailable(Failure),
+}
+
+pub(super) async fn serve(connection: Arc<Connection>, stream: ClientStream) {
+    let core = &connection.server.core;
+    let (input, output) = tokio::io::split(stream);
+    let (replies, queued) = mpsc::channel(MAX_IN_FLIGHT);
+    let reader = Reader {
+        connection: Arc::clone(&connection),
+        input: BufReader::new(input),
+        pipeline: core.pipeline(),
+        turn: Arc::default(),
+        idle_timeout: idle_timeout(core),
+    };
+    let reading = async {
+        let read = connection
+            .closing
+            .run_until_cancelled(Box::pin(reader.run(replies)))
+            .await;
+        report(&connection, read.unwrap_or(Ok(())));
+        tokio::time::sleep(LINGER).await;
+    };
+    tokio::select! {
+        biased;
+        () = connection.aborted.cancelled() => {}
+        // First, so that a client that never pauses still gets its responses.
+        written = write_in_order(&connection, output, queued) => report(&connection, written),
+        () = reading => {}
+    }
+}
+
+fn idle_timeout(core: &Core) -> Duration {
+    core.node.settings.duration("kafka.idle_timeout")
+}
+
+fn report(connection: &Connection, result: Result<(), Closed>) {
+    let Err(reason) = result else { return };
+    let (id, peer) = (connection.id, connection.peer);
+    if matches!(reason, Closed::ByClient | Closed::Io(_) | Closed::Idle(_)) {
+        tracing::debug!(id, %peer, %reason, "a Kafka connection ended");
+        return;
+    }
+    connection.server.core.metrics().refused("kafka_requests");
+    if connection.server.may_warn() {
+        tracing::warn!(%peer, %reason, "closing a Kafka connection");
+    }
+}
+
+struct Reader {
+    connection: Arc<Connection>,
+    input: BufReader<ReadHalf<ClientStream>>,
+    pipeline: Pipeline,
+    /// Held by the request that is taking effect.
+    turn: Arc<Mutex<()>>,
+    idle_timeout: Duration,
+}
+
+impl Reader {
+    async fn run(mut self, replies: mpsc::Sender<Reply>) -> Result<(), Closed> {
+        let core = Arc::clone(&self.connection.server.core);
+        let context = self
+            .connection
+            .caller
+            .lock()
+            .context(core.limits().default_deadline);
+        let active = timeout(context.left(), core.need_feature(KAFKA, &context)).await?;
+        active.map_err(Closed::Unavailable)?;
+        while let Ok(slot) = replies.reserve().await {
+            self.wait_for_request().await?;
+            slot.send(self.start_request().await?);
+        }
+        Ok(())
+    }
+
+    async fn wait_for_request(&mut self) -> Result<(), Closed> {
+        loop {
+            let was_busy = self.turn.try_lock().is_err();
+            match timeout(self.idle_timeout, self.input.fill_buf()).await {
+                Ok(Ok([])) => return Err(Closed::ByClient),
+                Ok(read) => return read.map(drop).map_err(Closed::Io),
+                Err(_) if was_busy => {}
+                Err(elapsed) => return Err(elapsed.into()),
+            }
+        }
+    }
+
+    async fn start_request(&mut self) -> Result<Reply, Closed> {
+        let turn = Arc::clone(&self.turn).lock_owned().await;
+        if self.connection.closing.is_cancelled() {
+            return Err(Closed::ByClient);
+        }
+        let server = &self.connection.server;
+        let (mut body, mut charge) = server.inbox.read(&mut self.input).await?;
+        let checked = match requests::check(&body) {
+            Ok(checked) => checked,
+            Err(error) => return api::refuse(error),
+        };
+        let (key, version, started) = (checked.key, checked.version, Instant::now());
+        let decoded_bytes = (checked.elements * ELEMENT_BYTES) as u64;
+        charge.permit.settle(body.len() as u64 + decoded_bytes);
+        let header = RequestHeader::decode(&mut body, key.request_header_version(version));
+        let header = header.map_err(|_| RequestError::Malformed)?;
+        let core = Arc::clone(&server.core);
+        let call = Call {
+            core: Arc::clone(&core),
+            version,
+            // Copied, since a slice would keep the whole request in memory.
+            client_id: StrBytes::from_string(header.client_id.unwrap_or_default().to_string()),
+            connection: Arc::clone(&self.connection),
+        };
+        let (reply, turn) = if key == ApiKey::Produce {
+            let reply =
+                api::pipelined(call, &mut self.pipeline, header.correlation_id, body).await?;
+            charge.shrink(decoded_bytes);
+            (reply, None)
+        } else {
+            (
+                api::dispatch(key, call, header.correlation_id, body)?,
+                Some(turn),
+            )
+        };
+        Ok(Box::pin(async move {
+            let response = reply.await;
+            core.metrics()
+                .answered(&format!("kafka.{key:?}"), "Ok", started.elapsed());
+            drop((turn, charge));
+            response
+        }))
+    }
+}
+
+async fn write_in_order(
+    connection: &Connection,
+    mut output: WriteHalf<ClientStream>,
+    mut queued: mpsc::Receiver<Reply>,
+) -> Result<(), Closed> {
+    let core = &connection.server.core;
+    while let Some(reply) = queued.recv().await {
+        let response = reply.await?;
+        if connection.aborted.is_cancelled() {
+            break;
+        }
+        let _held = core.read_budget().take_anyway(response.len() as u64);
+        write(core, &mut output, &response).await?;
+    }
+    Ok(output.shutdown().await?)
+}
+
+/// Consumers leave a prefetched response unread while they work. So a slow reader is dropped only when memory is short.
+async fn write(
+    core: &Core,
+    output: &mut WriteHalf<ClientStream>,
+    response: &[u8],
+) -> Result<(), Closed> {
+    let (budget, started) = (core.read_budget(), Instant::now());
+    let mut writing = std::pin::pin!(async {
+        output.write_all(response).await?;
+        output.flush().await
+    });
+    loop {
+        match timeout(core.limits().slow_reader, &mut writing).await {
+            Ok(written) => return Ok(written?),
+            Err(_)
+                if budget.used() <= budget.limit() / 2
+                    && started.elapsed() < idle_timeout(core) => {}
+            Err(elapsed) => {
+                core.metrics().slow_reader();
+                return Err(elapsed.into());
+            }
+        }
+    }
+}

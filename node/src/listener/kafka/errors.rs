@@ -1,0 +1,110 @@
+//! Kafka's error code for each failure.
+//!
+//! Clients act on the code. They take NOT_LEADER_OR_FOLLOWER and KAFKA_STORAGE_ERROR to mean that nothing was stored, so an
+//! unknown outcome is always REQUEST_TIMED_OUT.
+
+use crate::failure::{Failure, Reason};
+use imprint_proto::kafka::RecordError;
+use kafka_protocol::{ResponseError as Kafka, protocol::StrBytes};
+
+const MAX_MESSAGE_BYTES: usize = 1000;
+
+/// The code for a request about a topic or partition.
+pub(super) fn code(failure: &Failure) -> i16 {
+    error(failure).code()
+}
+
+/// The code for a request to a coordinator: after any temporary failure, the client finds the coordinator again and retries.
+pub(super) fn coordinator_code(failure: &Failure) -> i16 {
+    let error = match (failure.reason, error(failure)) {
+        (Reason::NotLeader | Reason::NotAReplica | Reason::ShuttingDown, _) => {
+            Kafka::NotCoordinator
+        }
+        (_, Kafka::OffsetNotAvailable) => Kafka::CoordinatorLoadInProgress,
+        (_, Kafka::NotLeaderOrFollower | Kafka::RequestTimedOut | Kafka::KafkaStorageError) => {
+            Kafka::CoordinatorNotAvailable
+        }
+        (_, other) => other,
+    };
+    error.code()
+}
+
+pub(super) fn message(failure: &Failure) -> Option<StrBytes> {
+    let end = failure.message.floor_char_boundary(MAX_MESSAGE_BYTES);
+    Some(failure.message[..end].to_owned().into())
+}
+
+pub(super) fn error(failure: &Failure) -> Kafka {
+    let expects_zero =
+        |(name, value): &(String, String)| name == "expected-sequence" && value == "0";
+    match failure.reason {
+        Reason::TopicNotFound | Reason::PartitionNotFound => Kafka::UnknownTopicOrPartition,
+        Reason::TopicExists => Kafka::TopicAlreadyExists,
+        Reason::InternalTopic => Kafka::InvalidTopicException,
+        Reason::NotEnoughNodes => Kafka::InvalidReplicationFactor,
+        Reason::OffsetOutOfRange | Reason::CommitOutOfRange => Kafka::OffsetOutOfRange,
+        Reason::BatchTooLarge => Kafka::MessageTooLarge,
+        Reason::BatchChecksum => Kafka::CorruptMessage,
+        Reason::BatchMalformed | Reason::BatchStamped => Kafka::InvalidRecord,
+        // `AppendRefused`: an earlier batch of the lane failed.
+        Reason::AppendRefused
+        | Reason::NotLeader
+        | Reason::NoLeader
+        | Reason::NotAReplica
+        | Reason::NotReady
+        | Reason::ReplicaNotOpen
+        | Reason::ShuttingDown
+        | Reason::PeerUnreachable => Kafka::NotLeaderOrFollower,
+        Reason::NotConfirmed => Kafka::OffsetNotAvailable,
+        Reason::OutcomeUnknown
+        | Reason::OutcomeUnknownDeadline
+        | Reason::DeadlineExceeded
+        | Reason::NotUsableYet
+        | Reason::OverloadedBytes
+        | Reason::OverloadedCalls
+        | Reason::SlowConsumer => Kafka::RequestTimedOut,
+        Reason::DiskLow | Reason::DiskLowHere | Reason::Corrupt => Kafka::KafkaStorageError,
+        Reason::SequenceGap if failure.facts.iter().any(expects_zero) => Kafka::UnknownProducerId,
+        Reason::SequenceGap | Reason::SequenceReused => Kafka::OutOfOrderSequenceNumber,
+        Reason::DuplicateSequence => Kafka::DuplicateSequenceNumber,
+        Reason::ProducerFenced => Kafka::InvalidProducerEpoch,
+        Reason::GroupNotFound => Kafka::GroupIdNotFound,
+        Reason::GroupHasMembers => Kafka::NonEmptyGroup,
+        Reason::GroupLimit => Kafka::GroupMaxSizeReached,
+        Reason::UnknownMember | Reason::PartitionOwned => Kafka::UnknownMemberId,
+        Reason::MemberFenced => Kafka::FencedInstanceId,
+        Reason::StaleGeneration | Reason::NotOwner => Kafka::IllegalGeneration,
+        Reason::NodeNotFound => Kafka::BrokerNotAvailable,
+        Reason::Unsupported | Reason::FeatureInactive => Kafka::UnsupportedVersion,
+        Reason::InvalidArgument
+        | Reason::OffsetMismatch
+        | Reason::CommitBehind
+        | Reason::NodeAlive
+        | Reason::VolumeChanged
+        | Reason::FeatureNotFound
+        | Reason::Stale => Kafka::InvalidRequest,
+        Reason::Internal => Kafka::UnknownServerError,
+    }
+}
+
+/// Clients retry CORRUPT_MESSAGE, so it is only for what the network may have damaged.
+pub(super) fn of_records(error: &RecordError) -> Failure {
+    let reason = match error {
+        RecordError::Truncated | RecordError::Crc { .. } => Reason::BatchChecksum,
+        RecordError::TooLarge { .. } | RecordError::TooManyRecords { .. } => Reason::BatchTooLarge,
+        _ => Reason::BatchMalformed,
+    };
+    let failure = Failure::new(reason, error.to_string());
+    match error {
+        RecordError::MissingKey { index } => failure.with_fact(RECORD_FACT, index),
+        _ => failure,
+    }
+}
+
+const RECORD_FACT: &str = "record";
+
+/// The position in its batch of the record that [`of_records`] refused.
+pub(super) fn refused_record(failure: &Failure) -> Option<i32> {
+    let (_, index) = failure.facts.iter().find(|(name, _)| name == RECORD_FACT)?;
+    index.parse().ok()
+}

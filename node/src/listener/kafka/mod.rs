@@ -1,0 +1,125 @@
+//! The Kafka listener: Kafka's protocol on the same log.
+//!
+//! ```text
+//! socket ─▶ inbox ─▶ request check ─▶ api: decode, handler, encode ─▶ responses, in order ─▶ socket
+//! ```
+//!
+//! `connection` runs this loop. A handler takes a [`Call`] and a request and returns the response, with any error inside it; `errors`
+//! has the codes. A request that can't be decoded closes the connection, since the protocol has no general error response.
+
+mod api;
+mod call;
+mod cluster;
+mod connection;
+mod errors;
+mod fetch;
+mod inbox;
+mod leaders;
+mod offsets;
+mod partitions;
+mod produce;
+mod time_index;
+
+pub(crate) use call::{Call, Connection};
+
+use super::accept;
+use crate::{config::HostPort, core::Core};
+use futures_util::StreamExt;
+use imprint_raft::{disk::Io, seams::Listener};
+use parking_lot::Mutex;
+use std::{
+    sync::{Arc, atomic::AtomicU64},
+    time::Duration,
+};
+use tokio::{
+    sync::{Semaphore, watch},
+    task::JoinSet,
+    time::Instant,
+};
+use tokio_util::sync::CancellationToken;
+
+const WARN_EVERY: Duration = Duration::from_secs(1);
+
+/// The name under which a node registers a Kafka listener's address. No gRPC listener's name has a colon.
+pub(crate) fn registered_name(listener: &str) -> String {
+    format!("kafka:{listener}")
+}
+
+/// A listening socket.
+pub(crate) struct Endpoint {
+    pub name: String,
+    pub advertised: HostPort,
+    pub socket: Box<dyn Listener>,
+}
+
+/// What all Kafka listeners of a node share.
+pub(crate) struct Server {
+    core: Arc<Core>,
+    io: Io,
+    /// Shared with gRPC.
+    connections: Arc<Semaphore>,
+    next_connection: AtomicU64,
+    warned: Mutex<Option<Instant>>,
+    inbox: inbox::Inbox,
+    leaders: leaders::Leaders,
+    times: time_index::TimeIndexes,
+}
+
+impl Server {
+    pub fn new(core: &Arc<Core>, io: Io, connections: Arc<Semaphore>) -> Arc<Self> {
+        Arc::new(Self {
+            core: Arc::clone(core),
+            io,
+            connections,
+            next_connection: AtomicU64::new(1),
+            warned: Mutex::default(),
+            inbox: inbox::Inbox::new(core),
+            leaders: Default::default(),
+            times: Default::default(),
+        })
+    }
+
+    /// Limits how often clients can make the node log.
+    fn may_warn(&self) -> bool {
+        let mut warned = self.warned.lock();
+        let is_due = warned.is_none_or(|at| at.elapsed() >= WARN_EVERY);
+        if is_due {
+            *warned = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Serves until `closed` turns true and the connections have ended.
+    pub async fn serve(self: Arc<Self>, endpoint: Endpoint, mut closed: watch::Receiver<bool>) {
+        let Endpoint {
+            name,
+            advertised,
+            socket,
+        } = endpoint;
+        tracing::info!(listener = %name, address = %advertised, "Kafka clients");
+        let stopping = CancellationToken::new();
+        let mut accepted = Box::pin(accept::connections(
+            socket,
+            &name,
+            Arc::clone(&self.connections),
+            self.core.limits().connection_bytes,
+            Arc::clone(self.core.metrics()),
+            stopping.clone(),
+        ));
+        let mut open = JoinSet::new();
+        loop {
+            tokio::select! {
+                biased;
+                _ = closed.wait_for(|closed| *closed) => break,
+                Some(_) = open.join_next() => {}
+                Some(Ok(stream)) = accepted.next() => {
+                    let connection = Connection::new(&self, &stream, &advertised, &stopping);
+                    open.spawn(connection::serve(connection, stream));
+                }
+            }
+        }
+        drop(accepted);
+        stopping.cancel();
+        while open.join_next().await.is_some() {}
+    }
+}

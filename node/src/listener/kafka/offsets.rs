@@ -1,0 +1,174 @@
+//! ListOffsets and OffsetForLeaderEpoch. Only a confirmed leader answers, so that the end of a log never moves back.
+
+use super::{
+    Call, errors,
+    partitions::{Named, epoch},
+    time_index::{Located, Search},
+};
+use crate::{access::Right, core::Hosted, failure::Failure, request::CallContext};
+use futures_util::{StreamExt, stream};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        ListOffsetsRequest, ListOffsetsResponse, OffsetForLeaderEpochRequest,
+        OffsetForLeaderEpochResponse,
+        list_offsets_request::ListOffsetsPartition,
+        list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse},
+        offset_for_leader_epoch_request::OffsetForLeaderPartition,
+        offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult},
+    },
+};
+
+/// Timestamps with a special meaning.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const MAX_TIMESTAMP: i64 = -3;
+
+const PARTITIONS_AT_A_TIME: usize = 32;
+
+pub(super) async fn list(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
+    let (context, mut response) = (call.context(), ListOffsetsResponse::default());
+    for topic in request.topics {
+        let partitions = stream::iter(topic.partitions)
+            .map(|wanted| list_one(call, &topic.name, wanted, &context));
+        let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
+        response.topics.push(
+            ListOffsetsTopicResponse::default()
+                .with_name(topic.name)
+                .with_partitions(partitions),
+        );
+    }
+    response
+}
+
+async fn list_one(
+    call: &Call,
+    topic: &str,
+    wanted: ListOffsetsPartition,
+    context: &CallContext,
+) -> ListOffsetsPartitionResponse {
+    let response =
+        ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
+    match locate(call, topic, &wanted, context).await {
+        Ok(Some(found)) => response
+            .with_offset(found.offset as i64)
+            .with_timestamp(found.timestamp)
+            .with_leader_epoch(if call.version >= 4 { found.epoch } else { -1 }),
+        Ok(None) => response,
+        Err(ResponseError::OffsetNotAvailable) if call.version < 5 => {
+            response.with_error_code(ResponseError::LeaderNotAvailable.code())
+        }
+        Err(error) => response.with_error_code(error.code()),
+    }
+}
+
+async fn locate(
+    call: &Call,
+    topic: &str,
+    wanted: &ListOffsetsPartition,
+    context: &CallContext,
+) -> Result<Option<Located>, ResponseError> {
+    let named = Named {
+        topic,
+        index: wanted.partition_index,
+    };
+    let hosted = confirmed_leader(call, named, wanted.current_leader_epoch, context).await?;
+    let (log, epoch) = (hosted.replica.offsets(), epoch(hosted.replica.epoch()));
+    let bound = |offset| {
+        Some(Located {
+            offset,
+            timestamp: -1,
+            epoch,
+        })
+    };
+    let search = match wanted.timestamp {
+        LATEST => return Ok(bound(log.commit)),
+        EARLIEST => return Ok(bound(log.start)),
+        MAX_TIMESTAMP => Search::Newest,
+        time @ 0.. => Search::AtOrAfter(time),
+        _ => return Err(ResponseError::UnsupportedVersion),
+    };
+    let found = call
+        .server()
+        .times
+        .search(&call.core, &hosted, search, context);
+    let found = tokio::time::timeout_at(context.deadline, Box::pin(found)).await;
+    found
+        .map_err(|_| ResponseError::OffsetNotAvailable)?
+        .map_err(|failure| lookup_error(&failure))
+}
+
+/// A lookup that took too long, or was overtaken by a trim, should be retried.
+fn lookup_error(failure: &Failure) -> ResponseError {
+    match errors::error(failure) {
+        ResponseError::RequestTimedOut | ResponseError::OffsetOutOfRange => {
+            ResponseError::OffsetNotAvailable
+        }
+        other => other,
+    }
+}
+
+async fn confirmed_leader(
+    call: &Call,
+    named: Named<'_>,
+    known_epoch: i32,
+    context: &CallContext,
+) -> Result<Hosted, ResponseError> {
+    let hosted = named
+        .replica(call, Right::Describe, known_epoch, context)
+        .await?;
+    if !hosted.replica.is_leader() {
+        return Err(ResponseError::NotLeaderOrFollower);
+    }
+    hosted
+        .confirm_leadership(context)
+        .await
+        .map_err(|failure| lookup_error(&failure))?;
+    Ok(hosted)
+}
+
+pub(super) async fn for_leader_epoch(
+    call: &Call,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let (context, mut response) = (call.context(), OffsetForLeaderEpochResponse::default());
+    for topic in request.topics {
+        let partitions = stream::iter(topic.partitions)
+            .map(|wanted| end_of_epoch(call, &topic.topic, wanted, &context));
+        let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
+        response.topics.push(
+            OffsetForLeaderTopicResult::default()
+                .with_topic(topic.topic)
+                .with_partitions(partitions),
+        );
+    }
+    response
+}
+
+async fn end_of_epoch(
+    call: &Call,
+    topic: &str,
+    wanted: OffsetForLeaderPartition,
+    context: &CallContext,
+) -> EpochEndOffset {
+    let response = EpochEndOffset::default().with_partition(wanted.partition);
+    let named = Named {
+        topic,
+        index: wanted.partition,
+    };
+    let replica = match confirmed_leader(call, named, wanted.current_leader_epoch, context).await {
+        Ok(hosted) => hosted.replica,
+        Err(error) => return response.with_error_code(error.code()),
+    };
+    let Some(term) = u64::try_from(wanted.leader_epoch)
+        .ok()
+        .filter(|term| *term <= replica.epoch())
+    else {
+        return response;
+    };
+    let (found, end) = replica.end_of_epoch(term);
+    // As in Kafka, an epoch before all known ones ends where the first of them starts.
+    response
+        .with_leader_epoch(epoch(if found == 0 { term } else { found }))
+        .with_end_offset(end as i64)
+}

@@ -1,0 +1,92 @@
+//! What the log APIs share: finding a partition, leader epochs, and state per partition.
+
+use super::{Call, errors};
+use crate::{
+    access::{Resource, Right},
+    core::{Core, Found, Hosted},
+    failure::Failure,
+    request::CallContext,
+};
+use imprint_proto::{
+    ids::{GroupId, NodeId},
+    v1,
+};
+use kafka_protocol::{ResponseError, messages::BrokerId};
+use parking_lot::Mutex;
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+};
+
+/// A partition as a request names it.
+#[derive(Clone, Copy)]
+pub(super) struct Named<'a> {
+    pub topic: &'a str,
+    pub index: i32,
+}
+
+impl Named<'_> {
+    pub async fn find(
+        self,
+        call: &Call,
+        right: Right,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        call.core
+            .authorize(context, right, Resource::Topic(self.topic))?;
+        let index = u32::try_from(self.index).unwrap_or(u32::MAX);
+        call.core.user_partition(self.topic, index, context).await
+    }
+
+    /// The local replica, if it is in the leader epoch that the client knows. A negative epoch is not checked.
+    pub async fn replica(
+        self,
+        call: &Call,
+        right: Right,
+        known_epoch: i32,
+        context: &CallContext,
+    ) -> Result<Hosted, ResponseError> {
+        let hosted = self
+            .find(call, right, context)
+            .await
+            .and_then(|found| call.core.hosted(found));
+        let hosted = hosted.map_err(|failure| errors::error(&failure))?;
+        match epoch(hosted.replica.epoch()) {
+            current if known_epoch < 0 || known_epoch == current => Ok(hosted),
+            current if known_epoch < current => Err(ResponseError::FencedLeaderEpoch),
+            _ => Err(ResponseError::UnknownLeaderEpoch),
+        }
+    }
+}
+
+/// A Raft term as a leader epoch.
+pub(super) fn epoch(term: u64) -> i32 {
+    term.try_into().unwrap_or(i32::MAX)
+}
+
+/// The leader epoch in which a polled offset was written.
+pub(super) fn epoch_at(epochs: &[v1::EpochRange], offset: u64) -> i32 {
+    let range = epochs.iter().rfind(|range| range.start_offset <= offset);
+    range.map_or(-1, |range| epoch(range.epoch))
+}
+
+pub(super) fn broker_id(node: NodeId) -> BrokerId {
+    BrokerId(node.0.try_into().unwrap_or(-1))
+}
+
+/// A value for each partition. Those of deleted partitions are dropped before the map grows.
+#[derive(Default)]
+pub(super) struct PerPartition<T>(Mutex<HashMap<GroupId, Arc<T>>>);
+
+impl<T: Default> PerPartition<T> {
+    pub fn get(&self, core: &Core, group: GroupId) -> Arc<T> {
+        let mut values = self.0.lock();
+        if values.len() == values.capacity() && !values.contains_key(&group) {
+            let state = core.controller();
+            let partitions = state.topics.values().flat_map(|topic| &topic.partitions);
+            let live: HashSet<u64> = partitions.map(|partition| partition.partition_id).collect();
+            values.retain(|group, _| live.contains(&group.0));
+        }
+        Arc::clone(values.entry(group).or_default())
+    }
+}

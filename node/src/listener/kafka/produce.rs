@@ -1,0 +1,211 @@
+//! Produce and InitProducerId.
+//!
+//! Every `acks` value takes the same write path: a batch is acknowledged when a majority has synced it.
+
+use super::{Call, call::millis, errors, partitions::Named};
+use crate::{
+    access::Right,
+    backend::Proposed,
+    core::{Found, Pipeline},
+    failure::Failure,
+    request::CallContext,
+};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use imprint_proto::{
+    ids::GroupId,
+    kafka::{ImportOptions, RecordBatch},
+    v1,
+};
+use imprint_raft::disk::offloaded;
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, ProducerId,
+        TopicName,
+        produce_response::{
+            BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+        },
+    },
+};
+
+/// A request whose batches are proposed or refused. It holds no slice of the request's buffer.
+pub(super) struct Submitted {
+    acks: i16,
+    topics: Vec<(String, Vec<Partition>)>,
+}
+
+struct Partition {
+    response: PartitionProduceResponse,
+    in_flight: Option<InFlight>,
+}
+
+struct InFlight {
+    group: GroupId,
+    log_append_time: bool,
+    outcome: BoxFuture<'static, Result<Proposed, Failure>>,
+}
+
+/// Waits only for the byte budgets, and the socket is not read meanwhile: a refusal would disturb the producer's sequence.
+pub(super) async fn submit(
+    call: &Call,
+    pipeline: &mut Pipeline,
+    request: ProduceRequest,
+) -> Submitted {
+    let limits = call.core.limits();
+    let context = call.context_for(
+        millis(request.timeout_ms)
+            .max(limits.default_deadline)
+            .min(limits.max_deadline),
+    );
+    let mut topics = Vec::with_capacity(request.topic_data.len());
+    for topic in request.topic_data {
+        let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        for data in topic.partition_data {
+            let named = Named {
+                topic: &topic.name,
+                index: data.index,
+            };
+            let mut response = PartitionProduceResponse::default()
+                .with_index(data.index)
+                .with_base_offset(-1);
+            let in_flight = if matches!(request.acks, -1..=1) {
+                let proposed = propose(
+                    call,
+                    pipeline,
+                    named,
+                    data.records.unwrap_or_default(),
+                    &context,
+                )
+                .await;
+                proposed
+                    .inspect_err(|failure| fail(call, &mut response, failure))
+                    .ok()
+            } else {
+                response.error_code = ResponseError::InvalidRequiredAcks.code();
+                None
+            };
+            partitions.push(Partition {
+                response,
+                in_flight,
+            });
+            tokio::task::consume_budget().await;
+        }
+        topics.push((topic.name.to_string(), partitions));
+    }
+    Submitted {
+        acks: request.acks,
+        topics,
+    }
+}
+
+async fn propose(
+    call: &Call,
+    pipeline: &mut Pipeline,
+    named: Named<'_>,
+    records: Bytes,
+    context: &CallContext,
+) -> Result<InFlight, Failure> {
+    let found = named.find(call, Right::Write, context).await?;
+    let options = import_options(pipeline, &found);
+    let records = RecordBatch::parse(&records).map_err(|error| errors::of_records(&error))?;
+    let permit = pipeline
+        .reserve(&found, records.reservation(&options.limits), context)
+        .await?;
+    let admitted = if records.is_compressed() {
+        let admitted = offloaded(&call.server().io, move || records.admit(&options)).await;
+        admitted.map_err(Failure::internal)?
+    } else {
+        records.admit(&options)
+    };
+    let batch = admitted.map_err(|error| errors::of_records(&error))?;
+    Ok(InFlight {
+        group: found.group(),
+        log_append_time: options.log_append_time,
+        outcome: pipeline.submit(&found, batch, permit, context).await,
+    })
+}
+
+fn import_options(pipeline: &Pipeline, found: &Found) -> ImportOptions {
+    let setting = |name: &str| found.topic.settings.get(name).map_or("", String::as_str);
+    let mut options = ImportOptions::new(found.group().0, pipeline.limits(found));
+    options.log_append_time = setting("timestamp_type") == "log_append_time";
+    options.require_keys = setting("cleanup_policy").contains("compact");
+    options
+}
+
+fn fail(call: &Call, response: &mut PartitionProduceResponse, failure: &Failure) {
+    tracing::debug!(client = ?call.client_id, %failure, "a Kafka batch failed");
+    call.core.metrics().error(failure.reason_name());
+    response.error_code = errors::code(failure);
+    response.error_message = errors::message(failure);
+    if let Some(index) = errors::refused_record(failure) {
+        let record = BatchIndexAndErrorMessage::default().with_batch_index(index);
+        response.record_errors =
+            vec![record.with_batch_index_error_message(errors::message(failure))];
+    }
+}
+
+impl Submitted {
+    /// Waits for the outcomes. `acks=0` has no response; a failure closes the connection, so that the client refreshes its metadata.
+    pub async fn response(self, call: &Call) -> Option<ProduceResponse> {
+        let mut response = ProduceResponse::default();
+        for (name, partitions) in self.topics {
+            let mut topic = TopicProduceResponse::default().with_name(TopicName(name.into()));
+            for partition in partitions {
+                let partition = partition.finish(call).await;
+                if self.acks == 0 && partition.error_code != 0 {
+                    call.disconnect();
+                }
+                topic.partition_responses.push(partition);
+            }
+            response.responses.push(topic);
+        }
+        (self.acks != 0).then_some(response)
+    }
+}
+
+impl Partition {
+    async fn finish(self, call: &Call) -> PartitionProduceResponse {
+        let mut response = self.response;
+        let Some(in_flight) = self.in_flight else {
+            return response;
+        };
+        match in_flight.outcome.await {
+            Ok(stored) => {
+                response.base_offset = stored.base_offset as i64;
+                if in_flight.log_append_time {
+                    response.log_append_time_ms = (stored.timestamp_us / 1000) as i64;
+                }
+            }
+            Err(failure) => fail(call, &mut response, &failure),
+        }
+        // Also after a failure: without it, Java retries UNKNOWN_PRODUCER_ID forever.
+        let replica = call.core.node.replica(in_flight.group);
+        response.with_log_start_offset(replica.map_or(-1, |replica| replica.offsets().start as i64))
+    }
+}
+
+pub(super) async fn init_producer_id(
+    call: &Call,
+    request: InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let response = InitProducerIdResponse::default().with_producer_epoch(-1);
+    if request.transactional_id.is_some() {
+        return response.with_error_code(ResponseError::InvalidRequest.code());
+    }
+    match call
+        .core
+        .init_producer(v1::InitProducerRequest::default(), &call.context())
+        .await
+    {
+        Ok(granted) => response
+            .with_producer_id(ProducerId(granted.producer_id as i64))
+            .with_producer_epoch(granted.epoch as i16),
+        // There is no coordinator to find, and clients simply retry this code.
+        Err(failure) if errors::error(&failure).is_retriable() => {
+            response.with_error_code(ResponseError::CoordinatorLoadInProgress.code())
+        }
+        Err(failure) => response.with_error_code(errors::code(&failure)),
+    }
+}

@@ -1,0 +1,169 @@
+//! Metadata, leader epochs and follower fetching.
+
+use super::*;
+use kafka_protocol::messages::{
+    DescribeClusterRequest, MetadataRequest, OffsetForLeaderEpochRequest,
+    metadata_request::MetadataRequestTopic,
+    metadata_response::MetadataResponseTopic,
+    offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
+};
+
+fn metadata_request(topic: &str) -> MetadataRequest {
+    MetadataRequest::default().with_topics(Some(vec![
+        MetadataRequestTopic::default().with_name(Some(topic_name(topic))),
+    ]))
+}
+
+async fn describe(wire: &mut Wire, topic: &str) -> MetadataResponseTopic {
+    wire.call(12, &metadata_request(topic))
+        .await
+        .topics
+        .remove(0)
+}
+
+/// Writes one record to `t`, in an epoch after `after`. Returns the leader and its epoch.
+async fn produce_at_leader(broker: &Broker, wire: &mut Wire, after: i32) -> (i32, i32) {
+    eventually("a leader stores the record", async || {
+        let partition = describe(wire, "t").await.partitions.pop()?;
+        let leader =
+            Some(partition.leader_id.0).filter(|id| *id > 0 && partition.leader_epoch > after)?;
+        let (code, _) = broker
+            .connect_to(leader)
+            .await
+            .produce("t", 0, batch(&[record(0, b"v")]))
+            .await;
+        (code == 0).then_some((leader, partition.leader_epoch))
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn topics_are_created_on_request_and_get_new_ids() {
+    let broker = Broker::start_with(
+        1,
+        &[
+            ("kafka.auto_create_topics", "true"),
+            ("kafka.default_partitions", "2"),
+        ],
+    )
+    .await;
+    let mut wire = broker.connect().await;
+    let declined = wire
+        .call(
+            12,
+            &metadata_request("t").with_allow_auto_topic_creation(false),
+        )
+        .await;
+    assert_eq!(declined.topics[0].error_code, 3);
+    assert_eq!(describe(&mut wire, "no name").await.error_code, 17);
+    let first = describe(&mut wire, "t").await;
+    for version in 0..=12 {
+        let all = MetadataRequest::default().with_topics((version == 0).then(Vec::new));
+        assert_eq!(wire.call(version, &all).await.topics[0].partitions.len(), 2);
+    }
+    let by_id = MetadataRequest::default().with_topics(Some(vec![
+        MetadataRequestTopic::default().with_topic_id(first.topic_id),
+    ]));
+    assert_eq!(wire.call(12, &by_id).await.topics[0].name, first.name);
+    broker
+        .client
+        .admin()
+        .delete_topic("t")
+        .await
+        .expect("deleted");
+    assert_ne!(describe(&mut wire, "t").await.topic_id, first.topic_id);
+    assert_eq!(wire.call(12, &by_id).await.topics[0].error_code, 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_are_routed_by_listener_rack_and_epoch() {
+    let mut broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
+    broker.create_topic("t", 1).await;
+    let single = NewTopic {
+        name: "single".into(),
+        partitions: 3,
+        replication: 1,
+        ..NewTopic::default()
+    };
+    broker
+        .client
+        .admin()
+        .create_topic(single)
+        .await
+        .expect("created");
+    let mut wire = Wire::connect(format!(
+        "127.0.0.1:{}",
+        broker.cluster.nodes[0].kafka_addresses()[1].1.port
+    ))
+    .await;
+    eventually("every broker and leader is listed", async || {
+        let brokers = wire
+            .call(0, &DescribeClusterRequest::default())
+            .await
+            .brokers;
+        let hosts = brokers.iter().map(|broker| broker.host.as_str());
+        let partitions = describe(&mut wire, "single").await.partitions;
+        let led = partitions
+            .iter()
+            .filter(|partition| partition.replica_nodes == [partition.leader_id]);
+        (hosts.eq(["node-1.invalid", "node-2.invalid", "node-3.invalid"]) && led.count() == 3)
+            .then_some(())
+    })
+    .await;
+    assert_eq!(describe(&mut wire, "typo").await.error_code, 3);
+
+    let (leader, epoch) = produce_at_leader(&broker, &mut wire, 0).await;
+    let follower = leader % 3 + 1;
+    let (mut at_leader, mut at_follower) = (
+        broker.connect_to(leader).await,
+        broker.connect_to(follower).await,
+    );
+    let mut request = fetch_request("t", &[0], 0);
+    assert_eq!(
+        at_follower.produce("t", 0, batch(&[record(0, b"v")])).await,
+        (6, -1)
+    );
+    assert_eq!(at_follower.fetch(10, &request).await.error_code, 6);
+    let in_rack = request
+        .clone()
+        .with_rack_id(format!("rack-{follower}").into());
+    let fetched = eventually("the follower in the client's rack serves", async || {
+        let preferred = at_leader.fetch(11, &in_rack).await.preferred_read_replica.0;
+        Some(at_follower.fetch(11, &in_rack).await)
+            .filter(|fetched| preferred == follower && fetched.error_code == 0)
+    })
+    .await;
+    assert_eq!(records_in(&fetched).len(), 1);
+
+    broker
+        .cluster
+        .nodes
+        .remove(leader as usize - 1)
+        .shutdown()
+        .await;
+    assert_eq!(at_leader.receive_frame().await, None);
+    let (leader, next_epoch) = produce_at_leader(&broker, &mut at_follower, epoch).await;
+    let mut wire = broker.connect_to(leader).await;
+    let records = records_in(&wire.fetch(12, &request).await);
+    assert!(
+        records
+            .iter()
+            .map(|record| record.partition_leader_epoch)
+            .eq([epoch, next_epoch])
+    );
+    for (known, code, end) in [(epoch, 74, 1), (next_epoch, 0, 2), (next_epoch + 1, 75, -1)] {
+        request.topics[0].partitions[0].current_leader_epoch = known;
+        assert_eq!(wire.fetch(12, &request).await.error_code, code);
+        let wanted = OffsetForLeaderPartition::default().with_leader_epoch(known);
+        let topic = OffsetForLeaderTopic::default()
+            .with_topic(topic_name("t"))
+            .with_partitions(vec![wanted]);
+        let response = wire
+            .call(
+                4,
+                &OffsetForLeaderEpochRequest::default().with_topics(vec![topic]),
+            )
+            .await;
+        assert_eq!(response.topics[0].partitions[0].end_offset, end);
+    }
+}

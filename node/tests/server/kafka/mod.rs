@@ -1,0 +1,304 @@
+//! The Kafka listener, through a client that sends exactly the requests that a test builds.
+
+mod bad_input;
+mod cluster;
+mod log;
+
+use bytes::{Buf, Bytes};
+use imprint_client::{Client, ClientOptions, NewTopic};
+use imprint_node::{
+    config::{NodeConfig, Settings},
+    dev::{self, DevCluster},
+};
+use kafka_protocol::{
+    messages::{
+        FetchRequest, ProduceRequest, RequestHeader, ResponseHeader, TopicName,
+        fetch_request::{FetchPartition, FetchTopic},
+        fetch_response::PartitionData,
+        produce_request::{PartitionProduceData, TopicProduceData},
+    },
+    protocol::{Decodable, Encodable, HeaderVersion, Request},
+    records::{
+        Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions,
+        TimestampType,
+    },
+};
+use std::time::Duration;
+use tempfile::TempDir;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+    time::timeout,
+};
+
+pub const PATIENCE: Duration = Duration::from_secs(60);
+
+/// Nodes with Kafka listeners, and a native client.
+pub struct Broker {
+    pub cluster: DevCluster,
+    pub client: Client,
+    /// Kafka addresses, in the order of the node ids.
+    pub addresses: Vec<String>,
+    _dir: TempDir,
+}
+
+impl Broker {
+    pub async fn start() -> Self {
+        Self::start_with(1, &[]).await
+    }
+
+    /// Node N is in the rack `rack-N`, and also has a listener that advertises `node-N.invalid`.
+    pub async fn start_with(nodes: u16, settings: &[(&str, &str)]) -> Self {
+        Self::start_configured(nodes, settings, |_| {}).await
+    }
+
+    pub async fn start_configured(
+        nodes: u16,
+        settings: &[(&str, &str)],
+        configure: fn(&mut NodeConfig),
+    ) -> Self {
+        let dir = TempDir::new().expect("a directory");
+        let configs = dev::configs(dir.path(), &dev::ports(nodes, true).expect("free ports"));
+        let configs = configs.into_iter().map(|mut config| {
+            configure(&mut config);
+            let rack = format!("rack-{}", config.node_id);
+            let listeners = format!(
+                "127.0.0.1:0,other=127.0.0.1:0@node-{}.invalid:0",
+                config.node_id
+            );
+            let own = [
+                ("kafka.listeners", listeners.as_str()),
+                ("rack", rack.as_str()),
+            ];
+            (
+                config,
+                Settings::from_pairs(&[&own[..], settings].concat()).expect("valid settings"),
+            )
+        });
+        let cluster = DevCluster::start_with(configs.collect())
+            .await
+            .expect("started");
+        let servers: Vec<String> = cluster.servers().split(',').map(String::from).collect();
+        Self {
+            client: Client::connect(&servers, ClientOptions::default()).expect("addresses"),
+            addresses: cluster
+                .kafka_servers()
+                .split(',')
+                .map(String::from)
+                .collect(),
+            cluster,
+            _dir: dir,
+        }
+    }
+
+    pub async fn create_topic(&self, name: &str, partitions: u32) {
+        let topic = NewTopic {
+            name: name.into(),
+            partitions,
+            ..NewTopic::default()
+        };
+        self.client
+            .admin()
+            .create_topic(topic)
+            .await
+            .expect("created");
+    }
+
+    pub async fn connect(&self) -> Wire {
+        self.connect_to(1).await
+    }
+
+    pub async fn connect_to(&self, node: i32) -> Wire {
+        Wire::connect(&self.addresses[node as usize - 1]).await
+    }
+}
+
+pub struct Wire {
+    pub socket: TcpStream,
+    /// Correlation ids.
+    sent: i32,
+    received: i32,
+}
+
+impl Wire {
+    pub async fn connect(address: impl AsRef<str>) -> Self {
+        let socket = TcpStream::connect(address.as_ref())
+            .await
+            .expect("connected");
+        socket.set_nodelay(true).expect("a socket");
+        Self {
+            socket,
+            sent: 0,
+            received: 0,
+        }
+    }
+
+    pub async fn call<R: Request>(&mut self, version: i16, request: &R) -> R::Response {
+        self.send(version, request).await;
+        self.receive::<R>(version).await
+    }
+
+    pub async fn send<R: Request>(&mut self, version: i16, request: &R) {
+        self.sent += 1;
+        let header = RequestHeader::default()
+            .with_request_api_key(R::KEY)
+            .with_request_api_version(version)
+            .with_correlation_id(self.sent)
+            .with_client_id(Some("test".into()));
+        let mut frame = Vec::new();
+        header
+            .encode(&mut frame, R::header_version(version))
+            .expect("a header");
+        request
+            .encode(&mut frame, version)
+            .expect("fields of this version");
+        self.send_frame(&frame).await;
+    }
+
+    pub async fn receive<R: Request>(&mut self, version: i16) -> R::Response {
+        let mut frame = self
+            .receive_frame()
+            .await
+            .expect("a response, not a closed connection");
+        let header = ResponseHeader::decode(&mut frame, R::Response::header_version(version))
+            .expect("a header");
+        assert!(
+            header.correlation_id > self.received,
+            "responses are in order"
+        );
+        self.received = header.correlation_id;
+        let response = R::Response::decode(&mut frame, version).expect("a response");
+        assert!(!frame.has_remaining());
+        response
+    }
+
+    pub async fn send_frame(&mut self, frame: &[u8]) {
+        let sized = [&(frame.len() as u32).to_be_bytes()[..], frame].concat();
+        self.socket.write_all(&sized).await.expect("written");
+    }
+
+    /// `None` if the node closed the connection.
+    pub async fn receive_frame(&mut self) -> Option<Bytes> {
+        let size = timeout(PATIENCE, self.socket.read_u32())
+            .await
+            .expect("in time")
+            .ok()?;
+        let mut frame = vec![0; size as usize];
+        self.socket.read_exact(&mut frame).await.ok()?;
+        Some(frame.into())
+    }
+
+    /// The error code and the base offset.
+    pub async fn produce(&mut self, topic: &str, partition: i32, batch: Bytes) -> (i16, i64) {
+        self.send(9, &produce_request(topic, partition, batch))
+            .await;
+        self.acknowledgement(9).await
+    }
+
+    pub async fn acknowledgement(&mut self, version: i16) -> (i16, i64) {
+        let response = self.receive::<ProduceRequest>(version).await;
+        let partition = &response.responses[0].partition_responses[0];
+        (partition.error_code, partition.base_offset)
+    }
+
+    /// The response for the request's first partition.
+    pub async fn fetch(&mut self, version: i16, request: &FetchRequest) -> PartitionData {
+        self.call(version, request).await.responses[0]
+            .partitions
+            .remove(0)
+    }
+}
+
+pub fn topic_name(name: &str) -> TopicName {
+    TopicName(name.to_owned().into())
+}
+
+pub fn record(timestamp: i64, value: &[u8]) -> Record {
+    Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        timestamp_type: TimestampType::Creation,
+        offset: 0,
+        sequence: -1,
+        timestamp,
+        key: None,
+        value: Some(Bytes::copy_from_slice(value)),
+        headers: Default::default(),
+    }
+}
+
+/// One batch, numbered from its first record's sequence.
+pub fn batch(records: &[Record]) -> Bytes {
+    let number = |(record, index): (&Record, i32)| Record {
+        offset: index.into(),
+        sequence: records[0].sequence + index,
+        ..record.clone()
+    };
+    let (numbered, mut out): (Vec<_>, _) = (
+        records.iter().zip(0..).map(number).collect(),
+        Vec::<u8>::new(),
+    );
+    let options = RecordEncodeOptions {
+        version: 2,
+        compression: Compression::None,
+    };
+    RecordBatchEncoder::encode(&mut out, &numbered, &options).expect("encoded");
+    out.into()
+}
+
+pub fn records_in(partition: &PartitionData) -> Vec<Record> {
+    assert_eq!(partition.error_code, 0);
+    let sets = RecordBatchDecoder::decode_all(&mut partition.records.clone().expect("not null"));
+    sets.expect("valid batches")
+        .into_iter()
+        .flat_map(|set| set.records)
+        .collect()
+}
+
+pub fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {
+    let data = PartitionProduceData::default()
+        .with_index(partition)
+        .with_records(Some(batch));
+    let topic = TopicProduceData::default()
+        .with_name(topic_name(topic))
+        .with_partition_data(vec![data]);
+    ProduceRequest::default()
+        .with_acks(-1)
+        .with_timeout_ms(30_000)
+        .with_topic_data(vec![topic])
+}
+
+/// Waits for at least one batch.
+pub fn fetch_request(topic: &str, partitions: &[i32], offset: i64) -> FetchRequest {
+    let wanted = |index: &i32| {
+        FetchPartition::default()
+            .with_partition(*index)
+            .with_fetch_offset(offset)
+            .with_partition_max_bytes(1 << 20)
+    };
+    let topic = FetchTopic::default()
+        .with_topic(topic_name(topic))
+        .with_partitions(partitions.iter().map(wanted).collect());
+    FetchRequest::default()
+        .with_min_bytes(1)
+        .with_max_wait_ms(30_000)
+        .with_topics(vec![topic])
+}
+
+pub async fn eventually<T>(what: &str, mut look: impl AsyncFnMut() -> Option<T>) -> T {
+    let deadline = tokio::time::Instant::now() + PATIENCE;
+    loop {
+        if let Some(found) = look().await {
+            return found;
+        }
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "not in time: {what}"
+        );
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}

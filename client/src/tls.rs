@@ -39,6 +39,10 @@ impl From<Error> for TlsError {
 
 /// rustls's default algorithms, with the fastest cipher first.
 pub fn provider() -> Arc<CryptoProvider> {
+    #[allow(
+        deprecated,
+        reason = "ring has no post-quantum key exchange; docs/security.md says so"
+    )]
     let mut provider = ring::default_provider();
     provider
         .cipher_suites

@@ -1,1 +1,66 @@
 //! Files that the command line writes for its user: keys, certificates and contexts. Errors name the path.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io::{self, Read, Write},
+    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    path::Path,
+};
+
+pub(crate) const SECRET: u32 = 0o600;
+pub(crate) const PUBLIC: u32 = 0o644;
+const MAX_BYTES: u64 = 1 << 20;
+
+/// Replaces a file atomically. It has `mode` from its first byte, and new directories are the owner's alone.
+pub(crate) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
+    let temporary = path.with_added_extension(format!("{}.tmp", std::process::id()));
+    let write = || {
+        if let Some(dir) = path.parent() {
+            DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        }
+        let mut file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&temporary)?;
+        file.write_all(text.as_bytes())?;
+        file.sync_all()?;
+        fs::rename(&temporary, path)
+    };
+    write().map_err(|error| {
+        let _ = fs::remove_file(&temporary);
+        named(path, &error)
+    })
+}
+
+/// Reads a small text file or a pipe, without a byte order mark.
+pub(crate) fn read(path: &Path) -> io::Result<String> {
+    let read = || {
+        let mut text = String::new();
+        File::open(path)?
+            .take(MAX_BYTES + 1)
+            .read_to_string(&mut text)?;
+        match text.len() as u64 {
+            ..=MAX_BYTES => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+            _ => Err(io::Error::other(format!(
+                "larger than the limit of {MAX_BYTES} bytes"
+            ))),
+        }
+    };
+    read().map_err(|error| named(path, &error))
+}
+
+/// Accepts a name that is safe as a file name.
+pub(crate) fn name(text: &str) -> Result<String, String> {
+    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._@-".contains(&byte);
+    match (1..=128).contains(&text.len()) && text.bytes().all(plain) && !text.starts_with('.') {
+        true => Ok(text.to_owned()),
+        false => Err(format!(
+            "{text:?} is not a name: use 1 to 128 letters, digits, '.', '_', '@' or '-', not starting with '.'"
+        )),
+    }
+}
+
+pub(crate) fn named(path: &Path, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}

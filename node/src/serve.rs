@@ -19,6 +19,7 @@ use crate::{
     logging,
     node::{Node, NodeError, RunningNode, Seams, StorageError},
     tasks::disk_monitor::StuckWatch,
+    tls::LoadError,
 };
 use imprint_raft::{
     causes::with_causes,
@@ -166,6 +167,13 @@ fn failed(error: &NodeError) -> ExitCode {
     tracing::error!(error = %with_causes(error), "the node is exiting");
     ExitCode::from(match error {
         NodeError::Storage(StorageError::Floors(_)) => EXIT_CONFIG,
+        NodeError::Listen { source, .. }
+            if source
+                .get_ref()
+                .is_some_and(|cause| cause.is::<LoadError>()) =>
+        {
+            EXIT_CONFIG
+        }
         NodeError::Storage(_)
         | NodeError::DataDir(_)
         | NodeError::Formation(FormationError::Damaged { .. }) => EXIT_DATA_DIR,

@@ -26,6 +26,7 @@ use crate::{
     listener::{grpc, http, kafka},
     metrics::{Metrics, RpcCollector},
     tasks::{collect::NodeCollector, disk_monitor::Monitor},
+    tls::{NodeTls, Port},
     version::{self, VersionBoard},
 };
 pub(crate) use imprint_raft::disk::offloaded;
@@ -152,6 +153,14 @@ impl Node {
         settings: Settings,
         mut seams: Seams,
     ) -> Result<RunningNode, NodeError> {
+        // Certificates are checked against the machine's clock: cluster time needs connections first.
+        let tls = NodeTls::load(&config, &settings, &seams.io).await;
+        let tls = tls.map_err(|error| NodeError::Listen {
+            address: config.peer.listen.clone(),
+            purpose: "TLS".to_owned(),
+            source: io::Error::other(error),
+        })?;
+        seams.net = tls.peer_net(seams.net);
         let members = crate::core::founders(&config);
         let clock = Arc::new(ClusterClock::new(config.node_id, members, seams.io.clock));
         seams.io.clock = Arc::clone(&clock) as _;
@@ -245,6 +254,7 @@ impl Node {
             .add_collector(Box::new(RpcCollector::new(&peers)));
         core.metrics()
             .add_collector(Box::new(ClockCollector(Arc::clone(&clock))));
+        core.metrics().add_collector(tls.collector());
         let dispatcher = dispatch::NodeDispatcher {
             raft: RaftDispatcher::new(Arc::clone(&groups)),
             formation: Arc::clone(&formation),
@@ -261,9 +271,11 @@ impl Node {
             connections,
             bound.clients,
             bound.http,
+            &tls,
             &close,
         );
-        for endpoint in kafka_endpoints {
+        for mut endpoint in kafka_endpoints {
+            endpoint.socket = tls.listener(Port::Kafka, endpoint.socket, &close);
             servers.spawn(Arc::clone(&kafka).serve(endpoint, close.subscribe()));
         }
         let (failed_tx, failed) = watch::channel(None);
@@ -282,6 +294,7 @@ impl Node {
         };
         background.spawn(monitor.run());
         background.spawn(crate::tasks::leadership::run(Arc::clone(&core)));
+        background.spawn(tls.clone().follow_files());
         background.spawn(clock.log_problems());
         background.spawn(look_after_quarantine(
             seams.io.clone(),
@@ -515,11 +528,13 @@ fn serve_clients(
     connections: Arc<Semaphore>,
     clients: Vec<(String, Box<dyn Listener>)>,
     pages: Box<dyn Listener>,
+    tls: &NodeTls,
     close: &watch::Sender<bool>,
 ) -> JoinSet<()> {
     let mut servers = JoinSet::new();
     let calls = Arc::new(Semaphore::new(config.limits.max_calls));
     for (name, listener) in clients {
+        let listener = tls.listener(Port::Client, listener, close);
         let parts = grpc::ServerParts {
             core: Arc::clone(core),
             connections: Arc::clone(&connections),
@@ -535,6 +550,7 @@ fn serve_clients(
             }
         });
     }
+    let pages = tls.listener(Port::Http, pages, close);
     let mut closed = close.subscribe();
     let core = Arc::clone(core);
     servers.spawn(async move {

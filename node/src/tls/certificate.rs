@@ -1,0 +1,76 @@
+//! What a certificate says. Verification is rustls's job.
+
+use imprint_proto::ids::NodeId;
+use std::net::IpAddr;
+use x509_parser::extensions::GeneralName;
+
+/// A subject alternative name with this prefix, followed by the id, makes a node certificate.
+pub(super) const NODE_URI: &str = "imprint://node/";
+
+/// Whom a certificate stands for. One with several node ids or common names stands for nobody.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Holder {
+    Node(NodeId),
+    Client(String),
+    Nobody,
+}
+
+#[derive(Debug)]
+pub(super) struct Certificate {
+    pub holder: Holder,
+    pub hosts: Vec<String>,
+    /// Seconds since the Unix epoch.
+    pub not_after: i64,
+    pub public_key: Vec<u8>,
+}
+
+impl Certificate {
+    pub fn parse(der: &[u8]) -> Option<Certificate> {
+        let (_, parsed) = x509_parser::parse_x509_certificate(der).ok()?;
+        let (mut ids, mut hosts) = (Vec::new(), Vec::new());
+        let alternative = parsed.subject_alternative_name().ok()?;
+        for name in alternative
+            .iter()
+            .flat_map(|names| &names.value.general_names)
+        {
+            match name {
+                GeneralName::URI(uri) => ids.extend(uri.strip_prefix(NODE_URI)),
+                GeneralName::DNSName(host) => hosts.push((*host).to_owned()),
+                GeneralName::IPAddress(bytes) => hosts.extend(ip(bytes).map(|ip| ip.to_string())),
+                _ => {}
+            }
+        }
+        let names: Vec<_> = parsed.subject().iter_common_name().collect();
+        let holder = match (&ids[..], &names[..]) {
+            ([id], _) => id.parse().ok().map(|id| Holder::Node(NodeId(id))),
+            ([], [name]) => name
+                .as_str()
+                .ok()
+                .map(|name| Holder::Client(name.to_owned())),
+            _ => None,
+        };
+        Some(Certificate {
+            holder: holder.unwrap_or(Holder::Nobody),
+            hosts,
+            not_after: parsed.validity().not_after.timestamp(),
+            public_key: parsed.public_key().subject_public_key.data.to_vec(),
+        })
+    }
+}
+
+impl Holder {
+    /// The other side of a completed handshake.
+    pub fn of(connection: &rustls::CommonState) -> Holder {
+        let leaf = connection
+            .peer_certificates()
+            .and_then(|chain| chain.first());
+        leaf.and_then(|leaf| Certificate::parse(leaf))
+            .map_or(Holder::Nobody, |leaf| leaf.holder)
+    }
+}
+
+fn ip(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
+}

@@ -2,6 +2,8 @@
 //!
 //! The addresses go to standard output as one line, ready to paste; all other output goes to standard error.
 
+mod secure;
+
 use crate::{
     config::{ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, Settings},
     file_limit, logging,
@@ -14,6 +16,7 @@ use imprint_raft::{
     disk::{Io, RealDisk, RealOffload},
     seams::{SystemClock, SystemEntropy, TcpNet},
 };
+use secure::Secured;
 use std::{
     io,
     net::TcpListener,
@@ -38,6 +41,16 @@ pub struct DevArgs {
     /// error, warn, info, debug, trace, or directives
     #[arg(long, value_name = "LEVEL", default_value = "warn")]
     pub log_level: String,
+}
+
+// `DevArgs` is public and cannot gain fields.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DevCommand {
+    #[command(flatten)]
+    args: DevArgs,
+    /// Require TLS and authentication, and write the context `dev`, which logs in as admin
+    #[arg(long)]
+    secure: bool,
 }
 
 /// Ports of one node.
@@ -173,6 +186,13 @@ fn seams() -> Seams {
 /// Runs a cluster until it is asked to stop. Blocking; builds its own runtime, so it must be called
 /// outside of one.
 pub fn run(args: DevArgs) -> ExitCode {
+    run_command(DevCommand {
+        args,
+        secure: false,
+    })
+}
+
+pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
     logging::start(&LogConfig {
         format: LogFormat::Text,
         level: args.log_level.clone(),
@@ -184,12 +204,22 @@ pub fn run(args: DevArgs) -> ExitCode {
         Ok(data) => data,
         Err(error) => return complain(&format!("can't create the data directory: {error}")),
     };
+    let secured = match secure
+        .then(|| Secured::prepare(&data.path, args.nodes))
+        .transpose()
+    {
+        Ok(secured) => secured,
+        Err(error) => return complain(&error.to_string()),
+    };
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build();
     match runtime {
         Ok(runtime) => {
-            let code = runtime.block_on(dev(&args, &data));
+            let code = runtime.block_on(dev(&args, &data, secured.as_ref()));
+            if let Some(secured) = secured.filter(|_| data.temporary) {
+                secured.remove_context();
+            }
             runtime.shutdown_timeout(LAST_WAIT);
             code
         }
@@ -202,7 +232,7 @@ fn complain(what: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
+async fn dev(args: &DevArgs, data: &DataDir, secured: Option<&Secured>) -> ExitCode {
     let started = Instant::now();
     let mut stop = match StopSignals::listen() {
         Ok(stop) => stop,
@@ -220,7 +250,9 @@ async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
         config.limits.max_connections =
             file_limit::client_connections(open_files, replicas, config.limits.max_connections);
     }
-    let settings: Result<Vec<_>, _> = (0..args.nodes).map(|index| settings(args, index)).collect();
+    let settings: Result<Vec<_>, _> = (0..args.nodes)
+        .map(|index| settings(args, index, secured))
+        .collect();
     let starting = match settings {
         Ok(settings) => DevCluster::start_with(configs.into_iter().zip(settings).collect()),
         Err(errors) => return complain(&errors.to_string()),
@@ -233,22 +265,39 @@ async fn dev(args: &DevArgs, data: &DataDir) -> ExitCode {
         Ok(cluster) => cluster,
         Err(error) => return complain(&with_causes(error.as_ref())),
     };
-    announce(&cluster, data, started);
+    if let Some(Err(error)) = secured.map(|secured| secured.save_context(&cluster.servers())) {
+        cluster.shutdown().await;
+        return complain(&format!("can't write the context: {error}"));
+    }
+    announce(&cluster, data, secured, started);
     stop.asked().await;
     cluster.shutdown().await;
     ExitCode::SUCCESS
 }
 
-fn settings(args: &DevArgs, index: u16) -> Result<Settings, ConfigErrors> {
+fn settings(
+    args: &DevArgs,
+    index: u16,
+    secured: Option<&Secured>,
+) -> Result<Settings, ConfigErrors> {
     let port = if args.ephemeral {
         0
     } else {
         kafka_port(FIRST_KAFKA_PORT + index)
     };
-    Settings::from_pairs(&[
-        ("kafka.listeners", &format!("127.0.0.1:{port}")),
+    let kafka = format!("127.0.0.1:{port}");
+    let mut pairs = vec![
+        ("kafka.listeners", kafka.as_str()),
         ("kafka.auto_create_topics", "true"),
-    ])
+    ];
+    let security = secured.map(|secured| secured.settings(NodeId(u64::from(index) + 1)));
+    pairs.extend(
+        security
+            .iter()
+            .flatten()
+            .map(|(key, value)| (*key, value.as_str())),
+    );
+    Settings::from_pairs(&pairs)
 }
 
 /// `wanted`, or 0 for any free port: a developer's machine may run a Kafka broker too.
@@ -264,7 +313,7 @@ fn kafka_port(wanted: u16) -> u16 {
     }
 }
 
-fn announce(cluster: &DevCluster, data: &DataDir, started: Instant) {
+fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, started: Instant) {
     let servers = cluster.servers();
     println!("{servers}");
     let kept = if data.temporary {
@@ -279,10 +328,17 @@ fn announce(cluster: &DevCluster, data: &DataDir, started: Instant) {
         data.path.display(),
     );
     if let Some(node) = cluster.nodes.first() {
-        eprintln!("metrics: http://{}/metrics", node.addresses().http);
+        let scheme = secured.map_or("http", |_| "https");
+        eprintln!("metrics: {scheme}://{}/metrics", node.addresses().http);
     }
     eprintln!("kafka: {}", cluster.kafka_servers());
-    eprintln!("try: imprint topic create hello --server {servers}");
+    match secured {
+        Some(secured) => {
+            eprintln!("CA certificate: {}", secured.ca().display());
+            eprintln!("try: imprint topic create hello --context dev");
+        }
+        None => eprintln!("try: imprint topic create hello --server {servers}"),
+    }
 }
 
 /// Where the data goes.

@@ -82,7 +82,7 @@ pub enum Command {
     /// Run a node
     Serve(crate::serve::ServeArgs),
     /// Run a whole cluster on loopback in one process
-    Dev(crate::dev::DevArgs),
+    Dev(crate::dev::DevCommand),
     /// Create, list, describe, change, trim and delete topics
     Topic(TopicArgs),
     /// Append messages from stdin or a file
@@ -106,6 +106,10 @@ pub enum Command {
     Log(super::log::LogArgs),
     /// Benchmark producing or consuming
     Bench(super::bench::BenchArgs),
+    /// Create a certificate authority and issue certificates
+    Tls(super::tls::TlsArgs),
+    /// Save servers and credentials under a name
+    Context(super::contexts::ContextArgs),
     /// Explain an error reason, such as NO_LEADER
     Explain {
         /// The reason from an error message [default: list all]

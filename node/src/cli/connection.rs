@@ -1,4 +1,230 @@
 //! Which servers a command talks to, and as whom.
+//!
+//! In order of precedence: flags, the context of `--context`, environment variables, the context of `IMPRINT_CONTEXT`, the current
+//! context. The current context is skipped when other servers are named, so that its secrets go only to its own cluster.
 
-#[derive(Debug, Clone, clap::Args)]
-pub struct ConnectionArgs {}
+use super::args::GlobalArgs;
+use super::exit::CliError;
+use super::output::say;
+use crate::contexts::{Profile, Store};
+use crate::private_file;
+use clap::{Args, parser::ValueSource};
+use imprint_client::{Client, ClientOptions, Credentials, Security, Tls, TlsError};
+use std::io::{self, IsTerminal};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+// The variables are read by hand, because a context ranks between them and the flags. A global argument shares its value with
+// every argument of the same id, hence the long field names.
+#[derive(Debug, Clone, Args)]
+pub struct ConnectionArgs {
+    /// Use the servers and credentials saved by `imprint context set` [env: IMPRINT_CONTEXT]
+    #[arg(long = "context", global = true, value_name = "NAME", value_parser = private_file::name)]
+    context_name: Option<String>,
+    /// Use TLS; implied by --tls-ca, --tls-cert and a server written as https://HOST
+    #[arg(long = "tls", global = true)]
+    use_tls: bool,
+    /// CA certificates to trust, in PEM [default: the system's] [env: IMPRINT_CLIENT_CA]
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_ca: Option<PathBuf>,
+    /// Log in with this client certificate, in PEM [env: IMPRINT_CLIENT_CERT]
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_cert: Option<PathBuf>,
+    /// Key of the client certificate [default: in the certificate's file] [env: IMPRINT_CLIENT_KEY]
+    #[arg(long, global = true, value_name = "FILE")]
+    tls_key: Option<PathBuf>,
+    /// Log in as this user, with a password [env: IMPRINT_USER]
+    #[arg(long = "user", global = true, value_name = "NAME")]
+    login_user: Option<String>,
+    /// File with the password of --user [default: the value of IMPRINT_PASSWORD, or a prompt]
+    #[arg(long = "password-file", global = true, value_name = "FILE")]
+    login_password_file: Option<PathBuf>,
+    /// Log in with the API token in this file [default: the value of IMPRINT_TOKEN]
+    #[arg(long = "token-file", global = true, value_name = "FILE")]
+    login_token_file: Option<PathBuf>,
+    /// Where the value of `--server` came from.
+    #[arg(skip)]
+    pub server_source: Option<ValueSource>,
+}
+
+impl ConnectionArgs {
+    /// `serve` and `dev` accept global flags too, and must not seem to be secured by these.
+    pub fn refuse_for_server(&self) -> Result<(), CliError> {
+        let files = [
+            &self.tls_ca,
+            &self.tls_cert,
+            &self.tls_key,
+            &self.login_password_file,
+            &self.login_token_file,
+        ];
+        if self.use_tls || self.login_user.is_some() || files.iter().any(|file| file.is_some()) {
+            return Err(usage(
+                "the TLS and login flags are for client commands; use `serve --set tls.cert=FILE --set tls.key=FILE \
+                 --set tls.ca=FILE`, or `dev --secure`",
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// The servers and the security settings of a client command. May prompt for a password.
+pub fn resolve(global: &GlobalArgs) -> Result<(Vec<String>, Security), CliError> {
+    let mut profile = merged(global)?;
+    if profile.servers.is_empty() {
+        profile.servers.clone_from(&global.server);
+    }
+    if let (Some(user), None, None) = (&profile.user, &profile.password, &profile.token) {
+        let missing = || {
+            usage(&format!(
+                "user {user:?} needs a password: give --password-file or set IMPRINT_PASSWORD"
+            ))
+        };
+        profile.password = Some(prompt(&format!("Password of {user:?}: "))?.ok_or_else(missing)?);
+    }
+    let security = check(&profile)?;
+    Ok((profile.servers, security))
+}
+
+fn merged(global: &GlobalArgs) -> Result<Profile, CliError> {
+    let (flags, environment) = (from_flags(global)?, from_environment(global));
+    if let Some(name) = &global.connection.context_name {
+        return Ok(flags.or(saved(name)?).or(environment));
+    }
+    let given = flags.or(environment);
+    if let Some(name) = variable("IMPRINT_CONTEXT") {
+        return Ok(given.or(saved(&name)?));
+    }
+    let current = Store::locate().ok().and_then(|store| store.current());
+    Ok(match current.as_deref().map(saved).transpose()? {
+        Some(current)
+            if given
+                .servers
+                .iter()
+                .all(|server| current.servers.contains(server)) =>
+        {
+            given.or(current)
+        }
+        _ => given,
+    })
+}
+
+pub fn from_flags(global: &GlobalArgs) -> Result<Profile, CliError> {
+    let args = global.connection.clone();
+    Ok(Profile {
+        servers: servers_from(global, ValueSource::CommandLine),
+        tls: args.use_tls,
+        tls_ca: args.tls_ca,
+        tls_cert: args.tls_cert,
+        tls_key: args.tls_key,
+        user: args.login_user,
+        password: args
+            .login_password_file
+            .as_deref()
+            .map(secret)
+            .transpose()?,
+        token: args.login_token_file.as_deref().map(secret).transpose()?,
+    })
+}
+
+fn from_environment(global: &GlobalArgs) -> Profile {
+    Profile {
+        servers: servers_from(global, ValueSource::EnvVariable),
+        tls: false,
+        tls_ca: variable("IMPRINT_CLIENT_CA").map(PathBuf::from),
+        tls_cert: variable("IMPRINT_CLIENT_CERT").map(PathBuf::from),
+        tls_key: variable("IMPRINT_CLIENT_KEY").map(PathBuf::from),
+        user: variable("IMPRINT_USER"),
+        password: variable("IMPRINT_PASSWORD"),
+        token: variable("IMPRINT_TOKEN"),
+    }
+}
+
+fn servers_from(global: &GlobalArgs, source: ValueSource) -> Vec<String> {
+    match global.connection.server_source == Some(source) {
+        true => global.server.clone(),
+        false => Vec::new(),
+    }
+}
+
+pub fn saved(name: &str) -> Result<Profile, CliError> {
+    Store::locate()?
+        .get(name)?
+        .ok_or_else(|| CliError::NoSuchContext(name.to_owned()))
+}
+
+/// Loads the profile's files and checks that its parts fit together. Connects to nothing.
+pub fn check(profile: &Profile) -> Result<Security, CliError> {
+    if profile.tls_key.is_some() && profile.tls_cert.is_none() {
+        return Err(usage("--tls-key needs --tls-cert"));
+    }
+    let mut security = Security::default();
+    if profile.uses_tls() {
+        security = security.with_tls(tls(profile)?);
+    }
+    let client =
+        Client::connect_secure(&profile.servers, ClientOptions::default(), security.clone())?;
+    let credentials = match (&profile.user, &profile.password, &profile.token) {
+        (Some(_), _, Some(_)) => return Err(usage("give either a user or a token, not both")),
+        (Some(user), Some(password), None) => Credentials::password(user, password),
+        (None, _, Some(token)) => Credentials::token(token),
+        (None, Some(_), None) if profile.tls_cert.is_none() => {
+            return Err(usage("a password needs --user or IMPRINT_USER"));
+        }
+        _ => return Ok(security),
+    };
+    if !profile.uses_tls() && !client.servers().all(is_loopback) {
+        say("warning: without TLS, credentials cross the network in the clear");
+    }
+    Ok(security.with_credentials(credentials))
+}
+
+fn tls(profile: &Profile) -> Result<Tls, CliError> {
+    let invalid = |path: &Path, error: TlsError| usage(&format!("{}: {error}", path.display()));
+    let tls = match &profile.tls_ca {
+        Some(ca) => Tls::new(Some(read(ca)?.as_bytes())).map_err(|error| invalid(ca, error))?,
+        None => Tls::new(None).map_err(|error| usage(&format!("{error} with --tls-ca")))?,
+    };
+    let Some(cert) = &profile.tls_cert else {
+        return Ok(tls);
+    };
+    let key = profile.tls_key.as_ref().unwrap_or(cert);
+    tls.with_identity(read(cert)?.as_bytes(), read(key)?.as_bytes())
+        .map_err(|error| match error {
+            TlsError::NoKey | TlsError::KeyMismatch => invalid(key, error),
+            _ => invalid(cert, error),
+        })
+}
+
+fn is_loopback(server: &str) -> bool {
+    server.starts_with("localhost:")
+        || server
+            .parse::<SocketAddr>()
+            .is_ok_and(|address| address.ip().is_loopback())
+}
+
+/// `None` without a terminal, or for an empty answer. Reads the terminal itself, so stdin may carry messages.
+pub fn prompt(question: &str) -> io::Result<Option<String>> {
+    if !io::stderr().is_terminal() {
+        return Ok(None);
+    }
+    Ok(Some(rpassword::prompt_password(question)?).filter(|answer| !answer.is_empty()))
+}
+
+fn secret(path: &Path) -> Result<String, CliError> {
+    match read(path)?.trim_end_matches(['\r', '\n']) {
+        "" => Err(usage(&format!("{}: the file is empty", path.display()))),
+        secret => Ok(secret.to_owned()),
+    }
+}
+
+fn read(path: &Path) -> Result<String, CliError> {
+    private_file::read(path).map_err(|error| usage(&error.to_string()))
+}
+
+pub fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+fn usage(message: &str) -> CliError {
+    CliError::Usage(message.to_owned())
+}

@@ -2,7 +2,7 @@
 
 use super::args::{Format, GlobalArgs};
 use super::exit::CliError;
-use imprint_client::{Admin, Client, ClientOptions};
+use imprint_client::{Admin, Client, ClientOptions, Security};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -11,6 +11,8 @@ use tokio::signal::unix::{SignalKind, signal};
 pub struct Context {
     /// The cluster.
     pub client: Client,
+    /// What `client` was made with, for commands that need another client.
+    pub security: Security,
     /// Form of the output.
     pub format: Format,
     /// Whether the environment says so, for all commands alike: it gives way where it doesn't fit.
@@ -29,8 +31,10 @@ impl Context {
             options.deadline = timeout;
             options.connect_timeout = options.connect_timeout.min(timeout);
         }
+        let (servers, security) = super::connection::resolve(global)?;
         Ok(Context {
-            client: super::dial::connect(&global.server, options)?,
+            client: super::dial::connect(&servers, options, security.clone())?,
+            security,
             format: global.output,
             format_is_wish: std::env::var_os("IMPRINT_OUTPUT").is_some(),
             timeout: global.timeout,

@@ -2,21 +2,25 @@
 
 use super::output::say;
 use futures_util::future::BoxFuture;
-use imprint_client::{BoxStream, Client, ClientOptions, ConnectError, Dial, TcpDial};
+use imprint_client::{BoxStream, Client, ClientOptions, ConnectError, Dial, Security, TcpDial};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
 /// A client that reports, once, that it is waiting for its first connection.
-pub fn connect(servers: &[String], options: ClientOptions) -> Result<Client, ConnectError> {
+pub fn connect(
+    servers: &[String],
+    options: ClientOptions,
+    security: Security,
+) -> Result<Client, ConnectError> {
     let dial = Arc::new(ReportingDial {
         tcp: TcpDial {
             timeout: options.connect_timeout,
         },
         untried: Arc::default(),
     });
-    let client = Client::connect_with(servers, options, dial.clone())?;
+    let client = Client::connect_secure_with(servers, options, security, dial.clone())?;
     dial.untried
         .lock()
         .extend(client.servers().map(str::to_owned));

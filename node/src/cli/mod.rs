@@ -53,7 +53,7 @@ mod units;
 mod verify;
 
 use args::{Cli, Command};
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use context::Context;
 use exit::CliError;
 use std::io::Write;
@@ -62,10 +62,19 @@ use std::process::ExitCode;
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     // Prints by itself and exits with 2 on a usage error, with 0 on --help and --version.
-    let cli = Cli::parse();
+    let matches = Cli::command().get_matches();
+    let mut cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
+    cli.global.connection.server_source = matches.value_source("server");
+    if matches!(cli.command, Command::Serve(_) | Command::Dev(_))
+        && let Err(error) = cli.global.connection.refuse_for_server()
+    {
+        return ended(&cli.global, Err(error));
+    }
     match cli.command {
         Command::Serve(args) => crate::serve::run(args),
-        Command::Dev(args) => crate::dev::run(args),
+        Command::Dev(args) => crate::dev::run_command(args),
+        Command::Tls(args) => ended(&cli.global, tls::run(cli.global.output, args)),
+        Command::Context(args) => ended(&cli.global, contexts::run(&cli.global, args)),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),
         Command::Completion { shell } => ended(&cli.global, completion(shell)),
         Command::Explain { reason } => ended(
@@ -142,6 +151,8 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         | Command::Completion { .. }
         | Command::Explain { .. }
         | Command::Version
+        | Command::Tls(_)
+        | Command::Context(_)
         | Command::Log(_) => Ok(()),
     }
 }

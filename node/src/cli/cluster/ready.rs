@@ -37,7 +37,11 @@ pub(super) async fn node(context: &Context) -> Result<v1::GetStatusResponse, Cli
     let servers: Vec<String> = context.client.servers().map(str::to_owned).collect();
     wait(context, async || {
         // A new client each time: one that has learned of other nodes could fail over to them.
-        let client = dial::connect(&servers, context.client.options().clone())?;
+        let client = dial::connect(
+            &servers,
+            context.client.options().clone(),
+            context.security.clone(),
+        )?;
         let status = client.admin().status().await?;
         Ok(match status.node_ready.unwrap_or(status.ready) {
             true => Check::Ready(status),

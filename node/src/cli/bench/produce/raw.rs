@@ -11,9 +11,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::Endpoint;
 use tonic::{Status, Streaming};
-use v1::log_service_client::LogServiceClient;
 
 /// Different batches, sent in turn.
 const BATCHES: usize = 16;
@@ -111,9 +109,7 @@ async fn open(load: &Load, partition: u32, address: &str) -> Result<(Stream, Str
     let failed = |error: tonic::transport::Error| {
         CliError::NotInTime(format!("no connection to {address}: {error}"))
     };
-    let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-    let endpoint = endpoint.connect_timeout(load.client.options().connect_timeout);
-    let channel = endpoint.connect().await.map_err(failed)?;
+    let mut log = load.client.raw_log_service(address).map_err(failed)?;
     let (requests, queue) = mpsc::channel(load.args.in_flight as usize + 1);
     let opening = v1::SendStreamRequest {
         topic: load.topic.clone(),
@@ -121,7 +117,6 @@ async fn open(load: &Load, partition: u32, address: &str) -> Result<(Stream, Str
         ..v1::SendStreamRequest::default()
     };
     let _ = requests.try_send(opening);
-    let mut log = LogServiceClient::new(channel);
     let answers = log.send_stream(ReceiverStream::new(queue)).await;
     let mut answers = answers.map_err(|status| broken(&status))?.into_inner();
     let first = answers.message().await.map_err(|status| broken(&status))?;

@@ -1,0 +1,55 @@
+# Adds TLS and authentication to docker-compose.yml. From the repository's root:
+#
+#   export COMPOSE_FILE=docker-compose.yml:docs/compose.secure.yml
+#   docker compose up -d --build --wait
+#   docker compose exec imprint-1 imprint cluster status
+#
+# All containers share one volume with every key, which suits a single machine. security.md has the steps for real hosts.
+
+x-node: &node
+  depends_on:
+    certificates:
+      condition: service_completed_successfully
+  volumes: ["tls:/tls:ro"]
+
+x-environment: &environment
+  IMPRINT_TLS_CA: /tls/ca.crt
+  IMPRINT_AUTH_REQUIRED: "true"
+  # For the health check and for `docker compose exec`.
+  IMPRINT_CLIENT_CA: /tls/ca.crt
+  IMPRINT_CLIENT_CERT: /tls/admin.crt
+  IMPRINT_CLIENT_KEY: /tls/admin.key
+
+services:
+  certificates:
+    image: imprint:dev
+    pull_policy: never
+    command: tls init /data --if-not-exists --node 1=imprint-1 --node 2=imprint-2 --node 3=imprint-3
+    healthcheck:
+      disable: true
+    # A new volume takes its owner from the image's /data.
+    volumes: ["tls:/data"]
+
+  imprint-1:
+    <<: *node
+    environment:
+      <<: *environment
+      IMPRINT_TLS_CERT: /tls/node-1.crt
+      IMPRINT_TLS_KEY: /tls/node-1.key
+
+  imprint-2:
+    <<: *node
+    environment:
+      <<: *environment
+      IMPRINT_TLS_CERT: /tls/node-2.crt
+      IMPRINT_TLS_KEY: /tls/node-2.key
+
+  imprint-3:
+    <<: *node
+    environment:
+      <<: *environment
+      IMPRINT_TLS_CERT: /tls/node-3.crt
+      IMPRINT_TLS_KEY: /tls/node-3.key
+
+volumes:
+  tls:

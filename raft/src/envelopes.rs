@@ -82,6 +82,10 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<producers::ProducerTableRecord>(),
         Kind::of::<producers::ProducerRow>(),
         Kind::of::<producers::RememberedRow>(),
+        Kind::of::<crate::journal::producers::transactions::TransactionRow>(),
+        Kind::of::<crate::journal::producers::transactions::MarkerRow>(),
+        Kind::of::<crate::journal::transactions::AbortedRange>(),
+        Kind::of::<crate::journal::transactions::AbortedIndex>(),
         Kind::of::<MetaValue>(),
         Kind::of::<record::StateRecord>(),
         Kind::of::<record::Numbers>(),
@@ -342,6 +346,9 @@ fn producer_table() -> Bytes {
         producers: vec![row],
         forgotten_below: 6,
         cluster: 0,
+        transactions: Default::default(),
+        markers_end: 0,
+        aborts_end: 0,
     })
 }
 

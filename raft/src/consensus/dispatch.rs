@@ -133,7 +133,7 @@ impl RaftDispatcher {
         // Commit notices and control entries go on, and batches that are here already: a new leader looks with them for the place
         // where the logs part. The leader takes this for an unreachable replica and tries again ever less often, up to once
         // a second.
-        let is_new = |entry: &Entry| carries_batch(entry) && !group.holds(&entry.log_id);
+        let is_new = |entry: &Entry| needs_space(&group, entry) && !group.holds(&entry.log_id);
         if group.has_no_room() && request.entries.iter().any(is_new) {
             return reply.error(status::NOT_READY, "the disk is full");
         }
@@ -329,9 +329,11 @@ fn is_damaged(entry: &Entry) -> bool {
     matches!(entry.payload, EntryPayload::Normal(AppRecord::Damaged))
 }
 
-fn carries_batch(entry: &Entry) -> bool {
-    matches!(
-        entry.payload,
-        EntryPayload::Normal(AppRecord::Stamped(_) | AppRecord::Admitted { .. })
-    )
+fn needs_space(group: &Group, entry: &Entry) -> bool {
+    match &entry.payload {
+        EntryPayload::Normal(AppRecord::Stamped(batch)) => {
+            !group.may_use_reserve(batch.marker(), batch.frames())
+        }
+        _ => false,
+    }
 }

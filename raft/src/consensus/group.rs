@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use imprint_proto::batch::AdmittedBatch;
+use imprint_proto::batch::{AdmittedBatch, FrameIter, Marker};
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
@@ -30,7 +30,8 @@ use super::store::{Installing, OnDamage};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
 use crate::disk::offloaded;
 use crate::journal::{
-    Journal, Judgement, ProducerRefusal, RollSettings, StoredBefore, VoidOutcome,
+    Journal, Judgement, ProducerRefusal, RollSettings, StoredBefore, TransactionRefusal,
+    VoidOutcome,
 };
 use crate::rpc::PeerTable;
 
@@ -137,6 +138,9 @@ impl std::fmt::Debug for Group {
     }
 }
 
+/// The message id of a state machine command that is accepted on a full disk.
+pub const RESERVE_COMMAND_ID: u128 = u128::MAX;
+
 /// How often a proposal is retried after the lease was renewed for it.
 const LEASE_RETRIES: u32 = 3;
 
@@ -178,6 +182,15 @@ impl Group {
     /// True when no data may be appended here. The controller's few bytes always may: deleting a topic makes room.
     pub(crate) fn has_no_room(&self) -> bool {
         self.id != 0 && self.journal.io().space.is_full()
+    }
+
+    /// Whether a batch may use the disk reserve. What ends a transaction may, since a trim cannot pass an open one.
+    pub(super) fn may_use_reserve(
+        &self,
+        marker: Option<Marker>,
+        mut frames: FrameIter<'_>,
+    ) -> bool {
+        marker.is_some() || self.keeps_state && frames.all(|frame| frame.id == RESERVE_COMMAND_ID)
     }
 
     /// Whether this entry is in the log here.
@@ -273,7 +286,7 @@ impl Group {
         if let Some(known) = self.known_outcome(&batch) {
             return known;
         }
-        if self.has_no_room() {
+        if self.has_no_room() && !self.may_use_reserve(batch.marker(), batch.frames()) {
             return Err(ProposeError::NoRoom);
         }
         let record = || AppRecord::Admitted {
@@ -321,6 +334,12 @@ impl Group {
         }
         if self.is_leader() && upto <= start {
             return Ok(start);
+        }
+        let stable = self.journal.stable_offset(commit).unwrap_or(start);
+        if self.is_leader() && upto > stable {
+            return Err(ProposeError::Refused(format!(
+                "can't trim before offset {upto}: a transaction is open from offset {stable}"
+            )));
         }
         match self.write(|| AppRecord::Trim { upto }, deadline).await? {
             (_, Applied::Trimmed { start_offset }) => Ok(start_offset),
@@ -438,6 +457,12 @@ pub(super) fn proposed(
             Ok(VoidOutcome::Producer(why)) => ProposeError::Producer(why),
             Ok(VoidOutcome::OffsetMismatch { expected, next }) => {
                 ProposeError::OffsetMismatch { expected, next }
+            }
+            Ok(VoidOutcome::Other { kind }) => {
+                ProposeError::Refused(match TransactionRefusal::of_kind(kind) {
+                    Some(refusal) => refusal.to_string(),
+                    None => format!("unknown reason {kind}"),
+                })
             }
             Ok(other) => ProposeError::Refused(format!("{other:?}")),
             Err(e) => ProposeError::Refused(format!("an outcome that can't be read: {e}")),

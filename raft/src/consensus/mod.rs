@@ -47,7 +47,7 @@ pub(crate) use integrity::suspect;
 pub(crate) use membership::renewal;
 
 pub use dispatch::RaftDispatcher;
-pub use group::{Group, LinearizeError, ProposeError, Proposed};
+pub use group::{Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
 pub use groups::{GroupSpec, Groups, NewGroupsError, OpenGroupError};
 pub use integrity::scrub::ScrubConfig;
 pub use lane::{Lane, Submitted};

@@ -123,6 +123,28 @@ impl Cursor<'_> {
         Ok(placed)
     }
 
+    /// Applies the producer table's rules, and completes a marker.
+    fn check_producer(
+        &self,
+        batch: AdmittedBatch,
+        term: u64,
+    ) -> Result<AdmittedBatch, VoidOutcome> {
+        let Some(stamp) = batch.producer() else {
+            return Ok(batch);
+        };
+        if let Some(marker) = batch.marker() {
+            return self
+                .producers
+                .place_marker(marker, &batch, term, self.next_offset);
+        }
+        match self.producers.judge(stamp, &batch) {
+            Judgement::New => self.producers.check_transaction(stamp, &batch, term)?,
+            Judgement::Repeat(stored) => return Err(VoidOutcome::Repeat(stored)),
+            Judgement::Refused(why) => return Err(VoidOutcome::Producer(why)),
+        }
+        Ok(batch)
+    }
+
     fn stamp(
         &self,
         pos: LogPos,
@@ -131,13 +153,10 @@ impl Cursor<'_> {
         now_us: u64,
     ) -> Result<Placed, AppendError> {
         // First of all: a repeat is answered as the first time, whatever came since.
-        let judged = batch.producer();
-        let judged = judged.map(|stamp| self.producers.judge(stamp, &batch));
-        match judged {
-            None | Some(Judgement::New) => {}
-            Some(Judgement::Repeat(stored)) => return Ok(Err(VoidOutcome::Repeat(stored))),
-            Some(Judgement::Refused(why)) => return Ok(Err(VoidOutcome::Producer(why))),
-        }
+        let batch = match self.check_producer(batch, pos.term) {
+            Ok(batch) => batch,
+            Err(why) => return Ok(Err(why)),
+        };
         let next = self.next_offset;
         if let Some(expected) = expected_offset.filter(|expected| *expected != next) {
             return Ok(Err(VoidOutcome::OffsetMismatch { expected, next }));

@@ -39,6 +39,7 @@ pub(crate) mod scan;
 pub(crate) mod segment;
 mod shape;
 mod tail;
+pub(crate) mod transactions;
 mod turn;
 mod unknown;
 pub(crate) mod void;
@@ -60,6 +61,7 @@ pub use config::{AppendError, JournalConfig, OpenError, ReadError};
 pub use integrity::check::{CheckError, Checked, KeptDigests};
 pub use integrity::damage::{BadRange, DamageKind};
 pub use lookup::{GroupDigest, SegmentDigest};
+pub use producers::transactions::{ProducerState, TransactionRefusal};
 pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};
 pub use read::{ReadBatches, StampedRead};
 pub(crate) use recovery::foreign::{Belongs, follow, misnamed};
@@ -67,6 +69,7 @@ pub use recovery::{Rescue, RescueError, StartCut};
 pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
+pub use transactions::AbortedRange;
 pub use turn::{Row, Turn};
 pub use unknown::{group_dir, set_aside_unknown_groups};
 pub use void::VoidOutcome;
@@ -178,6 +181,7 @@ pub struct Journal {
     inner: Mutex<Inner>,
     damage: DamageBook,
     unproved: Unproved,
+    aborted: transactions::AbortedIndexes,
     room: Notify,
 }
 

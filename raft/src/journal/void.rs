@@ -32,7 +32,7 @@ pub enum VoidOutcome {
     Repeat(StoredBefore),
     /// Its producer may not store it.
     Producer(ProducerRefusal),
-    /// A newer version wrote it for a reason that this one does not know.
+    /// A [`super::TransactionRefusal`], or a newer version's reason.
     Other {
         /// The number of the reason.
         kind: u32,

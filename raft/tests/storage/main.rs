@@ -19,6 +19,7 @@ mod journal_strangers;
 mod journal_support;
 mod journal_threads;
 mod journal_torn_tails;
+mod journal_transactions;
 mod journal_unknown;
 mod journal_wide;
 mod meta_damage;

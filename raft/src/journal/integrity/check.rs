@@ -216,7 +216,8 @@ impl Journal {
         let mut version = segment.beside.lock();
         *version += 1;
         self.unproved.forget(segment.name.base_offset);
-        Companion::Digest.remove(self.io.disk.as_ref(), &segment.path())?;
+        self.aborted.lock().clear();
+        Companion::remove_derived(self.io.disk.as_ref(), &segment.path())?;
         self.save_marks(&segment.path(), segment.name.base_offset);
         self.io.disk.sync_dir(&self.dir)
     }

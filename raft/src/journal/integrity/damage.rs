@@ -150,6 +150,8 @@ pub(crate) enum Companion {
     Digest,
     /// Its marks.
     Damaged,
+    /// Its index of aborted transactions.
+    Aborted,
     /// A segment that is being put together.
     Mend,
     /// Anything of these that was being written.
@@ -167,6 +169,7 @@ impl Companion {
         let kind = match suffix {
             "digest" => Self::Digest,
             "damaged" => Self::Damaged,
+            "aborted" => Self::Aborted,
             "mend" => Self::Mend,
             _ => return None,
         };
@@ -179,6 +182,7 @@ impl Companion {
         let suffix = match self {
             Self::Digest => ".digest",
             Self::Damaged => ".damaged",
+            Self::Aborted => ".aborted",
             Self::Mend => ".mend",
             Self::Unfinished => ".new",
         };
@@ -192,9 +196,15 @@ impl Companion {
         disk::remove_if_there(disk, &self.path(segment)).map(drop)
     }
 
+    /// Removes what was computed from a segment whose content changes. The caller syncs the directory.
+    pub fn remove_derived(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
+        Self::Aborted.remove(disk, segment)?;
+        Self::Digest.remove(disk, segment)
+    }
+
     /// Removes what says something about a segment that goes. The caller syncs the directory.
     pub fn remove_all(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
-        Self::Digest.remove(disk, segment)?;
+        Self::remove_derived(disk, segment)?;
         Self::Damaged.remove(disk, segment)
     }
 }

@@ -99,7 +99,7 @@ impl Journal {
     /// What is certain of a batch before it is appended: that it was stored, or that it never will be. Says nothing of new
     /// ones, nor of those before which something is missing yet.
     pub fn judge_early(&self, batch: &AdmittedBatch) -> Option<Judgement> {
-        let stamp = batch.producer()?;
+        let stamp = batch.producer().filter(|_| batch.marker().is_none())?;
         self.inner.lock().producers.judge_by_committed(stamp, batch)
     }
 

@@ -30,11 +30,14 @@
 //! forgotten, and beyond [`MAX_PRODUCER_TABLE_BYTES`] those that wrote last longest ago are. Time is that of the stamps, and
 //! passes by an hour at most from one batch to the next: a clock that jumps by years makes nobody forgotten.
 //!
+//! A producer with an open transaction is never forgotten; `transactions` has the further rules.
+//!
 //! This module's table does no I/O; `keep` saves it and finds it again. It must not know openraft.
 
 mod keep;
 pub(crate) mod record;
 mod table;
+pub(crate) mod transactions;
 
 #[cfg(test)]
 mod tests;
@@ -180,6 +183,7 @@ impl ProducerTable {
     /// Anybody may have written here without being known.
     fn forget_everybody(&mut self) {
         self.committed.forgotten_below = u64::MAX;
+        self.committed.forget_open();
     }
 
     /// What is certain of a producer's batch whatever else is appended: whether it was stored, or will never be.

@@ -4,14 +4,16 @@ use crate::disk::ClusterMark;
 use bytes::Bytes;
 use imprint_proto::batch::MAX_PRODUCER_EPOCH;
 use imprint_proto::envelope::{self, EnvelopeError};
+use std::collections::BTreeMap;
 
 use super::table::{Committed, Producer, Remembered};
+use super::transactions::TransactionRow;
 use crate::journal::LogPos;
 
 imprint_proto::envelope! {
     /// What follows from a group's committed entries up to one.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct ProducerTableRecord: version 2, compat 0 {
+    pub(crate) struct ProducerTableRecord: version 3, compat 0 {
         group: u64,
         /// Term and index of the last entry that is in it.
         term: u64,
@@ -25,6 +27,15 @@ imprint_proto::envelope! {
         /// A [`ClusterMark`]. 0: an old node has written it; an old reader takes every cluster's.
         #[since(2)]
         cluster: u64 = 0,
+        /// By producer id. This and the next two are empty until the feature `transactions` is active, so old readers lose nothing.
+        #[since(3)]
+        transactions: BTreeMap<u64, TransactionRow> = BTreeMap::new(),
+        /// The offset after the last marker. 0: none, as in an old node's log.
+        #[since(3)]
+        markers_end: u64 = 0,
+        /// The same for abort markers that have data here. 0: none, as in an old node's log.
+        #[since(3)]
+        aborts_end: u64 = 0,
     }
 }
 
@@ -97,6 +108,13 @@ pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Byt
         producers: rows.collect(),
         forgotten_below: table.forgotten_below,
         cluster: cluster.0,
+        transactions: table
+            .iter()
+            .map(|(id, producer)| (*id, producer.transactions))
+            .filter(|(_, row)| *row != TransactionRow::default())
+            .collect(),
+        markers_end: table.markers_end,
+        aborts_end: table.aborts_end,
     })
 }
 
@@ -129,6 +147,11 @@ pub(super) fn decode(
             epoch: row.epoch,
             batches: row.batches.into_iter().map(batch).collect(),
             written_at_us: row.written_at_us,
+            transactions: record
+                .transactions
+                .get(&row.producer_id)
+                .copied()
+                .unwrap_or_default(),
         };
         (row.producer_id, producer)
     });
@@ -139,7 +162,9 @@ pub(super) fn decode(
     let passed = (record.age_us, record.stamp_us);
     let table = Committed::with(upto, passed, record.forgotten_below, producers.collect())
         .filter(|_| sound);
-    table.ok_or(TableError::Contradiction)
+    let mut table = table.ok_or(TableError::Contradiction)?;
+    (table.markers_end, table.aborts_end) = (record.markers_end, record.aborts_end);
+    Ok(table)
 }
 
 /// Whether bytes from a peer are a table, or nothing.

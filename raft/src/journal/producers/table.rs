@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use imprint_proto::batch::{
-    AdmittedBatch, MAX_SEQUENCE, ProducerStamp, StampedBatch, sequence_after, sequence_distance,
+    AdmittedBatch, MAX_SEQUENCE, Marker, ProducerStamp, StampedBatch, sequence_after,
+    sequence_distance,
 };
 use imprint_proto::limits::{MAX_PRODUCER_TABLE_BYTES, PRODUCER_EXPIRY_US, REMEMBERED_BATCHES};
 
 use super::Judgement;
+use super::transactions::{MarkerRow, TransactionRow};
 use crate::journal::LogPos;
 
 /// Time passes by this much at most from one batch to the next.
@@ -74,7 +76,8 @@ impl Remembered {
     }
 
     fn is(&self, batch: &AdmittedBatch) -> bool {
-        batch.checksum_at(self.base_offset, self.stamp_us) == self.checksum
+        batch.matches_by_sequence()
+            || batch.checksum_at(self.base_offset, self.stamp_us) == self.checksum
     }
 }
 
@@ -84,6 +87,15 @@ pub(super) struct Sent {
     pub producer_id: u64,
     pub epoch: u16,
     pub batch: Remembered,
+    pub role: Role,
+}
+
+/// A batch's part in a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Plain,
+    Transactional,
+    Marker(Marker),
 }
 
 impl Sent {
@@ -100,11 +112,15 @@ impl Sent {
                 stamp_us: batch.base_timestamp(),
                 checksum: batch.header().batch_checksum,
             },
+            role: match batch.is_transactional() {
+                true => batch.marker().map_or(Role::Transactional, Role::Marker),
+                false => Role::Plain,
+            },
         })
     }
 }
 
-/// One producer. One without batches never wrote.
+/// One producer. It has no batches if it never wrote, or if a marker began its epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Producer {
     pub epoch: u16,
@@ -112,6 +128,7 @@ pub(super) struct Producer {
     pub batches: VecDeque<Remembered>,
     /// The table's age when the last one was committed.
     pub written_at_us: u64,
+    pub transactions: TransactionRow,
 }
 
 /// What a producer takes beside its batches: its places in two maps.
@@ -120,6 +137,14 @@ const PRODUCER_BYTES: usize = 160;
 impl Producer {
     /// Notes a batch that is in the log, and so was right.
     pub fn take(&mut self, sent: &Sent) {
+        match &sent.role {
+            Role::Plain => {}
+            Role::Transactional => {
+                self.transactions.open.get_or_insert(sent.batch.base_offset);
+            }
+            Role::Marker(marker) => return self.take_marker(marker, &sent.batch),
+        }
+
         let last = self.batches.back().filter(|_| self.epoch == sent.epoch);
         let follows = last.is_some_and(|last| last.next_sequence() == sent.batch.first_sequence);
         if !follows {
@@ -131,18 +156,37 @@ impl Producer {
         self.batches.push_back(sent.batch);
     }
 
-    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Judgement {
-        let (Some(oldest), Some(last)) = (self.batches.front(), self.batches.back()) else {
-            return Judgement::New;
+    /// Sequences continue across a marker unless it raises the epoch.
+    fn take_marker(&mut self, marker: &Marker, batch: &Remembered) {
+        if marker.epoch > self.epoch {
+            self.epoch = marker.epoch;
+            self.batches.clear();
+        }
+        self.transactions = TransactionRow {
+            open: None,
+            last_marker: Some(MarkerRow {
+                number: marker.number,
+                coordinator_term: marker.coordinator_term,
+                offset: batch.base_offset,
+                stamp_us: batch.stamp_us,
+            }),
         };
+    }
+
+    fn has_written(&self) -> bool {
+        !self.batches.is_empty() || self.transactions.last_marker.is_some()
+    }
+
+    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Judgement {
         let (first, messages) = (stamp.first_sequence, batch.message_count());
-        if stamp.epoch != self.epoch {
-            return match (stamp.epoch > self.epoch, first) {
+        let ends = self.batches.front().zip(self.batches.back());
+        let Some((oldest, last)) = ends.filter(|_| stamp.epoch == self.epoch) else {
+            return match (stamp.epoch >= self.epoch, first) {
                 (true, 0) => Judgement::New,
                 (true, _) => Judgement::Refused(ProducerRefusal::Gap { expected: 0 }),
                 (false, _) => Judgement::Refused(ProducerRefusal::Fenced { epoch: self.epoch }),
             };
-        }
+        };
         let same_range =
             |kept: &&Remembered| (kept.first_sequence, kept.messages) == (first, messages);
         if let Some(kept) = self.batches.iter().find(same_range) {
@@ -170,8 +214,13 @@ impl Producer {
         })
     }
 
-    fn last_offset(&self) -> u64 {
-        self.batches.back().map_or(0, |last| last.base_offset)
+    /// Of its last batch or marker.
+    pub fn last_offset(&self) -> u64 {
+        let marker = self.transactions.last_marker.map_or(0, |last| last.offset);
+        self.batches
+            .back()
+            .map_or(0, |last| last.base_offset)
+            .max(marker)
     }
 
     /// The same on every replica, so not what the allocator says.
@@ -186,8 +235,14 @@ impl Producer {
 pub(super) struct Committed {
     upto: Option<LogPos>,
     producers: BTreeMap<u64, Producer>,
-    /// By the offset of their last batch: who wrote last longest ago comes first.
+    /// The producers without an open transaction, by their last offset: the order of eviction.
     order: BTreeMap<u64, u64>,
+    /// The others, by their transaction's first offset.
+    pub open: BTreeMap<u64, u64>,
+    /// The offset after the last marker; 0 if there is none.
+    pub markers_end: u64,
+    /// The same for abort markers that have data here.
+    pub aborts_end: u64,
     bytes: usize,
     /// How much time passed in all.
     pub age_us: u64,
@@ -220,11 +275,8 @@ impl Committed {
             ..Self::nobody(upto)
         };
         for (id, producer) in producers {
-            let sound = !producer.batches.is_empty() && producer.written_at_us <= age_us;
-            table.bytes += producer.bytes();
-            let double = table.order.insert(producer.last_offset(), id).is_some()
-                || table.producers.insert(id, producer).is_some();
-            if !sound || double {
+            let sound = producer.has_written() && producer.written_at_us <= age_us;
+            if !sound || !table.insert(id, producer) {
                 return None;
             }
         }
@@ -272,16 +324,54 @@ impl Committed {
         let passed = stamp_us.saturating_sub(self.stamp_us).min(MAX_STEP_US);
         self.age_us = self.age_us.saturating_add(passed);
         self.stamp_us = self.stamp_us.max(stamp_us);
-        let producer = self.producers.entry(sent.producer_id).or_default();
-        if !producer.batches.is_empty() {
-            self.order.remove(&producer.last_offset());
-            self.bytes -= producer.bytes();
+        if let Role::Marker(marker) = sent.role {
+            self.markers_end = sent.batch.base_offset + 1;
+            if !marker.committed && marker.first_offset < sent.batch.base_offset {
+                self.aborts_end = self.markers_end;
+            }
         }
+        let mut producer = self.remove(sent.producer_id).unwrap_or_default();
         producer.take(sent);
         producer.written_at_us = self.age_us;
-        self.bytes += producer.bytes();
-        self.order.insert(sent.batch.base_offset, sent.producer_id);
+        self.insert(sent.producer_id, producer);
         self.forget();
+    }
+
+    /// False if the id or its offset was taken.
+    fn insert(&mut self, id: u64, producer: Producer) -> bool {
+        self.bytes += producer.bytes();
+        let same_offset = match producer.transactions.open {
+            Some(first) => self.open.insert(first, id),
+            None => self.order.insert(producer.last_offset(), id),
+        };
+        self.producers.insert(id, producer).is_none() && same_offset.is_none()
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Producer> {
+        let producer = self.producers.remove(&id)?;
+        self.bytes -= producer.bytes();
+        match producer.transactions.open {
+            Some(first) => self.open.remove(&first),
+            None => self.order.remove(&producer.last_offset()),
+        };
+        Some(producer)
+    }
+
+    /// For when trimmed entries are skipped. A trim never passes an open transaction, so these have ended, perhaps in there.
+    pub fn forget_open(&mut self) {
+        for id in std::mem::take(&mut self.open).into_values() {
+            self.remove(id);
+        }
+    }
+
+    /// Whether a producer that is unknown now may have appended at or after `offset`.
+    pub fn may_have_evicted(&self, id: u64, offset: u64) -> bool {
+        id < self.forgotten_below
+            && self
+                .order
+                .keys()
+                .next()
+                .is_some_and(|oldest| *oldest > offset)
     }
 
     fn forget(&mut self) {

@@ -52,7 +52,7 @@ impl Opening<'_> {
 
     /// What is beside the segment that will be written again must not tell of what is cut off.
     fn uncover(&self, segment: &Segment, end: u64) -> std::io::Result<()> {
-        Companion::Digest.remove(self.disk, &segment.path())?;
+        Companion::remove_derived(self.disk, &segment.path())?;
         if self
             .disk
             .exists(&Companion::Damaged.path(&segment.path()))?

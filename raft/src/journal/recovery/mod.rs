@@ -226,6 +226,7 @@ impl Journal {
             inner,
             damage,
             unproved: Unproved::new(unproved),
+            aborted: Mutex::default(),
             room: Notify::new(),
         });
         journal.finish_trim()?;

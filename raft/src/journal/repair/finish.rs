@@ -251,7 +251,7 @@ impl Mend {
             let last = n + 1 == proved.len();
             let written_on = last && !matches!(self.range.ending, Ending::Segment { .. });
             if written_on || !one.as_sealed {
-                Companion::Digest.remove(disk, &one.path)?;
+                Companion::remove_derived(disk, &one.path)?;
             }
             // What is still wanted had been synced, and the mark says so.
             if self.wanted().is_none() {

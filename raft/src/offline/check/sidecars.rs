@@ -155,7 +155,7 @@ impl Checker<'_> {
     ) -> Result<(), Failed> {
         let mut gone_ranges = Vec::new();
         for (name, kind, file) in beside {
-            if segments.contains(name) && matches!(kind, Companion::Digest | Companion::Damaged) {
+            if segments.contains(name) && !matches!(kind, Companion::Mend | Companion::Unfinished) {
                 continue;
             }
             let path = known.log.dir.join(file);

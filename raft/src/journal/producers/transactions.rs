@@ -1,0 +1,253 @@
+//! The producer table's rules for transactions.
+//!
+//! A producer's first transactional batch opens its transaction in the partition, and a marker ends it. Requests can be delayed
+//! for any time, so two kinds need a [`Ticket`], which shows that the coordinator confirmed them after the producer's last append:
+//!
+//! * a batch that opens a transaction, which otherwise nobody might end;
+//! * a marker when no earlier one is remembered, which otherwise might end a later transaction. If one is remembered, its
+//!   number decides.
+
+use imprint_proto::batch::{AdmittedBatch, Marker, ProducerStamp, Ticket};
+
+use super::table::{Producer, Role};
+use super::{ProducerTable, StoredBefore};
+use crate::journal::{LogPos, VoidOutcome};
+
+/// Per partition. Their producers are never evicted, so this bounds the table.
+const MAX_OPEN_TRANSACTIONS: usize = 500;
+
+imprint_proto::envelope! {
+    /// A producer's transactions in one partition.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub(crate) struct TransactionRow: version 0, compat 0 {
+        /// The first offset of its open transaction.
+        open: Option<u64>,
+        last_marker: Option<MarkerRow>,
+    }
+}
+
+imprint_proto::envelope! {
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) struct MarkerRow: version 0, compat 0 {
+        number: u64,
+        coordinator_term: u64,
+        offset: u64,
+        stamp_us: u64,
+    }
+}
+
+/// Why the rules for transactions refuse a batch. Nothing was appended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransactionRefusal {
+    /// Its ticket is missing or cancelled. A retry asks the coordinator again.
+    #[error("the producer's transaction changed while the batch was in flight")]
+    Unconfirmed = 9,
+    #[error("the producer has an open transaction here, so its batches must be transactional")]
+    NotTransactional = 10,
+    #[error("the partition has {MAX_OPEN_TRANSACTIONS} open transactions, which is the limit")]
+    TooManyOpen = 11,
+}
+
+impl TransactionRefusal {
+    const ALL: [Self; 3] = [Self::Unconfirmed, Self::NotTransactional, Self::TooManyOpen];
+
+    /// From the kind in [`VoidOutcome::Other`].
+    pub fn of_kind(kind: u32) -> Option<Self> {
+        Self::ALL.into_iter().find(|known| *known as u32 == kind)
+    }
+
+    /// From the text in `ProposeError::Refused`. That enum is exhaustive and cannot carry this type.
+    pub fn of_text(text: &str) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|known| known.to_string() == text)
+    }
+}
+
+impl From<TransactionRefusal> for VoidOutcome {
+    fn from(refusal: TransactionRefusal) -> Self {
+        Self::Other {
+            kind: refusal as u32,
+        }
+    }
+}
+
+/// What a partition remembers of a producer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ProducerState {
+    pub producer_id: u64,
+    pub epoch: u16,
+    /// Of its last message in this epoch.
+    pub last_sequence: Option<u32>,
+    /// Server time of its last batch or marker.
+    pub last_stamp_us: u64,
+    /// Of its last marker.
+    pub coordinator_term: Option<u64>,
+    /// The first offset of its open transaction.
+    pub transaction_start: Option<u64>,
+}
+
+impl ProducerTable {
+    /// A producer as of the log's end.
+    fn latest(&self, producer_id: u64) -> Option<&Producer> {
+        let ahead = self.ahead.get(&producer_id).map(|ahead| &ahead.producer);
+        ahead.or_else(|| self.committed.get(producer_id))
+    }
+
+    fn transactions_of(&self, producer_id: u64) -> TransactionRow {
+        self.latest(producer_id)
+            .map(|known| known.transactions)
+            .unwrap_or_default()
+    }
+
+    /// The first offsets of the transactions that are open at the log's end.
+    fn open_at_end(&self) -> impl Iterator<Item = u64> {
+        let committed = self.committed.open.iter();
+        let unchanged = committed.filter(|(_, id)| !self.ahead.contains_key(*id));
+        let changed = self
+            .ahead
+            .values()
+            .filter_map(|ahead| ahead.producer.transactions.open);
+        unchanged.map(|(first, _)| *first).chain(changed)
+    }
+
+    pub(in crate::journal) fn needs_ticket(
+        &self,
+        stamp: ProducerStamp,
+        batch: &AdmittedBatch,
+    ) -> bool {
+        self.latest(stamp.producer_id)
+            .is_none_or(|known| match batch.marker() {
+                Some(_) => known.transactions.last_marker.is_none(),
+                None => known.transactions.open.is_none() || known.epoch != stamp.epoch,
+            })
+    }
+
+    fn check_ticket(
+        &self,
+        producer_id: u64,
+        ticket: Option<Ticket>,
+        term: u64,
+    ) -> Result<(), TransactionRefusal> {
+        let holds = |ticket: Ticket| {
+            let appended_since = match self.latest(producer_id) {
+                Some(known) => known.last_offset() >= ticket.end_offset,
+                None => self
+                    .committed
+                    .may_have_evicted(producer_id, ticket.end_offset),
+            };
+            ticket.term == term && !appended_since
+        };
+        match ticket.is_some_and(holds) {
+            true => Ok(()),
+            false => Err(TransactionRefusal::Unconfirmed),
+        }
+    }
+
+    /// Checks a data batch whose epoch and sequence are in order.
+    pub(in crate::journal) fn check_transaction(
+        &self,
+        stamp: ProducerStamp,
+        batch: &AdmittedBatch,
+        term: u64,
+    ) -> Result<(), TransactionRefusal> {
+        let open = self
+            .latest(stamp.producer_id)
+            .filter(|known| known.transactions.open.is_some());
+        match (batch.is_transactional(), open) {
+            (false, None) => Ok(()),
+            (false, Some(_)) => Err(TransactionRefusal::NotTransactional),
+            (true, Some(known)) if known.epoch == stamp.epoch => Ok(()),
+            (true, Some(_)) => Err(TransactionRefusal::Unconfirmed),
+            (true, None) if self.open_at_end().count() >= MAX_OPEN_TRANSACTIONS => {
+                Err(TransactionRefusal::TooManyOpen)
+            }
+            (true, None) => self.check_ticket(stamp.producer_id, batch.ticket(), term),
+        }
+    }
+
+    /// The batch to append at `offset` for a proposed marker, with the offsets that only log order can tell.
+    pub(in crate::journal) fn place_marker(
+        &self,
+        mut marker: Marker,
+        proposed: &AdmittedBatch,
+        term: u64,
+        offset: u64,
+    ) -> Result<AdmittedBatch, VoidOutcome> {
+        let TransactionRow { open, last_marker } = self.transactions_of(marker.producer_id);
+        match last_marker {
+            Some(last) if last.number >= marker.number => {
+                return Err(VoidOutcome::Repeat(StoredBefore {
+                    base_offset: last.offset,
+                    stamp_us: last.stamp_us,
+                }));
+            }
+            Some(_) => {}
+            None => self.check_ticket(marker.producer_id, proposed.ticket(), term)?,
+        }
+        let others = self.open_at_end().filter(|first| Some(*first) != open);
+        marker.stable_offset = others.min().unwrap_or(offset.saturating_add(1));
+        marker.first_offset = open.unwrap_or(offset);
+        let batch = marker.batch(proposed.partition_id(), proposed.header().origin_timestamp);
+        batch.ok_or_else(|| TransactionRefusal::Unconfirmed.into())
+    }
+
+    /// The last stable offset, if the log holds the committed markers: see [`ProducerTable::markers_beyond`].
+    pub(in crate::journal) fn stable_offset(&self, commit: u64) -> u64 {
+        let oldest = self.committed.open.keys().next().copied();
+        // Empty unless the commit point was published before this table heard of it.
+        let unheard = self
+            .rest
+            .iter()
+            .take_while(|(_, sent)| sent.batch.base_offset < commit);
+        let unheard = unheard.filter(|(_, sent)| sent.role != Role::Plain);
+        unheard
+            .map(|(_, sent)| sent.batch.base_offset)
+            .chain(oldest)
+            .fold(commit, u64::min)
+    }
+
+    /// The table's position, if it covers markers at or after `commit`.
+    pub(in crate::journal) fn markers_beyond(&self, commit: u64) -> Option<LogPos> {
+        self.committed
+            .upto()
+            .filter(|_| self.committed.markers_end > commit)
+    }
+
+    /// The offset after the last committed abort marker that has data here; 0 if there is none.
+    pub(in crate::journal) fn aborts_end(&self) -> u64 {
+        self.committed.aborts_end
+    }
+
+    pub(in crate::journal) fn has_transactions(&self) -> bool {
+        let used = |producer: &Producer| producer.transactions != TransactionRow::default();
+        self.committed.markers_end > 0
+            || !self.committed.open.is_empty()
+            || self.ahead.values().any(|ahead| used(&ahead.producer))
+    }
+
+    pub(in crate::journal) fn states(&self) -> Vec<ProducerState> {
+        let states = self.committed.iter().map(|(id, producer)| {
+            let (batch, marker) = (producer.batches.back(), producer.transactions.last_marker);
+            let stamp = batch
+                .map(|batch| batch.stamp_us)
+                .max(marker.map(|marker| marker.stamp_us));
+            ProducerState {
+                producer_id: *id,
+                epoch: producer.epoch,
+                last_sequence: batch.map(|batch| {
+                    imprint_proto::batch::sequence_after(
+                        batch.first_sequence,
+                        batch.messages.saturating_sub(1),
+                    )
+                }),
+                last_stamp_us: stamp.unwrap_or(0),
+                coordinator_term: marker.map(|marker| marker.coordinator_term),
+                transaction_start: producer.transactions.open,
+            }
+        });
+        states.collect()
+    }
+}

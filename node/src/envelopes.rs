@@ -98,6 +98,15 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<wire::RequestHead>(),
         Kind::of::<wire::ReplyHead>(),
         Kind::of::<wire::FailureRecord>(),
+        Kind::of::<crate::access::users::Users>(),
+        Kind::of::<crate::access::users::UserRecord>(),
+        Kind::of::<crate::access::users::TokenRecord>(),
+        Kind::of::<crate::access::password::PasswordRecord>(),
+        Kind::of::<crate::access::rights::AclRecord>(),
+        Kind::of::<crate::controller::users::PutUser>(),
+        Kind::of::<crate::controller::users::DeleteUser>(),
+        Kind::of::<crate::controller::users::PutToken>(),
+        Kind::of::<crate::controller::users::ChangeAcls>(),
     ]
 }
 
@@ -204,6 +213,7 @@ fn forwarded() -> Vec<Bytes> {
         listener: "host".to_owned(),
         timeout_ms: 3000,
         hops_left: 1,
+        user: None,
     };
     let parts = wire::join(envelope::encode(&head), Bytes::from_static(b"body"));
     vec![parts.concat().into()]

@@ -12,7 +12,6 @@ use crate::{
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -41,19 +40,6 @@ impl Budget {
             limit,
             usage: Arc::default(),
             owner: Principal::default(),
-        })
-    }
-
-    /// The budget of a connection whose client has not authenticated yet.
-    pub(crate) fn for_connection(
-        limit: u64,
-        from: SocketAddr,
-        certificate: Option<Arc<str>>,
-    ) -> Arc<Self> {
-        Self::new(limit).owned_by(Principal {
-            from: Some(from),
-            certificate,
-            login: None,
         })
     }
 

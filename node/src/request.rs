@@ -2,8 +2,11 @@
 //!
 //! A listener describes its client once, as a [`Caller`]. Each unary request, and each step of a stream, then runs under a
 //! [`CallContext`] made from it, which adds the deadline and travels with the request when it is forwarded.
+//!
+//! The client's identity is the owner of `connection`. A request without a connection is the node's own, and needs no rights.
 
 use crate::{
+    access::Principal,
     failure::{Failure, Reason},
     permits::Budget,
 };
@@ -56,7 +59,7 @@ pub struct CallContext {
     pub patience: Option<Instant>,
     /// How often it may still be passed on.
     pub hops_left: u8,
-    /// What the client's connection may have in flight; none for a call that another node passed on.
+    /// What the client's connection may have in flight; unlimited or none for a forwarded call.
     pub connection: Option<Arc<Budget>>,
 }
 
@@ -69,6 +72,11 @@ impl CallContext {
             hops_left: MAX_HOPS,
             connection: None,
         }
+    }
+
+    /// The client behind the call; `None` for the node itself.
+    pub(crate) fn principal(&self) -> Option<&Principal> {
+        self.connection.as_deref().map(Budget::owner)
     }
 
     /// When nobody looks for a leader any more.

@@ -1,7 +1,15 @@
-//! Users and their rights.
+//! Users and their rights: the stored records, and the decisions and cryptography that need no node.
+//!
+//! The controller replicates a [`users::Users`]. Listeners turn credentials into a [`Principal`], which travels with each request,
+//! and `core::access` checks it against the newest applied state.
 
+pub(crate) mod password;
 mod principal;
-mod rights;
+pub(crate) mod rate;
+pub(crate) mod rights;
+pub(crate) mod scram;
+pub(crate) mod token;
+pub(crate) mod users;
 
-pub(crate) use principal::Principal;
+pub(crate) use principal::{Login, Principal, Proof};
 pub(crate) use rights::{Resource, Right};

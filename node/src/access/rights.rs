@@ -1,6 +1,16 @@
 //! What a user may be allowed to do, and to what.
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+use crate::failure::{Failure, Reason};
+use imprint_proto::{
+    envelope,
+    v1::{self, AclResource, AclRight},
+};
+use std::fmt;
+
+/// The longest name of any kind of resource.
+const MAX_NAME_BYTES: usize = 255;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
     /// See that a resource exists, and its settings and offsets. Every other right implies it.
     Describe,
@@ -11,10 +21,194 @@ pub(crate) enum Right {
     Admin,
 }
 
+impl From<Right> for AclRight {
+    fn from(right: Right) -> Self {
+        match right {
+            Right::Describe => Self::Describe,
+            Right::Read => Self::Read,
+            Right::Write => Self::Write,
+            Right::Create => Self::Create,
+            Right::Admin => Self::Admin,
+        }
+    }
+}
+
+pub(crate) fn right_name(right: AclRight) -> &'static str {
+    match right {
+        AclRight::Unspecified => "unknown",
+        AclRight::Describe => "describe",
+        AclRight::Read => "read",
+        AclRight::Write => "write",
+        AclRight::Create => "create",
+        AclRight::Admin => "admin",
+    }
+}
+
+pub(crate) fn kind_name(kind: AclResource) -> &'static str {
+    match kind {
+        AclResource::Unspecified => "unknown",
+        AclResource::Cluster => "cluster",
+        AclResource::Topic => "topic",
+        AclResource::Group => "group",
+        AclResource::TransactionalId => "transactional-id",
+    }
+}
+
+/// An ACL in words, such as `alice: read on topic prefix "orders."`.
+pub(crate) fn describe(acl: &v1::Acl) -> String {
+    let kind = kind_name(acl.resource());
+    let resource = match (acl.resource(), acl.prefix) {
+        (AclResource::Cluster, _) => "the cluster".to_owned(),
+        (_, true) if acl.name.is_empty() => format!("every {kind}"),
+        (_, true) => format!("{kind} prefix {:?}", acl.name),
+        (_, false) => format!("{kind} {:?}", acl.name),
+    };
+    format!("{}: {} on {resource}", acl.user, right_name(acl.right()))
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resource<'a> {
     Cluster,
     Topic(&'a str),
     Group(&'a str),
     TransactionalId(&'a str),
+}
+
+impl<'a> Resource<'a> {
+    pub fn kind(self) -> AclResource {
+        match self {
+            Self::Cluster => AclResource::Cluster,
+            Self::Topic(_) => AclResource::Topic,
+            Self::Group(_) => AclResource::Group,
+            Self::TransactionalId(_) => AclResource::TransactionalId,
+        }
+    }
+
+    fn name(self) -> &'a str {
+        match self {
+            Self::Cluster => "",
+            Self::Topic(name) | Self::Group(name) | Self::TransactionalId(name) => name,
+        }
+    }
+}
+
+impl fmt::Display for Resource<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::Cluster {
+            return f.write_str("the cluster");
+        }
+        // The name has not been validated yet.
+        let name: String = self.name().chars().take(MAX_NAME_BYTES).collect();
+        write!(f, "{} {name:?}", kind_name(self.kind()))
+    }
+}
+
+envelope! {
+    /// One right of a user.
+    #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+    pub(crate) struct AclRecord: version 0, compat 0 {
+        /// `imprint.v1.AclResource`.
+        resource: i32,
+        name: String,
+        prefix: bool,
+        /// `imprint.v1.AclRight`.
+        right: i32,
+    }
+}
+
+impl AclRecord {
+    pub fn allows(&self, right: Right, resource: Resource<'_>) -> bool {
+        let implied = right == Right::Describe || self.right == AclRight::Admin as i32;
+        (implied || self.right == AclRight::from(right) as i32) && self.covers(resource)
+    }
+
+    fn covers(&self, resource: Resource<'_>) -> bool {
+        match resource {
+            _ if self.resource == AclResource::Cluster as i32 => true,
+            _ if self.resource != resource.kind() as i32 => false,
+            // Internal topics hold every user's groups and transactions.
+            Resource::Topic(name) if name.starts_with('@') => false,
+            _ if self.prefix => resource.name().starts_with(&self.name),
+            _ => resource.name() == self.name,
+        }
+    }
+
+    pub fn to_wire(&self, user: &str) -> v1::Acl {
+        v1::Acl {
+            user: user.to_owned(),
+            right: self.right,
+            resource: self.resource,
+            name: self.name.clone(),
+            prefix: self.prefix,
+        }
+    }
+}
+
+impl TryFrom<&v1::Acl> for AclRecord {
+    type Error = Failure;
+
+    fn try_from(acl: &v1::Acl) -> Result<Self, Failure> {
+        let invalid =
+            |field, problem: &str| Err(Failure::field(Reason::InvalidArgument, field, problem));
+        let name = &acl.name;
+        let in_topic_name = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+        let named = acl.prefix || !name.is_empty();
+        match acl.resource() {
+            _ if acl.right() == AclRight::Unspecified => invalid("right", "is missing or unknown"),
+            AclResource::Unspecified => invalid("resource", "is missing or unknown"),
+            _ if name.len() > MAX_NAME_BYTES => invalid(
+                "name",
+                &format!("{} bytes, the limit is {MAX_NAME_BYTES}", name.len()),
+            ),
+            AclResource::Cluster if named => invalid("name", "the cluster has no name"),
+            kind if kind != AclResource::Cluster && !named => invalid("name", "is empty"),
+            AclResource::Topic if !name.bytes().all(in_topic_name) => invalid(
+                "name",
+                &format!(
+                    "{name:?} can match no topic: names have letters, digits, '.', '_' and '-'"
+                ),
+            ),
+            _ => Ok(Self {
+                resource: acl.resource,
+                name: name.clone(),
+                prefix: acl.prefix,
+                right: acl.right,
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Resource::*, Right::*, *};
+
+    fn acl(right: Right, resource: Resource<'_>, prefix: bool) -> AclRecord {
+        AclRecord {
+            resource: resource.kind().into(),
+            name: resource.name().to_owned(),
+            prefix,
+            right: AclRight::from(right).into(),
+        }
+    }
+
+    #[test]
+    fn an_acl_allows_only_its_right_and_names() {
+        for (acl, right, resource, allowed) in [
+            (acl(Read, Topic("a"), false), Read, Topic("a"), true),
+            (acl(Read, Topic("a"), false), Describe, Topic("a"), true),
+            (acl(Read, Topic("a"), false), Write, Topic("a"), false),
+            (acl(Read, Topic("a"), false), Read, Topic("ab"), false),
+            (acl(Read, Topic("a"), false), Read, Group("a"), false),
+            (acl(Read, Topic("a"), true), Read, Topic("ab"), true),
+            (acl(Read, Topic("a"), true), Read, Topic("ba"), false),
+            (acl(Admin, Topic(""), true), Write, Topic("b"), true),
+            (acl(Admin, Topic(""), true), Read, Topic("@groups"), false),
+            (acl(Admin, Topic(""), true), Describe, Cluster, false),
+            (acl(Read, Cluster, false), Read, Group("g"), true),
+            (acl(Describe, Cluster, false), Read, Topic("a"), false),
+        ] {
+            let found = acl.allows(right, resource);
+            assert_eq!(found, allowed, "{acl:?}: {right:?} on {resource}");
+        }
+    }
 }

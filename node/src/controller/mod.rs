@@ -28,6 +28,7 @@ pub(crate) mod roster;
 mod setting_values;
 pub mod settings;
 mod state;
+pub(crate) mod users;
 pub mod version_step;
 mod versions;
 mod volumes;

@@ -14,6 +14,10 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::maintenance::SetLeaderBalance>(),
     Handler::of::<super::maintenance::AddPartitions>(),
     // 60 to 79: users, rights and quotas.
+    Handler::of::<super::users::PutUser>(),
+    Handler::of::<super::users::DeleteUser>(),
+    Handler::of::<super::users::PutToken>(),
+    Handler::of::<super::users::ChangeAcls>(),
     // 80 to 99: the Kafka protocol.
     // 100 to 119: transactions.
 ];
@@ -49,6 +53,7 @@ macro_rules! sections {
 }
 
 sections! {
+    users: crate::access::users::Users,
     roster: super::roster::RosterRecord,
     moves: super::roster::MovesRecord,
     placement: super::maintenance::PlacementRecord,

@@ -4,7 +4,11 @@
 //! a request or reply is `u32 head length | head envelope | body`.
 
 use super::{CallContext, internal::InternalOp, ops::Op};
-use crate::failure::{Failure, Reason};
+use crate::{
+    access::Principal,
+    failure::{Failure, Reason},
+    permits::Budget,
+};
 use bytes::{Buf, Bytes};
 use imprint_proto::{envelope, ids::NodeId};
 use std::time::Duration;
@@ -13,12 +17,15 @@ use tokio::time::Instant;
 envelope! {
     /// Everything about a forwarded call but its body.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct RequestHead: version 0, compat 0 {
+    pub(crate) struct RequestHead: version 1, compat 0 {
         op: u32,
         listener: String,
         /// Milliseconds left for it.
         timeout_ms: u64,
         hops_left: u8,
+        /// The authenticated user. `None`: the node itself, or a client of a node that does not require authentication.
+        #[since(1)]
+        user: Option<String> = None,
     }
 }
 
@@ -93,6 +100,10 @@ pub(crate) fn encode_numbered(op: u32, context: &CallContext, body: Bytes) -> Ve
         listener: context.listener.to_string(),
         timeout_ms: u64::try_from(context.left().as_millis()).unwrap_or(u64::MAX),
         hops_left: context.hops_left.saturating_sub(1),
+        user: context
+            .principal()
+            .and_then(Principal::user)
+            .map(str::to_owned),
     };
     join(envelope::encode(&head), body)
 }
@@ -114,7 +125,9 @@ impl ForwardRequest {
                 deadline: Instant::now() + timeout,
                 patience: None,
                 hops_left: head.hops_left.min(super::MAX_HOPS),
-                connection: None,
+                connection: head
+                    .user
+                    .map(|user| Budget::new(u64::MAX).owned_by(Principal::forwarded(&user))),
             },
             body,
         };
@@ -202,6 +215,15 @@ mod tests {
         assert_eq!(read.context.listener.as_ref(), "host");
         assert_eq!(read.context.hops_left, super::super::MAX_HOPS - 1);
         assert!(read.context.left() <= Duration::from_secs(3));
+    }
+
+    #[test]
+    fn a_request_carries_its_user() {
+        let mut context = CallContext::new("host", Duration::from_secs(3));
+        context.connection = Some(Budget::new(1).owned_by(Principal::forwarded("app")));
+        let bytes = whole(encode_request(Op::Send, &context, Bytes::new()));
+        let read = ForwardRequest::decode(bytes).expect("request").context;
+        assert_eq!(read.principal().and_then(Principal::user), Some("app"));
     }
 
     #[test]

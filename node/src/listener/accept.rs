@@ -4,7 +4,7 @@
 //! Over the limit a connection is accepted and closed at once: left in the backlog it would look
 //! like a node that hangs.
 
-use crate::{metrics::Metrics, permits::Budget};
+use crate::{access::Principal, metrics::Metrics, permits::Budget};
 use futures_util::Stream;
 use imprint_raft::seams::{BoxStream, Listener, Session};
 use std::{
@@ -156,7 +156,8 @@ pub(super) fn connections(
                 arrival: Arrival {
                     listener: name,
                     from,
-                    connection: Budget::new(connection_bytes),
+                    connection: Budget::new(connection_bytes)
+                        .owned_by(Principal::connected(from, session.clone())),
                 },
                 session,
                 metrics,

@@ -1,0 +1,153 @@
+//! The commands that change users, tokens and ACLs. They carry hashes, never secrets.
+
+use super::{ControllerState, mutation::Mutation};
+use crate::{
+    access::{
+        password::PasswordRecord,
+        rights::AclRecord,
+        users::{
+            MAX_ACLS, MAX_ACLS_PER_USER, MAX_TOKENS, MAX_USERS, TokenRecord, UserRecord, Users,
+        },
+    },
+    failure::{Failure, Subreason},
+    version::ACCESS_CONTROL,
+};
+use bytes::Bytes;
+use imprint_proto::envelope;
+use std::sync::Arc;
+
+envelope! {
+    /// Creates or changes a user. Fields that are `None` stay as they are.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct PutUser: version 0, compat 0 {
+        name: String,
+        /// Set to create the user.
+        creation: Option<u64>,
+        password: Option<PasswordRecord>,
+        remove_password: bool,
+        write_quota: Option<u64>,
+        read_quota: Option<u64>,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct DeleteUser: version 0, compat 0 {
+        name: String,
+    }
+}
+
+envelope! {
+    /// Adds a token and drops the expired ones, or revokes one.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct PutToken: version 0, compat 0 {
+        id: String,
+        /// `None` revokes it.
+        token: Option<TokenRecord>,
+    }
+}
+
+envelope! {
+    /// Each ACL is paired with its user.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct ChangeAcls: version 0, compat 0 {
+        grant: Vec<(String, AclRecord)>,
+        revoke: Vec<(String, AclRecord)>,
+    }
+}
+
+impl Mutation for PutUser {
+    const KIND: u32 = 60;
+    const FEATURE: &'static str = ACCESS_CONTROL;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let users = users(state);
+        if let Some(creation) = self.creation {
+            match users.by_name.get(&self.name) {
+                Some(user) if user.creation == creation => return Ok(Bytes::new()),
+                Some(_) => {
+                    let message = format!("user {:?} already exists", self.name);
+                    return Err(Subreason::UserExists.failure(message));
+                }
+                None => {}
+            }
+            let user = UserRecord {
+                creation,
+                ..UserRecord::default()
+            };
+            users.by_name.insert(self.name.clone(), user);
+            within(users.by_name.len(), MAX_USERS, "users")?;
+        }
+        let user = users.user_mut(&self.name)?;
+        if self.remove_password || self.password.is_some() {
+            user.password = self.password;
+        }
+        user.write_quota = self.write_quota.unwrap_or(user.write_quota);
+        user.read_quota = self.read_quota.unwrap_or(user.read_quota);
+        Ok(Bytes::new())
+    }
+}
+
+impl Mutation for DeleteUser {
+    const KIND: u32 = 61;
+    const FEATURE: &'static str = ACCESS_CONTROL;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let users = users(state);
+        users.by_name.remove(&self.name);
+        users.tokens.retain(|_, token| token.user != self.name);
+        Ok(Bytes::new())
+    }
+}
+
+impl Mutation for PutToken {
+    const KIND: u32 = 62;
+    const FEATURE: &'static str = ACCESS_CONTROL;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let users = users(state);
+        users.tokens.remove(&self.id);
+        if let Some(token) = self.token {
+            users.user(&token.user)?;
+            users.tokens.retain(|_, old| old.is_live(token.created_us));
+            users.tokens.insert(self.id, token);
+            within(users.tokens.len(), MAX_TOKENS, "tokens")?;
+        }
+        Ok(Bytes::new())
+    }
+}
+
+impl Mutation for ChangeAcls {
+    const KIND: u32 = 63;
+    const FEATURE: &'static str = ACCESS_CONTROL;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        let users = users(state);
+        for (name, acl) in &self.revoke {
+            if let Some(user) = users.by_name.get_mut(name) {
+                user.acls.remove(acl);
+            }
+        }
+        for (name, acl) in self.grant {
+            let acls = &mut users.user_mut(&name)?.acls;
+            acls.insert(acl);
+            within(acls.len(), MAX_ACLS_PER_USER, "ACLs of one user")?;
+        }
+        let total = users.by_name.values().map(|user| user.acls.len()).sum();
+        within(total, MAX_ACLS, "ACLs")?;
+        Ok(Bytes::new())
+    }
+}
+
+fn users(state: &mut ControllerState) -> &mut Users {
+    Arc::make_mut(&mut state.sections.users)
+}
+
+fn within(count: usize, limit: usize, what: &str) -> Result<(), Failure> {
+    if count <= limit {
+        return Ok(());
+    }
+    Err(Subreason::AccessLimit.failure(format!(
+        "that would be {count} {what}, the limit is {limit}"
+    )))
+}

@@ -7,7 +7,8 @@
 # Each node has two listeners for clients, because a node is reached by two names and tells each client where a leader is:
 # the default one (7460) says imprint-N:7460 to clients on this network, `host` (7463) says localhost and the mapped port to
 # clients on the machine. Host ports of the nodes: 7460, 7470, 7480 gRPC; +1 RPC between nodes; +2 HTTP (metrics, health).
-# They are bound to loopback: there is no authentication, and the advertised localhost means nothing to other machines anyway.
+# Kafka clients use imprint-N:9092 on this network, and 127.0.0.1:19092, 29092 and 39092 on the machine.
+# All ports are bound to loopback: there is no authentication, and the advertised localhost means nothing to other machines anyway.
 
 x-node: &node
   image: imprint:dev
@@ -29,6 +30,7 @@ x-environment: &environment
   IMPRINT_LISTEN_CLIENT: 0.0.0.0:7460
   IMPRINT_LISTEN_PEER: 0.0.0.0:7461
   IMPRINT_LISTEN_HTTP: 0.0.0.0:7462
+  IMPRINT_KAFKA_AUTO_CREATE_TOPICS: "true"
 
 services:
   imprint-1:
@@ -43,7 +45,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-1:7460
       IMPRINT_ADVERTISE_PEER: imprint-1:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7460
-    ports: ["127.0.0.1:7460:7463", "127.0.0.1:7461:7461", "127.0.0.1:7462:7462"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-1:9092,host=0.0.0.0:9093@127.0.0.1:19092
+    ports: ["127.0.0.1:7460:7463", "127.0.0.1:7461:7461", "127.0.0.1:7462:7462", "127.0.0.1:19092:9093"]
     volumes: ["imprint-1:/data"]
 
   imprint-2:
@@ -54,7 +57,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-2:7460
       IMPRINT_ADVERTISE_PEER: imprint-2:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7470
-    ports: ["127.0.0.1:7470:7463", "127.0.0.1:7471:7461", "127.0.0.1:7472:7462"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-2:9092,host=0.0.0.0:9093@127.0.0.1:29092
+    ports: ["127.0.0.1:7470:7463", "127.0.0.1:7471:7461", "127.0.0.1:7472:7462", "127.0.0.1:29092:9093"]
     volumes: ["imprint-2:/data"]
 
   imprint-3:
@@ -65,7 +69,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-3:7460
       IMPRINT_ADVERTISE_PEER: imprint-3:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7480
-    ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-3:9092,host=0.0.0.0:9093@127.0.0.1:39092
+    ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462", "127.0.0.1:39092:9093"]
     volumes: ["imprint-3:/data"]
 
 volumes:

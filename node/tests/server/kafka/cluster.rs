@@ -2,7 +2,8 @@
 
 use super::*;
 use kafka_protocol::messages::{
-    DescribeClusterRequest, MetadataRequest, OffsetForLeaderEpochRequest,
+    ApiKey, ApiVersionsRequest, DescribeClusterRequest, MetadataRequest,
+    OffsetForLeaderEpochRequest,
     metadata_request::MetadataRequestTopic,
     metadata_response::MetadataResponseTopic,
     offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic},
@@ -166,4 +167,36 @@ async fn clients_are_routed_by_listener_rack_and_epoch() {
             .await;
         assert_eq!(response.topics[0].partitions[0].end_offset, end);
     }
+}
+
+/// With UPDATE_DOCS set, the table is written instead of compared.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_documented_versions_are_the_advertised_ones() {
+    let broker = Broker::start().await;
+    let advertised = broker
+        .connect()
+        .await
+        .call(3, &ApiVersionsRequest::default())
+        .await;
+    let mut table =
+        String::from("<!-- apis -->\n| key | API | from | to |\n|---:|---|---:|---:|\n");
+    for api in advertised.api_keys {
+        let name = ApiKey::try_from(api.api_key).expect("a known key");
+        table += &format!(
+            "| {} | {name:?} | {} | {} |\n",
+            api.api_key, api.min_version, api.max_version
+        );
+    }
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka.md");
+    let mut page = std::fs::read_to_string(path).expect("the page");
+    let place =
+        page.find("<!-- apis -->").expect("a start")..page.find("<!-- /apis -->").expect("an end");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        page.replace_range(place, &table);
+        return std::fs::write(path, page).expect("written");
+    }
+    assert!(
+        page[place] == table,
+        "run this test once with UPDATE_DOCS=1"
+    );
 }

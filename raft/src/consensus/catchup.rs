@@ -6,8 +6,10 @@
 //! moment overdraw by one read each; the debt is worked off before the next.
 //!
 //! The limit is lifted for a Raft group whose quorum needs a lagging replica ([`QuorumWatch`]): its writes wait for that catch-up.
+//! Reads for the learners of a partition are charged to the move throttle instead.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
@@ -17,6 +19,7 @@ use openraft::type_config::alias::WatchReceiverOf;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::Groups;
 use super::types::TypeConfig;
 use crate::journal::Journal;
 use crate::rpc::PeerTable;
@@ -30,7 +33,7 @@ const STALLED_AFTER: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(crate) struct CatchUpLimit {
     /// 0: no limit.
-    bytes_per_second: u64,
+    bytes_per_second: AtomicU64,
     /// When everything read so far is paid for.
     paid_at: Mutex<Option<Instant>>,
 }
@@ -38,7 +41,7 @@ pub(crate) struct CatchUpLimit {
 impl CatchUpLimit {
     pub(crate) fn new(bytes_per_second: u64) -> Arc<Self> {
         Arc::new(CatchUpLimit {
-            bytes_per_second,
+            bytes_per_second: bytes_per_second.into(),
             paid_at: Mutex::new(None),
         })
     }
@@ -56,10 +59,11 @@ impl CatchUpLimit {
 
     /// Notes that so many bytes were read.
     pub(crate) fn charge(&self, bytes: u64) {
-        if self.bytes_per_second == 0 {
+        let rate = self.bytes_per_second.load(Ordering::Relaxed);
+        if rate == 0 {
             return;
         }
-        let micros = bytes.saturating_mul(1_000_000) / self.bytes_per_second;
+        let micros = bytes.saturating_mul(1_000_000) / rate;
         let mut paid_at = self.paid_at.lock();
         let now = Instant::now();
         let from = paid_at.map_or(now, |at| at.max(now));
@@ -70,10 +74,26 @@ impl CatchUpLimit {
     }
 }
 
+impl Groups {
+    /// Limits the bytes per second that this node sends to the learners of all partitions; 0 is no limit.
+    pub fn set_move_throttle(&self, bytes_per_second: u64) {
+        let limit = &self.move_throttle;
+        if limit
+            .bytes_per_second
+            .swap(bytes_per_second, Ordering::Relaxed)
+            != bytes_per_second
+        {
+            *limit.paid_at.lock() = None;
+        }
+    }
+}
+
 /// Tells a leader whether it can commit without its lagging replicas.
 pub(crate) struct QuorumWatch {
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     peers: Arc<PeerTable>,
+    /// `None` for the controller, whose learners serve requests.
+    move_throttle: Option<Arc<CatchUpLimit>>,
     /// The index of an uncommitted entry, and when it was first seen.
     uncommitted: Mutex<Option<(u64, Instant)>>,
 }
@@ -81,13 +101,45 @@ pub(crate) struct QuorumWatch {
 impl QuorumWatch {
     pub(crate) fn new(
         metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-        peers: Arc<PeerTable>,
+        groups: &Groups,
+        group: u64,
     ) -> Self {
         Self {
             metrics,
-            peers,
+            peers: Arc::clone(&groups.peers),
+            move_throttle: (group != 0).then(|| Arc::clone(&groups.move_throttle)),
             uncommitted: Mutex::new(None),
         }
+    }
+
+    /// If only learners need the entry at `index`, waits for the move throttle and returns it to be charged.
+    pub(crate) async fn throttle_learners(&self, index: u64) -> Option<&CatchUpLimit> {
+        let throttle = self.move_throttle.as_deref()?;
+        while self.only_learners_need(index) {
+            if tokio::time::timeout(QUORUM_CHECK_EVERY, throttle.ready())
+                .await
+                .is_ok()
+            {
+                return Some(throttle);
+            }
+        }
+        None
+    }
+
+    /// openraft does not say which replica a read is for.
+    fn only_learners_need(&self, index: u64) -> bool {
+        let metrics = self.metrics.borrow_watched();
+        let membership = metrics.membership_config.membership();
+        let needs = |id: u64| {
+            let matched = metrics.replication.as_ref().and_then(|all| *all.get(&id)?);
+            let is_alive = || {
+                membership
+                    .get_node(&id)
+                    .is_some_and(|node| self.peers.is_alive(NodeId(node.node_id)))
+            };
+            matched.is_none_or(|matched| matched.index < index) && is_alive()
+        };
+        membership.learner_ids().any(needs) && !membership.voter_ids().any(needs)
     }
 
     /// Completes when the quorum needs a lagging replica.

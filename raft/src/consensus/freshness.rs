@@ -130,7 +130,7 @@ impl Group {
     }
 }
 
-/// Since when a majority of the voters' nodes, this one included, has answered.
+/// Since when a majority of each voter set, this replica included, has answered.
 fn majority_heard(
     metrics: &RaftMetrics<TypeConfig>,
     peers: &PeerTable,
@@ -141,9 +141,12 @@ fn majority_heard(
         true => Some(now),
         false => peers.answered(NodeId(membership.get_node(&id)?.node_id)),
     };
-    let mut answers: Vec<Option<Instant>> = membership.voter_ids().map(heard).collect();
-    answers.sort_unstable_by(|a, b| b.cmp(a));
-    answers.get(answers.len() / 2).copied().flatten()
+    let majorities = membership.get_joint_config().iter().map(|voters| {
+        let mut answers: Vec<Option<Instant>> = voters.iter().copied().map(heard).collect();
+        answers.sort_unstable_by(|a, b| b.cmp(a));
+        answers.get(answers.len() / 2).copied().flatten()
+    });
+    majorities.min().flatten()
 }
 
 #[cfg(test)]

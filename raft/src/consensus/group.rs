@@ -25,6 +25,7 @@ use super::integrity::prove::Disputes;
 use super::keeper::KeeperTask;
 use super::leadership::Sleep;
 use super::machine::GroupMachine;
+use super::membership::assigned::Assigned;
 use super::snapshot::SnapshotFiles;
 use super::store::{Installing, OnDamage};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
@@ -111,8 +112,7 @@ pub struct Group {
     pub(super) keeps_state: bool,
     pub(super) files: Arc<SnapshotFiles>,
     pub(super) keeper: KeeperTask,
-    /// The nodes of the members that its opening named.
-    pub(super) founders: Vec<NodeId>,
+    pub(super) assigned: Arc<Assigned>,
     /// Whether it may lead.
     pub(crate) fitness: Fitness,
     /// Set when a leader's log was found to contradict what is committed here.
@@ -213,6 +213,11 @@ impl Group {
         membership
             .get_node(&leader)
             .map(|node| NodeId(node.node_id))
+            // A replica that is catching up may not have reached the entry that added the leader.
+            .or_else(|| {
+                let has_log = metrics.membership_config.log_id().is_some();
+                self.assigned.node_of(self.id, leader).filter(|_| has_log)
+            })
     }
 
     /// True when this replica leads, as far as it knows.

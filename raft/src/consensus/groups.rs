@@ -28,6 +28,7 @@ use super::integrity::suspect::Suspects;
 use super::keeper;
 use super::leadership::Sleep;
 use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
+use super::membership::assigned::Assigned;
 use super::membership::bootstrap::Bootstrap;
 use super::membership::renewal::Renewal;
 use super::network::GroupNetwork;
@@ -65,7 +66,8 @@ pub struct GroupSpec {
     pub members: BTreeMap<u64, (NodeId, String)>,
     /// Write the first membership if the log is still empty this long after a majority of the
     /// members have opened their replicas. Zero for the member that should lead first, a few
-    /// seconds for the others, in case it is down; they would write the same.
+    /// seconds for the others, in case it is down; they would write the same. `None` for a replica that joins an
+    /// existing group.
     pub bootstrap_delay: Option<Duration>,
     pub machine: Box<dyn Machine>,
     /// A segment is closed before the batch that would take it past this. Bytes.
@@ -76,11 +78,6 @@ pub struct GroupSpec {
 }
 
 impl GroupSpec {
-    /// The nodes of the members.
-    pub(super) fn nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.members.values().map(|(node, _)| *node)
-    }
-
     /// What it takes to open the same replica again, from the state that its files give.
     pub(super) fn again(&self) -> GroupSpec {
         GroupSpec {
@@ -150,6 +147,8 @@ pub struct Groups {
     pub(super) renewal: Arc<Renewal>,
     raft_config: Arc<Config>,
     catch_up: Arc<CatchUpLimit>,
+    pub(super) move_throttle: Arc<CatchUpLimit>,
+    pub(super) assigned: Arc<Assigned>,
     pub(super) open: RwLock<BTreeMap<u64, Arc<Group>>>,
     /// Groups that did not open because of damage.
     down: RwLock<BTreeMap<u64, Arc<Down>>>,
@@ -196,6 +195,8 @@ impl Groups {
         let catch_up = CatchUpLimit::new(config.catch_up_bytes_per_second);
         let groups = Arc::new(Groups {
             catch_up,
+            move_throttle: CatchUpLimit::new(0),
+            assigned: Arc::default(),
             node_id,
             config,
             peers,
@@ -309,6 +310,11 @@ impl Groups {
     /// [`OpenGroupError::Renewing`] it is opened once the other voters have answered.
     pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
         let _turn = self.turns.of(spec.group_id).await;
+        self.assigned.insert(&spec);
+        self.open_in_turn(spec).await
+    }
+
+    pub(super) async fn open_in_turn(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
         if let Some(group) = self.get(spec.group_id) {
             return Ok(group);
         }
@@ -401,7 +407,7 @@ impl Groups {
             }
         };
         store.set_open();
-        store.watch_quorum(QuorumWatch::new(raft.metrics(), Arc::clone(&self.peers)));
+        store.watch_quorum(QuorumWatch::new(raft.metrics(), self, id));
         on_damage.send_replace(OnDamage::Wait);
         // Before its task has told of itself once, it seems to have no members, and whoever asks them all would ask nobody. One that
         // has ended already tells that, too.
@@ -420,7 +426,7 @@ impl Groups {
             installing,
             keeps_state,
             files,
-            founders: again.nodes().collect(),
+            assigned: Arc::clone(&self.assigned),
             keeper,
             fitness: Fitness::default(),
             forked: AtomicBool::new(false),
@@ -474,7 +480,7 @@ impl Groups {
     fn keep_down(&self, spec: GroupSpec, patient: Patient, reason: String) -> OpenGroupError {
         let group = spec.group_id;
         tracing::error!(group, %reason, "a damaged group stays down until it is repaired");
-        let down = Down::new(spec, self.node_id, patient);
+        let down = Down::new(spec, patient);
         self.down.write().insert(group, down);
         OpenGroupError::Damaged { group, reason }
     }
@@ -557,6 +563,7 @@ impl Groups {
         self.refused.write().remove(&group_id);
         self.renewal.forget(group_id);
         self.missed.forget(group_id);
+        self.assigned.remove(group_id);
         let Some(group) = self.open.write().remove(&group_id) else {
             return self.drop_closed(group_id).await;
         };

@@ -321,7 +321,7 @@ impl GroupMachine {
         })
     }
 
-    fn apply_entry(&self, entry: &Entry) -> Applied {
+    pub(super) fn apply_entry(&self, entry: &Entry) -> Applied {
         let id = entry.log_id();
         let mut state = self.0.state.lock();
         if let Some(membership) = entry.get_membership() {

@@ -118,10 +118,7 @@ impl Groups {
     async fn call_leaders(&self) {
         let missing = self.all().into_iter().filter(|group| group.misses_leader());
         let questions: BTreeMap<u64, Vec<NodeId>> = missing
-            .map(|group| {
-                let others = group.founders.iter().copied();
-                (group.id, others.filter(|at| *at != self.node_id).collect())
-            })
+            .map(|group| (group.id, self.assigned.others(group.id)))
             .collect();
         ask_group_states(&self.peers, &questions).await;
     }
@@ -248,7 +245,7 @@ impl Group {
         let metrics = self.raft().metrics();
         let same = {
             let m = metrics.borrow_watched();
-            m.state == ServerState::Follower
+            matches!(m.state, ServerState::Follower | ServerState::Learner)
                 && m.vote == item.vote.vote()
                 && m.last_applied == Some(item.last.log_id())
                 && m.last_log_index == Some(item.last.index)

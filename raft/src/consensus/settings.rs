@@ -64,6 +64,7 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
         snapshot_policy: SnapshotPolicy::Never,
         // Purging follows a trim only, never a snapshot.
         max_in_snapshot_log_to_keep: u64::MAX,
+        // Unused: `membership::change` waits for learners itself.
         replication_lag_threshold: u64::MAX,
         max_payload_entries: 1024,
         enable_pre_vote: Some(true),

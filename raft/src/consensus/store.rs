@@ -152,6 +152,13 @@ impl LogStore {
         if let Some(entries) = self.journal.read_cached(from, to, max_bytes) {
             return to_entries(entries);
         }
+        if let Some(quorum) = self.quorum.get()
+            && let Some(throttle) = quorum.throttle_learners(from).await
+        {
+            let entries = self.read_or_name(from, to, max_bytes).await?;
+            throttle.charge(entries.iter().map(data_bytes).sum());
+            return Ok(entries);
+        }
         if self.journal.is_near_end(from) {
             return self.read_or_name(from, to, max_bytes).await;
         }

@@ -40,8 +40,15 @@ impl Groups {
         &self,
         spec: GroupSpec,
     ) -> Result<Arc<Group>, OpenGroupError> {
+        let group = spec.group_id;
+        let _turn = self.turns.of(group).await;
+        // Opening would create it again, without its votes.
+        if self.assigned.own(group) != Some(spec.replica_id) {
+            let reason = "the replica was removed".to_owned();
+            return Err(OpenGroupError::Raft { group, reason });
+        }
         let again = spec.again();
-        let opened = self.open_group(spec).await;
+        let opened = self.open_in_turn(spec).await;
         if let Err(error) = &opened
             && !error.opens_by_itself()
         {
@@ -82,6 +89,9 @@ impl Groups {
         let spec = spec.ok_or("it is being closed already")?;
         let changed = {
             let _turn = self.turns.of(group.id).await;
+            if self.assigned.own(group.id) != Some(group.replica) {
+                return Err("it was removed".to_owned());
+            }
             self.open.write().remove(&group.id);
             group.stop().await;
             change(&group.journal).await

@@ -283,17 +283,25 @@ impl Groups {
         tracing::info!(group = id, "the suspect replica has caught up");
     }
 
+    /// Whether most voters are suspect; in a joint configuration, most of either set.
     async fn most_are_suspect(&self, group: &Group) -> bool {
-        let voters = group.members().into_iter().filter(|(_, _, voter)| *voter);
-        let nodes: Vec<NodeId> = voters.map(|(_, node, _)| node).collect();
-        if nodes.is_empty() {
-            return false;
-        }
-        let others = nodes.iter().filter(|node| **node != self.node_id);
-        let asks = others.map(|node| self.is_suspect_on(*node, group.id));
-        let answers = futures_util::future::join_all(asks).await;
-        let suspect = 1 + answers.into_iter().filter(|suspect| *suspect).count();
-        suspect * 2 > nodes.len()
+        let configs = group.with_metrics(|m| m.membership_config.get_joint_config().clone());
+        let asks = group
+            .members()
+            .into_iter()
+            .map(|(replica, node, _)| async move {
+                (replica == group.replica || self.is_suspect_on(node, group.id).await)
+                    .then_some(replica)
+            });
+        let suspect = futures_util::future::join_all(asks).await;
+        configs.iter().any(|voters| {
+            voters
+                .iter()
+                .filter(|id| suspect.contains(&Some(**id)))
+                .count()
+                * 2
+                > voters.len()
+        })
     }
 
     async fn is_suspect_on(&self, node: NodeId, group: u64) -> bool {

@@ -22,20 +22,24 @@ use super::types::TypeConfig;
 pub use progress::ReplicationProgress;
 pub(crate) use sleep::Sleep;
 
-type Metrics = RaftMetrics<TypeConfig>;
+pub(super) type Metrics = RaftMetrics<TypeConfig>;
 
 impl Group {
     /// openraft's leader lease: for this long after hearing from the leader, a follower votes for nobody else.
-    fn lease(&self) -> Duration {
+    pub(super) fn lease(&self) -> Duration {
         Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
-    fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
+    pub(super) fn with_metrics<T>(&self, read: impl FnOnce(&Metrics) -> T) -> T {
         read(&self.raft.metrics().borrow_watched())
     }
 
     /// Waits until `decide` gives an answer; false if the deadline passes or Raft stops first.
-    async fn decided(&self, deadline: Instant, decide: impl Fn(&Metrics) -> Option<bool>) -> bool {
+    pub(super) async fn decided(
+        &self,
+        deadline: Instant,
+        decide: impl Fn(&Metrics) -> Option<bool>,
+    ) -> bool {
         let mut metrics = self.raft.metrics();
         loop {
             if let Some(answer) = decide(&metrics.borrow_watched()) {
@@ -48,7 +52,7 @@ impl Group {
     }
 
     /// Whether a member is this replica, or on a node that answers pings.
-    fn reaches(&self, metrics: &Metrics, replica: u64) -> bool {
+    pub(super) fn reaches(&self, metrics: &Metrics, replica: u64) -> bool {
         let node = metrics.membership_config.membership().get_node(&replica);
         replica == self.replica
             || node.is_some_and(|node| self.peers.is_alive(NodeId(node.node_id)))

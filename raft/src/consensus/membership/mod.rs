@@ -1,4 +1,7 @@
-//! How a replica becomes a member of its Raft group: when the group is created, or after its volume was replaced.
+//! The members of a Raft group: the first ones, changes, and recovery from a lost volume or a lost majority.
 
+pub(super) mod assigned;
 pub(super) mod bootstrap;
+pub(super) mod change;
 pub(crate) mod renewal;
+pub(super) mod survivor;

@@ -20,8 +20,8 @@
 //! The marker records progress, so a crash repeats only the interrupted step. It is never removed, since a missing
 //! marker means that replacement has not begun. It grows by a few bytes per Raft group.
 //!
-//! The members are those in the [`GroupSpec`]. With membership changes, every voter since the loss would have to be
-//! asked.
+//! The voters are all replicas that the controller has assigned, so during a move both the old and the new ones. A
+//! replica that a move adds later was never on the lost volume, and skips all this.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,6 +34,7 @@ use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
+use super::assigned::Assigned;
 use crate::consensus::asking::ask_group_states;
 use crate::consensus::group::Group;
 use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError};
@@ -165,13 +166,12 @@ impl Renewal {
         texts.collect()
     }
 
-    fn questions(&self, own: NodeId) -> BTreeMap<u64, Vec<NodeId>> {
+    fn questions(&self, assigned: &Assigned) -> BTreeMap<u64, Vec<NodeId>> {
         let waiting = self.waiting.lock();
-        let others = |w: &Waiting| {
-            let nodes = w.spec.nodes();
-            nodes.filter(|node| *node != own).collect()
-        };
-        waiting.iter().map(|(id, w)| (*id, others(w))).collect()
+        waiting
+            .keys()
+            .map(|id| (*id, assigned.others(*id)))
+            .collect()
     }
 
     fn say(&self, group: u64, state: String) {
@@ -230,6 +230,18 @@ impl Groups {
         }
         self.renewal.begun.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Declares, before it is opened, that this node's replica of `group` was created after its volume was replaced.
+    pub async fn skip_renewal(&self, group: u64) -> io::Result<()> {
+        if !self.renewal.concerns(group) {
+            return Ok(());
+        }
+        self.change_marker(move |marker| {
+            marker.begun.remove(&group);
+            marker.done.insert(group);
+        })
+        .await
     }
 
     async fn change_marker(
@@ -317,7 +329,7 @@ impl Groups {
     }
 
     async fn ask_voters(self: &Arc<Self>) {
-        let questions = self.renewal.questions(self.node_id);
+        let questions = self.renewal.questions(&self.assigned);
         if questions.is_empty() {
             return;
         }
@@ -434,6 +446,7 @@ impl Group {
 
     /// Whether this replica must not vote now.
     pub(crate) fn may_not_vote(&self) -> bool {
-        self.is_unfit(Unfit::Suspect) || (self.is_unfit(Unfit::Renewed) && self.founders.len() != 2)
+        self.is_unfit(Unfit::Suspect)
+            || (self.is_unfit(Unfit::Renewed) && self.assigned.others(self.id).len() != 1)
     }
 }

@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
 
 use super::fill::{Filled, Stuck, Word, fill};
@@ -23,8 +22,6 @@ use crate::statelog::Record;
 /// A group that waits for its repair.
 pub(crate) struct Down {
     pub group: u64,
-    /// The nodes of the other replicas.
-    pub nodes: Vec<NodeId>,
     pub patient: Patient,
     /// How to open it again; taken while that is tried.
     spec: Mutex<Option<GroupSpec>>,
@@ -114,11 +111,9 @@ pub struct DownGroup {
 }
 
 impl Down {
-    pub(crate) fn new(spec: GroupSpec, own_node: NodeId, patient: Patient) -> Arc<Self> {
-        let others = spec.members.values().map(|(node, _)| *node);
+    pub(crate) fn new(spec: GroupSpec, patient: Patient) -> Arc<Self> {
         Arc::new(Self {
             group: spec.group_id,
-            nodes: others.filter(|node| *node != own_node).collect(),
             patient,
             spec: Mutex::new(Some(spec)),
             state: Mutex::new("it will be fetched from another replica".to_owned()),
@@ -151,7 +146,7 @@ impl Groups {
     pub(crate) async fn raise(&self, down: &Arc<Down>) -> bool {
         let sources = Sources {
             group: down.group,
-            nodes: down.nodes.clone(),
+            nodes: self.assigned.others(down.group),
             peers: Arc::clone(&self.peers),
         };
         if let Patient::Journal(journal) = &down.patient

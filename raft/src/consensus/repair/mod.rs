@@ -317,8 +317,7 @@ impl Groups {
     }
 
     pub(crate) fn sources_of(&self, group: &Group) -> Sources {
-        let members = group.members().into_iter().map(|(_, node, _)| node);
-        let nodes: Vec<NodeId> = members.filter(|node| *node != self.node_id).collect();
+        let nodes = self.assigned.others(group.id);
         Sources {
             group: group.id(),
             nodes,

@@ -1,0 +1,162 @@
+//! Forces a replica of a stopped node to be its Raft group's only voter, after the majority is lost for good.
+//!
+//! This gives up Raft's guarantees: committed entries that the replica lacks are lost, and uncommitted ones that it has
+//! become committed. The caller must first make sure that the node never talks to its former peers again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::ops::Range;
+use std::path::Path;
+use std::sync::Arc;
+
+use imprint_proto::batch::AdmittedBatch;
+use openraft::storage::RaftStateMachine;
+use tokio::sync::watch;
+
+use super::renewal::Renewal;
+use crate::causes::with_causes;
+use crate::consensus::machine::{GroupMachine, Machine, SnapshotEvery};
+use crate::consensus::snapshot::{Owner, producer_tables};
+use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
+use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
+use crate::disk::{Io, remove_if_there};
+use crate::journal::{
+    ControlKind, Journal, JournalConfig, LogPos, NewEntry, RollSettings, VoteRecord, group_dir,
+};
+use crate::statelog::StateLog;
+
+/// Clients may know leader epochs that this replica has missed. Its next one is later than those.
+const TERMS_SKIPPED: u64 = 1_000;
+
+/// A replica that is open without Raft. Its methods block.
+#[derive(Debug)]
+pub struct Survivor(Arc<Journal>);
+
+impl Survivor {
+    /// Opens the log as a start would. The caller holds the directory's lock.
+    pub fn open(
+        io: &Io,
+        data_dir: &Path,
+        state: &Arc<StateLog>,
+        group: u64,
+        roll: RollSettings,
+    ) -> io::Result<Self> {
+        let config = JournalConfig {
+            segment_bytes: roll.segment_bytes,
+            segment_span_us: roll.segment_span_us,
+            ..JournalConfig::default()
+        };
+        let (dir, cluster) = (group_dir(data_dir, group), io.cluster());
+        let tables = || producer_tables(io.disk.as_ref(), &dir, Owner { group, cluster });
+        let opened = Journal::open_with(
+            io.clone(),
+            dir.clone(),
+            Arc::clone(state),
+            group,
+            config,
+            &tables,
+        );
+        opened
+            .map(Self)
+            .map_err(|error| io::Error::other(with_causes(&error)))
+    }
+
+    /// The offsets in the log, committed or not; `None` if it never got an entry.
+    pub fn offsets(&self) -> Option<Range<u64>> {
+        self.0
+            .last()
+            .map(|_| self.0.start_offset()..self.0.next_offset())
+    }
+
+    /// Completes an interrupted snapshot installation. A `machine` with state gets the whole log, committed or not.
+    pub async fn replay(&self, machine: Box<dyn Machine>) -> io::Result<()> {
+        let never = SnapshotEvery {
+            bytes: u64::MAX,
+            entries: u64::MAX,
+        };
+        let opened = GroupMachine::open(&self.0, machine, never, watch::Sender::new(0)).await;
+        let mut machine = opened.map_err(io::Error::other)?;
+        let mut next = machine
+            .applied_state()
+            .await?
+            .0
+            .map_or(0, |id| id.index + 1);
+        let end = self.0.last().map_or(0, |last| last.index + 1);
+        while machine.keeps_state() && next < end {
+            let entries = self.0.read(next, end, APPEND_ENTRIES_MAX_BYTES)?;
+            if entries.is_empty() {
+                return Err(io::Error::other(format!("entry {next} is missing")));
+            }
+            for entry in entries {
+                machine.apply_entry(&from_journal(entry).map_err(io::Error::other)?);
+                next += 1;
+            }
+        }
+        Ok(())
+    }
+
+    /// Appends a membership of this replica alone, in a new term. `commands` follow it and are committed at once, so
+    /// that the next start has applied them before it acts.
+    pub async fn take_over(
+        &self,
+        replica: u64,
+        node: ReplicaNode,
+        commands: Option<AdmittedBatch>,
+    ) -> io::Result<()> {
+        let last = self
+            .0
+            .last()
+            .ok_or_else(|| io::Error::other("the log is empty"))?;
+        let term = last.term.max(self.0.vote().map_or(0, |vote| vote.term)) + TERMS_SKIPPED;
+        let vote = VoteRecord {
+            term,
+            voted_for: Some(replica),
+            committed: false,
+        };
+        self.0.save_vote(vote).await?;
+        let alone = GroupMembership::new(
+            vec![BTreeSet::from([replica])],
+            BTreeMap::from([(replica, node)]),
+        );
+        let alone = encode_membership(&alone.map_err(io::Error::other)?);
+        let at = |step: u64| LogPos {
+            term,
+            index: last.index + step,
+        };
+        let mut entries = vec![
+            NewEntry::Control {
+                pos: at(1),
+                kind: ControlKind::Blank,
+            },
+            NewEntry::Control {
+                pos: at(2),
+                kind: ControlKind::Membership(alone),
+            },
+        ];
+        let commits = commands.is_some();
+        entries.extend(commands.map(|batch| NewEntry::Admit {
+            pos: at(3),
+            batch,
+            expected_offset: None,
+            turn: None,
+        }));
+        self.0
+            .append(entries, Box::new(drop))
+            .map_err(io::Error::other)?;
+        self.0.drain().await?;
+        if commits {
+            self.0.note_committed(at(3));
+        }
+        Ok(())
+    }
+
+    pub async fn close(self) -> io::Result<()> {
+        self.0.close().await
+    }
+
+    /// Ends a volume replacement, which would wait for the lost voters.
+    pub fn abandon_renewal(io: &Io, data_dir: &Path) -> io::Result<()> {
+        remove_if_there(io.disk.as_ref(), &Renewal::path(data_dir))?;
+        io.disk.sync_dir(data_dir)
+    }
+}

@@ -5,7 +5,7 @@
 //! whether it can be retried.
 
 pub use crate::controller::RollSettings;
-use crate::controller::Volumes;
+use crate::controller::{ControllerState, Volumes};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -291,6 +291,20 @@ pub trait Replicas: Send + Sync {
     /// The replicas that are closed until they were repaired, the controller's among them.
     fn down(&self) -> Vec<DownReplica>;
     async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError>;
+    /// Opens a replica of a Raft group that exists, so it never initializes one.
+    async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
+        self.open(replica).await
+    }
+    /// Declares that the replica about to be opened was never on a lost volume of this node.
+    async fn skip_renewal(&self, _group: GroupId) -> Result<(), ReplicaError> {
+        Ok(())
+    }
+    /// By group id, the id of each replica that is stored here or waits to be opened.
+    fn replica_ids(&self) -> BTreeMap<u64, u64> {
+        BTreeMap::new()
+    }
+    /// Tells a local replica the nodes of its partition's replicas, by replica id.
+    fn reassign(&self, _group: GroupId, _nodes: BTreeMap<u64, NodeId>) {}
     /// Closes a replica, if it is open, and removes what it stored.
     async fn remove(&self, group: GroupId) -> Result<(), ReplicaError>;
 }
@@ -334,12 +348,16 @@ pub trait Peers: Send + Sync {
 pub trait ClusterView: Send + Sync {
     /// `None` until the cluster has formed.
     fn cluster_id(&self) -> Option<[u8; 16]>;
-    /// The nodes that hold the controller's replicas; empty until the cluster has formed.
+    /// The nodes of the controller's voters; empty until the cluster has formed.
     fn controller_nodes(&self) -> Vec<NodeId>;
     /// What formation waits for, as a sentence.
     fn waiting_for(&self) -> String;
     /// Notes durably which volumes speak for the members, and hears no other any more; the reason why not.
     async fn follow_volumes(&self, volumes: &Volumes) -> Result<(), String>;
+    /// As [`ClusterView::follow_volumes`], and for the members themselves.
+    async fn follow_members(&self, state: &ControllerState) -> Result<(), String> {
+        self.follow_volumes(&state.volumes).await
+    }
     /// Notes durably which logical version is in force and which one is agreed to; the reason why not.
     async fn note_versions(&self, active: u32, noted: u32) -> Result<(), String>;
 }

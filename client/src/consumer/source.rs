@@ -195,8 +195,11 @@ impl Source {
                 return Ok(Some(reply));
             }
             Ok(None) => None,
-            // Damaged there; others have it, unless somebody wants it from there.
-            Err(error) if is_damage(&error) && open.wish.is_some() => {
+            // Damaged there or moved away; others have it, unless somebody wants it from there.
+            Err(error)
+                if (is_damage(&error) || error.reason() == Some("NOT_A_REPLICA"))
+                    && open.wish.is_some() =>
+            {
                 if let Some(node) = open.wish {
                     self.shared.places.pass_over(node);
                 }

@@ -159,6 +159,8 @@ pub enum TopicCommand {
     },
     /// Add partitions to a topic; keys then map to other partitions
     AddPartitions(super::operations::partitions::AddPartitionsArgs),
+    #[command(flatten)]
+    Replicas(super::moves::ReplicaCommand),
     /// Permanently delete the oldest messages of a topic
     Trim(TrimArgs),
     /// List the topic settings with their ranges and defaults
@@ -486,6 +488,8 @@ pub struct MemberArgs {
 /// What to do with a member.
 #[derive(Debug, Subcommand)]
 pub enum MemberCommand {
+    #[command(flatten)]
+    Roster(super::roster::RosterCommand),
     #[command(flatten)]
     Maintenance(super::operations::maintenance::MaintenanceCommand),
     /// Retire the lost volume of a stopped node, so that the node can rejoin with an empty data directory. The old

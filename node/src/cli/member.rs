@@ -14,6 +14,7 @@ const NAMED_AT_MOST: usize = 10;
 /// Runs a member command.
 pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CliError> {
     match args.command {
+        MemberCommand::Roster(command) => super::roster::run(context, command).await,
         MemberCommand::Maintenance(command) => {
             super::operations::maintenance::run(context, command).await
         }

@@ -1,1 +1,109 @@
 //! `imprint cluster recover`.
+
+use super::confirm::confirm;
+use super::context::Context;
+use super::exit::CliError;
+use super::output::{self, Table};
+use crate::formation::hex;
+use crate::node::recover::{Recovery, Remains};
+use clap::Args;
+use imprint_raft::disk::{InlineOffload, Io, RealDisk};
+use imprint_raft::seams::{SystemClock, SystemEntropy};
+use serde_json::{Value, json};
+use std::{path::PathBuf, sync::Arc};
+
+#[derive(Debug, Clone, Args)]
+pub struct RecoverArgs {
+    /// Data directory of the surviving node, which must be stopped
+    dir: PathBuf,
+    /// Skip the confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+    /// Show what would be kept and what may be lost
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
+    let path = args.dir.display().to_string();
+    if !args.dir.exists() {
+        return Err(CliError::NoSuchFile { path });
+    }
+    let failed = |error| CliError::File {
+        path: path.clone(),
+        error,
+    };
+    let io = Io::new(
+        Arc::new(RealDisk),
+        Arc::new(InlineOffload),
+        Arc::new(SystemClock),
+    );
+    let recovery = Recovery::inspect(io, &args.dir).await.map_err(failed)?;
+    if args.dry_run {
+        return output::document(context.format, &value(&recovery, None), || {
+            losses(&recovery)
+        });
+    }
+    losses(&recovery).lines().for_each(output::say);
+    let node = recovery.identity.node_id;
+    confirm(
+        &format!(
+            "Make node {node} a new cluster of one? The other data directories can never rejoin."
+        ),
+        args.yes,
+    )?;
+    let cluster = hex(&recovery.apply(&SystemEntropy).await.map_err(failed)?);
+    output::document(context.format, &value(&recovery, Some(&cluster)), || {
+        format!(
+            "node {node} is the only member of cluster {cluster}, and every topic has one replica\n\
+             start it, then use `imprint member add` and `imprint topic set-replication`\n"
+        )
+    })
+}
+
+fn loss(partition: &Remains) -> String {
+    match &partition.offsets {
+        None => "everything: it restarts empty at offset 0".to_owned(),
+        Some(_) if partition.is_complete => "nothing".to_owned(),
+        Some(kept) => format!("messages from offset {}", kept.end),
+    }
+}
+
+fn losses(recovery: &Recovery) -> String {
+    let mut table = Table::new(&["PARTITION", "OFFSETS KEPT", "MAY BE LOST"]);
+    for one in &recovery.partitions {
+        let kept = one
+            .offsets
+            .as_ref()
+            .map_or("none".to_owned(), |kept| format!("{kept:?}"));
+        table.row([format!("{}/{}", one.topic.name, one.index), kept, loss(one)]);
+    }
+    table.render()
+        + "Changes to topics, users and committed offsets that this node had not received are lost too.\n\
+           Messages that it stored but that were never acknowledged become visible.\n"
+}
+
+fn value(recovery: &Recovery, new_cluster: Option<&str>) -> Value {
+    let node = recovery.identity.node_id.0;
+    let removed = recovery
+        .state
+        .member_addresses()
+        .into_keys()
+        .filter(|id| *id != node);
+    let partitions = recovery.partitions.iter().map(|one| {
+        json!({
+            "topic": one.topic.name,
+            "partition": one.index,
+            "start_offset": one.offsets.as_ref().map(|kept| kept.start),
+            "end_offset": one.offsets.as_ref().map(|kept| kept.end),
+            "may_be_lost": loss(one),
+        })
+    });
+    json!({
+        "node_id": node,
+        "old_cluster_id": recovery.identity.cluster_id.map(|id| hex(&id)),
+        "cluster_id": new_cluster,
+        "removed_nodes": Vec::from_iter(removed),
+        "partitions": Vec::from_iter(partitions),
+    })
+}

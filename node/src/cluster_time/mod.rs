@@ -22,7 +22,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
 };
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ pub(crate) struct Reading {
 #[derive(Debug)]
 pub(crate) struct ClusterClock {
     node: NodeId,
-    members: usize,
+    members: AtomicUsize,
     local: Arc<dyn Clock>,
     /// The last reading of each node in the peer table, and when it arrived.
     peers: RwLock<BTreeMap<NodeId, (Reading, Instant)>>,
@@ -61,11 +61,18 @@ impl ClusterClock {
     pub fn new(node: NodeId, members: usize, local: Arc<dyn Clock>) -> Self {
         Self {
             node,
-            members,
+            members: members.into(),
             local,
             peers: RwLock::default(),
             newest_stamp_us: AtomicU64::new(0),
         }
+    }
+
+    /// Follows a change of members. The clock of a removed node no longer counts.
+    pub fn set_members(&self, members: &[NodeId]) {
+        let mut peers = self.peers.write();
+        peers.retain(|node, _| members.contains(node));
+        self.members.store(members.len(), Ordering::Relaxed);
     }
 
     /// What to send with a ping or its answer.
@@ -88,7 +95,7 @@ impl ClusterClock {
         let clocks = peers.values();
         let clocks = clocks.filter_map(|(reading, at)| advance(reading.local_us, *at, now));
         let mut readings: Vec<u64> = clocks.chain([local]).collect();
-        let median = estimate::median(&mut readings, self.members);
+        let median = estimate::median(&mut readings, self.members.load(Ordering::Relaxed));
         let relayed = || {
             let medians = peers.values();
             let medians = medians.filter(|(reading, _)| reading.median_us.is_some());
@@ -128,7 +135,7 @@ impl Clock for ClusterClock {
     }
 
     fn is_set(&self) -> bool {
-        self.peers.read().len() + 1 >= estimate::quorum(self.members)
+        self.peers.read().len() + 1 >= estimate::quorum(self.members.load(Ordering::Relaxed))
     }
 
     fn observe_stamp(&self, stamp_us: u64) {
@@ -154,6 +161,16 @@ mod tests {
 
     fn one_of_three(local_us: u64) -> ClusterClock {
         ClusterClock::new(NodeId(1), 3, Arc::new(Stopped(local_us)))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_majority_follows_the_members() {
+        let clock = one_of_three(100 * DAY);
+        clock.record(NodeId(2), one_of_three(130 * DAY).reading());
+        clock.set_members(&[NodeId(1)]);
+        assert_eq!(clock.expiry_micros(), Some(100 * DAY));
+        clock.set_members(&[1, 4, 5].map(NodeId));
+        assert_eq!((clock.is_set(), clock.expiry_micros()), (false, None));
     }
 
     #[tokio::test(start_paused = true)]

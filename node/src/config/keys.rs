@@ -185,7 +185,7 @@ pub const KEYS: &[Key] = &[
         "seeds",
         Kind::AddressList,
         "",
-        "Peer addresses of the nodes that form the cluster, the same list on every node. Default: this node's advertise.peer, which makes a cluster of one.",
+        "Peer addresses of the nodes that form the cluster, the same list on each. For a node that joins after `imprint member add`: of any members. Default: this node's advertise.peer, which makes a cluster of one.",
     ),
     key(
         "rack",

@@ -7,6 +7,13 @@ use std::{collections::BTreeMap, sync::Arc};
 
 pub(super) const MUTATIONS: &[Handler] = &[
     // 20 to 39: members and replica moves.
+    Handler::of::<super::moves::StartMoves>(),
+    Handler::of::<super::moves::FinishMoves>(),
+    Handler::of::<super::moves::SetThrottle>(),
+    Handler::of::<super::members::AddMember>(),
+    Handler::of::<super::members::SetLeaving>(),
+    Handler::of::<super::members::FinishRemoval>(),
+    Handler::of::<super::members::RecoverFrom>(),
     // 40 to 59: partitions, placement and maintenance.
     Handler::of::<super::maintenance::SetRack>(),
     Handler::of::<super::maintenance::SetDownNodes>(),

@@ -97,6 +97,10 @@ impl ControllerState {
                 ),
             );
         }
+        if known.is_none() && !self.admit(id) {
+            let reason = format!("node {id} is not a member: see `imprint member add`");
+            return Answer::refused(Verdict::NodeNotFound, reason);
+        }
         self.volumes.found(id, storage);
         self.nodes.insert(NodeId(node.node_id), node);
         Answer::done()
@@ -117,6 +121,7 @@ impl ControllerState {
         }
         let below = self.next_partition_id;
         self.volumes.retire(id, replace.storage_id, below);
+        self.note_replaced(id);
         Answer::done()
     }
 
@@ -224,7 +229,10 @@ impl ControllerState {
 
     fn delete_topic(&mut self, name: &str) -> Answer {
         match self.topics.remove(name) {
-            Some(topic) => Answer::topic(topic.as_ref().clone()),
+            Some(topic) => {
+                self.forget_moves(&topic.partitions);
+                Answer::topic(topic.as_ref().clone())
+            }
             None => Answer::topic_not_found(name),
         }
     }

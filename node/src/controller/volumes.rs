@@ -26,7 +26,7 @@ pub struct Renewal {
 }
 
 impl Volumes {
-    /// Rises with each change; 0 if no volume was ever retired.
+    /// Rises with each change of a volume or a member; 0 before the first.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -69,6 +69,16 @@ impl Volumes {
             renewal.storage_id = Some(storage_id);
             self.revision = self.revision.saturating_add(1);
         }
+    }
+
+    pub(super) fn raise_revision(&mut self) {
+        self.revision = self.revision.saturating_add(1);
+    }
+
+    /// Forgets a node's replacement, and retires `volume`. The caller raises the revision.
+    pub(super) fn forget(&mut self, node: NodeId, volume: Option<[u8; 16]>) {
+        self.renewals.remove(&node);
+        self.retired.extend(volume);
     }
 
     pub(super) fn to_record(&self) -> Option<VolumesRecord> {

@@ -36,6 +36,8 @@ impl Core {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         match op {
+            InternalOp::Join => Box::pin(self.membership.register_for(body, context)).await,
+            InternalOp::MoveProgress => Ok(self.membership.encode_progress()),
             InternalOp::Report => Ok(envelope::encode(&self.operations.report())),
             InternalOp::TransferLeader => {
                 let transfer = envelope::decode(body).map_err(Failure::internal)?;

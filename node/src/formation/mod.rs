@@ -16,17 +16,18 @@
 //! | own record damaged or missing; the identity names a cluster | quarantines it and adopts that cluster's record from a seed; never bootstraps |
 //! | the same, and no seed has a record | fails, naming the file |
 //! | no record; a seed's record names this node with another storage id | fails: wrong volume |
-//! | no record; a seed's record awaits a new volume for this node | registers the volume with the controller, then adopts the record |
+//! | no record; a seed's record awaits a volume for this node: it was added or replaced | registers the volume with the controller, then adopts the record |
 //! | the volume was retired, or most seeds reject the running node for some seconds | exits: it was replaced |
 //! | no record; most seeds reject this node for some seconds | fails with their reason: they know another volume |
-//! | no record; a seed's record does not name this node | fails: not a founding member |
+//! | no record; a seed's record does not name this node | fails after some seconds: not a member |
 //! | a seed has another seed list, or two seeds have one node id | waits and reports the conflict |
 //! | a seed is unreachable or does not resolve | waits: bootstrap needs every seed once |
 //!
-//! Only the members' volumes change in the record, as the controller decides: see [`volumes`]. This module knows
+//! Members and their volumes change in the record as the controller decides: see [`members`]. This module knows
 //! nothing else of the controller's state.
 
 mod answers;
+mod members;
 mod moves;
 mod processes;
 mod record;
@@ -61,8 +62,6 @@ use volumes::Standing;
 /// Between two rounds of asking while the cluster isn't formed; doubles up to the maximum.
 const ROUND_WAIT_MIN: Duration = Duration::from_millis(10);
 const ROUND_WAIT_MAX: Duration = Duration::from_millis(500);
-/// Between two rounds of asking seeds for their addresses afterwards.
-const DISCOVERY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why this node can't belong to the cluster that it found. Final: an operator has to decide.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +84,10 @@ pub enum FormationError {
     Retired { node: u64, storage: String },
     #[error("most seeds refuse this node; {seed} says: {reason}")]
     Refused { seed: String, reason: String },
-    #[error("cluster {cluster} was formed without node {node}: it is not a founding member")]
+    #[error(
+        "node {node} is not a member of cluster {cluster}: it was removed, or never added. To join, run `imprint member add {node} \
+         PEER_ADDRESS` and start it on an empty data directory"
+    )]
     NotAMember { node: u64, cluster: String },
     #[error("the data directory belongs to cluster {own}, the seed {seed} to cluster {found}")]
     OtherCluster {
@@ -129,8 +131,11 @@ pub struct Formation {
     record: watch::Sender<Option<FormationRecord>>,
     /// The record's revision once nothing of the one before is in use any more.
     settled: AtomicU64,
-    /// Set when this volume turns out to be retired.
-    retired: watch::Sender<bool>,
+    /// A newer record that has no place for this node.
+    excluded_by: watch::Sender<Option<FormationRecord>>,
+    adopting: tokio::sync::Mutex<()>,
+    /// The address of the last node that claimed to be in this cluster, but is not in the record.
+    unknown_member: Mutex<Option<String>>,
     waiting_for: Mutex<String>,
     processes: Processes,
 }
@@ -149,7 +154,9 @@ impl Formation {
         Ok(Arc::new(Formation {
             record: watch::Sender::new(record),
             settled: AtomicU64::new(revision),
-            retired: watch::Sender::new(false),
+            excluded_by: watch::Sender::new(None),
+            adopting: tokio::sync::Mutex::default(),
+            unknown_member: Mutex::default(),
             waiting_for: Mutex::new("the seeds have not been contacted yet".to_string()),
             processes: Processes::default(),
             parts,
@@ -196,14 +203,17 @@ impl Formation {
                 self.add_members(&record);
                 return Ok(Formed::Member(record));
             }
-            let answers = self.ask_seeds().await;
+            let answers = self.ask_all(self.parts.seeds.clone()).await;
             if let Err(reason) = self.note_version(&answers).await {
                 self.note_waiting(reason);
                 tokio::time::sleep(ROUND_WAIT_MAX).await;
                 continue;
             }
             let step = self.decide(&answers);
-            let is_refused = matches!(step, Step::Refuse(FormationError::Refused { .. }));
+            let is_refused = matches!(
+                step,
+                Step::Refuse(FormationError::Refused { .. } | FormationError::NotAMember { .. })
+            );
             let is_final = refusals.last_long(is_refused);
             match step {
                 Step::Wait(reason) => {
@@ -261,36 +271,6 @@ impl Formation {
         self.settled.store(revision, Ordering::Release);
     }
 
-    /// Keeps asking the seeds that aren't connected, so that a node that moved is found. Returns when the cluster does not
-    /// take this node any more.
-    pub async fn discover(&self) -> FormationError {
-        let mut retired = self.retired.subscribe();
-        let mut refusals = Refusals::default();
-        loop {
-            let is_retired = retired.wait_for(|retired| *retired);
-            if let Ok(Ok(_)) = tokio::time::timeout(DISCOVERY_INTERVAL, is_retired).await {
-                return self.own_retirement();
-            }
-            let lost = |node: NodeId| !self.parts.peers.is_alive(node);
-            let any_lost = self.record().is_some_and(|record| {
-                record
-                    .members
-                    .iter()
-                    .map(|m| NodeId(m.node_id))
-                    .any(|node| node.0 != self.parts.identity.node_id.0 && lost(node))
-            });
-            let refused = match any_lost {
-                true => refused_by_most(&self.ask_seeds().await),
-                false => None,
-            };
-            if refusals.last_long(refused.is_some())
-                && let Some(refused) = refused
-            {
-                return refused;
-            }
-        }
-    }
-
     fn note_waiting(&self, reason: String) {
         let mut waiting = self.waiting_for.lock();
         if *waiting != reason {
@@ -299,9 +279,9 @@ impl Formation {
         }
     }
 
-    /// Asks every seed; an answer also puts the seed into the peer table at its address.
-    async fn ask_seeds(&self) -> BTreeMap<String, Answer> {
-        let asks = self.parts.seeds.iter().map(|seed| async {
+    /// Asks every address; an answer also puts the node into the peer table at its address.
+    async fn ask_all(&self, addresses: Vec<String>) -> BTreeMap<String, Answer> {
+        let asks = addresses.iter().map(|seed| async {
             let answer = self.ask(seed).await;
             if let Ok(reply) = &answer {
                 self.learn(seed, reply);
@@ -368,7 +348,13 @@ impl Formation {
     }
 
     fn add_members(&self, record: &FormationRecord) {
-        for member in &record.members {
+        // A seed may have been removed.
+        for node in self.parts.peers.nodes() {
+            if record.member(node.0).is_none() {
+                self.parts.peers.remove(node);
+            }
+        }
+        for member in record.joined() {
             if member.node_id != self.parts.identity.node_id.0 {
                 let node = NodeId(member.node_id);
                 if self.parts.peers.get(node).is_none() {
@@ -545,8 +531,10 @@ impl Formation {
         let (node, storage) = (hello.node_id.0, hex(&hello.storage_id));
         match record.standing(node, hello.storage_id) {
             Standing::Named => self.check_process(hello),
-            Standing::Stranger if hello.cluster_id.is_some() => {
-                Err(format!("node {node} is not a member of this cluster"))
+            // It was removed, or this record is outdated. Each may ask for the other's.
+            Standing::Awaited | Standing::Stranger if hello.cluster_id.is_some() => {
+                *self.unknown_member.lock() = Some(hello.peer_address.clone());
+                Ok(())
             }
             // One without a cluster finds out by asking: see `Access::Asking`.
             Standing::Awaited | Standing::Stranger => Ok(()),

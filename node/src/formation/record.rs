@@ -7,12 +7,12 @@ use imprint_raft::quarantine::Quarantine;
 use std::path::{Path, PathBuf};
 
 imprint_proto::envelope! {
-    /// Who founded the cluster together, and with which volumes they are in it now.
+    /// The members of the cluster and their volumes.
     #[derive(Clone, Debug, PartialEq)]
     pub struct FormationRecord: version 1, compat 0 {
         cluster_id: [u8; 16],
         members: Vec<FoundingMember>,
-        /// Counts replacements of volumes, as the controller does; 0: none was ever replaced. An old reader takes the volumes
+        /// Counts changes of members and volumes, as the controller does; 0: there was none. An old reader takes the volumes
         /// that it finds here for those that the members came with, and keeps them.
         #[since(1)]
         revision: u64 = 0,
@@ -23,7 +23,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// One founding member. `replica_id` is its replica of the controller group.
+    /// One member, founding or added. `replica_id` is its replica of the controller group.
     #[derive(Clone, Debug, PartialEq)]
     pub struct FoundingMember: version 1, compat 0 {
         node_id: u64,
@@ -77,7 +77,16 @@ pub(super) fn read_record(
         }
         return Ok(None);
     };
-    match envelope::decode_checked(bytes) {
+    match envelope::decode_checked::<FormationRecord>(bytes) {
+        Ok(record)
+            if parts
+                .identity
+                .cluster_id
+                .is_some_and(|id| id != record.cluster_id && id[..8] == record.cluster_id[..8]) =>
+        {
+            let problem = "`imprint cluster recover` was interrupted and must be run again";
+            Err(damaged(std::io::Error::other(problem)))
+        }
         Ok(record) => Ok(Some(record)),
         Err(error) if joined => {
             let aside = set_aside(disk, parts, &path).map_err(damaged)?;

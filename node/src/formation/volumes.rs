@@ -57,7 +57,7 @@ impl FormationRecord {
     }
 
     /// The record as the controller's view of the volumes makes it.
-    fn with(&self, volumes: &Volumes) -> FormationRecord {
+    pub(super) fn with(&self, volumes: &Volumes) -> FormationRecord {
         let mut record = self.clone();
         record.revision = volumes.revision();
         record.retired = volumes.retired().collect();
@@ -72,7 +72,7 @@ impl FormationRecord {
     }
 
     /// The members whose volume is another one than in `before`, or isn't known any more.
-    fn changed_since(&self, before: &FormationRecord) -> Vec<NodeId> {
+    pub(super) fn changed_since(&self, before: &FormationRecord) -> Vec<NodeId> {
         let of = |record: &FormationRecord, node| {
             let member = record.member(node);
             member.map(|member| (member.storage_id, member.awaits_volume))
@@ -93,25 +93,10 @@ impl Formation {
     /// [`FormationError::Write`] if it could not be written, and [`FormationError::Retired`] if this node's own volume was
     /// retired; [`Formation::discover`] gives that too.
     pub async fn follow(&self, volumes: &Volumes) -> Result<(), FormationError> {
-        let Some(record) = self.record() else {
-            return Ok(());
-        };
-        if volumes.is_retired(self.parts.identity.storage_id.0) {
-            self.retired.send_replace(true);
-            return Err(self.own_retirement());
+        match self.record() {
+            Some(record) => self.adopt(record.with(volumes)).await,
+            None => Ok(()),
         }
-        if volumes.revision() <= record.revision {
-            return Ok(());
-        }
-        let next = record.with(volumes);
-        let changed = next.changed_since(&record);
-        self.write_record(next).await?;
-        for node in changed {
-            tracing::warn!(%node, "the node's volume was replaced");
-            self.parts.peers.reconnect(node);
-        }
-        self.settle();
-        Ok(())
     }
 
     /// What a peer may ask for, by what its hello said.

@@ -47,6 +47,10 @@ macro_rules! internal_ops {
 }
 
 internal_ops! {
+    /// Registers the caller with the controller, through any member: `NodeRecord` to the controller's answer.
+    Join = 40, "join";
+    /// The moves that a node leads: an empty body to `MovesStatus`.
+    MoveProgress = 41, "move_progress";
     /// A node's leaders and replicas: an empty body to `NodeReport`.
     Report = 30, "report";
     /// Transfer a leadership of this node: `LeaderTransfer` to an empty reply.

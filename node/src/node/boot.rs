@@ -7,11 +7,16 @@ use crate::{
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
     core::{CONTROLLER, Core, coordinator},
     formation::{Formation, FormationRecord, Formed},
-    forward::{CallContext, ForwardReply, encode_request, ops::Op},
+    forward::{
+        CallContext, ForwardReply,
+        internal::{InternalOp, Operation},
+        ops::Op,
+        wire::encode_numbered,
+    },
     listener::kafka::registered_name,
-    tasks::{reconciler, retention, version},
+    tasks::{membership, reconciler, retention, version},
 };
-use imprint_proto::ids::NodeId;
+use imprint_proto::{envelope, ids::NodeId};
 use imprint_raft::causes::with_causes;
 use imprint_raft::consensus::{GroupSpec, Groups, OpenGroupError};
 use imprint_raft::rpc::{CallOptions, Class, PeerTable, methods};
@@ -26,7 +31,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause before the seeds are asked again.
 const CLAIM_PAUSE: Duration = Duration::from_millis(200);
 /// The controller's log is small.
-const CONTROLLER_SEGMENT_BYTES: u64 = 16 << 20;
+pub(super) const CONTROLLER_SEGMENT_BYTES: u64 = 16 << 20;
 
 /// What booting needs.
 pub(super) struct Boot {
@@ -59,9 +64,31 @@ impl Boot {
             )
         };
         tokio::select! {
+            biased;
+            never = self.follow_record() => match never {},
             ended = self.take_part(&record, machine) => ended,
             refused = self.formation.discover() => Err(refused.into()),
             never = self.formation.follow_moves(registered) => match never {},
+        }
+    }
+
+    /// Tells the cluster clock and the controller's replica who the members are.
+    async fn follow_record(&self) -> std::convert::Infallible {
+        let mut records = self.formation.watch_record();
+        loop {
+            if let Some(record) = &*records.borrow_and_update() {
+                let replicas = record
+                    .joined()
+                    .map(|member| (member.replica_id, NodeId(member.node_id)));
+                self.groups.reassign(CONTROLLER.0, replicas.collect());
+                if let Some(clock) = self.core.parts.room.clock() {
+                    clock.set_members(&Vec::from_iter(
+                        record.joined().map(|member| NodeId(member.node_id)),
+                    ));
+                }
+            }
+            // The sender is in `self.formation`.
+            let _ = records.changed().await;
         }
     }
 
@@ -75,17 +102,29 @@ impl Boot {
         }
     }
 
-    /// Has the controller take this volume in the place of one that was retired. The node isn't a member yet, so it asks the
-    /// seeds in turn, until one of them leads the controller.
+    /// Registers the volume of a node that was added or replaced, through the seeds. A seed of an older release only
+    /// takes the command itself, and only if it leads the controller.
     async fn claim(&self) -> Result<(), NodeError> {
-        let command = Command::RegisterNode(self.node_record()).encode();
+        let mut attempts = Vec::new();
         for seed in &self.config.seeds {
-            let seed = seed.to_string();
+            let record = self.node_record();
+            attempts.push((
+                seed.to_string(),
+                InternalOp::Join.number(),
+                envelope::encode(&record),
+            ));
+            attempts.push((
+                seed.to_string(),
+                Op::Control.number(),
+                Command::RegisterNode(record).encode(),
+            ));
+        }
+        for (seed, op, body) in attempts {
             if seed == self.addresses.peer.to_string() {
                 continue;
             }
             let context = CallContext::new(crate::config::DEFAULT_LISTENER, CLAIM_TIMEOUT);
-            let request = encode_request(Op::Control, &context, command.clone());
+            let request = encode_numbered(op, &context, body);
             let options = CallOptions {
                 timeout: CLAIM_TIMEOUT,
                 class: Class::Bulk,
@@ -99,7 +138,7 @@ impl Boot {
                 continue;
             };
             match Answer::decode(answer) {
-                Ok(answer) if answer.verdict == Verdict::Done => return Ok(()),
+                Ok(answer) if answer.verdict == Verdict::Done => break,
                 Ok(answer) => return Err(NodeError::Refused(answer.reason)),
                 Err(_) => {}
             }
@@ -118,12 +157,19 @@ impl Boot {
         let reconcile = reconciler::run(Arc::clone(&self.core), segment_bytes);
         let every = self.config.storage.retention_check;
         let retain = retention::run(Arc::clone(&self.core), every);
+        let driver = membership::Driver {
+            core: &self.core,
+            groups: &self.groups,
+            formation: &self.formation,
+        };
+        let moves = Box::pin(driver.run());
         let versions = version::run(Arc::clone(&self.core));
         let groups = coordinator::driver::run(
             Arc::clone(&self.core.coordinator),
             self.config.forget_groups_after,
         );
-        let (.., registered) = tokio::join!(reconcile, retain, versions, groups, self.register());
+        let (.., registered) =
+            tokio::join!(moves, reconcile, retain, versions, groups, self.register());
         registered
     }
 
@@ -132,7 +178,7 @@ impl Boot {
         record: &FormationRecord,
         machine: ControllerMachine,
     ) -> Result<(), NodeError> {
-        let members = record.members.iter().map(|member| {
+        let members = record.joined().map(|member| {
             let node = (NodeId(member.node_id), member.address.clone());
             (member.replica_id, node)
         });
@@ -147,7 +193,9 @@ impl Boot {
             group_id: CONTROLLER.0,
             replica_id: own.replica_id,
             members: members.collect(),
-            bootstrap_delay: Some(bootstrap_delay(first == Some(own.replica_id))),
+            // A later revision shows that the controller exists.
+            bootstrap_delay: (record.revision == 0)
+                .then(|| bootstrap_delay(first == Some(own.replica_id))),
             machine: Box::new(machine),
             segment_bytes: CONTROLLER_SEGMENT_BYTES,
             segment_span_us: None,

@@ -12,6 +12,7 @@
 mod boot;
 mod dispatch;
 mod peers;
+pub(crate) mod recover;
 mod replication;
 mod stop;
 mod storage;
@@ -222,6 +223,7 @@ impl Node {
                 election_timeout_min: config.raft.election_timeout_min,
             }),
             cluster: Arc::new(replication::Formed {
+                groups: Arc::clone(&groups),
                 formation: Arc::clone(&formation),
                 versions: Arc::clone(&versions),
                 io: seams.io.clone(),

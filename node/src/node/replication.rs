@@ -6,8 +6,8 @@
 use crate::{
     backend::*,
     consumer_groups::{GroupsMachine, Shards},
-    controller::Volumes,
-    formation::{Formation, FormationRecord},
+    controller::{ControllerState, Volumes},
+    formation::{Formation, FoundingMember},
     version::{VersionBoard, mark},
 };
 use async_trait::async_trait;
@@ -25,7 +25,7 @@ use imprint_raft::{
     rpc::PeerTable,
     statelog::StateLog,
 };
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// A group's replica on this node.
@@ -441,12 +441,45 @@ impl Replicas for RaftReplicas {
     }
 
     async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
+        let delay = bootstrap_delay(replica.preferred);
+        self.start(replica, Some(delay)).await
+    }
+
+    async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
+        self.start(replica, None).await
+    }
+
+    async fn skip_renewal(&self, group: GroupId) -> Result<(), ReplicaError> {
+        let skipped = self.groups.skip_renewal(group.0).await;
+        skipped.map_err(|error| ReplicaError(error.to_string()))
+    }
+
+    fn replica_ids(&self) -> BTreeMap<u64, u64> {
+        self.groups.replica_ids()
+    }
+
+    fn reassign(&self, group: GroupId, nodes: BTreeMap<u64, NodeId>) {
+        self.groups.reassign(group.0, nodes);
+    }
+
+    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
+        let dropped = self.groups.drop_group(group.0).await;
+        dropped.map_err(|error| ReplicaError(with_causes(&error)))
+    }
+}
+
+impl RaftReplicas {
+    async fn start(
+        &self,
+        replica: OpenReplica,
+        bootstrap_delay: Option<Duration>,
+    ) -> Result<(), ReplicaError> {
         let members = replica.members.into_iter();
         let spec = GroupSpec {
             group_id: replica.group.0,
             replica_id: replica.replica.0,
             members: members.map(|(id, node)| (id.0, node)).collect(),
-            bootstrap_delay: Some(bootstrap_delay(replica.preferred)),
+            bootstrap_delay,
             machine: match replica.state {
                 LogState::Messages => Box::new(NoMachine),
                 LogState::Groups => Box::new(self.shards.machine(replica.group)),
@@ -460,15 +493,11 @@ impl Replicas for RaftReplicas {
             Err(error) => Err(ReplicaError(with_causes(&error))),
         }
     }
-
-    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
-        let dropped = self.groups.drop_group(group.0).await;
-        dropped.map_err(|error| ReplicaError(with_causes(&error)))
-    }
 }
 
 /// What formation knows, and what is noted of it on the disk.
 pub(super) struct Formed {
+    pub groups: Arc<Groups>,
     pub formation: Arc<Formation>,
     pub versions: Arc<VersionBoard>,
     pub io: Io,
@@ -482,12 +511,29 @@ impl ClusterView for Formed {
     }
 
     fn controller_nodes(&self) -> Vec<NodeId> {
-        let record: Option<FormationRecord> = self.formation.record();
-        let members = record.map(|record| record.members).unwrap_or_default();
+        let Some(record) = self.formation.record() else {
+            return Vec::new();
+        };
+        let mut members = Vec::from_iter(record.joined());
+        if let Some(controller) = self.groups.get(0) {
+            let raft = controller.members();
+            let votes = |member: &&FoundingMember| {
+                raft.contains(&(member.replica_id, NodeId(member.node_id), true))
+            };
+            // The log of a replica that is catching up may name only former members.
+            if members.iter().any(votes) {
+                members.retain(votes);
+            }
+        }
         members
             .iter()
             .map(|member| NodeId(member.node_id))
             .collect()
+    }
+
+    async fn follow_members(&self, state: &ControllerState) -> Result<(), String> {
+        let followed = self.formation.follow_state(state).await;
+        followed.map_err(|error| error.to_string())
     }
 
     fn waiting_for(&self) -> String {

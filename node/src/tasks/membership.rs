@@ -1,1 +1,298 @@
 //! Drives replica moves and membership changes.
+//!
+//! Each node changes the membership of the Raft groups that it leads, towards what the controller's state says. The
+//! controller's leader also starts the moves that need no request, and removes members that have been emptied. Nothing
+//! is remembered between rounds, so a new leader simply continues.
+
+use crate::{
+    config::DEFAULT_LISTENER,
+    controller::{
+        ControllerState, PartitionRecord,
+        members::FinishRemoval,
+        moves::{FinishMoves, StartMoves, replicas_on},
+    },
+    core::{CONTROLLER, Core},
+    failure::Failure,
+    formation::Formation,
+    request::CallContext,
+    version::MEMBERSHIP,
+};
+use futures_util::future::join_all;
+use imprint_proto::{ids::NodeId, v1};
+use imprint_raft::{
+    consensus::{Goal, Group, Groups, Reconfigured, ReplicaNode},
+    disk::SpaceLevel,
+};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// Between rounds, unless the state changes.
+const ROUND_EVERY: Duration = Duration::from_millis(200);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Moves that one leader's node works on. Each copy has up to 8 MiB in flight.
+const MOVES_AT_A_TIME: usize = 8;
+
+pub(crate) struct Driver<'a> {
+    pub core: &'a Core,
+    pub groups: &'a Groups,
+    pub formation: &'a Formation,
+}
+
+/// A move whose partition this node leads.
+struct LedMove {
+    group: Arc<Group>,
+    term: u64,
+    revision: u64,
+    goal: Goal,
+    report: v1::ReplicaMove,
+}
+
+fn context() -> CallContext {
+    CallContext::new(DEFAULT_LISTENER, REQUEST_TIMEOUT)
+}
+
+fn replica_node(state: &ControllerState, node_id: u64) -> ReplicaNode {
+    let address = state
+        .nodes
+        .get(&NodeId(node_id))
+        .map(|node| node.peer_address.clone());
+    ReplicaNode {
+        node_id,
+        address: address.unwrap_or_default(),
+    }
+}
+
+impl LedMove {
+    fn block(&mut self, reason: String) {
+        (self.report.state, self.report.blocked_by) = ("blocked".to_owned(), reason);
+    }
+}
+
+impl Driver<'_> {
+    /// Runs until the node stops.
+    pub(crate) async fn run(self) {
+        let mut stopping = self.core.stopping();
+        let partitions = async {
+            loop {
+                self.round(self.move_partitions()).await;
+            }
+        };
+        let controller = async {
+            loop {
+                self.round(self.lead_controller()).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = partitions => {}
+            () = controller => {}
+        }
+    }
+
+    async fn round(&self, work: impl Future<Output = Result<(), Failure>>) {
+        let mut states = self.core.parts.controller.clone();
+        let is_on = states.borrow_and_update().versions.is_on(MEMBERSHIP);
+        if is_on && let Err(failure) = Box::pin(work).await {
+            tracing::debug!(%failure, "a membership change is retried");
+        }
+        tokio::select! {
+            biased;
+            Ok(()) = states.changed() => {}
+            () = tokio::time::sleep(ROUND_EVERY) => {}
+        }
+    }
+
+    fn led(&self, id: u64) -> Option<(Arc<Group>, u64)> {
+        let group = self.groups.get(id)?;
+        group.leader_term().map(|term| (group, term))
+    }
+
+    async fn move_partitions(&self) -> Result<(), Failure> {
+        let mut moves = self.led_moves().await?;
+        let ready = moves
+            .iter_mut()
+            .filter(|one| one.report.blocked_by.is_empty());
+        let steps: Vec<_> = ready
+            .take(MOVES_AT_A_TIME)
+            .map(|one| self.advance(one))
+            .collect();
+        let reached: BTreeMap<u64, u64> = join_all(steps).await.into_iter().flatten().collect();
+        *self.core.membership.led.lock() = moves.into_iter().map(|one| one.report).collect();
+        if !reached.is_empty() {
+            self.core
+                .control
+                .mutate(FinishMoves { reached }, &context())
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Oldest first. The terms are read before the targets, as [`Group::reconfigure`] requires.
+    async fn led_moves(&self) -> Result<Vec<LedMove>, Failure> {
+        let known = self.core.controller();
+        self.groups.set_move_throttle(known.move_throttle());
+        let moving = known.sections.moves.active.keys();
+        let mut led: BTreeMap<_, _> = moving
+            .filter_map(|id| Some((*id, self.led(*id)?)))
+            .collect();
+        let mut moves = Vec::new();
+        if led.is_empty() {
+            return Ok(moves);
+        }
+        let state = self.core.membership.current_state(&context()).await?;
+        for topic in state.topics.values() {
+            for (index, partition) in (0..).zip(&topic.partitions) {
+                if let Some((group, term)) = led.remove(&partition.partition_id)
+                    && let Some(mut one) = self.led_move(&state, partition, group, term)
+                {
+                    (one.report.topic, one.report.partition) = (topic.name.clone(), index);
+                    moves.push(one);
+                }
+            }
+        }
+        // Those without new replicas copy nothing, so they need not queue.
+        moves.sort_by_key(|one| (one.report.total_bytes > 0, one.revision));
+        Ok(moves)
+    }
+
+    fn led_move(
+        &self,
+        state: &ControllerState,
+        partition: &PartitionRecord,
+        group: Arc<Group>,
+        term: u64,
+    ) -> Option<LedMove> {
+        let moving = state.move_of(partition.partition_id)?;
+        let members = group.members();
+        let report = v1::ReplicaMove {
+            from_nodes: state.origin_nodes(partition),
+            to_nodes: moving.target.clone(),
+            state: "queued".to_owned(),
+            ..v1::ReplicaMove::default()
+        };
+        let mut one = LedMove {
+            group,
+            term,
+            revision: moving.revision,
+            goal: Goal::default(),
+            report,
+        };
+        for replica in replicas_on(partition, &moving.target) {
+            let (id, node) = (replica.replica_id, NodeId(replica.node_id));
+            one.goal.add_voter(id, replica_node(state, node.0));
+            if moving.adding.contains(&id) {
+                one.report.copied_bytes += one.group.replicated_bytes(id);
+                one.report.total_bytes += one.group.journal().total_bytes();
+            }
+            if !members.contains(&(id, node, true))
+                && let Some(trouble) = self.trouble(node)
+            {
+                one.block(trouble);
+            }
+        }
+        Some(one)
+    }
+
+    /// Why a replica on `node` cannot catch up.
+    fn trouble(&self, node: NodeId) -> Option<String> {
+        if !self.core.node.is_alive(node) {
+            return Some(format!("node {node} is down"));
+        }
+        let disk = self.core.parts.room.of(self.core.node_id(), node);
+        (disk.level == SpaceLevel::Full).then(|| format!("node {node} is out of disk space"))
+    }
+
+    /// Returns the partition's id and the move's revision once the target is reached.
+    async fn advance(&self, one: &mut LedMove) -> Option<(u64, u64)> {
+        let outcome = one.group.reconfigure(one.term, &one.goal).await;
+        match &outcome {
+            Ok(Reconfigured::WaitsFor(node)) => match self.trouble(*node) {
+                Some(trouble) => one.block(trouble),
+                None if one.group.journal().is_damaged() => {
+                    one.block("the leader's log is damaged".to_owned())
+                }
+                None => one.report.state = "copying".to_owned(),
+            },
+            Ok(_) => one.report.state = "switching".to_owned(),
+            Err(error) => one.block(error.to_string()),
+        }
+        matches!(outcome, Ok(Reconfigured::Done)).then(|| (one.group.id(), one.revision))
+    }
+
+    async fn lead_controller(&self) -> Result<(), Failure> {
+        let Some((group, term)) = self.led(CONTROLLER.0) else {
+            return Ok(());
+        };
+        let known = self.core.controller();
+        let targets = self.core.membership.planner(&known).upkeep();
+        if !targets.is_empty() {
+            let at_revision = Some(known.sections.moves.revision);
+            self.core
+                .control
+                .mutate(
+                    StartMoves {
+                        targets,
+                        at_revision,
+                    },
+                    &context(),
+                )
+                .await?;
+        }
+        let is_settled = self
+            .controller_goal(&known, &group)
+            .is_none_or(|goal| group.has_membership(&goal));
+        if is_settled && emptied(&known).is_none() {
+            return Ok(());
+        }
+        let state = self.core.membership.current_state(&context()).await?;
+        let Some(goal) = self.controller_goal(&state, &group) else {
+            return Ok(());
+        };
+        let outcome = group
+            .reconfigure(term, &goal)
+            .await
+            .map_err(Failure::internal)?;
+        if outcome == Reconfigured::Done
+            && let Some(node_id) = emptied(&state)
+        {
+            self.core
+                .control
+                .mutate(FinishRemoval { node_id }, &context())
+                .await?;
+            tracing::info!(node = node_id, "removed a member");
+        }
+        Ok(())
+    }
+
+    /// `None` while the formation record, which has the replica ids, is at another revision than the state.
+    fn controller_goal(&self, state: &ControllerState, group: &Group) -> Option<Goal> {
+        let record = self
+            .formation
+            .record()
+            .filter(|record| record.revision == state.volumes.revision())?;
+        let mut members = group.members();
+        members.retain(|(.., votes)| *votes);
+        let mut current: Vec<NodeId> = members.into_iter().map(|(_, node, _)| node).collect();
+        current.sort_by_key(|node| *node != self.core.node_id());
+        let voters = self
+            .core
+            .membership
+            .planner(state)
+            .controller_voters(&current);
+        let mut goal = Goal::default();
+        for member in record.joined() {
+            let node = replica_node(state, member.node_id);
+            match voters.contains(&member.node_id) {
+                true => goal.add_voter(member.replica_id, node),
+                false => goal.add_learner(member.replica_id, node),
+            }
+        }
+        (!voters.is_empty()).then_some(goal)
+    }
+}
+
+/// A leaving member that has no partition left.
+fn emptied(state: &ControllerState) -> Option<u64> {
+    let mut leaving = state.sections.roster.leaving.iter().copied();
+    leaving.find(|node| state.replica_count(NodeId(*node)) == 0)
+}

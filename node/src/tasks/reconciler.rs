@@ -1,22 +1,31 @@
-//! Reconciles local replicas with the controller's state: opens those assigned to this node and removes those of
-//! deleted topics.
+//! Reconciles local replicas with the controller's state: opens those assigned to this node, and removes those that
+//! were moved away or whose topic was deleted.
 //!
-//! Why is removal safe while a restarted node replays an old state? A Raft group is removed only if its id was
-//! allocated and is in no topic. Ids are never reused, so that stays true. A Raft group that the state does not know is
-//! left alone.
+//! Why is removal safe while a restarted node replays an old state? A replica is removed only if its id, or that of its
+//! Raft group, was allocated and is in no topic. Ids are never reused, so that stays true.
+//!
+//! Creation is not: an old state may assign a replica that this node has since removed, and it would return without its
+//! votes and entries. So a replica is created only after this node has caught up with the controller once, and never
+//! from a state older than one seen before.
 //!
 //! [`plan`] is a pure function; its actions are retried until they succeed.
 
 use crate::{
     backend::{LogState, OpenReplica, Replicas},
+    config::DEFAULT_LISTENER,
     consumer_groups::GROUPS_TOPIC,
-    controller::ControllerState,
+    controller::{ControllerState, PartitionRecord},
     core::{CONTROLLER, Core},
-    version::REPLICATION_COMPRESSION,
+    request::CallContext,
+    version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::time::Instant;
 
 /// Replicas that are opened at a time: each reads the tail of its log.
@@ -29,6 +38,17 @@ const LOOK_AGAIN_AFTER: Duration = Duration::from_secs(10);
 /// A restarted node that knows of later entries waits this long for them before it acts on an
 /// older state; acting earlier is only wasteful.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(1);
+/// One attempt to catch up with the controller, and the pause before the next.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const CATCH_UP_AGAIN_AFTER: Duration = Duration::from_millis(100);
+
+/// How a pass over the state ended.
+enum Pass {
+    Done,
+    Failed,
+    /// A replica is to be created, and the state may be outdated.
+    NeedsCurrentState,
+}
 
 /// What is to be done.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -112,15 +132,36 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
     let mut pause = RETRY_AFTER;
+    // The revision of the moves from which states are current. No replica was removed before their logical version.
+    let noted = core.parts.versions.own().noted;
+    let mut current_from = feature(MEMBERSHIP)
+        .is_some_and(|moves| noted < moves.since)
+        .then_some(0);
     loop {
         let state = Arc::clone(&states.borrow_and_update());
-        let mut retry = LOOK_AGAIN_AFTER;
-        if apply(&core, &state, segment_bytes).await {
-            pause = RETRY_AFTER;
-        } else {
-            retry = pause;
-            pause = (pause * 2).min(RETRY_AFTER_MAX);
-        }
+        let revision = state.sections.moves.revision;
+        current_from = current_from.map(|from: u64| from.max(revision));
+        let retry = match apply(&core, &state, segment_bytes, current_from == Some(revision)).await
+        {
+            Pass::Done => {
+                pause = RETRY_AFTER;
+                LOOK_AGAIN_AFTER
+            }
+            Pass::Failed => {
+                let doubled = (pause * 2).min(RETRY_AFTER_MAX);
+                std::mem::replace(&mut pause, doubled)
+            }
+            Pass::NeedsCurrentState => {
+                let context = CallContext::new(DEFAULT_LISTENER, CATCH_UP_TIMEOUT);
+                match core.membership.current_state(&context).await {
+                    Ok(current) => {
+                        current_from = Some(current.sections.moves.revision);
+                        Duration::ZERO
+                    }
+                    Err(_) => CATCH_UP_AGAIN_AFTER,
+                }
+            }
+        };
         tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
@@ -141,21 +182,42 @@ async fn wait_replayed(core: &Core) {
     let _ = tokio::time::timeout_at(Instant::now() + REPLAY_PATIENCE, replayed).await;
 }
 
-/// True when all of it worked.
-async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64) -> bool {
+async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_create: bool) -> Pass {
     // First of all: a replica that is opened below must not hear a volume that was retired before it was made.
-    if let Err(error) = core.parts.cluster.follow_volumes(&state.volumes).await {
-        tracing::error!(%error, "could not persist the nodes' volumes");
-        return false;
+    if let Err(error) = core.parts.cluster.follow_members(state).await {
+        tracing::error!(%error, "could not persist the members and their volumes");
+        return Pass::Failed;
     }
     let active = state.versions.active();
     if let Err(error) = core.parts.cluster.note_versions(active, active).await {
         tracing::error!(%error, "could not persist the logical version");
-        return false;
+        return Pass::Failed;
     }
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
     core.parts.peers.compress_replication(compress);
     let replicas = &core.parts.replicas;
+    let partitions: BTreeMap<u64, &PartitionRecord> = state
+        .partitions()
+        .map(|(_, p)| (p.partition_id, p))
+        .collect();
+    let mut clean = true;
+    // Groups whose stored replica is not the one in this state, which is older or could not remove it.
+    let mut occupied = BTreeSet::new();
+    for (group, replica) in replicas.replica_ids() {
+        let Some(partition) = partitions.get(&group) else {
+            continue;
+        };
+        if partition
+            .replicas
+            .iter()
+            .any(|one| one.replica_id == replica)
+        {
+            reassign(replicas.as_ref(), partition);
+        } else if !state.was_moved_away(partition, replica) || !remove(core, GroupId(group)).await {
+            occupied.insert(GroupId(group));
+            clean = false;
+        }
+    }
     let present = Present {
         node: core.node_id(),
         open: &replicas.open_groups(),
@@ -163,27 +225,72 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64) -> bool
         segment_bytes,
         is_alive: &|node| core.node.is_alive(node),
     };
-    let plan = plan(state, &present);
-    let mut clean = true;
+    let mut plan = plan(state, &present);
+    plan.open
+        .retain(|replica| !occupied.contains(&replica.group));
+    let wanted = plan.open.len();
+    plan.open
+        .retain(|replica| may_create || present.stored.contains(&replica.group));
+    let is_deferred = plan.open.len() < wanted;
     for group in plan.remove {
         clean &= remove(core, group).await;
     }
     let opens: Vec<_> = plan
         .open
         .into_iter()
-        .map(|replica| open(replicas.as_ref(), replica))
+        .map(|replica| open(core, state, partitions[&replica.group.0], replica))
         .collect();
     let opened: Vec<bool> = stream::iter(opens)
         .buffer_unordered(OPENS_AT_A_TIME)
         .collect()
         .await;
+    if is_deferred {
+        return Pass::NeedsCurrentState;
+    }
     core.health.note_opened();
-    clean && opened.into_iter().all(|opened| opened)
+    match clean && opened.into_iter().all(|opened| opened) {
+        true => Pass::Done,
+        false => Pass::Failed,
+    }
 }
 
-async fn open(replicas: &dyn Replicas, replica: OpenReplica) -> bool {
-    let group = replica.group;
-    match replicas.open(replica).await {
+fn reassign(replicas: &dyn Replicas, partition: &PartitionRecord) {
+    let nodes = partition
+        .replicas
+        .iter()
+        .map(|one| (one.replica_id, NodeId(one.node_id)));
+    replicas.reassign(GroupId(partition.partition_id), nodes.collect());
+}
+
+/// Only the replicas that a partition was created with may initialize its Raft group. All later ones join it.
+async fn open(
+    core: &Core,
+    state: &ControllerState,
+    partition: &PartitionRecord,
+    mut replica: OpenReplica,
+) -> bool {
+    let (replicas, node, group) = (
+        core.parts.replicas.as_ref(),
+        core.node_id().0,
+        replica.group,
+    );
+    let is_added = state.is_adding(partition, node);
+    let opening = async {
+        if !is_added && !state.sections.moves.moved.contains(&group.0) {
+            replica
+                .members
+                .retain(|_, (at, _)| !state.is_adding(partition, at.0));
+            return replicas.open(replica).await;
+        }
+        let first_new = state.sections.roster.replaced_at.get(&node);
+        if first_new.map_or(is_added, |first| replica.replica.0 >= *first) {
+            replicas.skip_renewal(group).await?;
+        }
+        replicas.join(replica).await
+    };
+    let opened = opening.await;
+    reassign(replicas, partition);
+    match opened {
         Ok(()) => true,
         Err(error) => {
             tracing::error!(group = group.0, %error, "could not open a partition's replica");
@@ -196,11 +303,11 @@ async fn remove(core: &Core, group: GroupId) -> bool {
     match core.parts.replicas.remove(group).await {
         Ok(()) => {
             core.forget(group);
-            tracing::info!(group = group.0, "removed a deleted partition's replica");
+            tracing::info!(group = group.0, "removed a replica");
             true
         }
         Err(error) => {
-            tracing::warn!(group = group.0, %error, "could not remove a deleted partition's replica");
+            tracing::warn!(group = group.0, %error, "could not remove a replica");
             false
         }
     }

@@ -22,6 +22,10 @@ pub enum ClusterCommand {
         #[arg(long)]
         local: bool,
     },
+    /// Show, await, cancel or throttle replica moves
+    Moves(crate::cli::moves::MovesArgs),
+    /// Make a stopped node a new cluster of one, after the majority is lost for good; may lose acknowledged messages
+    Recover(crate::cli::recover::RecoverArgs),
     /// Show the logical version, each node's supported versions, the features, and what blocks an upgrade
     Features {
         #[command(subcommand)]

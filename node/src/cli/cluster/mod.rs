@@ -23,6 +23,8 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
         ClusterCommand::WaitReady { local: false } => {
             show(context, &ready::cluster(context).await?)
         }
+        ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
+        ClusterCommand::Recover(args) => super::recover::run(context, args).await,
         ClusterCommand::Health => health::run(context).await,
         ClusterCommand::Features { change } => features::run(context, change).await,
     }

@@ -23,6 +23,7 @@ pub async fn run(context: &Context, args: TopicArgs) -> Result<(), CliError> {
         TopicCommand::AddPartitions(args) => {
             super::operations::partitions::run(context, args).await
         }
+        TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Options => options::run(context),
         TopicCommand::Delete(args) => delete(context, &args).await,

@@ -165,6 +165,10 @@ impl Fetch {
             };
             let failure = match result {
                 Ok(answer) => return Ok(answer),
+                // The caller did not choose that node, and the partition is moving.
+                Err(failure) if failure.reason == Reason::NotAReplica => {
+                    Failure::new(Reason::ReplicaNotOpen, failure.message)
+                }
                 Err(failure) => failure,
             };
             tries += 1;
@@ -294,6 +298,9 @@ impl Fetch {
                 .read_within(found, replica.as_ref(), offset, &want, context)
                 .await;
             match read {
+                Err(_) if found.has_left(&self.node.controller(), self.node.node_id()) => {
+                    return Err(self.closed_meanwhile(found));
+                }
                 // A trim came between: only an offset that the caller named can be out of range.
                 Err(failure)
                     if failure.reason == Reason::OffsetOutOfRange
@@ -461,6 +468,7 @@ impl Fetch {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => return Ok((read, held)),
+                () = self.router.moved_away(found) => return Err(self.closed_meanwhile(found)),
                 () = self.router.deleted(found) => return Err(Failure::topic_not_found(&found.topic.name)),
                 changed = tokio::time::timeout_at(want.until, commit.changed()) => match changed {
                     Ok(Ok(())) => {}

@@ -1,12 +1,76 @@
 //! Requests that change members and move replicas.
+//!
+//! Each request plans on the current state and applies its mutation to a copy first, so a dry run returns the same plan
+//! or refusal as a real one. `tasks::membership` carries out what the controller has recorded.
 
-use super::{control::Control, local::LocalNode, routing::Router};
-use std::sync::Arc;
+pub(crate) mod plan;
+mod status;
+
+use super::{
+    control::Control,
+    local::LocalNode,
+    routing::{Router, lookup::partition_in, query::questions},
+};
+use crate::{
+    config::HostPort,
+    controller::{
+        Command, ControllerState,
+        members::{AddMember, SetLeaving},
+        moves::{SetThrottle, StartMoves, Targets},
+        mutation::Mutation,
+    },
+    failure::{Failure, Reason},
+    request::CallContext,
+    version::MEMBERSHIP,
+};
+use bytes::Bytes;
+use imprint_proto::{envelope, ids::NodeId, v1};
+use parking_lot::Mutex;
+use plan::Planner;
+use std::{collections::BTreeSet, sync::Arc};
+
+/// At this rate one AppendEntries already takes 16 seconds.
+const MIN_THROTTLE: u64 = 64 << 10;
+/// The longest host name, and a port.
+const MAX_ADDRESS_BYTES: usize = 260;
 
 pub(crate) struct Membership {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     control: Arc<Control>,
+    /// The progress of the moves whose partitions this node leads.
+    pub(crate) led: Mutex<Vec<v1::ReplicaMove>>,
+}
+
+fn invalid(field: &str, problem: impl Into<String>) -> Failure {
+    Failure::field(Reason::InvalidArgument, field, problem)
+}
+
+/// The state after `mutation`.
+fn preview(
+    state: &ControllerState,
+    mutation: &(impl Mutation + Clone),
+) -> Result<ControllerState, Failure> {
+    let mut after = state.clone();
+    mutation.clone().apply(&mut after)?;
+    Ok(after)
+}
+
+fn peer_address(text: &str) -> Result<String, Failure> {
+    if text.len() > MAX_ADDRESS_BYTES {
+        return Err(invalid(
+            "peer_address",
+            format!("{} bytes, the limit is {MAX_ADDRESS_BYTES}", text.len()),
+        ));
+    }
+    match text.parse::<HostPort>() {
+        Ok(address) if !address.is_wildcard() && address.port != 0 => Ok(address.to_string()),
+        Ok(_) => Err(invalid(
+            "peer_address",
+            format!("{text:?} cannot be connected to"),
+        )),
+        Err(error) => Err(invalid("peer_address", format!("{text:?} is {error}"))),
+    }
 }
 
 impl Membership {
@@ -15,6 +79,223 @@ impl Membership {
             node: Arc::clone(node),
             router: Arc::clone(router),
             control: Arc::clone(control),
+            led: Mutex::default(),
         }
+    }
+
+    /// A linearizable read of the controller's state.
+    pub(crate) async fn current_state(
+        &self,
+        context: &CallContext,
+    ) -> Result<Arc<ControllerState>, Failure> {
+        self.node.check_formed()?;
+        Box::pin(self.router.catch_up_with_controller(context)).await?;
+        Ok(self.node.controller())
+    }
+
+    async fn state_to_change(
+        &self,
+        context: &CallContext,
+    ) -> Result<Arc<ControllerState>, Failure> {
+        self.node.check_not_stopping()?;
+        self.node.check_formed()?;
+        Box::pin(self.control.need_feature(MEMBERSHIP, context)).await?;
+        self.current_state(context).await
+    }
+
+    pub(crate) fn planner<'a>(&self, state: &'a ControllerState) -> Planner<'a> {
+        let is_up =
+            |node: &&NodeId| self.node.is_alive(**node) && !state.volumes.is_awaited(**node);
+        let alive = state
+            .nodes
+            .keys()
+            .filter(is_up)
+            .map(|node| node.0)
+            .collect();
+        Planner { state, alive }
+    }
+
+    /// Registers a node that cannot reach the controller's leader by itself, since it is not a member yet.
+    pub(super) async fn register_for(
+        &self,
+        record: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let command = Command::RegisterNode(envelope::decode(record).map_err(Failure::internal)?);
+        Ok(self
+            .control
+            .command(&command, &questions(context))
+            .await?
+            .encode())
+    }
+
+    pub(crate) async fn add_member(
+        &self,
+        request: v1::AddMemberRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddMemberResponse, Failure> {
+        if request.node_id == 0 {
+            return Err(invalid("node_id", "must be 1 or more"));
+        }
+        let add = AddMember {
+            node_id: request.node_id,
+            peer_address: peer_address(&request.peer_address)?,
+        };
+        let state = self.state_to_change(context).await?;
+        preview(&state, &add)?;
+        if !request.dry_run {
+            self.control.mutate(add, context).await?;
+        }
+        let seeds = state
+            .staying_nodes()
+            .map(|node| state.nodes[&node].peer_address.clone())
+            .collect();
+        Ok(v1::AddMemberResponse { seeds })
+    }
+
+    pub(crate) async fn remove_member(
+        &self,
+        request: v1::RemoveMemberRequest,
+        context: &CallContext,
+    ) -> Result<v1::MovesStatus, Failure> {
+        let (state, node) = (self.state_to_change(context).await?, request.node_id);
+        if !state.member_addresses().contains_key(&node) {
+            return Err(Failure::new(
+                Reason::NodeNotFound,
+                format!("node {node} is not a member"),
+            ));
+        }
+        let mut change = SetLeaving::default();
+        if !request.cancel {
+            change.leave = Some(node);
+            let leaving = preview(&state, &change)?;
+            let planner = self.planner(&leaving);
+            let voters = planner.controller_voters(&self.node.cluster.controller_nodes());
+            planner.check_quorum("the controller would have", &voters)?;
+            change.targets = planner.evacuation(node)?;
+            planner.check(&change.targets)?;
+        } else if state.is_leaving(NodeId(node)) {
+            change.stay.insert(node);
+            // A partition that also leaves another node keeps moving.
+            change.targets = self.planner(&state).reversal(&|partition| {
+                let origin = state.origin_nodes(partition).into_iter();
+                origin.filter(|id| state.is_leaving(NodeId(*id))).eq([node])
+            });
+        }
+        let planned = status::planned(&preview(&state, &change)?, &change.targets);
+        if !request.dry_run {
+            self.control.mutate(change, context).await?;
+        }
+        Ok(planned)
+    }
+
+    pub(crate) async fn move_replicas(
+        &self,
+        request: v1::MoveReplicasRequest,
+        context: &CallContext,
+    ) -> Result<v1::MovesStatus, Failure> {
+        let state = self.state_to_change(context).await?;
+        let mut targets = Targets::new();
+        for v1::ReplicaAssignment {
+            topic,
+            partition,
+            nodes,
+        } in request.moves
+        {
+            let found = partition_in(&state, &topic, partition)?;
+            let (given, has) = (nodes.len(), state.target_nodes(found.partition()).len());
+            if given != has {
+                let problem = format!(
+                    "{given} given, and {topic}/{partition} has {has} replica(s); `imprint topic set-replication` changes that"
+                );
+                return Err(invalid("nodes", problem));
+            }
+            if targets.insert(found.group().0, nodes).is_some() {
+                return Err(invalid(
+                    "moves",
+                    format!("{topic}/{partition} is named twice"),
+                ));
+            }
+        }
+        self.start(&state, targets, request.dry_run, context).await
+    }
+
+    pub(crate) async fn set_replication(
+        &self,
+        request: v1::SetReplicationRequest,
+        context: &CallContext,
+    ) -> Result<v1::MovesStatus, Failure> {
+        let state = self.state_to_change(context).await?;
+        let topic = partition_in(&state, &request.topic, 0)?.topic;
+        let targets = self
+            .planner(&state)
+            .replication(&topic, request.replication as usize)?;
+        self.start(&state, targets, request.dry_run, context).await
+    }
+
+    async fn start(
+        &self,
+        state: &ControllerState,
+        targets: Targets,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<v1::MovesStatus, Failure> {
+        let start = StartMoves {
+            targets,
+            at_revision: None,
+        };
+        let planned = status::planned(&preview(state, &start)?, &start.targets);
+        self.planner(state).check(&start.targets)?;
+        if !dry_run {
+            self.control.mutate(start, context).await?;
+        }
+        Ok(planned)
+    }
+
+    pub(crate) async fn cancel_moves(
+        &self,
+        request: v1::CancelMovesRequest,
+        context: &CallContext,
+    ) -> Result<v1::MovesStatus, Failure> {
+        let state = self.state_to_change(context).await?;
+        let mut change = SetLeaving::default();
+        if !request.topic.is_empty() {
+            let chosen = self
+                .router
+                .chosen_partitions(&request.topic, &request.partitions, context)
+                .await?;
+            let ids: BTreeSet<u64> = chosen.iter().map(|found| found.group().0).collect();
+            change.targets = self
+                .planner(&state)
+                .reversal(&|partition| ids.contains(&partition.partition_id));
+        } else if request.partitions.is_empty() {
+            change.stay.clone_from(&state.sections.roster.leaving);
+            change.targets = self.planner(&state).reversal(&|_| true);
+        } else {
+            return Err(invalid("topic", "is required with partitions"));
+        }
+        let planned = status::planned(&preview(&state, &change)?, &change.targets);
+        if !request.dry_run {
+            self.control.mutate(change, context).await?;
+        }
+        Ok(planned)
+    }
+
+    pub(crate) async fn set_move_throttle(
+        &self,
+        request: v1::SetMoveThrottleRequest,
+        context: &CallContext,
+    ) -> Result<v1::MovesStatus, Failure> {
+        let bytes_per_second = request.bytes_per_second;
+        if (1..MIN_THROTTLE).contains(&bytes_per_second) {
+            let problem = format!(
+                "{bytes_per_second} is below the minimum of {MIN_THROTTLE}; 0 means no limit"
+            );
+            return Err(invalid("bytes_per_second", problem));
+        }
+        self.control
+            .mutate(SetThrottle { bytes_per_second }, context)
+            .await?;
+        self.list_moves(v1::ListMovesRequest {}, context).await
     }
 }

@@ -225,18 +225,26 @@ impl Router {
     /// Where to read a partition from: here if hosted, else its leader as far as known, else any
     /// living replica.
     pub(crate) fn read_target(&self, found: &Found, tries: usize) -> Option<NodeId> {
+        // The partition may have moved since it was found, and a replica that is being added lacks the newest messages.
+        let state = self.node.controller();
+        let partition = found.current(&state).unwrap_or(found.partition());
+        let nodes = Vec::from_iter(state.origin_nodes(partition).into_iter().map(NodeId));
         if tries == 0
+            && nodes.contains(&self.node.node_id())
             && let Some(replica) = self.node.replica(found.group())
         {
             // A replica that its leader cannot connect to would never see a new message.
             let is_ahead = |node: &NodeId| self.node.peers.cannot_dial_us(*node);
             let ahead = match replica.leader() {
                 Some(leader) => Some(leader).filter(is_ahead),
-                None => found.nodes().into_iter().find(is_ahead),
+                None => nodes.iter().copied().find(is_ahead),
             };
             return ahead.or(Some(self.node.node_id()));
         }
-        self.leader_guess(found.group(), &found.nodes(), tries)
+        if tries > 0 {
+            self.forget(found.group());
+        }
+        self.leader_guess(found.group(), &nodes, tries)
     }
 
     /// `NOT_LEADER` and `PEER_UNREACHABLE` are for other nodes; a client gets `NO_LEADER`.

@@ -38,6 +38,22 @@ impl Found {
         replicas.map(|replica| NodeId(replica.node_id)).collect()
     }
 
+    /// The same partition in a later state; `None` if its topic was deleted.
+    pub fn current<'a>(&self, state: &'a ControllerState) -> Option<&'a PartitionRecord> {
+        let partition = state
+            .topics
+            .get(&self.topic.name)?
+            .partitions
+            .get(self.index as usize)?;
+        (partition.partition_id == self.group().0).then_some(partition)
+    }
+
+    /// Whether the partition has no replica on `node` in a later state.
+    pub fn has_left(&self, state: &ControllerState, node: NodeId) -> bool {
+        self.current(state)
+            .is_some_and(|partition| partition.replica_on(node.0).is_none())
+    }
+
     /// Refuses a node that has no replica.
     pub fn check_replica_at(&self, node: NodeId) -> Result<(), Failure> {
         let nodes = self.nodes();
@@ -136,6 +152,18 @@ impl Router {
         });
         if gone.await.is_err() {
             // The controller's replica is closed: nothing more is heard of topics.
+            std::future::pending::<()>().await;
+        }
+    }
+
+    /// Waits until the partition has moved away from this node. Safe to cancel.
+    pub(crate) async fn moved_away(&self, found: &Found) {
+        let (mut controller, node) = (self.node.controller.clone(), self.node.node_id());
+        if controller
+            .wait_for(|state| found.has_left(state, node))
+            .await
+            .is_err()
+        {
             std::future::pending::<()>().await;
         }
     }

@@ -2,6 +2,7 @@
 
 use super::{
     accept, health,
+    members::Members,
     observe::Observe,
     operations::Operations,
     readers::Readers,
@@ -11,7 +12,7 @@ use crate::{config::Limits, core::Core};
 use imprint_proto::v1::{
     FILE_DESCRIPTOR_SET, admin_service_server::AdminServiceServer,
     group_service_server::GroupServiceServer, log_service_server::LogServiceServer,
-    operations_service_server::OperationsServiceServer,
+    member_service_server::MemberServiceServer, operations_service_server::OperationsServiceServer,
 };
 use imprint_raft::seams::Listener;
 use std::{future::Future, sync::Arc, time::Duration};
@@ -84,6 +85,7 @@ pub async fn serve(
         max_request: take,
     };
     let admin = AdminServiceServer::new(Admin(Arc::clone(&parts.core)));
+    let members = MemberServiceServer::new(Members(Arc::clone(&parts.core)));
     let groups = GroupServiceServer::new(Groups(Arc::clone(&parts.core)));
     let operations = OperationsServiceServer::new(Operations(Arc::clone(&parts.core)));
     let observe = Observe {
@@ -97,6 +99,7 @@ pub async fn serve(
         .add_service(log)
         .add_service(decompressing!(admin))
         .add_service(decompressing!(groups))
+        .add_service(decompressing!(members))
         .add_service(decompressing!(operations))
         .add_service(decompressing!(health));
     if let (Ok(v1), Ok(v1alpha)) = (reflection().build_v1(), reflection().build_v1alpha()) {

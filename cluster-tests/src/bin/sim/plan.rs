@@ -7,7 +7,7 @@ use std::ops::Range;
 use imprint_raft::disk::sim::Loss;
 
 use crate::faults::{Cut, Fault, Target};
-use crate::workload::Role;
+use crate::workload::{Role, operator::Operator};
 use crate::world::{Host, Millis, Rng, Stop};
 
 /// Long enough for Raft groups to go to sleep.
@@ -30,6 +30,8 @@ pub struct Action {
 /// Times count from the start of the workload.
 pub struct Plan {
     pub nodes: u64,
+    /// Machines that an operator may add.
+    pub spares: u64,
     pub topics: Vec<Topic>,
     pub roles: Vec<Role>,
     pub duration: Millis,
@@ -100,6 +102,7 @@ impl Plan {
         let idle = if rng.one_in(4) { IDLE } else { 0 };
         let mut plan = Self {
             nodes,
+            spares: 0,
             topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
             roles: roles(rng),
             duration: busy + idle,
@@ -113,6 +116,23 @@ impl Plan {
             plan.add(rng.pick(&kinds)(rng), rng);
         }
         plan
+    }
+
+    /// Half of the plans change the cluster while the faults go on.
+    pub fn maybe_add_operator(&mut self, rng: &Rng) {
+        if rng.one_in(2) {
+            return;
+        }
+        self.spares = rng.within(1..3);
+        let flips = self
+            .actions
+            .iter()
+            .any(|action| matches!(action.fault, Fault::BitFlip));
+        self.roles.push(Role::Operator(Operator {
+            machines: self.nodes + self.spares,
+            // A damaged replica needs a healthy majority.
+            min_replication: if flips { 3 } else { 2 },
+        }));
     }
 
     /// Schedules a fault. Faults overlap freely, so a majority may be down for a while.

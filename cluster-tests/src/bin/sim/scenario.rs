@@ -40,9 +40,10 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
     }
+    plan.maybe_add_operator(&Rng::new(!seed));
     note!("{} nodes, {:?}", plan.nodes, plan.topics);
     let mut scenario = Scenario {
-        world: World::new(plan.nodes, &rng),
+        world: World::new(plan.nodes, plan.spares, &rng),
         shared: Rc::default(),
         observer: Observer::default(),
         rng,
@@ -77,6 +78,10 @@ impl Scenario {
         while now() < until {
             self.world.step();
         }
+        self.shared
+            .model
+            .borrow_mut()
+            .follow_placement(&mut self.world);
         self.observer
             .observe(&self.world, &mut self.shared.model.borrow_mut());
     }

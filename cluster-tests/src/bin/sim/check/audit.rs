@@ -7,9 +7,10 @@ use imprint_raft::consensus::Group;
 
 use super::Invariant::{DenseOffsets, Integrity};
 use super::Model;
+use super::placement::fewest_voters;
 use super::replicas::Observer;
 use crate::history::{note, require};
-use crate::world::{Host, World};
+use crate::world::{Host, Service, World};
 
 /// The open replicas of the controller, of the plan's partitions, and of every other Raft group that has one.
 fn replicas(world: &World, model: &Model) -> BTreeMap<u64, Vec<(Host, Arc<Group>)>> {
@@ -30,7 +31,10 @@ fn replicas(world: &World, model: &Model) -> BTreeMap<u64, Vec<(Host, Arc<Group>
 }
 
 pub fn unmet_start(world: &World, _: &Model) -> Option<String> {
-    let down = world.machines.iter().find(|machine| !machine.is_up())?;
+    let down = world
+        .machines
+        .iter()
+        .find(|machine| machine.service == Service::Member && !machine.is_up())?;
     Some(format!("{} is not up", down.host))
 }
 
@@ -56,7 +60,7 @@ pub fn unmet_leaders(world: &World, model: &Model) -> Option<String> {
                 let followers = replicas
                     .iter()
                     .filter(|(_, other)| view(other) == view(leader));
-                leader.is_leader() && followers.count() > leader.members().len() / 2
+                leader.is_leader() && followers.count() > fewest_voters(leader).unwrap_or(0) / 2
             };
             let led = replicas.iter().any(|(_, replica)| is_followed(replica));
             (!led).then(|| format!("Raft group {id} has no leader"))

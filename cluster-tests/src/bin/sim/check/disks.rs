@@ -84,6 +84,9 @@ impl Votes {
         }
         while let Some((frame, record)) = next_record(&bytes[self.read.len()..]) {
             self.read.extend_from_slice(frame);
+            if let Record::Dropped { group } = record {
+                self.latest.remove(&group);
+            }
             if let Record::Vote { group, vote } = record
                 && let Some(before) = self.latest.insert(group, vote)
             {
@@ -101,7 +104,7 @@ fn next_record(bytes: &[u8]) -> Option<(&[u8], Record)> {
     let len = u32::from_le_bytes(*bytes.get(4..)?.first_chunk()?) as usize;
     let frame = bytes.get(..FRAME_HEADER_BYTES + len)?;
     let record = record::decode(Bytes::copy_from_slice(&frame[FRAME_HEADER_BYTES..])).ok()?;
-    if matches!(record, Record::Vote { .. }) {
+    if matches!(record, Record::Vote { .. } | Record::Dropped { .. }) {
         // Encoding it again checks the checksum: a torn record may still decode.
         let mut intact = bytes::BytesMut::new();
         record::encode_into(&record, &mut intact);

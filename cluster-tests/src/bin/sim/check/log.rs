@@ -36,7 +36,10 @@ impl fmt::Display for Partition {
 
 pub struct Log {
     pub partition: Partition,
+    /// During a move, the old and the new replicas.
     pub voters: BTreeMap<Host, SimDisk>,
+    /// The copies that a committed batch has at least. During a move, a majority of the smallest voter set.
+    pub quorum: usize,
     pub batches: Vec<StampedBatch>,
     /// The end of what clients have had acknowledged or have read.
     pub seen: u64,
@@ -60,6 +63,7 @@ impl Log {
     pub fn new(partition: Partition, voters: BTreeMap<Host, SimDisk>) -> Self {
         Self {
             partition,
+            quorum: voters.len() / 2 + 1,
             voters,
             batches: Vec::new(),
             trim_requested: 0,
@@ -98,9 +102,8 @@ impl Log {
                 .keys()
                 .filter_map(|host| self.on_disk(*host, offset));
             let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
-            let on_majority = |bytes: &&Bytes| {
-                copies.iter().filter(|copy| copy == bytes).count() > self.voters.len() / 2
-            };
+            let on_majority =
+                |bytes: &&Bytes| copies.iter().filter(|copy| copy == bytes).count() >= self.quorum;
             let Some(bytes) = copies.iter().find(on_majority) else {
                 violated!(
                     invariant,

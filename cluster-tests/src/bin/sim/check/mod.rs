@@ -4,10 +4,13 @@ pub mod audit;
 mod disks;
 mod log;
 mod messages;
+mod placement;
 pub mod replicas;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+
+use crate::world::Host;
 
 pub use log::{Log, Partition};
 pub use messages::MessageId;
@@ -60,6 +63,13 @@ impl fmt::Display for Invariant {
 pub struct Model {
     /// By partition id.
     pub logs: BTreeMap<u64, Log>,
+    /// The machines that an operator has seen as members, and those whose removal was requested.
+    pub admitted: BTreeSet<Host>,
+    pub asked_to_leave: BTreeSet<Host>,
+    /// The nodes that ever registered, and those of them that are gone, as of this offset of the controller.
+    registered: BTreeSet<Host>,
+    removed: BTreeSet<Host>,
+    controller_commit: u64,
 }
 
 impl Model {

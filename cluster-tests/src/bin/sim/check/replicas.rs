@@ -9,6 +9,7 @@ use imprint_raft::statelog::{LogPos, VoteRecord};
 use super::Invariant::{Bounds, CommittedOnly, DenseOffsets, DurableVotes, RaftSafety};
 use super::Model;
 use super::disks::{Votes, may_follow};
+use super::placement::fewest_voters;
 use crate::history::{note, require};
 use crate::world::{Host, Internals, Machine, World};
 
@@ -57,6 +58,7 @@ struct GroupHistory {
 pub struct Observer {
     /// Nodes that have counted a repair.
     pub repaired: BTreeSet<Host>,
+    /// By replica id, so that a replica that is removed and created again has to keep its vote.
     samples: BTreeMap<(Host, u64), (Weak<Group>, Sample)>,
     groups: BTreeMap<u64, GroupHistory>,
     votes: BTreeMap<Host, Votes>,
@@ -83,9 +85,10 @@ impl Observer {
         model: &mut Model,
     ) {
         let (host, id, sample) = (machine.host, replica.id(), Sample::of(replica));
-        let known = self
-            .samples
-            .insert((host, id), (Arc::downgrade(replica), sample));
+        let known = self.samples.insert(
+            (host, replica.replica_id()),
+            (Arc::downgrade(replica), sample),
+        );
         let (instance, mut before) = known.unwrap_or_default();
         if instance.as_ptr() != Arc::as_ptr(replica) {
             // The commit point is saved lazily, so a replica that opens again has to learn it again.
@@ -161,11 +164,7 @@ impl Observer {
                 "{host} leads Raft group {id} without the committed entry {entry}"
             );
         }
-        let voters = replica
-            .members()
-            .iter()
-            .filter(|(.., votes)| *votes)
-            .count();
+        let voters = fewest_voters(replica).unwrap_or(0);
         let votes = world
             .machines
             .iter()

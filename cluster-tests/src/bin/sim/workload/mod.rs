@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod consumer_groups;
+pub mod operator;
 mod readers;
 pub mod writers;
 
@@ -40,6 +41,7 @@ pub enum Role {
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
     Trimmer,
+    Operator(operator::Operator),
 }
 
 impl Role {
@@ -52,6 +54,7 @@ impl Role {
             Self::Consumer => readers::consume(&actor).await,
             Self::GroupMember => consumer_groups::member(&actor).await,
             Self::Committer => consumer_groups::commit(&actor).await,
+            Self::Operator(operator) => operator.run(&actor).await,
             Self::Trimmer => admin::trim(&actor).await,
         }
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use imprint_node::config::{HostPort, NodeConfig};
 use imprint_node::core::Core;
+use imprint_node::formation::FormationError;
 use imprint_node::node::{Node, NodeError, Seams};
 use imprint_proto::ids::NodeId;
 use imprint_raft::causes::with_causes;
@@ -24,7 +25,7 @@ use super::{CLIENT_PORT, Host, Interface, Millis, Rng, now};
 use crate::check::Invariant;
 use crate::history::{note, violated};
 
-const PEER_PORT: u16 = 7461;
+pub const PEER_PORT: u16 = 7461;
 const HTTP_PORT: u16 = 7462;
 
 /// How long a crash waits for the disk change that it is meant to interrupt.
@@ -39,6 +40,19 @@ pub enum Stop {
     Kill,
     /// The machine goes silent and loses unsynced bytes.
     PowerLoss(Loss),
+}
+
+/// Whether a machine's node is started, and restarted after a fault.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Service {
+    /// It has not been added yet.
+    Spare,
+    Member,
+    /// It has just exited, since it found that it is not a member.
+    Refused {
+        had_joined: bool,
+    },
+    Removed,
 }
 
 /// What the checks see of a node that has started.
@@ -61,6 +75,7 @@ struct Running {
 
 pub struct Machine {
     pub host: Host,
+    pub service: Service,
     pub drive: Arc<Drive>,
     pub clock: Arc<SimClock>,
     config: NodeConfig,
@@ -74,11 +89,11 @@ pub struct Machine {
 }
 
 /// Default timing. Sizes are the smallest allowed, so that a short run reads from disk and meets the limits.
-fn config(host: Host, founders: &[Host]) -> NodeConfig {
+fn config(host: Host, seeds: &[Host]) -> NodeConfig {
     let id = NodeId(host.0);
     let mut config = NodeConfig::loopback(id, DATA_DIR.into(), CLIENT_PORT, PEER_PORT, HTTP_PORT);
-    let seed = |founder: &Host| HostPort::new(founder.to_string(), PEER_PORT);
-    config.seeds = founders.iter().map(seed).collect();
+    let seed = |seed: &Host| HostPort::new(seed.to_string(), PEER_PORT);
+    config.seeds = seeds.iter().map(seed).collect();
     for listener in config.listeners.iter_mut().chain([&mut config.peer]) {
         listener.listen.host = host.to_string();
         listener.advertise.host = host.to_string();
@@ -120,22 +135,30 @@ async fn serve(
     // The receiver lives as long as this process.
     let _ = started.send(Internals { core, groups });
     tokio::select! {
-        error = node.failed() => failed(&error),
+        error = node.failed() => match &*error {
+            NodeError::Formation(FormationError::NotAMember { .. }) => node.shutdown().await,
+            error => failed(error),
+        },
         () = sigterm.notified() => node.shutdown().await,
     }
 }
 
 impl Machine {
-    pub(super) fn new(interface: Interface, founders: &[Host], rng: Rng) -> Self {
+    pub(super) fn new(interface: Interface, seeds: &[Host], rng: Rng) -> Self {
         let drive = Arc::new(Drive::new(rng.fork()));
         // The meta store is in memory. Without its directory, a restart would look like a restore from a backup.
         let meta = Path::new(DATA_DIR).join("meta");
         drive.disk.create_dir_all(&meta).expect("a healthy disk");
         Self {
             host: interface.host,
+            service: if seeds.contains(&interface.host) {
+                Service::Member
+            } else {
+                Service::Spare
+            },
             drive,
             clock: Arc::default(),
-            config: config(interface.host, founders),
+            config: config(interface.host, seeds),
             interface,
             rng,
             running: None,
@@ -203,7 +226,7 @@ impl Machine {
     }
 
     pub(super) fn run_until(&mut self, time: Millis) {
-        if self.running.is_none() && self.stops == 0 {
+        if self.running.is_none() && self.stops == 0 && self.service == Service::Member {
             self.start();
         }
         let Some(running) = &mut self.running else {
@@ -225,6 +248,14 @@ impl Machine {
         }
         if running.internals.is_none() {
             running.internals = running.started.try_recv().ok();
+        }
+        if running.stopping.is_none() && running.main.is_finished() {
+            let had_joined = running
+                .internals
+                .as_ref()
+                .is_some_and(|node| !node.core.controller().nodes.is_empty());
+            self.service = Service::Refused { had_joined };
+            running.stopping = Some((Stop::Graceful, time));
         }
         if let Some((how, by)) = running.stopping
             && (time >= by || self.drive.is_halted() || running.main.is_finished())

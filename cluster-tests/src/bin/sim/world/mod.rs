@@ -16,7 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
-pub use machine::{Internals, Machine, Stop};
+pub use machine::{Internals, Machine, PEER_PORT, Service, Stop};
 pub use net::{Link, Network};
 use process::Process;
 pub use process::running_host;
@@ -59,15 +59,22 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(nodes: u64, rng: &Rng) -> Self {
+    pub fn new(founders: u64, spares: u64, rng: &Rng) -> Self {
         let network = Arc::new(Mutex::new(Network::new(rng.fork())));
-        let founders: Vec<Host> = (1..=nodes).map(Host).collect();
+        let hosts: Vec<Host> = (1..=founders + spares).map(Host).collect();
         let machine = |&host: &Host| {
             let network = Arc::clone(&network);
-            Machine::new(Interface { host, network }, &founders, rng.fork())
+            let mut seeds = hosts.clone();
+            if host.0 <= founders {
+                seeds.truncate(founders as usize);
+            } else {
+                seeds.retain(|seed| *seed != host);
+                network.lock().power_on(host);
+            }
+            Machine::new(Interface { host, network }, &seeds, rng.fork())
         };
         Self {
-            machines: founders.iter().map(machine).collect(),
+            machines: hosts.iter().map(machine).collect(),
             network,
             clients: Process::new(),
         }

@@ -73,6 +73,20 @@ impl Admin {
         call!(self.plan_rebalance(v1::PlanRebalanceRequest {})).await
     }
 
+    /// Starts the moves of a plan; [`Admin::list_moves`] follows them.
+    pub async fn apply_rebalance(
+        &self,
+        plan: v1::RebalancePlan,
+        dry_run: bool,
+    ) -> Result<v1::MovesStatus, ClientError> {
+        let moves = plan.moves.into_iter().map(|one| v1::ReplicaAssignment {
+            topic: one.topic,
+            partition: one.partition,
+            nodes: one.to_nodes,
+        });
+        self.move_replicas(Vec::from_iter(moves), dry_run).await
+    }
+
     /// Has a node give up its leaderships until it is undrained. Fails with `QUORUM_AT_RISK` unless all drained nodes could stop.
     pub async fn drain(&self, node: u64, dry_run: bool) -> Result<v1::DrainStatus, ClientError> {
         self.request_drain(v1::DrainRequest {

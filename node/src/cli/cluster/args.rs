@@ -26,6 +26,8 @@ pub enum ClusterCommand {
     Moves(crate::cli::moves::MovesArgs),
     /// Make a stopped node a new cluster of one, after the majority is lost for good; may lose acknowledged messages
     Recover(crate::cli::recover::RecoverArgs),
+    /// Move replicas to even out nodes and racks; `imprint cluster moves` throttles and cancels
+    Rebalance(crate::cli::operations::rebalance::RebalanceArgs),
     /// Show the logical version, each node's supported versions, the features, and what blocks an upgrade
     Features {
         #[command(subcommand)]

@@ -25,6 +25,7 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
         }
         ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
         ClusterCommand::Recover(args) => super::recover::run(context, args).await,
+        ClusterCommand::Rebalance(args) => super::operations::rebalance::run(context, args).await,
         ClusterCommand::Health => health::run(context).await,
         ClusterCommand::Features { change } => features::run(context, change).await,
     }

@@ -1,6 +1,6 @@
 //! Adds partitions to a topic.
 
-use super::Admin;
+use super::{Admin, topics::to_wire};
 use crate::{
     controller::{ControllerState, TopicRecord, maintenance::AddPartitions, mutation::Mutation},
     core::routing::lookup::check_not_internal,
@@ -63,26 +63,5 @@ impl Admin {
             topic: Some(to_wire(&topic)),
             previous_total,
         })
-    }
-}
-
-pub(super) fn to_wire(topic: &TopicRecord) -> v1::Topic {
-    let partitions = (0..).zip(&topic.partitions).map(|(index, partition)| {
-        let replicas = partition.replicas.iter().map(|replica| v1::Replica {
-            replica_id: replica.replica_id,
-            node_id: replica.node_id,
-        });
-        v1::Partition {
-            index,
-            partition_id: partition.partition_id,
-            replicas: replicas.collect(),
-        }
-    });
-    v1::Topic {
-        name: topic.name.clone(),
-        topic_id: topic.topic_id,
-        replication: topic.replication,
-        settings: topic.settings.clone().into_iter().collect(),
-        partitions: partitions.collect(),
     }
 }

@@ -10,8 +10,9 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use imprint_proto::{
-    batch::AdmittedBatch,
+    batch::{AdmittedBatch, Ticket},
     ids::{GroupId, NodeId, ReplicaId},
+    v1::AbortedTransaction,
 };
 pub use imprint_raft::consensus::ReplicationProgress;
 pub use imprint_raft::journal::ProducerRefusal;
@@ -217,6 +218,29 @@ pub trait Replica: Send + Sync {
     async fn step_down_to(&self, node: NodeId) -> bool;
     /// The nodes of the replicas that vote.
     fn voter_nodes(&self) -> Vec<NodeId>;
+    /// Whether the log has, or had, a transactional batch.
+    fn has_transactions(&self) -> bool {
+        false
+    }
+    /// The last stable offset at that commit point; `None` until the replica has caught up enough to tell.
+    fn stable_offset(&self, commit: u64) -> Option<u64> {
+        Some(commit)
+    }
+    /// The aborted transactions that overlap offsets below the last stable offset.
+    async fn aborted(
+        &self,
+        _offsets: std::ops::Range<u64>,
+    ) -> Result<Vec<AbortedTransaction>, ReadError> {
+        Ok(Vec::new())
+    }
+    /// The ticket to take before asking the transaction coordinator about a batch; `None` if it need not be asked.
+    fn ticket_for(&self, _batch: &AdmittedBatch) -> Option<Ticket> {
+        None
+    }
+    /// The producers that the log remembers.
+    fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
+        Vec::new()
+    }
     /// How far the Raft log is committed and replicated.
     fn replication_progress(&self) -> ReplicationProgress {
         ReplicationProgress::default()
@@ -271,7 +295,7 @@ pub struct OpenReplica {
 pub enum LogState {
     /// Nothing: they are messages.
     Messages,
-    /// They change the state of consumer groups, whose snapshots keep the log short.
+    /// They change the state of consumer groups or of transactions, whose snapshots keep the log short.
     Groups,
 }
 

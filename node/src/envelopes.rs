@@ -17,7 +17,7 @@ use imprint_proto::ids::{GroupId, NodeId};
 
 /// Every type.
 pub fn all() -> Vec<Kind> {
-    vec![
+    let mut all = vec![
         Kind::of::<formation::FormationRecord>(),
         Kind::of::<formation::FoundingMember>(),
         Kind::of::<formation::WhoIsReply>(),
@@ -114,7 +114,9 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::users::DeleteUser>(),
         Kind::of::<crate::controller::users::PutToken>(),
         Kind::of::<crate::controller::users::ChangeAcls>(),
-    ]
+    ];
+    all.extend(crate::core::transactions::calls::envelopes());
+    all
 }
 
 /// Every reader.

@@ -37,6 +37,7 @@ pub mod retention;
 pub mod serve;
 pub mod tasks;
 mod tls;
+mod transactions;
 mod units;
 pub mod version;
 

@@ -3,6 +3,7 @@
 use super::{
     Answer, Command, GroupsState, Refusal,
     classic::{self, ClassicCommand},
+    pending,
     proposals::Proposals,
     records::GroupsRecord,
     sessions::{SessionClock, Sessions},
@@ -74,6 +75,7 @@ impl Shard {
 pub struct Shards {
     by_group: Mutex<HashMap<GroupId, Arc<Shard>>>,
     pub clock: SessionClock,
+    pub(crate) transactions: crate::transactions::Shards,
 }
 
 impl Shards {
@@ -135,6 +137,10 @@ impl GroupsState {
     ) -> Result<(Answer, bool), CommandError> {
         let record: CommandRecord = envelope::decode_checked(command)?;
         Ok(match record.kind {
+            pending::STAGE | pending::MARKER => (
+                Answer::new(self.apply_transactional(record, stamp_us)?),
+                false,
+            ),
             kind if classic::KINDS.contains(&kind) => {
                 let command = ClassicCommand::from_record(record)?;
                 let is_commit = matches!(command, ClassicCommand::Commit(_));

@@ -37,6 +37,7 @@ pub(crate) mod classic;
 mod command;
 mod group;
 mod machine;
+pub(crate) mod pending;
 mod proposals;
 mod records;
 mod sessions;

@@ -1,5 +1,6 @@
 //! The snapshot format of consumer group state.
 
+use super::pending::PendingOffsets;
 use super::{
     classic::ClassicGroup,
     group::{Committed, Group, Member, Slot, Topic},
@@ -10,10 +11,13 @@ use std::collections::BTreeMap;
 envelope! {
     /// All groups of one log.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupsRecord: version 0, compat 0 {
+    pub(crate) struct GroupsRecord: version 1, compat 0 {
         /// The highest generation of a group that was forgotten.
         forgotten_generation: u64,
         groups: Vec<GroupRecord>,
+        /// Empty until the feature `transactions` is active, so old readers lose nothing.
+        #[since(1)]
+        pending: PendingOffsets = PendingOffsets::default(),
     }
 }
 

@@ -4,6 +4,7 @@ use super::{
     BOUNDS, Bounds,
     command::{Answer, Command, CommitOffsets, DeleteGroup, JoinGroup, Refusal},
     group::{By, ENTRY_BYTES, Group, SLOT_BYTES, full, unknown_member},
+    pending::PendingOffsets,
     records::{self, GroupsRecord},
 };
 use crate::failure::Reason;
@@ -18,6 +19,7 @@ pub struct GroupsState {
     /// What the groups take, about.
     bytes: u64,
     pub(super) bounds: Bounds,
+    pub(crate) pending: PendingOffsets,
 }
 
 impl Default for GroupsState {
@@ -34,6 +36,7 @@ impl GroupsState {
             forgotten_generation: 0,
             bytes: 0,
             bounds,
+            pending: PendingOffsets::default(),
         }
     }
 
@@ -217,7 +220,7 @@ impl GroupsState {
         }
     }
 
-    fn committer(&self, commit: &CommitOffsets) -> Result<By, Refusal> {
+    pub(super) fn committer(&self, commit: &CommitOffsets) -> Result<By, Refusal> {
         match (commit.member_id.as_str(), commit.seek) {
             ("", true) => Ok(By::Seeker),
             ("", false) => Ok(By::Outsider),
@@ -303,6 +306,7 @@ impl GroupsState {
         let groups = self.groups.iter();
         GroupsRecord {
             forgotten_generation: self.forgotten_generation,
+            pending: self.pending.clone(),
             groups: groups
                 .map(|(name, group)| records::to_record(name, group))
                 .collect(),
@@ -319,6 +323,7 @@ impl GroupsState {
             bytes: groups.values().map(Group::bytes).sum(),
             groups,
             bounds: BOUNDS,
+            pending: record.pending,
         }
     }
 }

@@ -28,6 +28,7 @@ pub(crate) mod roster;
 mod setting_values;
 pub mod settings;
 mod state;
+mod transactions;
 pub(crate) mod users;
 pub mod version_step;
 mod versions;
@@ -44,6 +45,7 @@ pub use records::{
     is_internal,
 };
 pub use state::ControllerState;
+pub(crate) use transactions::{CreateTransactionsTopic, TRANSACTIONS_TOPIC};
 pub use versions::Versions;
 pub use volumes::{Renewal, Volumes};
 

@@ -27,6 +27,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::users::ChangeAcls>(),
     // 80 to 99: the Kafka protocol.
     // 100 to 119: transactions.
+    Handler::of::<super::CreateTransactionsTopic>(),
 ];
 
 macro_rules! sections {

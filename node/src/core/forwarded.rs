@@ -38,6 +38,17 @@ impl Core {
         match op {
             InternalOp::Join => Box::pin(self.membership.register_for(body, context)).await,
             InternalOp::MoveProgress => Ok(self.membership.encode_progress()),
+            InternalOp::Transaction => {
+                let call = envelope::decode(body).map_err(Failure::internal)?;
+                self.transactions.serve(&call, context).await
+            }
+            InternalOp::VerifyTransaction => {
+                let query = envelope::decode(body).map_err(Failure::internal)?;
+                self.transactions
+                    .verifier
+                    .verify_here(&query, context)
+                    .await
+            }
             InternalOp::Report => Ok(envelope::encode(&self.operations.report())),
             InternalOp::TransferLeader => {
                 let transfer = envelope::decode(body).map_err(Failure::internal)?;

@@ -28,6 +28,8 @@ pub(crate) mod operations;
 mod produce;
 mod routing;
 mod streams;
+pub(crate) mod transactions;
+mod verifier;
 
 #[doc(hidden)]
 pub use crate::request::Caller as StreamCaller;
@@ -117,6 +119,7 @@ pub struct Core {
     pub(crate) health: Arc<Health>,
     pub(crate) disks: Arc<DiskGuard>,
     pub(crate) coordinator: Arc<Coordinator>,
+    pub(crate) transactions: Arc<transactions::Transactions>,
 }
 
 impl Core {
@@ -129,10 +132,14 @@ impl Core {
         let router = Router::new(&parts, &node);
         let control = Control::new(&parts, &node, &router);
         let disks = DiskGuard::new(&parts, &node);
+        let produce = Produce::new(&parts, &node, &router, &control, &disks);
         let retention = Arc::new(RetentionState::default());
         let health = Health::new(&parts, &node, &disks);
         Arc::new(Self {
-            produce: Produce::new(&parts, &node, &router, &control, &disks),
+            transactions: transactions::Transactions::new(
+                &parts, &node, &router, &control, &produce,
+            ),
+            produce,
             membership: membership::Membership::new(&node, &router, &control),
             fetch: Fetch::new(&parts, &node, &router),
             admin: Admin::new(&parts, &node, &router, &control, &retention),

@@ -55,4 +55,8 @@ internal_ops! {
     Report = 30, "report";
     /// Transfer a leadership of this node: `LeaderTransfer` to an empty reply.
     TransferLeader = 31, "transfer_leader";
+    /// A `TransactionCall` to a transaction's coordinator or participant.
+    Transaction = 50, "transaction";
+    /// A participant's question to the coordinator: `VerifyTransaction` to `Verified`.
+    VerifyTransaction = 51, "verify_transaction";
 }

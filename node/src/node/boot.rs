@@ -164,12 +164,22 @@ impl Boot {
         };
         let moves = Box::pin(driver.run());
         let versions = version::run(Arc::clone(&self.core));
+        let transactions = Box::pin(crate::core::transactions::driver::run(Arc::clone(
+            &self.core,
+        )));
         let groups = coordinator::driver::run(
             Arc::clone(&self.core.coordinator),
             self.config.forget_groups_after,
         );
-        let (.., registered) =
-            tokio::join!(moves, reconcile, retain, versions, groups, self.register());
+        let (.., registered) = tokio::join!(
+            moves,
+            reconcile,
+            retain,
+            versions,
+            groups,
+            transactions,
+            self.register()
+        );
         registered
     }
 

@@ -13,8 +13,9 @@ use crate::{
 use async_trait::async_trait;
 use bytes::Bytes;
 use imprint_proto::{
-    batch::AdmittedBatch,
+    batch::{AdmittedBatch, Ticket},
     ids::{GroupId, NodeId, ReplicaId},
+    v1::AbortedTransaction,
 };
 use imprint_raft::causes::with_causes;
 use imprint_raft::disk::offloaded;
@@ -175,6 +176,41 @@ impl Replica for RaftReplica {
 
     fn has_judged(&self, batch: &AdmittedBatch) -> bool {
         self.journal().judge_early(batch).is_some()
+    }
+
+    fn has_transactions(&self) -> bool {
+        self.journal().has_transactions()
+    }
+
+    fn stable_offset(&self, commit: u64) -> Option<u64> {
+        self.journal().stable_offset(commit)
+    }
+
+    async fn aborted(
+        &self,
+        offsets: std::ops::Range<u64>,
+    ) -> Result<Vec<AbortedTransaction>, ReadError> {
+        let ranges = match self.journal().aborted_cached(offsets.clone()) {
+            Some(ranges) => ranges,
+            None => {
+                self.off_runtime(move |journal| journal.aborted(offsets))
+                    .await?
+            }
+        };
+        let ranges = ranges.into_iter().map(|range| AbortedTransaction {
+            producer_id: range.producer_id,
+            first_offset: range.first_offset,
+            marker_offset: range.marker_offset,
+        });
+        Ok(ranges.collect())
+    }
+
+    fn ticket_for(&self, batch: &AdmittedBatch) -> Option<Ticket> {
+        self.journal().ticket_for(batch)
+    }
+
+    fn producer_states(&self) -> Vec<journal::ProducerState> {
+        self.journal().producer_states()
     }
 
     fn watch_commit(&self) -> watch::Receiver<u64> {
@@ -482,7 +518,10 @@ impl RaftReplicas {
             bootstrap_delay,
             machine: match replica.state {
                 LogState::Messages => Box::new(NoMachine),
-                LogState::Groups => Box::new(self.shards.machine(replica.group)),
+                LogState::Groups => match self.shards.transactions.machine(replica.group) {
+                    Some(machine) => Box::new(machine),
+                    None => Box::new(self.shards.machine(replica.group)),
+                },
             },
             segment_bytes: replica.roll.segment_bytes,
             segment_span_us: replica.roll.segment_span_us,

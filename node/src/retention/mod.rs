@@ -59,7 +59,11 @@ impl RetentionState {
         retention: Retention,
         now: Now,
     ) -> Result<Decision, ReadError> {
-        let offsets = replica.offsets();
+        let mut offsets = replica.offsets();
+        // Open transactions are kept.
+        offsets.commit = replica
+            .stable_offset(offsets.commit)
+            .unwrap_or(offsets.start);
         let mut facts: Vec<SegmentFacts> =
             replica.segments().into_iter().map(without_stamp).collect();
         if let Some(age_us) = retention.age_us {

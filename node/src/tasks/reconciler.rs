@@ -13,7 +13,6 @@
 use crate::{
     backend::{LogState, OpenReplica, Replicas},
     config::DEFAULT_LISTENER,
-    consumer_groups::GROUPS_TOPIC,
     controller::{ControllerState, PartitionRecord},
     core::{CONTROLLER, Core},
     request::CallContext,
@@ -110,7 +109,7 @@ pub fn plan(state: &ControllerState, present: &Present<'_>) -> Plan {
             members: members.collect(),
             preferred: first.is_some_and(|first| first.node_id == node.0),
             roll: topic.first_roll(segment_bytes),
-            state: match topic.name == GROUPS_TOPIC {
+            state: match topic.is_internal() {
                 true => LogState::Groups,
                 false => LogState::Messages,
             },
@@ -195,6 +194,7 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
     }
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
     core.parts.peers.compress_replication(compress);
+    core.parts.shards.transactions.follow(state);
     let replicas = &core.parts.replicas;
     let partitions: BTreeMap<u64, &PartitionRecord> = state
         .partitions()

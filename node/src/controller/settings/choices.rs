@@ -29,7 +29,7 @@ pub(crate) const TIMESTAMP_TYPE: Choice = Choice {
 pub(crate) const TRANSACTIONS: Choice = Choice {
     name: "transactions",
     values: &["false", "true"],
-    feature: KAFKA,
+    feature: crate::version::TRANSACTIONS,
     meaning: "Whether producers may write transactions, which older native clients cannot read. Topics created through Kafka start with true.",
 };
 

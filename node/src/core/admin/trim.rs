@@ -70,6 +70,18 @@ impl Admin {
         let before = position::resolve(request.before.as_ref(), replica.as_ref()).await?;
         let log = self.log_with(replica.as_ref(), before, context).await?;
         let start = log.start.max(before);
+        let stable = replica
+            .stable_offset(log.commit)
+            .unwrap_or(log.start)
+            .max(log.start);
+        if start > stable {
+            let message = format!(
+                "can't trim before offset {before}: a transaction is open from offset {stable}"
+            );
+            return Err(
+                Failure::new(Reason::OffsetOutOfRange, message).with_range(log.start, log.end)
+            );
+        }
         if start > log.start && !request.dry_run {
             let passed = replica.segments();
             let passed = passed

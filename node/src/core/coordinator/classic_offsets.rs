@@ -41,7 +41,7 @@ impl Coordinator {
     }
 
     /// The offsets of existing partitions by topic, and for each given offset whether it is among them.
-    pub(super) async fn resolve_offsets(
+    pub async fn resolve_offsets(
         &self,
         offsets: Vec<(&str, ClassicOffset)>,
         context: &CallContext,

@@ -19,6 +19,7 @@ pub(crate) mod driver;
 mod inspect;
 mod members;
 mod offsets;
+mod pending;
 mod seat;
 #[cfg(test)]
 mod tests;

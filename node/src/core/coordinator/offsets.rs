@@ -120,7 +120,7 @@ impl Coordinator {
 
     /// What is committed was read, so it is committed in the partition too. This node's replica may only be behind: then the
     /// leader is asked.
-    async fn check_committable(
+    pub(super) async fn check_committable(
         &self,
         found: &Found,
         next_offset: u64,
@@ -199,6 +199,7 @@ impl Coordinator {
         // Whatever was acknowledged before is in the answer, whoever acknowledged it.
         let confirmed = seat.log.replica.linearize(context.deadline).await;
         confirmed.map_err(linearize_failure)?;
+        seat.wait_stable(request, context).await?;
         let offsets = seat.shard.read(|state| {
             let group = state.group(&request.group)?;
             let committed = |(topic, partition): (&str, u32)| {

@@ -13,7 +13,7 @@
 //!
 //! A long poll costs a task and a few hundred bytes; it draws on the read budget only when there is something to read.
 
-use super::Fetch;
+use super::{Fetch, isolation};
 use crate::{
     backend::{ReadBatches, ReadError, Replica},
     core::routing::{
@@ -289,8 +289,8 @@ impl Fetch {
             self.confirm(found, replica.as_ref(), context).await?;
         }
         let want = self.wanted(request, context);
-        let (offset, (read, held)) = loop {
-            let offset = position::resolve(request.position.as_ref(), replica.as_ref()).await?;
+        let (offset, (read, held, aborted)) = loop {
+            let offset = isolation::resolve(request, replica.as_ref()).await?;
             // What comes next may still be from before the time that was asked for.
             let is_guess =
                 position::is_time(request.position.as_ref()) && offset >= replica.offsets().commit;
@@ -306,7 +306,7 @@ impl Fetch {
                     if failure.reason == Reason::OffsetOutOfRange
                         && !position::is_named(request.position.as_ref())
                         && offset < replica.offsets().start => {}
-                Ok((read, _))
+                Ok((read, ..))
                     if is_guess
                         && !read.pieces.is_empty()
                         && position::resolve(request.position.as_ref(), replica.as_ref())
@@ -328,8 +328,15 @@ impl Fetch {
             end_offset: log.end,
             next_offset: read.next_offset,
             position_offset: offset,
-            stable_offset: None,
-            aborted: Vec::new(),
+            stable_offset: match want.isolation {
+                v1::Isolation::Committed => Some(isolation::visible_end(
+                    want.isolation,
+                    replica.as_ref(),
+                    log.commit,
+                )?),
+                _ => None,
+            },
+            aborted,
             epochs: epochs(&read),
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
             staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),
@@ -348,9 +355,11 @@ impl Fetch {
         offset: u64,
         want: &Wanted,
         context: &CallContext,
-    ) -> Result<(ReadBatches, Permit), Failure> {
+    ) -> Result<(ReadBatches, Permit, Vec<v1::AbortedTransaction>), Failure> {
         self.check_within(found, replica, offset, context).await?;
-        self.read_when_there(found, replica, offset, want).await
+        let (mut read, held) = self.read_when_there(found, replica, offset, want).await?;
+        let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
+        Ok((read, held, aborted))
     }
 
     /// After this, the replica shows everything that was acknowledged before the call.
@@ -428,6 +437,7 @@ impl Fetch {
             .checked_sub(ANSWER_MARGIN)
             .unwrap_or(context.deadline);
         Wanted {
+            isolation: request.isolation(),
             max_bytes,
             min_bytes: u64::from(request.min_bytes).min(max_bytes),
             until: (Instant::now() + wait).min(latest),
@@ -449,7 +459,8 @@ impl Fetch {
         let mut read = nothing(offset);
         let mut held = self.read_budget.take_anyway(0);
         loop {
-            let mut below = *commit.borrow_and_update();
+            let committed = *commit.borrow_and_update();
+            let mut below = isolation::visible_end(want.isolation, replica, committed)?;
             if Bug::ServeAboveCommit.is_planted() {
                 below = replica.offsets().end;
             }
@@ -505,6 +516,7 @@ fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
 
 /// What a poll asks for, within the limits.
 struct Wanted {
+    isolation: v1::Isolation,
     max_bytes: u64,
     min_bytes: u64,
     /// Waiting for more to read ends here.
@@ -520,12 +532,16 @@ async fn read_below(
     max_bytes: u64,
 ) -> Result<ReadBatches, Failure> {
     let read = replica.read(offset, below, max_bytes).await;
-    read.map_err(|error| match error {
+    read.map_err(|error| failed_read(error, replica))
+}
+
+pub(super) fn failed_read(error: ReadError, replica: &dyn Replica) -> Failure {
+    match error {
         ReadError::BelowStart { offset, start } => {
             out_of_range(offset, start, replica.offsets().end)
         }
         error => read_failure(error),
-    })
+    }
 }
 
 fn byte_count(read: &ReadBatches) -> u64 {
@@ -541,7 +557,7 @@ fn nothing(offset: u64) -> ReadBatches {
 }
 
 /// One piece is passed on without a copy.
-fn concat(pieces: &[Bytes]) -> Bytes {
+pub(super) fn concat(pieces: &[Bytes]) -> Bytes {
     match pieces {
         [] => Bytes::new(),
         [one] => one.clone(),

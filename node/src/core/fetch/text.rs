@@ -8,7 +8,8 @@ use crate::{
 use imprint_client::KEY_HEADER;
 use imprint_proto::{
     batch::{
-        FrameView, PRODUCER_HEADER_KEY, StampedBatch, split_batches, user_headers::HeaderValue,
+        FrameView, PRODUCER_HEADER_KEY, StampedBatch, TransactionFilter, split_batches,
+        user_headers::HeaderValue,
     },
     limits::{GRPC_DEFAULT_MESSAGE_BYTES, GRPC_WRAPPER_BYTES},
     v1,
@@ -36,6 +37,7 @@ impl Fetch {
             partition: request.partition,
             position: request.position,
             max_wait_ms: request.max_wait_ms,
+            isolation: v1::Isolation::Committed.into(),
             ..v1::PollRequest::default()
         };
         let answer = self.poll(poll, context).await?;
@@ -46,6 +48,7 @@ impl Fetch {
         let mut records = Vec::new();
         let mut next_offset = answer.next_offset;
         let mut bytes = 0;
+        let filter = TransactionFilter::new(answer.aborted);
         'batches: for batch in split_batches(answer.batches) {
             let corrupt = |error: &dyn std::fmt::Display| {
                 Failure::new(
@@ -55,6 +58,9 @@ impl Fetch {
             };
             let batch = batch.map_err(|e| corrupt(&e))?;
             let batch = StampedBatch::from_contiguous(batch).map_err(|e| corrupt(&e))?;
+            if !filter.shows(&batch) {
+                continue;
+            }
             for frame in batch.frames() {
                 let offset = frame.offset(batch.base_offset());
                 if offset < answer.position_offset {

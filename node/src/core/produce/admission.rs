@@ -64,7 +64,7 @@ impl Produce {
         limits
     }
 
-    /// The leader's checks: disk space, layout and checksums, and producer fencing.
+    /// The leader's checks: disk space, layout and checksums, producer fencing, and the batch's transaction.
     pub(super) async fn admit(
         &self,
         batch: &Bytes,
@@ -74,10 +74,10 @@ impl Produce {
         context: &CallContext,
     ) -> Result<AdmittedBatch, Failure> {
         self.disks.check_room(replica)?;
-        let batch = AdmittedBatch::admit(batch.clone(), partition_id, limits)
+        let batch = AdmittedBatch::admit_transactional(batch.clone(), partition_id, limits)
             .map_err(|(error, _)| admission_failure(&error))?;
         self.check_producer(&batch, replica, context).await?;
-        Ok(batch)
+        self.verifier.verify_batch(batch, replica, context).await
     }
 
     /// A batch that names its producer is for a cluster in which every node knows what that means. If another one has taken the

@@ -9,7 +9,7 @@ mod unary;
 
 use super::{
     CoreParts, control::Control, disk_guard::DiskGuard, local::LocalNode, routing::Router,
-    streams::StreamLimit,
+    streams::StreamLimit, verifier::Verifier,
 };
 use crate::permits::AppendBudgets;
 use imprint_raft::seams::{Clock, Entropy};
@@ -26,6 +26,7 @@ pub(crate) struct Produce {
     router: Arc<Router>,
     control: Arc<Control>,
     disks: Arc<DiskGuard>,
+    verifier: Verifier,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
     /// Bounds the bytes of batches in flight.
@@ -51,6 +52,7 @@ impl Produce {
             router: Arc::clone(router),
             control: Arc::clone(control),
             disks: Arc::clone(disks),
+            verifier: Verifier::new(parts, node, router),
             clock: Arc::clone(&parts.clock),
             entropy: Arc::clone(&parts.entropy),
             budgets: AppendBudgets::new(parts.limits.node_bytes, parts.limits.partition_bytes),

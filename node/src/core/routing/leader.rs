@@ -6,12 +6,13 @@
 use super::{FORWARDS_PER_NODE, Router, lookup::Found};
 use crate::{
     backend::{LinearizeError, PeerError, ProducerRefusal, ProposeError, ReadError, Replica},
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     forward::{ForwardReply, internal::Operation, ops::Op, wire::encode_numbered},
     request::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
 use imprint_proto::ids::{GroupId, NodeId};
+use imprint_raft::journal::TransactionRefusal;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
@@ -301,7 +302,12 @@ pub(crate) fn propose_failure(error: ProposeError) -> Failure {
                 .with_fact("next-offset", next)
         }
         ProposeError::Producer(refusal) => producer_failure(refusal, message),
-        ProposeError::Refused(_) => Failure::new(Reason::AppendRefused, message),
+        ProposeError::Refused(text) => match TransactionRefusal::of_text(&text) {
+            Some(TransactionRefusal::Unconfirmed) => Subreason::ConcurrentTransaction.failure(text),
+            Some(TransactionRefusal::TooManyOpen) => Subreason::TransactionLimit.failure(text),
+            Some(_) => Subreason::InvalidTransactionState.failure(text),
+            None => Failure::new(Reason::AppendRefused, message),
+        },
         ProposeError::NoRoom => Failure::new(Reason::DiskLowHere, message),
         ProposeError::Unknown { detail, deadline } => unknown_outcome(detail, deadline),
     }

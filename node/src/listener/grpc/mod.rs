@@ -12,6 +12,7 @@ mod outbox;
 mod readers;
 mod server;
 mod services;
+mod transactions;
 mod until_stop;
 
 use super::accept;

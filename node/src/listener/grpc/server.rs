@@ -13,6 +13,7 @@ use imprint_proto::v1::{
     FILE_DESCRIPTOR_SET, admin_service_server::AdminServiceServer,
     group_service_server::GroupServiceServer, log_service_server::LogServiceServer,
     member_service_server::MemberServiceServer, operations_service_server::OperationsServiceServer,
+    transaction_service_server::TransactionServiceServer,
 };
 use imprint_raft::seams::Listener;
 use std::{future::Future, sync::Arc, time::Duration};
@@ -88,6 +89,8 @@ pub async fn serve(
     let members = MemberServiceServer::new(Members(Arc::clone(&parts.core)));
     let groups = GroupServiceServer::new(Groups(Arc::clone(&parts.core)));
     let operations = OperationsServiceServer::new(Operations(Arc::clone(&parts.core)));
+    let transactions =
+        TransactionServiceServer::new(super::transactions::Transactions(Arc::clone(&parts.core)));
     let observe = Observe {
         metrics,
         places: parts.calls,
@@ -99,6 +102,7 @@ pub async fn serve(
         .add_service(log)
         .add_service(decompressing!(admin))
         .add_service(decompressing!(groups))
+        .add_service(decompressing!(transactions))
         .add_service(decompressing!(members))
         .add_service(decompressing!(operations))
         .add_service(decompressing!(health));

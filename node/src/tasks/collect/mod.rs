@@ -3,6 +3,7 @@
 mod lag;
 mod process;
 mod replication;
+mod transactions;
 
 use crate::core::{CONTROLLER, Core};
 use crate::version::FEATURES;
@@ -265,6 +266,7 @@ impl Collector for NodeCollector {
         Self::features(&mut encoder, &core)?;
         replication::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
+        transactions::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)
     }
 }

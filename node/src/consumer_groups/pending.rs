@@ -1,0 +1,335 @@
+//! Offsets in transactions. They are fenced when they arrive, held as pending, and stored or dropped by a marker.
+//!
+//! Offsets that arrived after their marker would stay pending forever. So the proposer reads the count of markers, its ticket,
+//! before the transaction coordinator confirms that the transaction is open. The command is refused if the producer has had a
+//! marker since.
+
+use super::{
+    CommitOffsets, GroupsState, NewOffset, Refusal, TopicFacts,
+    classic::{ClassicCommit, ClassicOffset, ClassicOffsets},
+    group::By,
+};
+use crate::{
+    controller::command::{CommandError, CommandRecord},
+    failure::Reason,
+};
+use bytes::Bytes;
+use imprint_proto::{envelope, envelope_union};
+use std::collections::BTreeMap;
+
+pub(super) const STAGE: u32 = 20;
+pub(super) const MARKER: u32 = 21;
+
+/// A ticket that is older than this many markers is refused.
+const RECENT_MARKERS: usize = 1024;
+/// Of all pending offsets in one partition of `@groups`.
+const MAX_PENDING_BYTES: u64 = 8 << 20;
+
+envelope_union! {
+    /// A commit by the native rules or by Kafka's.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) enum AnyCommit: version 0, compat 0 {
+        1 => Native(CommitOffsets),
+        2 => Classic(ClassicCommit),
+    }
+}
+
+envelope! {
+    /// Makes offsets pending, all or none.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct StageOffsets: version 0, compat 0 {
+        /// The producer id and the transaction's number.
+        transaction: (u64, u64),
+        ticket: u64,
+        commit: AnyCommit,
+    }
+}
+
+envelope! {
+    /// Ends a transaction's pending offsets. A late or repeated marker finds none.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct OffsetsMarker: version 0, compat 0 {
+        transaction: (u64, u64),
+        committed: bool,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct PendingCommit: version 0, compat 0 {
+        group: String,
+        /// Kafka's commits may, native ones may not.
+        may_rewind: bool,
+        topics: Vec<ClassicOffsets>,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct PendingOffsets: version 0, compat 0 {
+        /// By producer id and transaction number, in order of arrival.
+        commits: BTreeMap<(u64, u64), Vec<PendingCommit>>,
+        bytes: u64,
+        /// How many markers were applied.
+        markers: u64,
+        /// The transactions of the last of them.
+        recent: Vec<(u64, u64)>,
+    }
+}
+
+impl StageOffsets {
+    pub fn encode(&self) -> Bytes {
+        envelope::encode_checked(&CommandRecord {
+            kind: STAGE,
+            body: envelope::encode(self),
+        })
+    }
+}
+
+impl OffsetsMarker {
+    pub fn encode(&self) -> Bytes {
+        envelope::encode_checked(&CommandRecord {
+            kind: MARKER,
+            body: envelope::encode(self),
+        })
+    }
+}
+
+impl PendingCommit {
+    fn bytes(&self) -> u64 {
+        let offsets = self.topics.iter().flat_map(|topic| &topic.offsets);
+        let offsets: usize = offsets.map(|offset| 64 + offset.metadata.len()).sum();
+        (512 * (1 + self.topics.len()) + offsets) as u64
+    }
+}
+
+impl PendingOffsets {
+    /// Each pending offset of a group: its transaction, topic and partition.
+    pub fn of_group<'a>(&'a self, group: &str) -> Vec<((u64, u64), &'a str, u32)> {
+        let mut found = Vec::new();
+        for (transaction, commits) in &self.commits {
+            let commits = commits.iter().filter(|commit| commit.group == group);
+            for ClassicOffsets { topic, offsets } in commits.flat_map(|commit| &commit.topics) {
+                found.extend(
+                    offsets
+                        .iter()
+                        .map(|offset| (*transaction, topic.name.as_str(), offset.partition)),
+                );
+            }
+        }
+        found
+    }
+
+    fn is_cancelled(&self, stage: &StageOffsets) -> bool {
+        self.markers.saturating_sub(stage.ticket) > self.recent.len() as u64
+            || self.recent.contains(&stage.transaction)
+    }
+}
+
+impl GroupsState {
+    pub(super) fn apply_transactional(
+        &mut self,
+        record: CommandRecord,
+        stamp_us: u64,
+    ) -> Result<Result<(), Refusal>, CommandError> {
+        if record.kind == STAGE {
+            return Ok(self.stage(envelope::decode(record.body)?));
+        }
+        self.end_pending(&envelope::decode(record.body)?, stamp_us);
+        Ok(Ok(()))
+    }
+
+    fn stage(&mut self, stage: StageOffsets) -> Result<(), Refusal> {
+        if self.pending.is_cancelled(&stage) {
+            return Err(Refusal::new(
+                Reason::NotReady,
+                "the transaction may have ended while its offsets were in flight",
+            ));
+        }
+        let commit = match stage.commit {
+            AnyCommit::Native(commit) => self.fence_native(commit)?,
+            AnyCommit::Classic(commit) => self.fence_classic(commit)?,
+        };
+        self.check_space(&commit.group, &commit.topics)?;
+        let bytes = self.pending.bytes.saturating_add(commit.bytes());
+        if bytes > MAX_PENDING_BYTES {
+            let text = format!(
+                "{bytes} bytes of offsets in open transactions; allowed: {MAX_PENDING_BYTES} per partition of @groups"
+            );
+            return Err(Refusal::new(Reason::GroupLimit, text));
+        }
+        self.pending.bytes = bytes;
+        self.pending
+            .commits
+            .entry(stage.transaction)
+            .or_default()
+            .push(commit);
+        Ok(())
+    }
+
+    /// Tries the commit on a copy of the group.
+    fn fence_native(&self, commit: CommitOffsets) -> Result<PendingCommit, Refusal> {
+        let by = self.committer(&commit)?;
+        let mut group = self.group(&commit.group).cloned().unwrap_or_default();
+        let mut topics = Vec::new();
+        for given in commit.topics {
+            if by == By::Outsider {
+                group.note_topics(std::slice::from_ref(&given.topic));
+            }
+            let mut offsets = Vec::new();
+            for offset in given.offsets {
+                group.commit(by, &given.topic, &offset, 0, u64::MAX)?;
+                let NewOffset {
+                    partition,
+                    next_offset,
+                    metadata,
+                } = offset;
+                offsets.push(ClassicOffset {
+                    partition,
+                    next_offset: Some(next_offset),
+                    leader_epoch: -1,
+                    metadata,
+                });
+            }
+            topics.push(ClassicOffsets {
+                topic: given.topic,
+                offsets,
+            });
+        }
+        Ok(PendingCommit {
+            group: commit.group,
+            may_rewind: false,
+            topics,
+        })
+    }
+
+    /// Older Kafka producers name no member; their transactional id alone fences them.
+    fn fence_classic(&self, commit: ClassicCommit) -> Result<PendingCommit, Refusal> {
+        let ClassicCommit {
+            group,
+            member,
+            topics,
+        } = commit;
+        let is_native = self
+            .group(&group)
+            .is_some_and(|group| !group.members.is_empty());
+        if member.generation >= 0 || !member.member_id.is_empty() || is_native {
+            self.classic_member(&group, &member)?;
+        }
+        Ok(PendingCommit {
+            group,
+            may_rewind: true,
+            topics,
+        })
+    }
+
+    fn end_pending(&mut self, marker: &OffsetsMarker, stamp_us: u64) {
+        let pending = &mut self.pending;
+        pending.markers = pending.markers.saturating_add(1);
+        pending.recent.push(marker.transaction);
+        if pending.recent.len() > RECENT_MARKERS {
+            pending.recent.remove(0);
+        }
+        let commits = pending
+            .commits
+            .remove(&marker.transaction)
+            .unwrap_or_default();
+        pending.bytes = pending
+            .bytes
+            .saturating_sub(commits.iter().map(PendingCommit::bytes).sum());
+        for mut commit in commits.into_iter().filter(|_| marker.committed) {
+            for ClassicOffsets { topic, offsets } in &mut commit.topics {
+                offsets.retain(|offset| {
+                    commit.may_rewind
+                        || offset.next_offset
+                            >= self.next_offset(&commit.group, topic, offset.partition)
+                });
+            }
+            self.store_offsets(&commit.group, &commit.topics, stamp_us);
+        }
+    }
+
+    fn next_offset(&self, group: &str, facts: &TopicFacts, partition: u32) -> Option<u64> {
+        let topic = self
+            .group(group)?
+            .topics
+            .get(&facts.name)
+            .filter(|topic| topic.topic_id == facts.topic_id)?;
+        Some(
+            topic
+                .slots
+                .get(partition as usize)?
+                .committed
+                .as_ref()?
+                .next_offset,
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consumer_groups::TopicOffsets;
+
+    fn topic() -> TopicFacts {
+        TopicFacts {
+            name: "in".into(),
+            topic_id: 1,
+            partitions: 1,
+        }
+    }
+
+    fn offset(transaction: (u64, u64), ticket: u64, next_offset: u64) -> StageOffsets {
+        let offsets = vec![NewOffset {
+            partition: 0,
+            next_offset,
+            metadata: String::new(),
+        }];
+        let topics = vec![TopicOffsets {
+            topic: topic(),
+            offsets,
+        }];
+        let commit = CommitOffsets {
+            group: "g".into(),
+            member_id: String::new(),
+            generation: 0,
+            seek: false,
+            topics,
+        };
+        StageOffsets {
+            transaction,
+            ticket,
+            commit: AnyCommit::Native(commit),
+        }
+    }
+
+    fn commit(state: &mut GroupsState, transaction: (u64, u64)) {
+        state.end_pending(
+            &OffsetsMarker {
+                transaction,
+                committed: true,
+            },
+            1,
+        );
+    }
+
+    #[test]
+    fn late_offsets_and_markers_change_nothing() {
+        let mut state = GroupsState::default();
+        commit(&mut state, (9, 1));
+        assert!(state.stage(offset((9, 1), 0, 3)).is_err());
+        state.stage(offset((9, 2), 1, 7)).unwrap();
+        state.stage(offset((9, 2), 1, 5)).unwrap();
+        commit(&mut state, (9, 1));
+        assert_eq!(state.next_offset("g", &topic(), 0), None);
+
+        let mut state = GroupsState::from_record(state.to_record());
+        commit(&mut state, (9, 2));
+        assert_eq!(
+            (state.next_offset("g", &topic(), 0), state.pending.bytes),
+            (Some(7), 0)
+        );
+        (0..RECENT_MARKERS as u64).for_each(|number| commit(&mut state, (8, number)));
+        assert!(state.stage(offset((9, 2), 2, 8)).is_err());
+    }
+}

@@ -1,0 +1,41 @@
+//! Creates the transaction coordinators' topic.
+
+use super::{ControllerState, CreateTopic, Verdict, mutation::Mutation};
+use crate::failure::Failure;
+use bytes::Bytes;
+use imprint_proto::envelope;
+use std::collections::BTreeMap;
+
+/// Holds the state of transactional ids.
+pub(crate) const TRANSACTIONS_TOPIC: &str = "@transactions";
+
+envelope! {
+    /// Does nothing if the topic exists.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct CreateTransactionsTopic: version 0, compat 0 {
+        partitions: u32,
+        settings: BTreeMap<String, String>,
+    }
+}
+
+impl Mutation for CreateTransactionsTopic {
+    const KIND: u32 = 100;
+    const FEATURE: &'static str = crate::version::TRANSACTIONS;
+
+    fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
+        if state.topics.contains_key(TRANSACTIONS_TOPIC) {
+            return Ok(Bytes::new());
+        }
+        let answer = state.create_named(CreateTopic {
+            name: TRANSACTIONS_TOPIC.to_owned(),
+            partitions: self.partitions,
+            replication: 0,
+            settings: self.settings,
+            token: [0; 16],
+        });
+        match answer.verdict {
+            Verdict::Done => Ok(Bytes::new()),
+            _ => Err(Failure::internal(answer.reason)),
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Finds a transactional id's coordinator, and proposes commands there.
+
+use super::{
+    Leader, Transactions,
+    calls::{Act, TransactionRequest},
+};
+use crate::{
+    consumer_groups::partition_of,
+    controller::{ControllerState, CreateTransactionsTopic, TRANSACTIONS_TOPIC, settings},
+    core::routing::lookup::{Found, check_not_internal, partition_in},
+    failure::{Failure, Reason, Subreason},
+    forward::{ForwardReply, ops::Op},
+    request::CallContext,
+    transactions::{
+        Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,
+        TransactionCommand, not_found,
+    },
+};
+use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_raft::consensus::RESERVE_COMMAND_ID;
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::{Instant, timeout_at};
+
+const MAX_ID_BYTES: usize = 1024;
+const MAX_TIMEOUT_MS: u32 = 900_000;
+/// Snapshots keep the log short, and only whole segments are deleted.
+const SEGMENT_BYTES: u64 = 8 << 20;
+/// How long a request waits for markers before the client is told to retry.
+const MARKER_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) fn check_id(id: &str) -> Result<(), Failure> {
+    match id.len() {
+        1..=MAX_ID_BYTES => Ok(()),
+        bytes => Err(Failure::field(
+            Reason::InvalidArgument,
+            "transactional_id",
+            format!("{bytes} bytes long; allowed: 1 to {MAX_ID_BYTES}"),
+        )),
+    }
+}
+
+pub(crate) fn check_timeout(timeout_ms: i64) -> Result<u32, Failure> {
+    match u32::try_from(timeout_ms) {
+        Ok(valid @ 1..=MAX_TIMEOUT_MS) => Ok(valid),
+        _ => Err(Failure::field(
+            Reason::InvalidArgument,
+            "timeout_ms",
+            format!("{timeout_ms} is out of range; allowed: 1 to {MAX_TIMEOUT_MS}"),
+        )),
+    }
+}
+
+fn partition_of_id(id: &str) -> u32 {
+    partition_of(id, PARTITIONS as usize) as u32
+}
+
+impl Transactions {
+    /// Creates `@transactions` if this is the cluster's first transactional id.
+    pub(super) async fn create_topic(&self, context: &CallContext) -> Result<(), Failure> {
+        if self
+            .node
+            .controller()
+            .topics
+            .contains_key(TRANSACTIONS_TOPIC)
+        {
+            return Ok(());
+        }
+        self.node.check_formed()?;
+        self.control.wait_all_registered(context).await?;
+        let mut settings = BTreeMap::new();
+        settings::write_out_roll(&mut settings, SEGMENT_BYTES);
+        let create = CreateTransactionsTopic {
+            partitions: PARTITIONS,
+            settings,
+        };
+        self.control.mutate(create, context).await.map(drop)
+    }
+
+    /// The partition of `@transactions` that holds an id.
+    pub(super) async fn place(&self, id: &str, context: &CallContext) -> Result<Found, Failure> {
+        check_id(id)?;
+        self.node.check_not_stopping()?;
+        let found = Box::pin(
+            self.router
+                .find(TRANSACTIONS_TOPIC, partition_of_id(id), context),
+        )
+        .await;
+        found.map_err(|failure| match failure.reason {
+            Reason::TopicNotFound => not_found(id),
+            _ => failure,
+        })
+    }
+
+    pub async fn find_coordinator(
+        &self,
+        id: &str,
+        context: &CallContext,
+    ) -> Result<NodeId, Failure> {
+        check_id(id)?;
+        self.create_topic(context).await?;
+        let place = self.place(id, context).await?;
+        let nodes = place.nodes();
+        let state = self
+            .router
+            .describe_at_leader(place.group(), &nodes, context, Op::Describe);
+        Ok(NodeId(Box::pin(state).await?.leader))
+    }
+
+    /// For each named partition, whether it accepts transactions.
+    pub async fn find_participants(
+        &self,
+        names: &[(&str, u32)],
+        context: &CallContext,
+    ) -> Result<Vec<Result<Found, Failure>>, Failure> {
+        let find = |state: &ControllerState| -> Vec<_> {
+            names
+                .iter()
+                .map(|(topic, partition)| participant_in(state, topic, *partition))
+                .collect()
+        };
+        let found = find(&self.node.controller());
+        if found.iter().all(Result::is_ok) {
+            return Ok(found);
+        }
+        Box::pin(self.router.catch_up_with_controller(context)).await?;
+        Ok(find(&self.node.controller()))
+    }
+
+    pub fn add_action(
+        producer: ProducerEpoch,
+        partitions: &[Found],
+        kafka_connection: Option<u64>,
+    ) -> Action {
+        let participants = partitions.iter().map(|found| {
+            (
+                found.group().0,
+                Participant {
+                    topic: found.topic.name.clone(),
+                    partition: found.index,
+                },
+            )
+        });
+        Action::Add(AddParticipants {
+            producer,
+            participants: participants.collect(),
+            kafka_connection,
+        })
+    }
+
+    /// Has the coordinator apply an action.
+    pub(super) async fn act(
+        &self,
+        act: Act,
+        context: &CallContext,
+    ) -> Result<ProducerEpoch, Failure> {
+        let place = self.place(&act.id, context).await?;
+        let reply = self
+            .ask(&place, TransactionRequest::Act(act), context)
+            .await?;
+        envelope::decode(reply).map_err(Failure::outcome_unknown)
+    }
+
+    /// The same without forwarding, for Kafka clients, which find the coordinator themselves.
+    pub async fn act_locally(
+        &self,
+        id: &str,
+        action: Action,
+        context: &CallContext,
+    ) -> Result<ProducerEpoch, Failure> {
+        let leader = self.leader(self.place(id, context).await?.group())?;
+        let act = Act {
+            id: id.to_owned(),
+            action,
+            wait_for_markers: false,
+        };
+        Box::pin(self.act_here(&leader, &act, context)).await
+    }
+
+    pub(super) async fn act_here(
+        &self,
+        leader: &Leader,
+        act: &Act,
+        context: &CallContext,
+    ) -> Result<ProducerEpoch, Failure> {
+        let (id, shard) = (&act.id, self.shards.transactions.of(leader.log));
+        let is_init = matches!(act.action, Action::Init(_));
+        let needs_id =
+            shard.read(|state| state.get(id).map_or(is_init, Transaction::is_at_last_epoch));
+        let command = TransactionCommand {
+            id: id.clone(),
+            action: act.action.clone(),
+            term: leader.replica.epoch(),
+            spare_producer_id: match needs_id {
+                true => Some(self.new_producer_id(id, context).await?),
+                false => None,
+            },
+            marked: match act.action {
+                Action::Add(_) => wait_marked(&shard, id, context).await.unwrap_or(None),
+                _ => None,
+            },
+        };
+        let message_id = match act.action {
+            Action::Complete(_) => RESERVE_COMMAND_ID,
+            Action::End(_) | Action::Abort(_)
+                if shard.read(|state| state.get(id).is_some_and(Transaction::is_unfinished)) =>
+            {
+                RESERVE_COMMAND_ID
+            }
+            _ => 0,
+        };
+        let reply = self
+            .propose(
+                leader,
+                &envelope::encode_checked(&command),
+                message_id,
+                context,
+            )
+            .await?;
+        let producer = ForwardReply::decode(reply)
+            .map_err(Failure::outcome_unknown)?
+            .0?;
+        if act.wait_for_markers {
+            wait_marked(&shard, id, context).await?;
+        } else if is_init {
+            // The new producer should see its predecessor's outcome. If this takes long, its first Add waits instead.
+            let _ = wait_marked(&shard, id, context).await;
+        }
+        envelope::decode(producer).map_err(Failure::outcome_unknown)
+    }
+
+    /// An unused producer id that maps to the same coordinator as `id`.
+    async fn new_producer_id(&self, id: &str, context: &CallContext) -> Result<u64, Failure> {
+        loop {
+            let granted = Box::pin(
+                self.produce
+                    .init_producer(v1::InitProducerRequest::default(), context),
+            )
+            .await;
+            let producer_id = granted
+                .map_err(|failure| failure.with_leader(None))?
+                .producer_id;
+            if producer_id % u64::from(PARTITIONS) == u64::from(partition_of_id(id)) {
+                return Ok(producer_id);
+            }
+        }
+    }
+}
+
+fn participant_in(state: &ControllerState, topic: &str, partition: u32) -> Result<Found, Failure> {
+    check_not_internal(topic)?;
+    let found = partition_in(state, topic, partition)?;
+    if settings::TRANSACTIONS.of(&found.topic.settings) == "true" {
+        return Ok(found);
+    }
+    let message = format!(
+        "topic {topic:?} does not accept transactions: run `imprint topic alter {topic} --set transactions=true`"
+    );
+    Err(Subreason::TransactionsDisabled
+        .failure(message)
+        .with_fact("topic", topic))
+}
+
+/// Waits until an id has no markers left to write. Returns its transaction if the state does not record that yet.
+async fn wait_marked(
+    shard: &Shard,
+    id: &str,
+    context: &CallContext,
+) -> Result<Option<(u64, u64)>, Failure> {
+    let until = Instant::now() + MARKER_WAIT.min(context.left() / 2);
+    let mut marked = shard.marked.subscribe();
+    loop {
+        let unmarked = shard.read(|state| state.get(id).and_then(Transaction::unmarked));
+        if unmarked.is_none_or(|transaction| marked.borrow().contains(&transaction)) {
+            return Ok(unmarked);
+        }
+        if Instant::now() >= until {
+            return Err(Failure::new(
+                Reason::NotUsableYet,
+                "the transaction is decided, but not every partition has its marker yet",
+            ));
+        }
+        let _ = timeout_at(until, marked.changed()).await;
+    }
+}

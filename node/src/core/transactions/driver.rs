@@ -1,0 +1,280 @@
+//! The coordinator's background work: writes the markers of decided transactions, aborts those that time out, and expires
+//! idle ids.
+//!
+//! All of it follows from the replicated state, so a new coordinator resumes it, and a deposed one repeats it harmlessly.
+
+use super::{
+    Transactions,
+    calls::{Act, TransactionRequest, WriteMarker},
+};
+use crate::{
+    config::DEFAULT_LISTENER,
+    controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
+    core::{
+        Core,
+        routing::{
+            lookup::{all_partitions, partition_in},
+            query::QUESTIONS_AT_A_TIME,
+        },
+    },
+    failure::Failure,
+    request::CallContext,
+    retention::is_expired,
+    transactions::{AbortOpen, Action, Complete, Expire, Participant, Shard, Transaction},
+};
+use futures_util::{
+    StreamExt,
+    future::{BoxFuture, join_all},
+    stream::{self, FuturesUnordered},
+};
+use imprint_proto::{ids::GroupId, limits::PRODUCER_EXPIRY_US};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+use tokio::time::{Instant, sleep, sleep_until};
+
+/// Between checks of leadership and timeouts.
+const TICK: Duration = Duration::from_millis(200);
+/// Between searches for idle ids, and the most that one search expires.
+const EXPIRE_EVERY: Duration = Duration::from_secs(60);
+const EXPIRE_AT_ONCE: usize = 1000;
+/// The deadline of one attempt, and the pause after a failed one.
+const ATTEMPT: Duration = Duration::from_secs(3);
+const BACKOFF: Duration = Duration::from_millis(100);
+
+/// Runs until the node stops. Nothing happens before the cluster's first transactional id.
+pub(crate) async fn run(core: Arc<Core>) {
+    let mut states = core.node.controller.clone();
+    let work = async {
+        let used = states
+            .wait_for(|state| state.topics.contains_key(TRANSACTIONS_TOPIC))
+            .await;
+        let places = used
+            .ok()
+            .and_then(|state| state.topics.get(TRANSACTIONS_TOPIC).map(all_partitions));
+        let mut drivers = Vec::new();
+        for place in places.unwrap_or_default() {
+            let (log, transactions) = (place.group(), &*core.transactions);
+            let shard = transactions.shards.transactions.of(log);
+            drivers.push(Box::pin(
+                Driver {
+                    core: &core,
+                    transactions,
+                    log,
+                    shard,
+                }
+                .run(),
+            ));
+        }
+        join_all(drivers).await;
+    };
+    tokio::select! {
+        biased;
+        _ = core.node.stopped() => {}
+        () = work => {}
+    }
+}
+
+/// Work on one transactional id. The number is a transaction's, or for `Expire` the time of the last use.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Job {
+    Complete(u64),
+    Abort(u64),
+    Expire(u64),
+}
+
+/// When this node first saw each open transaction, by producer id and number.
+type FirstSeen = BTreeMap<(u64, u64), Instant>;
+
+/// For one partition of `@transactions`.
+struct Driver<'a> {
+    core: &'a Core,
+    transactions: &'a Transactions,
+    log: GroupId,
+    shard: Arc<Shard>,
+}
+
+impl Driver<'_> {
+    async fn run(self) {
+        loop {
+            self.lead().await;
+            self.shard.marked.send_replace(BTreeSet::new());
+            sleep(TICK).await;
+        }
+    }
+
+    /// Returns when this node does not lead.
+    async fn lead(&self) {
+        let mut changes = self.shard.marked.subscribe();
+        let (mut jobs, mut running) = (FuturesUnordered::new(), BTreeSet::new());
+        let (mut tick, mut expiry) = (Instant::now(), Instant::now() + EXPIRE_EVERY);
+        let mut seen = FirstSeen::new();
+        while self.transactions.leader(self.log).is_ok() {
+            let mut due: Vec<_> = self.shard.read(|state| {
+                state
+                    .decided()
+                    .map(|(id, decided)| (id.clone(), Job::Complete(decided.number)))
+                    .collect()
+            });
+            let now = Instant::now();
+            if now >= tick {
+                tick = now + TICK;
+                due.extend(self.timed_out(&mut seen));
+            }
+            if now >= expiry {
+                expiry = now + EXPIRE_EVERY;
+                due.extend(self.idle());
+            }
+            for (id, job) in due {
+                if running.insert((id.clone(), job)) {
+                    jobs.push(self.work(id, job));
+                }
+            }
+            tokio::select! {
+                biased;
+                Some(done) = jobs.next() => { running.remove(&done); }
+                _ = changes.changed() => {}
+                () = sleep_until(tick) => {}
+            }
+        }
+    }
+
+    /// Counts from the opening stamp, so that failover extends no timeout. The monotonic clock covers a stamp in the future.
+    fn timed_out(&self, seen: &mut FirstSeen) -> Vec<(String, Job)> {
+        let now_us = self.transactions.clock.expiry_micros().unwrap_or(0);
+        let (before, mut due) = (std::mem::take(seen), Vec::new());
+        self.shard.read(|state| {
+            for (id, open) in state.open() {
+                let key = (open.producer.id, open.number);
+                let since = before.get(&key).copied().unwrap_or_else(Instant::now);
+                seen.insert(key, since);
+                let age = Duration::from_micros(now_us.saturating_sub(open.opened_us))
+                    .max(since.elapsed());
+                if age >= Duration::from_millis(open.timeout_ms.into()) {
+                    due.push((id.clone(), Job::Abort(open.number)));
+                }
+            }
+        });
+        due
+    }
+
+    fn idle(&self) -> Vec<(String, Job)> {
+        let now = self.core.retention.now(self.transactions.clock.as_ref());
+        self.shard.read(|state| {
+            let idle = state.record().ids.iter().filter(|(_, last)| {
+                !last.is_unfinished() && is_expired(last.updated_us, PRODUCER_EXPIRY_US, now)
+            });
+            idle.take(EXPIRE_AT_ONCE)
+                .map(|(id, last)| (id.clone(), Job::Expire(last.updated_us)))
+                .collect()
+        })
+    }
+
+    /// A job that fails is found again.
+    fn work(&self, id: String, job: Job) -> BoxFuture<'_, (String, Job)> {
+        Box::pin(async move {
+            let done = match job {
+                Job::Complete(number) => self.complete(&id, number).await,
+                Job::Abort(number) => {
+                    let aborted = self.act(&id, Action::Abort(AbortOpen { number })).await;
+                    aborted.inspect(|()| tracing::info!(transactional_id = ?id, number, "a transaction timed out and is aborted"))
+                }
+                Job::Expire(updated_us) => {
+                    self.act(&id, Action::Expire(Expire { updated_us })).await
+                }
+            };
+            if let Err(failure) = done {
+                tracing::debug!(transactional_id = ?id, %failure, "a transaction update failed");
+                sleep(BACKOFF).await;
+            }
+            (id, job)
+        })
+    }
+
+    async fn act(&self, id: &str, action: Action) -> Result<(), Failure> {
+        let leader = self.transactions.leader(self.log)?;
+        let act = Act {
+            id: id.to_owned(),
+            action,
+            wait_for_markers: false,
+        };
+        let context = CallContext::new(DEFAULT_LISTENER, ATTEMPT);
+        Box::pin(self.transactions.act_here(&leader, &act, &context))
+            .await
+            .map(drop)
+    }
+
+    fn decided(&self, id: &str, number: u64) -> Option<Transaction> {
+        self.shard.read(|state| {
+            state
+                .get(id)
+                .filter(|known| known.number == number && known.unmarked().is_some())
+                .cloned()
+        })
+    }
+
+    async fn complete(&self, id: &str, number: u64) -> Result<(), Failure> {
+        let mut marked = BTreeSet::new();
+        while let Some(decided) = self.decided(id, number) {
+            let mut writes = Vec::new();
+            for (partition_id, participant) in &decided.participants {
+                if !marked.contains(partition_id) {
+                    writes.push(self.mark(&decided, *partition_id, participant));
+                }
+            }
+            let written: Vec<_> = stream::iter(writes)
+                .buffer_unordered(QUESTIONS_AT_A_TIME)
+                .collect()
+                .await;
+            marked.extend(written.into_iter().flatten());
+            if marked.len() == decided.participants.len() {
+                let producer_id = decided.marker.id;
+                self.shard
+                    .marked
+                    .send_if_modified(|all| all.insert((producer_id, number)));
+                let recorded = self
+                    .act(
+                        id,
+                        Action::Complete(Complete {
+                            producer_id,
+                            number,
+                        }),
+                    )
+                    .await;
+                self.shard
+                    .marked
+                    .send_if_modified(|all| all.remove(&(producer_id, number)));
+                return recorded;
+            }
+            sleep(BACKOFF).await;
+        }
+        Ok(())
+    }
+
+    /// Returns the partition id if the participant has its marker or is deleted.
+    async fn mark(
+        &self,
+        decided: &Transaction,
+        partition_id: u64,
+        participant: &Participant,
+    ) -> Option<u64> {
+        let (state, group) = (self.core.controller(), GroupId(partition_id));
+        let found = partition_in(&state, &participant.topic, participant.partition);
+        let Some(place) = found.ok().filter(|found| found.group() == group) else {
+            return state.was_deleted(group).then_some(partition_id);
+        };
+        let request = TransactionRequest::Mark(WriteMarker {
+            producer: decided.marker,
+            number: decided.number,
+            committed: decided.committed,
+            coordinator_term: self.core.node.replica(self.log)?.epoch(),
+            for_offsets: participant.topic == GROUPS_TOPIC,
+        });
+        let context = CallContext::new(DEFAULT_LISTENER, ATTEMPT);
+        let written = self.transactions.ask(&place, request, &context).await;
+        let written = written.inspect_err(|failure| tracing::debug!(partition_id, %failure, "a transaction marker was not written"));
+        written.is_ok().then_some(partition_id)
+    }
+}

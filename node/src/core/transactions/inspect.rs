@@ -1,0 +1,175 @@
+//! Describes transactional ids, for operators and metrics.
+
+use super::{
+    Leader, Transactions,
+    calls::{InspectTransactions, TransactionRequest},
+};
+use crate::{
+    controller::TRANSACTIONS_TOPIC,
+    core::routing::{
+        leader::linearize_failure,
+        lookup::{Found, all_partitions},
+    },
+    failure::{Failure, Reason},
+    request::CallContext,
+    transactions::{Phase, Transaction, not_found},
+};
+use bytes::Bytes;
+use imprint_proto::v1::{self, TransactionState};
+use prost::Message;
+use std::{ops::Bound, time::Duration};
+
+type Descriptions = Vec<v1::TransactionDescription>;
+
+impl Transactions {
+    pub async fn describe(
+        &self,
+        id: &str,
+        context: &CallContext,
+    ) -> Result<v1::TransactionDescription, Failure> {
+        let place = self.place(id, context).await?;
+        self.inspect(&place, id, None, context)
+            .await?
+            .pop()
+            .ok_or_else(|| not_found(id))
+    }
+
+    /// The first `count` ids after `after`, from all coordinators.
+    pub(super) async fn list(
+        &self,
+        after: &str,
+        count: u32,
+        context: &CallContext,
+    ) -> Result<Descriptions, Failure> {
+        let places = match Box::pin(self.router.find_topic(TRANSACTIONS_TOPIC, context)).await {
+            Err(failure) if failure.reason == Reason::TopicNotFound => Vec::new(),
+            topic => all_partitions(&topic?),
+        };
+        let mut all = Vec::new();
+        for place in &places {
+            all.extend(self.inspect(place, after, Some(count), context).await?);
+        }
+        all.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
+        all.truncate(count as usize);
+        Ok(all)
+    }
+
+    /// The ids that this node coordinates.
+    pub async fn list_local(&self, context: &CallContext) -> Result<Descriptions, Failure> {
+        let mut all = Vec::new();
+        for place in self.led() {
+            all.extend(self.inspect(&place, "", Some(u32::MAX), context).await?);
+        }
+        Ok(all)
+    }
+
+    /// The ages of the unfinished transactions that this node coordinates.
+    pub fn open_ages(&self) -> Vec<Duration> {
+        let (now_us, mut ages) = (self.clock.now_micros(), Vec::new());
+        for place in self.led() {
+            self.shards.transactions.of(place.group()).read(|state| {
+                let unfinished = state.open().chain(state.decided());
+                ages.extend(
+                    unfinished.map(|(_, one)| {
+                        Duration::from_micros(now_us.saturating_sub(one.opened_us))
+                    }),
+                );
+            });
+        }
+        ages
+    }
+
+    fn led(&self) -> Vec<Found> {
+        let mut places = self
+            .node
+            .controller()
+            .topics
+            .get(TRANSACTIONS_TOPIC)
+            .map(all_partitions)
+            .unwrap_or_default();
+        places.retain(|place| self.leader(place.group()).is_ok());
+        places
+    }
+
+    async fn inspect(
+        &self,
+        place: &Found,
+        id: &str,
+        following: Option<u32>,
+        context: &CallContext,
+    ) -> Result<Descriptions, Failure> {
+        let request = TransactionRequest::Inspect(InspectTransactions {
+            id: id.to_owned(),
+            following,
+        });
+        let reply = v1::ListTransactionsResponse::decode(self.ask(place, request, context).await?);
+        Ok(reply.map_err(Failure::internal)?.transactions)
+    }
+
+    pub(super) async fn inspect_here(
+        &self,
+        leader: &Leader,
+        query: &InspectTransactions,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        leader
+            .replica
+            .linearize(context.deadline)
+            .await
+            .map_err(linearize_failure)?;
+        let transactions =
+            self.shards
+                .transactions
+                .of(leader.log)
+                .read(|state| match query.following {
+                    Some(count) => {
+                        let after = state
+                            .record()
+                            .ids
+                            .range::<String, _>((Bound::Excluded(&query.id), Bound::Unbounded));
+                        after
+                            .take(count as usize)
+                            .map(|(id, latest)| self.summary(id, latest))
+                            .collect()
+                    }
+                    None => Vec::from_iter(state.get(&query.id).map(|latest| {
+                        let partitions = latest.participants.values().map(|one| v1::PartitionRef {
+                            topic: one.topic.clone(),
+                            partition: one.partition,
+                        });
+                        v1::TransactionDescription {
+                            partitions: partitions.collect(),
+                            ..self.summary(&query.id, latest)
+                        }
+                    })),
+                });
+        Ok(v1::ListTransactionsResponse {
+            transactions,
+            next_page_token: String::new(),
+        }
+        .encode_to_vec()
+        .into())
+    }
+
+    fn summary(&self, id: &str, latest: &Transaction) -> v1::TransactionDescription {
+        let state = match (latest.phase, latest.committed) {
+            (Phase::Empty, _) => TransactionState::Empty,
+            (Phase::Open, _) => TransactionState::Open,
+            (Phase::Decided, true) => TransactionState::Committing,
+            (Phase::Decided, false) => TransactionState::Aborting,
+            (Phase::Complete, true) => TransactionState::Committed,
+            (Phase::Complete, false) => TransactionState::Aborted,
+        };
+        v1::TransactionDescription {
+            transactional_id: id.to_owned(),
+            producer_id: latest.producer.id,
+            epoch: latest.producer.epoch.into(),
+            state: state.into(),
+            number: latest.number,
+            timeout_ms: latest.timeout_ms,
+            opened_at_us: latest.is_unfinished().then_some(latest.opened_us),
+            partitions: Vec::new(),
+            coordinator_node: self.node.node_id().0,
+        }
+    }
+}

@@ -1,0 +1,266 @@
+//! Validates and authorizes the requests of `imprint.v1.TransactionService`.
+
+use super::{Transactions, calls::Act, check_id, check_timeout};
+use crate::{
+    access::{Resource, Right},
+    consumer_groups::pending::AnyCommit,
+    core::Core,
+    failure::{Failure, Reason},
+    request::CallContext,
+    transactions::{AbortOpen, Action, End, Init, ProducerEpoch},
+};
+use imprint_proto::{batch::MAX_PRODUCER_EPOCH, v1};
+
+const DEFAULT_TIMEOUT_MS: u32 = 60_000;
+const PAGE_SIZE: u32 = 1000;
+const MAX_PARTITIONS: usize = 10_000;
+
+fn invalid(field: &str, problem: impl Into<String>) -> Failure {
+    Failure::field(Reason::InvalidArgument, field, problem)
+}
+
+impl Core {
+    fn transactional_producer(
+        &self,
+        given: Option<v1::TransactionalIdentity>,
+        context: &CallContext,
+    ) -> Result<(String, ProducerEpoch), Failure> {
+        let given = given.ok_or_else(|| invalid("producer", "is required"))?;
+        self.authorize(
+            context,
+            Right::Write,
+            Resource::TransactionalId(&given.transactional_id),
+        )?;
+        match u16::try_from(given.epoch) {
+            Ok(epoch @ 0..=MAX_PRODUCER_EPOCH) => Ok((
+                given.transactional_id,
+                ProducerEpoch {
+                    id: given.producer_id,
+                    epoch,
+                },
+            )),
+            _ => Err(invalid(
+                "producer.epoch",
+                format!(
+                    "{} is out of range; allowed: 0 to {MAX_PRODUCER_EPOCH}",
+                    given.epoch
+                ),
+            )),
+        }
+    }
+
+    async fn act_on_transaction(
+        &self,
+        act: Act,
+        context: &CallContext,
+    ) -> Result<Option<v1::TransactionalIdentity>, Failure> {
+        let transactional_id = act.id.clone();
+        let producer = self.transactions.act(act, context).await?;
+        Ok(Some(v1::TransactionalIdentity {
+            transactional_id,
+            producer_id: producer.id,
+            epoch: producer.epoch.into(),
+        }))
+    }
+
+    pub(crate) async fn init_transactions(
+        &self,
+        request: v1::InitTransactionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::InitTransactionsResponse, Failure> {
+        let id = request.transactional_id;
+        check_id(&id)?;
+        self.authorize(context, Right::Write, Resource::TransactionalId(&id))?;
+        let timeout_ms = match request.timeout_ms {
+            0 => DEFAULT_TIMEOUT_MS,
+            given => check_timeout(given.into())?,
+        };
+        self.transactions.create_topic(context).await?;
+        let action = Action::Init(Init {
+            timeout_ms,
+            token: request.token,
+            producer: None,
+        });
+        let producer = self
+            .act_on_transaction(
+                Act {
+                    id,
+                    action,
+                    wait_for_markers: false,
+                },
+                context,
+            )
+            .await?;
+        Ok(v1::InitTransactionsResponse { producer })
+    }
+
+    pub(crate) async fn add_to_transaction(
+        &self,
+        request: v1::AddToTransactionRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddToTransactionResponse, Failure> {
+        let (id, producer) = self.transactional_producer(request.producer, context)?;
+        let count = request.partitions.len();
+        if !(1..=MAX_PARTITIONS).contains(&count) {
+            return Err(invalid(
+                "partitions",
+                format!("{count} entries; allowed: 1 to {MAX_PARTITIONS}"),
+            ));
+        }
+        let mut names = Vec::with_capacity(count);
+        for named in &request.partitions {
+            self.authorize(context, Right::Write, Resource::Topic(&named.topic))?;
+            names.push((named.topic.as_str(), named.partition));
+        }
+        let found = self.transactions.find_participants(&names, context).await?;
+        let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+        let action = Transactions::add_action(producer, &found, None);
+        self.transactions
+            .act(
+                Act {
+                    id,
+                    action,
+                    wait_for_markers: false,
+                },
+                context,
+            )
+            .await?;
+        Ok(v1::AddToTransactionResponse {})
+    }
+
+    pub(crate) async fn commit_transaction_offsets(
+        &self,
+        request: v1::CommitTransactionOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::CommitTransactionOffsetsResponse, Failure> {
+        let (id, producer) = self.transactional_producer(request.producer, context)?;
+        let offsets = request
+            .offsets
+            .ok_or_else(|| invalid("offsets", "is required"))?;
+        self.authorize(context, Right::Read, Resource::Group(&offsets.group))?;
+        for offset in &offsets.offsets {
+            self.authorize(context, Right::Read, Resource::Topic(&offset.topic))?;
+        }
+        let commit = self.coordinator.whole_commit(offsets, context).await?;
+        let place = self
+            .coordinator
+            .offsets_partition(&commit.group, context)
+            .await?;
+        let action = Transactions::add_action(producer, std::slice::from_ref(&place), None);
+        self.transactions
+            .act(
+                Act {
+                    id,
+                    action,
+                    wait_for_markers: false,
+                },
+                context,
+            )
+            .await?;
+        self.transactions
+            .stage_offsets(&place, producer, AnyCommit::Native(commit), context)
+            .await?;
+        Ok(v1::CommitTransactionOffsetsResponse {})
+    }
+
+    pub(crate) async fn end_transaction(
+        &self,
+        request: v1::EndTransactionRequest,
+        context: &CallContext,
+    ) -> Result<v1::EndTransactionResponse, Failure> {
+        let (id, producer) = self.transactional_producer(request.producer, context)?;
+        let action = Action::End(End {
+            producer,
+            commit: request.commit,
+            kafka_connection: None,
+        });
+        let producer = self
+            .act_on_transaction(
+                Act {
+                    id,
+                    action,
+                    wait_for_markers: request.wait_for_markers,
+                },
+                context,
+            )
+            .await?;
+        Ok(v1::EndTransactionResponse { producer })
+    }
+
+    pub(crate) async fn abort_transaction(
+        &self,
+        request: v1::AbortTransactionRequest,
+        context: &CallContext,
+    ) -> Result<v1::AbortTransactionResponse, Failure> {
+        let (id, number) = (request.transactional_id, request.number);
+        self.authorize(context, Right::Write, Resource::TransactionalId(&id))?;
+        let act = Act {
+            id: id.clone(),
+            action: Action::Abort(AbortOpen { number }),
+            wait_for_markers: true,
+        };
+        self.transactions.act(act, context).await?;
+        tracing::info!(transactional_id = ?id, number, "a transaction was aborted on request");
+        Ok(v1::AbortTransactionResponse {})
+    }
+
+    pub(crate) async fn describe_transaction(
+        &self,
+        request: v1::DescribeTransactionRequest,
+        context: &CallContext,
+    ) -> Result<v1::DescribeTransactionResponse, Failure> {
+        self.authorize(
+            context,
+            Right::Describe,
+            Resource::TransactionalId(&request.transactional_id),
+        )?;
+        let mut described = self
+            .transactions
+            .describe(&request.transactional_id, context)
+            .await?;
+        described
+            .partitions
+            .retain(|one| self.may(context, Right::Describe, Resource::Topic(&one.topic)));
+        Ok(v1::DescribeTransactionResponse {
+            transaction: Some(described),
+        })
+    }
+
+    pub(crate) async fn list_transactions(
+        &self,
+        request: v1::ListTransactionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListTransactionsResponse, Failure> {
+        let size = match request.page_size {
+            0 => PAGE_SIZE,
+            given => given.min(PAGE_SIZE),
+        } as usize;
+        // The token is an id, so it has to be one that the caller may see.
+        let (mut after, mut transactions) = (request.page_token, Vec::new());
+        while transactions.len() <= size {
+            let mut page = self.transactions.list(&after, PAGE_SIZE, context).await?;
+            let last = page
+                .get(PAGE_SIZE as usize - 1)
+                .map(|last| last.transactional_id.clone());
+            page.retain(|one| {
+                self.may(
+                    context,
+                    Right::Describe,
+                    Resource::TransactionalId(&one.transactional_id),
+                )
+            });
+            transactions.append(&mut page);
+            let Some(last) = last else { break };
+            after = last;
+        }
+        let next_page_token = match transactions.len() > size {
+            true => transactions[size - 1].transactional_id.clone(),
+            false => String::new(),
+        };
+        transactions.truncate(size);
+        Ok(v1::ListTransactionsResponse {
+            transactions,
+            next_page_token,
+        })
+    }
+}

@@ -1,0 +1,103 @@
+//! A participant's side: appends markers, and in `@groups` also pending offsets.
+
+use super::{
+    Leader, Transactions,
+    calls::{TransactionRequest, WriteMarker, WriteOffsets},
+};
+use crate::{
+    consumer_groups::{
+        Answer,
+        pending::{AnyCommit, OffsetsMarker, StageOffsets},
+    },
+    core::{
+        routing::{leader::propose_failure, lookup::Found},
+        verifier::VerifyTransaction,
+    },
+    failure::Failure,
+    request::CallContext,
+    transactions::ProducerEpoch,
+};
+use bytes::Bytes;
+use imprint_proto::batch::Marker;
+use imprint_raft::consensus::RESERVE_COMMAND_ID;
+
+impl Transactions {
+    /// Makes offsets pending in `place`, a partition of `@groups` that was added to the producer's transaction.
+    pub async fn stage_offsets(
+        &self,
+        place: &Found,
+        producer: ProducerEpoch,
+        commit: AnyCommit,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let request = TransactionRequest::Stage(WriteOffsets { producer, commit });
+        self.ask(place, request, context).await.map(drop)
+    }
+
+    pub(super) async fn stage_here(
+        &self,
+        leader: &Leader,
+        write: &WriteOffsets,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let ticket = self
+            .shards
+            .of(leader.log)
+            .read(|state| state.pending.markers);
+        let query = VerifyTransaction {
+            producer: write.producer,
+            partition_id: leader.log.0,
+            marker_number: None,
+        };
+        let number = self.verifier.verify(&query, context).await?.number;
+        let command = StageOffsets {
+            transaction: (write.producer.id, number),
+            ticket,
+            commit: write.commit.clone(),
+        };
+        group_result(self.propose(leader, &command.encode(), 0, context).await?)
+    }
+
+    pub(super) async fn mark_here(
+        &self,
+        leader: &Leader,
+        write: &WriteMarker,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let WriteMarker {
+            producer,
+            number,
+            committed,
+            coordinator_term,
+            for_offsets,
+        } = *write;
+        if for_offsets {
+            let command = OffsetsMarker {
+                transaction: (producer.id, number),
+                committed,
+            };
+            return group_result(
+                self.propose(leader, &command.encode(), RESERVE_COMMAND_ID, context)
+                    .await?,
+            );
+        }
+        let mut marker = Marker::abort(producer.id, producer.epoch, number);
+        (marker.committed, marker.coordinator_term) = (committed, coordinator_term);
+        let batch = marker.batch(leader.log.0, self.clock.now_micros());
+        let batch = batch.ok_or_else(|| {
+            Failure::internal(format!("a marker has the invalid epoch {}", producer.epoch))
+        })?;
+        let batch = self
+            .verifier
+            .verify_batch(batch, leader.replica.as_ref(), context)
+            .await?;
+        let proposed = leader.replica.propose(batch, None, context.deadline).await;
+        proposed.map(drop).map_err(propose_failure)
+    }
+}
+
+fn group_result(reply: Bytes) -> Result<(), Failure> {
+    let answers = Answer::decode_all(reply).map_err(Failure::outcome_unknown)?;
+    let done = answers.into_iter().try_for_each(|answer| answer.done);
+    done.map_err(|refusal| Failure::new(refusal.reason, refusal.text))
+}

@@ -1,0 +1,186 @@
+//! Asks a transaction's coordinator whether a partition may append a batch, offsets or a marker for it.
+//!
+//! The answer is linearizable. The partition takes a ticket before it asks, and the append checks that ticket, so the
+//! transaction cannot end in between unnoticed.
+
+use super::{
+    CoreParts,
+    local::LocalNode,
+    routing::{
+        Router,
+        leader::{Effect, LeaderCall, linearize_failure},
+        lookup::Found,
+        query::questions,
+    },
+};
+use crate::{
+    backend::Replica,
+    consumer_groups::Shards,
+    controller::TRANSACTIONS_TOPIC,
+    failure::{Failure, Reason, Subreason},
+    forward::internal::InternalOp,
+    request::CallContext,
+    transactions::{PARTITIONS, Phase, ProducerEpoch, TransactionsState},
+};
+use bytes::Bytes;
+use imprint_proto::{batch::AdmittedBatch, envelope};
+use imprint_raft::planted::Bug;
+use std::sync::Arc;
+
+envelope! {
+    /// Is this partition in the producer's open transaction? Or, for a marker: is that transaction still incomplete?
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct VerifyTransaction: version 0, compat 0 {
+        producer: ProducerEpoch,
+        partition_id: u64,
+        marker_number: Option<u64>,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct Verified: version 0, compat 0 {
+        /// The transaction's number.
+        number: u64,
+    }
+}
+
+pub(super) struct Verifier {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    shards: Arc<Shards>,
+}
+
+impl Verifier {
+    pub fn new(parts: &CoreParts, node: &Arc<LocalNode>, router: &Arc<Router>) -> Self {
+        Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            shards: Arc::clone(&parts.shards),
+        }
+    }
+
+    /// Gives a transactional batch or a marker its ticket, if it needs one.
+    pub async fn verify_batch(
+        &self,
+        batch: AdmittedBatch,
+        replica: &dyn Replica,
+        context: &CallContext,
+    ) -> Result<AdmittedBatch, Failure> {
+        let needed = replica.ticket_for(&batch).zip(batch.producer());
+        let Some((ticket, stamp)) = needed.filter(|_| !replica.has_judged(&batch)) else {
+            return Ok(batch);
+        };
+        let query = VerifyTransaction {
+            producer: ProducerEpoch {
+                id: stamp.producer_id,
+                epoch: stamp.epoch,
+            },
+            partition_id: batch.partition_id(),
+            marker_number: batch.marker().map(|marker| marker.number),
+        };
+        if !Bug::UnverifiedTransaction.is_planted() {
+            self.verify(&query, context).await?;
+        }
+        Ok(batch.with_ticket(ticket))
+    }
+
+    pub async fn verify(
+        &self,
+        query: &VerifyTransaction,
+        context: &CallContext,
+    ) -> Result<Verified, Failure> {
+        match Box::pin(self.ask(query, &questions(context))).await {
+            Ok(reply) => envelope::decode(reply).map_err(Failure::internal),
+            Err(failure) if failure.reason == Reason::TopicNotFound => Err(query.refusal()),
+            // Its leader hint is the coordinator's, and would misdirect the caller.
+            Err(failure) if failure.is_safe_to_retry() => Err(Failure::new(
+                Reason::NotReady,
+                format!(
+                    "the transaction coordinator is unavailable: {}",
+                    failure.message
+                ),
+            )),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    async fn ask(
+        &self,
+        query: &VerifyTransaction,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let place = self.coordinator_of(query, context).await?;
+        let call = LeaderCall {
+            group: place.group(),
+            nodes: &place.nodes(),
+            context,
+            op: InternalOp::VerifyTransaction,
+            effect: Effect::Reads,
+            body: &|| envelope::encode(query),
+        };
+        self.router
+            .at_leader(call, |_| self.verify_here(query, context), Ok)
+            .await
+    }
+
+    /// The coordinator's side.
+    pub async fn verify_here(
+        &self,
+        query: &VerifyTransaction,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let log = self.coordinator_of(query, context).await?.group();
+        let replica = self.node.open_replica(log)?;
+        replica
+            .linearize(context.deadline)
+            .await
+            .map_err(linearize_failure)?;
+        let number = self
+            .shards
+            .transactions
+            .of(log)
+            .read(|state| query.answer(state))?;
+        Ok(envelope::encode(&Verified { number }))
+    }
+
+    async fn coordinator_of(
+        &self,
+        query: &VerifyTransaction,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        let partition = (query.producer.id % u64::from(PARTITIONS)) as u32;
+        Box::pin(
+            self.router
+                .find(TRANSACTIONS_TOPIC, partition, &questions(context)),
+        )
+        .await
+    }
+}
+
+impl VerifyTransaction {
+    fn answer(&self, state: &TransactionsState) -> Result<u64, Failure> {
+        let transaction = state
+            .of_producer(self.producer.id)
+            .ok_or_else(|| self.refusal())?;
+        let is_current = match self.marker_number {
+            Some(number) => transaction.unmarked() == Some((self.producer.id, number)),
+            None => {
+                transaction.check_producer(self.producer)?;
+                transaction.phase == Phase::Open
+            }
+        };
+        match is_current && transaction.participants.contains_key(&self.partition_id) {
+            true => Ok(transaction.number),
+            false => Err(self.refusal()),
+        }
+    }
+
+    fn refusal(&self) -> Failure {
+        let message = format!(
+            "producer {} has no open transaction with this partition: add it first",
+            self.producer.id
+        );
+        Subreason::InvalidTransactionState.failure(message)
+    }
+}

@@ -1,0 +1,108 @@
+//! The commands in `@transactions`.
+
+use imprint_proto::{envelope, envelope_union};
+use std::collections::BTreeMap;
+
+envelope! {
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub(crate) struct ProducerEpoch: version 0, compat 0 {
+        id: u64,
+        epoch: u16,
+    }
+}
+
+envelope! {
+    /// A partition that gets a marker. One of `@groups` stands for consumer offsets.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub(crate) struct Participant: version 0, compat 0 {
+        topic: String,
+        partition: u32,
+    }
+}
+
+envelope! {
+    /// An action on one transactional id, with what the coordinator knew when it proposed it.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct TransactionCommand: version 0, compat 0 {
+        id: String,
+        action: Action,
+        /// The coordinator's Raft term.
+        term: u64,
+        /// An unused producer id, if the id is new or its epochs are used up.
+        spare_producer_id: Option<u64>,
+        /// The producer id and number of a transaction whose markers are all committed. Any command can complete it, so the
+        /// next transaction need not wait for a separate one.
+        marked: Option<(u64, u64)>,
+    }
+}
+
+envelope_union! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) enum Action: version 0, compat 0 {
+        1 => Init(Init),
+        2 => Add(AddParticipants),
+        3 => End(End),
+        4 => Abort(AbortOpen),
+        5 => Complete(Complete),
+        6 => Expire(Expire),
+    }
+}
+
+envelope! {
+    /// Raises the epoch and aborts what is open.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct Init: version 0, compat 0 {
+        timeout_ms: u32,
+        /// Identifies a retry; 0: none.
+        token: u64,
+        /// Set by a Kafka producer that raises its own epoch, and must not fence a successor.
+        producer: Option<ProducerEpoch>,
+    }
+}
+
+envelope! {
+    /// Adds participants, and opens a transaction if none is open.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct AddParticipants: version 0, compat 0 {
+        producer: ProducerEpoch,
+        /// By partition id.
+        participants: BTreeMap<u64, Participant>,
+        /// The number of a Kafka client's connection to the coordinator.
+        kafka_connection: Option<u64>,
+    }
+}
+
+envelope! {
+    /// The producer's decision. It raises the epoch, except for Kafka clients.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct End: version 0, compat 0 {
+        producer: ProducerEpoch,
+        commit: bool,
+        kafka_connection: Option<u64>,
+    }
+}
+
+envelope! {
+    /// A timeout or an operator aborts a transaction, and raises the epoch.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct AbortOpen: version 0, compat 0 {
+        number: u64,
+    }
+}
+
+envelope! {
+    /// Records that every marker of a transaction is committed.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct Complete: version 0, compat 0 {
+        producer_id: u64,
+        number: u64,
+    }
+}
+
+envelope! {
+    /// Forgets an id that has not been used since that time.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct Expire: version 0, compat 0 {
+        updated_us: u64,
+    }
+}

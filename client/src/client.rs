@@ -13,6 +13,7 @@ use crate::pool::{Channel, Pool};
 use crate::retry::Repeat;
 use crate::routes::{PartitionKey, Routes, Want};
 use crate::security::Security;
+use crate::transactions::Isolation;
 use imprint_proto::batch::ProducerBatch;
 use imprint_proto::v1;
 use imprint_proto::v1::admin_service_client::AdminServiceClient;
@@ -26,6 +27,8 @@ use tonic::Request;
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
+    /// Unspecified until it is chosen.
+    pub(crate) isolation: v1::Isolation,
 }
 
 #[derive(Debug)]
@@ -153,7 +156,32 @@ impl Client {
         };
         Ok(Client {
             shared: Arc::new(shared),
+            isolation: v1::Isolation::Unspecified,
         })
+    }
+
+    /// A handle to the same connections whose reads have this isolation level. Consumers default to [`Isolation::Committed`].
+    ///
+    /// [`Client::poll`] returns stored batches, so it refuses transactions until a level is chosen. The caller must then apply
+    /// [`TransactionFilter`](imprint_proto::batch::TransactionFilter) to its replies.
+    #[must_use]
+    pub fn with_isolation(&self, isolation: Isolation) -> Client {
+        let isolation = match isolation {
+            Isolation::Committed => v1::Isolation::Committed,
+            Isolation::Uncommitted => v1::Isolation::Uncommitted,
+        };
+        Client {
+            isolation,
+            ..self.clone()
+        }
+    }
+
+    /// The handle for this crate's own reads, which filter what they get.
+    pub(crate) fn isolated(&self) -> Client {
+        match self.isolation {
+            v1::Isolation::Unspecified => self.with_isolation(Isolation::default()),
+            _ => self.clone(),
+        }
     }
 
     /// What this client was made with.
@@ -221,7 +249,7 @@ impl Client {
             max_wait_ms: wait_ms,
             linearizable: options.linearizable,
             at_node: options.at_node,
-            isolation: 0,
+            isolation: self.isolation.into(),
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

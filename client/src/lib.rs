@@ -35,6 +35,7 @@
 //! |---|---|
 //! | connect with TLS and credentials | [`Client::connect_secure`] |
 //! | store messages | [`Client::producer`] |
+//! | store messages and consumer offsets atomically | [`Client::transactional_producer`] |
 //! | read partitions of your choice | [`Client::consumer`] |
 //! | consume in a consumer group, with committed offsets | [`Client::group_consumer`], module [`group`] |
 //! | look up offsets by time or epoch | [`Client::offsets`], [`Client::offsets_for_time`], [`Client::offset_for_epoch`] |
@@ -74,6 +75,7 @@ mod security;
 #[doc(hidden)]
 pub mod tls;
 mod trace;
+mod transactions;
 
 pub use address::ConnectError;
 pub use admin::{Admin, NewTopic, TrimTopic};
@@ -96,9 +98,11 @@ pub use partitioner::{Partitioner, partition_for_key};
 pub use producer::{
     Delivered, Delivery, Guarantee, KEY_HEADER, NewMessage, ProduceError, Producer, ProducerOptions,
 };
+pub use producer::{TransactionOptions, TransactionalProducer};
 pub use security::{Credentials, Security, Tls};
 pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};
+pub use transactions::{Isolation, Transactions};
 
 pub use imprint_proto::batch::{BatchBuilder, HeaderValue, Message, ProducerBatch, UserHeader};
 pub use imprint_proto::limits::BatchLimits;

@@ -27,6 +27,9 @@ mod link;
 mod rebatch;
 mod router;
 mod spare;
+mod transactional;
+
+pub use transactional::{TransactionOptions, TransactionalProducer};
 
 use crate::client::Client;
 use crate::error::{ClientError, Outcome};
@@ -262,6 +265,7 @@ struct Shared {
     /// The size at which a batch is full: `options.batch_bytes`, or less after the server refused a batch as too large.
     batch_bytes: AtomicU64,
     identities: Identities,
+    transaction: Option<Arc<transactional::Transaction>>,
     budget: Semaphore,
     spare: Spare,
     /// Counts batches that are complete: messages without key or partition go to this one, modulo the
@@ -273,6 +277,20 @@ struct Shared {
 }
 
 impl Shared {
+    /// The identity with which a partition starts, or continues after `last`.
+    async fn identity(
+        &self,
+        partition: u32,
+        last: Option<identity::Who>,
+    ) -> Result<identity::Who, ClientError> {
+        match (&self.transaction, last) {
+            (Some(transaction), None) => {
+                transaction.add(&self.client, &self.topic, partition).await
+            }
+            _ => self.identities.after(last).await,
+        }
+    }
+
     fn batch_bytes(&self) -> u64 {
         self.batch_bytes.load(Ordering::Relaxed)
     }
@@ -355,6 +373,14 @@ impl Client {
         topic: &str,
         options: ProducerOptions,
     ) -> Result<Producer, ClientError> {
+        let (found, limits) = self.producer_metadata(topic).await?;
+        Ok(self.start_producer(topic, &found, limits, options, None))
+    }
+
+    async fn producer_metadata(
+        &self,
+        topic: &str,
+    ) -> Result<(v1::Topic, BatchLimits), ClientError> {
         let admin = self.admin();
         let (found, limits) = tokio::try_join!(admin.get_topic(topic), admin.limits())?;
         let limits = BatchLimits {
@@ -363,7 +389,19 @@ impl Client {
             max_user_headers_bytes: limits.max_user_headers_bytes,
             max_header_field_bytes: limits.max_header_field_bytes,
         };
+        Ok((found, limits))
+    }
+
+    fn start_producer(
+        &self,
+        topic: &str,
+        found: &v1::Topic,
+        limits: BatchLimits,
+        options: ProducerOptions,
+        transaction: Option<Arc<transactional::Transaction>>,
+    ) -> Producer {
         let shared = Arc::new(Shared {
+            transaction,
             batch_bytes: AtomicU64::new(options.batch_bytes),
             client: self.clone(),
             topic: Arc::from(topic),
@@ -376,8 +414,8 @@ impl Client {
             limits,
             options,
         });
-        let router = Router::new(Arc::clone(&shared), &found);
-        Ok(Producer { shared, router })
+        let router = Router::new(Arc::clone(&shared), found);
+        Producer { shared, router }
     }
 }
 

@@ -116,7 +116,7 @@ impl Client {
             position: Some(position.into()),
             max_bytes: options.max_bytes,
             at_node: options.at_node,
-            isolation: 0,
+            isolation: self.isolation.into(),
             idle_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX).max(1),
         };
         let plan = Plan {

@@ -34,6 +34,8 @@ pub struct Fetched {
     pub skipped: u64,
     /// The offsets that were asked for.
     pub(super) wanted: Range<u64>,
+    /// The last stable offset for a committed read, else the commit point.
+    pub(super) visible_end: u64,
     pub(super) batches: Vec<StampedBatch>,
 }
 
@@ -99,7 +101,8 @@ impl Fetched {
             .filter(|record| self.wanted.contains(&record.offset))
     }
 
-    /// The batches as stored. The first may begin before, the last may end after what was asked for.
+    /// The batches as stored, without markers and hidden transactions.
+    /// The first may begin before, the last may end after what was asked for.
     pub fn batches(&self) -> &[StampedBatch] {
         &self.batches
     }
@@ -109,9 +112,14 @@ impl Fetched {
         self.wanted.clone()
     }
 
-    /// Whether everything that the replica knew to be committed has been read.
+    /// Whether everything that the replica could serve at this isolation level has been read.
     pub fn at_end(&self) -> bool {
-        self.next_offset >= self.commit_offset
+        self.next_offset >= self.visible_end
+    }
+
+    /// Whether the position moved. It can without any record, over markers and aborted transactions.
+    pub fn has_advanced(&self) -> bool {
+        self.next_offset > self.wanted.start || self.skipped > 0
     }
 }
 

@@ -4,7 +4,7 @@
 //! reply waits, one is in flight. Batches are handed on as they came; walking their records copies
 //! nothing.
 //!
-//! * Records of a partition come in offset order without gaps. Between partitions there is no order.
+//! * Records of a partition come in offset order; only transactions leave gaps. Between partitions there is no order.
 //! * Checksums are verified here, end to end, whatever the network and the servers did.
 //! * *Memory*: at most (partitions + 1) replies are held; `buffer_bytes` over that number is the size
 //!   asked for, though a single batch that is larger still comes whole.
@@ -186,7 +186,8 @@ impl Client {
             .collect())
     }
 
-    /// The offset after the last message acknowledged before this call, per partition.
+    /// The offset after the last message acknowledged before this call, per partition. With
+    /// [`Isolation::Committed`](crate::Isolation) it is at most the start of the oldest open transaction.
     ///
     /// The leaders confirm that they lead, so nothing acknowledged is missed; a partition without a
     /// leader is an error.
@@ -202,8 +203,14 @@ impl Client {
         };
         stream::iter(partitions.iter().copied())
             .map(|partition| async move {
-                let reply = self.poll(topic, partition, Position::Last(0), poll).await?;
-                Ok((partition, reply.commit_offset))
+                let reply = self
+                    .isolated()
+                    .poll(topic, partition, Position::Last(0), poll)
+                    .await?;
+                Ok((
+                    partition,
+                    reply.stable_offset.unwrap_or(reply.commit_offset),
+                ))
             })
             .buffer_unordered(ASK_AT_ONCE)
             .try_collect()

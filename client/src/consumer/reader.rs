@@ -12,7 +12,7 @@ use super::{ConsumeError, Fetched, OnTrimmed};
 use crate::client::{Client, Position};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
-use imprint_proto::batch::{BatchError, StampedBatch};
+use imprint_proto::batch::{BatchError, StampedBatch, TransactionFilter};
 use imprint_proto::v1;
 use std::sync::Arc;
 use std::time::Duration;
@@ -153,7 +153,7 @@ impl Reader {
             from,
             server: &served_by.address,
         };
-        let batches = match checked(reply.batches, origin) {
+        let mut batches = match checked(reply.batches, origin) {
             Ok(batches) => batches,
             Err(error) => return Err(self.or_replaced(error).await),
         };
@@ -166,11 +166,14 @@ impl Reader {
                 .await?;
             self.last.note(reply.epochs.last(), next_offset);
         }
+        let filter = TransactionFilter::new(reply.aborted);
+        batches.retain(|batch| filter.shows(batch));
         self.assignment.position = Position::Offset(next_offset);
         Ok(Fetched {
             partition: self.assignment.partition.partition,
             start_offset: reply.start_offset,
             commit_offset: reply.commit_offset,
+            visible_end: reply.stable_offset.unwrap_or(reply.commit_offset),
             next_offset,
             served_by: served_by.node_id,
             staleness: Duration::from_millis(reply.staleness_ms),
@@ -231,6 +234,7 @@ impl Reader {
             partition: self.assignment.partition.partition,
             start_offset: start,
             commit_offset: end,
+            visible_end: end,
             next_offset,
             served_by: 0,
             staleness: Duration::ZERO,

@@ -37,7 +37,7 @@ impl Readers {
         let (sender, replies) = mpsc::channel(1);
         Readers {
             shared: Arc::new(Shared::new(client.clone(), options)),
-            client,
+            client: client.isolated(),
             sender,
             replies,
             running: HashMap::new(),

@@ -105,6 +105,13 @@ impl Commits {
         }
     }
 
+    /// A transaction commits beyond the mark, so the group would refuse the mark.
+    pub fn supersede(&self, partition: &TopicPartition) {
+        if let Some(mark) = self.marks.lock().get_mut(partition) {
+            mark.committed = Some(mark.now);
+        }
+    }
+
     /// The partition is somebody else's.
     pub fn forget(&self, partition: &TopicPartition) {
         self.marks.lock().remove(partition);

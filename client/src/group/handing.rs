@@ -134,6 +134,14 @@ impl GroupConsumer {
             let generation = self.commits.generation();
             self.turns
                 .add(Pending::new(partition, generation, fetched, turn));
+        } else if held.next < Some(fetched.next_offset) {
+            // Only markers and aborted messages: they are finished when the messages before them are.
+            let is_idle = held.handed.is_none();
+            held.next = Some(fetched.next_offset);
+            held.handed = held.next;
+            if is_idle && self.options.commit_every.is_some() {
+                super::finish(&self.commits, &partition, held);
+            }
         }
         Ok(())
     }
@@ -170,9 +178,10 @@ impl GroupConsumer {
             let why = held.why.as_deref().unwrap_or(DIED);
             office.take(&message, why).await?;
             self.options.events.gave_up(&message, why);
-            (held.next, held.why) = (Some(offset + 1), None);
-            let note = held.tries.while_reading(offset + 1);
-            self.commits.finish(&message.partition, offset + 1, note);
+            (held.next, held.why) = (Some(message.next_offset), None);
+            let note = held.tries.while_reading(message.next_offset);
+            self.commits
+                .finish(&message.partition, message.next_offset, note);
             self.turns.pop();
         }
     }
@@ -189,7 +198,7 @@ impl GroupConsumer {
 
     pub(super) fn note_handed(&mut self, message: &Received) {
         if let Some(held) = self.held.get_mut(&message.partition) {
-            held.next = Some(message.offset + 1);
+            held.next = Some(message.next_offset);
             held.handed = held.next;
         }
     }

@@ -27,6 +27,8 @@ pub struct Received {
     /// The group's generation in which this member owned the partition.
     pub generation: u64,
     id: u128,
+    /// Where reading resumes after it: past the markers and aborted messages that end its reply.
+    pub(super) next_offset: u64,
     headers: Bytes,
 }
 
@@ -124,6 +126,11 @@ impl Pending {
     fn refill(&mut self) {
         let wanted = self.fetched.wanted();
         let next = self.next.max(wanted.start);
+        let last = self
+            .fetched
+            .batches()
+            .last()
+            .map(|batch| batch.next_offset() - 1);
         for batch in self.fetched.batches() {
             if batch.next_offset() <= next {
                 continue;
@@ -142,6 +149,10 @@ impl Pending {
                 deliveries: 1,
                 generation: self.generation,
                 id: record.id,
+                next_offset: match Some(record.offset) == last {
+                    true => self.fetched.next_offset,
+                    false => record.offset + 1,
+                },
                 headers: part_of(blob, record.headers),
             });
             self.piece.extend(owned);

@@ -32,6 +32,7 @@ pub(super) async fn find(
         linearizable: true,
         ..PollOptions::default()
     };
+    let client = &client.isolated();
     let until = Instant::now() + FOUND_WITHIN;
     let found = stream::iter(partitions).map(|partition| async move {
         let asked = client.poll(&partition.topic, partition.partition, start, options);

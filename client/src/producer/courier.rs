@@ -145,7 +145,9 @@ impl Courier {
     }
 
     async fn identify(&mut self, last: Option<Who>) {
-        let asked = self.in_time(self.lane.shared.identities.after(last)).await;
+        let asked = self
+            .in_time(self.lane.shared.identity(self.lane.partition, last))
+            .await;
         match asked {
             Some(Ok(who)) => {
                 if let Err(error) = self.flight.identify(who) {

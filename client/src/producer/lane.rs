@@ -190,6 +190,9 @@ impl Lane {
 
     pub fn builder(&self) -> BatchBuilder {
         match self.shared.options.guarantee.is_numbered() {
+            true if self.shared.transaction.is_some() => {
+                BatchBuilder::for_transaction(self.shared.limits)
+            }
             true => BatchBuilder::for_producer(self.shared.limits),
             false => BatchBuilder::new(self.shared.limits),
         }

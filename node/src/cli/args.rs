@@ -91,6 +91,9 @@ pub enum Command {
     Consume(ConsumeArgs),
     /// List, describe, reset and delete consumer groups
     Group(GroupArgs),
+    /// List, describe and abort transactions
+    #[command(subcommand)]
+    Transaction(super::transaction::TransactionCommand),
     /// Show cluster status, health and features
     Cluster(super::cluster::ClusterArgs),
     /// Manage the nodes of the cluster
@@ -309,6 +312,12 @@ pub struct ProduceArgs {
     /// Fail instead of retrying when an acknowledgement is lost
     #[arg(long)]
     pub at_most_once: bool,
+    /// Write the whole input in one transaction, which an error or a signal aborts; fences any earlier producer with this ID
+    #[arg(long, value_name = "ID", conflicts_with_all = ["name", "at_least_once", "at_most_once"])]
+    pub transactional_id: Option<String>,
+    /// Time after which the cluster aborts the transaction; at most 15m [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = units::timeout, requires = "transactional_id")]
+    pub transaction_timeout: Option<Duration>,
 }
 
 /// The partitioners of `produce`.
@@ -379,6 +388,9 @@ pub struct ConsumeArgs {
     /// Replica to read from: a node ID, leader, or nearest for the shortest round trip [default: any]
     #[arg(long, value_name = "NODE", value_parser = units::read_from, default_value = "any", hide_default_value = true)]
     pub at: ReadFrom,
+    /// Whether to read the messages of open and aborted transactions
+    #[arg(long, value_name = "LEVEL", value_enum, ignore_case = true, default_value_t = Isolation::Committed)]
+    pub isolation: Isolation,
     /// Consume as a member of this consumer group
     #[arg(long, short = 'g', value_name = "NAME", conflicts_with = "partition")]
     pub group: Option<String>,
@@ -416,6 +428,15 @@ pub struct ConsumeArgs {
     /// Text after each payload, with the escapes \n \r \t \0 \\ \xHH; '' writes nothing
     #[arg(long, default_value = "\\n", value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub delimiter: units::Delimiter,
+}
+
+/// What `consume` shows of transactions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Isolation {
+    #[value(aliases = ["read_committed", "read-committed"])]
+    Committed,
+    #[value(aliases = ["read_uncommitted", "read-uncommitted"])]
+    Uncommitted,
 }
 
 /// What `consume` does about messages that are gone.

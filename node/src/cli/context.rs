@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Made once from the global flags.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub struct Context {
     /// The cluster.
     pub client: Client,

@@ -49,6 +49,7 @@ mod template;
 mod time;
 mod tls;
 mod topic;
+mod transaction;
 mod units;
 mod verify;
 
@@ -137,6 +138,7 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
     match command {
         Command::Topic(args) => topic::run(context, args).await,
         Command::Group(args) => group::run(context, args).await,
+        Command::Transaction(command) => transaction::run(context, command).await,
         Command::Cluster(args) => cluster::run(context, args).await,
         Command::Member(args) => member::run(context, args).await,
         Command::Leader(command) => operations::leader::run(context, command).await,

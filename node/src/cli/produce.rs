@@ -10,7 +10,8 @@ use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
 use imprint_client::{
-    Guarantee, NewMessage, Partitioner, ProduceError, Producer, ProducerOptions, UserHeader,
+    Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
+    TransactionOptions, UserHeader,
 };
 use imprint_raft::causes::with_causes;
 use serde_json::json;
@@ -32,34 +33,94 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 struct Sent {
     messages: u64,
     bytes: u64,
+    /// Set once the input was opened.
+    begun: Option<Instant>,
 }
 
 /// Produces until the input ends, an error, or Ctrl-C; then waits for the answers and says how much was stored.
 pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliError> {
     args.file.take_if(|path| path.as_os_str() == "-");
     let decoder = Decoder::new(&args)?;
-    let format = context.format;
-    let options = options(context, &args);
-    let producer = context.client.producer(&args.topic, options).await?;
-    let producer = producer.with_partitioner(match args.partitioner {
+    if let Some(id) = &args.transactional_id {
+        return Box::pin(transact(context, &args, id, decoder)).await;
+    }
+    let producer = context
+        .client
+        .producer(&args.topic, options(context, &args))
+        .await?;
+    let producer = producer.with_partitioner(partitioner(&args));
+    let mut sent = Sent::default();
+    let copied = copy(&producer, &args, decoder, &mut sent).await;
+    summary(context.format, &args.topic, producer.acknowledged(), &sent)?;
+    copied
+}
+
+/// Commits the whole input, or none of it.
+async fn transact(
+    context: &Context,
+    args: &ProduceArgs,
+    id: &str,
+    decoder: Decoder<'_>,
+) -> Result<(), CliError> {
+    let mut settings = TransactionOptions::default();
+    settings.timeout = args.transaction_timeout.unwrap_or(settings.timeout);
+    settings.producer = options(context, args);
+    settings.partitioner = partitioner(args);
+    let (timeout, mut sent) = (settings.timeout, Sent::default());
+    let mut producer = context.client.transactional_producer(id, settings).await?;
+    let mut result = copy(producer.topic(&args.topic).await?, args, decoder, &mut sent).await;
+    if result.is_ok() {
+        result = producer.commit().await.map_err(CliError::Call);
+    }
+    if matches!(&result, Err(CliError::Call(error)) if error.outcome() == Outcome::Unknown) {
+        say("the transaction may be committed: `imprint transaction describe` shows its outcome");
+        return result;
+    }
+    let closed = tokio::select! {
+        closed = producer.close() => closed.map_err(CliError::from),
+        ended = interrupted_again() => Err(ended),
+    };
+    if let Err(error) = closed {
+        say(&format!(
+            "warning: readers may not see the transaction's outcome yet: {error}"
+        ));
+    }
+    match result {
+        Ok(()) => summary(context.format, &args.topic, sent.messages, &sent)?,
+        Err(_) if sent.begun.is_some_and(|begun| begun.elapsed() >= timeout) => say(&format!(
+            "nothing was committed: the input took more than {timeout:?} (--transaction-timeout)"
+        )),
+        Err(_) => say("nothing was committed"),
+    }
+    result
+}
+
+fn partitioner(args: &ProduceArgs) -> Partitioner {
+    match args.partitioner {
         KeyHash::Xxh3 => Partitioner::Xxh3,
         KeyHash::Murmur2 => Partitioner::Murmur2,
-    });
-    check_partition(&producer, &args)?;
-    check_key(&producer, &args)?;
+    }
+}
+
+/// Sends the input and waits for the acknowledgements.
+async fn copy(
+    producer: &Producer,
+    args: &ProduceArgs,
+    decoder: Decoder<'_>,
+    sent: &mut Sent,
+) -> Result<(), CliError> {
+    check_partition(producer, args)?;
+    check_key(producer, args)?;
     let limit = usize::try_from(producer.limits().max_batch_bytes).unwrap_or(usize::MAX);
     let input = read_ahead(args.file.as_deref())?;
-    let begun = Instant::now();
-    let (mut sent, mut splitter) = (
-        Sent::default(),
-        Splitter::new(
-            &args.delimiter.0,
-            args.keep_delimiter,
-            decoder.max_line_bytes(limit),
-        ),
+    sent.begun = Some(Instant::now());
+    let mut splitter = Splitter::new(
+        &args.delimiter.0,
+        args.keep_delimiter,
+        decoder.max_line_bytes(limit),
     );
     let pumped = tokio::select! {
-        pumped = pump(&producer, &args, input, &mut splitter, decoder, &mut sent) => pumped,
+        pumped = pump(producer, args, input, &mut splitter, decoder, sent) => pumped,
         ended = interrupted() => Err(ended),
     };
     // A second Ctrl-C does not wait for the answers, but says what is known.
@@ -72,10 +133,7 @@ pub async fn run(context: &Context, mut args: ProduceArgs) -> Result<(), CliErro
     let flushed = tokio::select! {
         flushed = producer.flush() => Ok(flushed),
         ended = impatient => Err(ended),
-    };
-    let stored = producer.acknowledged();
-    summary(format, &args.topic, stored, &sent, begun.elapsed())?;
-    let flushed = flushed?;
+    }?;
     // The first batch that failed explains more than what stopped because of it.
     producer.first_failure().map_or(flushed, Err)?;
     pumped
@@ -212,14 +270,11 @@ async fn send(
     Ok(())
 }
 
-fn summary(
-    format: Format,
-    topic: &str,
-    stored: u64,
-    sent: &Sent,
-    took: Duration,
-) -> Result<(), CliError> {
-    let seconds = took.as_secs_f64().max(1e-6);
+fn summary(format: Format, topic: &str, stored: u64, sent: &Sent) -> Result<(), CliError> {
+    let Some(begun) = sent.begun else {
+        return Ok(());
+    };
+    let seconds = begun.elapsed().as_secs_f64().max(1e-6);
     let rate = sent.bytes as f64 / seconds / 1e6;
     let messages = match stored == sent.messages {
         true => format!("{stored} messages stored"),

@@ -14,3 +14,4 @@ mod rust_client;
 mod stock_clients;
 mod streams;
 mod time;
+mod transactions;

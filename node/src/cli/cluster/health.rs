@@ -3,7 +3,7 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output;
-use crate::controller::GROUPS_TOPIC;
+use crate::controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 use crate::escape;
 use futures_util::{StreamExt, stream};
 use imprint_client::{Admin, ClientError, Code, v1};
@@ -101,13 +101,14 @@ async fn describe_all(
         .await?
         .into_iter()
         .map(|topic| topic.name);
-    let mut described = stream::iter(topics.chain([GROUPS_TOPIC.to_owned()]))
-        .map(|topic| async move { (admin.describe_partitions(&topic).await, topic) })
-        .buffered(TOPICS_AT_ONCE);
+    let mut described =
+        stream::iter(topics.chain([GROUPS_TOPIC, TRANSACTIONS_TOPIC].map(str::to_owned)))
+            .map(|topic| async move { (admin.describe_partitions(&topic).await, topic) })
+            .buffered(TOPICS_AT_ONCE);
     let mut all = Vec::new();
     while let Some((partitions, topic)) = described.next().await {
         match partitions {
-            // Deleted since it was listed, or no consumer group was ever used.
+            // Deleted since it was listed, or an internal topic that was never used.
             Err(error) if error.code() == Code::NotFound => {}
             partitions => all.extend(partitions?.into_iter().map(|one| (topic.clone(), one))),
         }

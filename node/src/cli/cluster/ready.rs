@@ -6,7 +6,7 @@
 use crate::cli::context::Context;
 use crate::cli::dial;
 use crate::cli::exit::CliError;
-use crate::controller::GROUPS_TOPIC;
+use crate::controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
 use futures_util::{StreamExt, stream};
 use imprint_client::{Admin, ClientError, Code, v1};
 use std::collections::{HashMap, HashSet};
@@ -124,14 +124,14 @@ impl CatchUp {
         let topics = admin.list_topics().await?.into_iter();
         let names = topics
             .map(|topic| topic.name)
-            .chain([GROUPS_TOPIC.to_owned()]);
+            .chain([GROUPS_TOPIC, TRANSACTIONS_TOPIC].map(str::to_owned));
         let mut described = stream::iter(names)
             .map(|name| async move { (admin.describe_partitions(&name).await, name) })
             .buffered(TOPICS_AT_ONCE);
         let mut first = None;
         while let Some((partitions, topic)) = described.next().await {
             let partitions = match partitions {
-                // Deleted since it was listed, or no consumer group was ever used.
+                // Deleted since it was listed, or an internal topic that was never used.
                 Err(error) if error.code() == Code::NotFound => continue,
                 partitions => partitions?,
             };

@@ -11,7 +11,7 @@ mod group;
 mod range;
 mod write;
 
-use super::args::{ConsumeArgs, Format, OnTrimmed};
+use super::args::{ConsumeArgs, Format, Isolation, OnTrimmed};
 use super::context::{Context, end_when_stuck, interrupted};
 use super::exit::CliError;
 use super::output::{self, say};
@@ -28,6 +28,14 @@ use write::Style;
 
 /// Consumes until the end asked for, an error, or Ctrl-C.
 pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliError> {
+    let client = context.client.with_isolation(match args.isolation {
+        Isolation::Committed => imprint_client::Isolation::Committed,
+        Isolation::Uncommitted => imprint_client::Isolation::Uncommitted,
+    });
+    let context = &Context {
+        client,
+        ..context.clone()
+    };
     args.topics.sort();
     args.topics.dedup();
     args.from
@@ -80,11 +88,10 @@ async fn copy(
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut progressed = Instant::now();
     while let Some((topic, fetched)) = next(&mut consumers, out, patience, progressed).await? {
-        if !fetched.batches().is_empty() {
+        if fetched.has_advanced() {
             progressed = Instant::now();
         }
         if fetched.skipped > 0 {
-            progressed = Instant::now();
             say(&skipped_line(topic, &fetched));
         }
         if write_all(style, topic, &fetched, &mut left, out)?.is_break() {
@@ -165,6 +172,10 @@ async fn check_within(
     let (asked, at) = ([*partition], range::named_node(args));
     let offsets = context.client.offsets(topic, &asked, at).await?;
     let start = offsets.first().map_or(0, |one| one.start_offset);
+    // Inside an open transaction: within the log, with nothing to read yet.
+    if offsets.first().is_some_and(|one| from <= one.commit_offset) {
+        return Ok(());
+    }
     Err(CliError::AboveEnd {
         partition: *partition,
         offset: from,

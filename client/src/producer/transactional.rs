@@ -1,0 +1,331 @@
+//! Transactions, on top of one [`Producer`] per topic and transaction.
+//!
+//! Each transaction has its own epoch and its own producers, so nothing that is left of one can reach the next.
+
+use super::identity::Who;
+use super::{Delivery, Guarantee, NewMessage, ProduceError, Producer, ProducerOptions};
+use crate::client::Client;
+use crate::error::{ClientError, Outcome};
+use crate::group::{GroupConsumer, Received};
+use crate::partitioner::Partitioner;
+use futures_util::future::join_all;
+use imprint_proto::limits::{BatchLimits, REMEMBERED_BATCHES};
+use imprint_proto::v1;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Code;
+
+/// How long a topic's partitions and limits are reused for new transactions.
+const METADATA_MAX_AGE: Duration = Duration::from_secs(5);
+
+/// Settings of a [`TransactionalProducer`].
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TransactionOptions {
+    /// The cluster aborts a transaction that is open for this long. Default 60 s; at most 15 minutes.
+    pub timeout: Duration,
+    /// For each topic. `guarantee`, `name` and `stop_at_failure` are ignored.
+    pub producer: ProducerOptions,
+    /// How keys map to partitions.
+    pub partitioner: Partitioner,
+}
+
+impl Default for TransactionOptions {
+    fn default() -> Self {
+        TransactionOptions {
+            timeout: Duration::from_secs(60),
+            producer: ProducerOptions::default(),
+            partitioner: Partitioner::default(),
+        }
+    }
+}
+
+/// One transaction, as its producers see it.
+#[derive(Debug)]
+pub(super) struct Transaction {
+    identity: v1::TransactionalIdentity,
+    /// The coordinator may have heard of it.
+    begun: AtomicBool,
+}
+
+impl Transaction {
+    fn new(identity: v1::TransactionalIdentity) -> Arc<Self> {
+        Arc::new(Transaction {
+            identity,
+            begun: AtomicBool::new(false),
+        })
+    }
+
+    /// Adds a partition, and returns the identity for its batches.
+    pub async fn add(
+        &self,
+        client: &Client,
+        topic: &str,
+        partition: u32,
+    ) -> Result<Who, ClientError> {
+        self.begun.store(true, Ordering::Release);
+        client
+            .transactions()
+            .add(&self.identity, topic, partition)
+            .await?;
+        Ok(Who {
+            producer_id: self.identity.producer_id,
+            epoch: u16::try_from(self.identity.epoch).unwrap_or(u16::MAX),
+            remembered: REMEMBERED_BATCHES as u32,
+        })
+    }
+}
+
+#[derive(Debug)]
+enum State {
+    Writing,
+    /// It can only be aborted.
+    Failed(ClientError),
+    /// A commit was sent, and its outcome is not known.
+    InDoubt,
+}
+
+/// Writes messages to several topics, together with consumer offsets, so that all take effect or none does.
+///
+/// ```no_run
+/// # async fn example(client: imprint_client::Client) -> Result<(), Box<dyn std::error::Error>> {
+/// use imprint_client::{NewMessage, TransactionOptions};
+///
+/// let mut producer = client.transactional_producer("transfers", TransactionOptions::default()).await?;
+/// producer.send("debits", NewMessage { payload: b"-5", ..NewMessage::default() }).await?;
+/// producer.send("credits", NewMessage { payload: b"+5", ..NewMessage::default() }).await?;
+/// producer.commit().await?;
+/// producer.close().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The first message or offset opens a transaction. One that is open when the producer is dropped holds back committed readers
+/// until it times out or its id is taken over.
+#[derive(Debug)]
+pub struct TransactionalProducer {
+    client: Client,
+    options: ProducerOptions,
+    partitioner: Partitioner,
+    transaction: Arc<Transaction>,
+    state: State,
+    producers: Vec<Producer>,
+    metadata: BTreeMap<String, (Instant, v1::Topic, BatchLimits)>,
+    /// The last one that succeeded.
+    last_end: Option<v1::EndTransactionRequest>,
+}
+
+impl Client {
+    /// Takes over a transactional id: its previous producer is fenced, and that producer's open transaction aborted.
+    pub async fn transactional_producer(
+        &self,
+        id: &str,
+        options: TransactionOptions,
+    ) -> Result<TransactionalProducer, ClientError> {
+        let identity = self.transactions().init(id, options.timeout).await?;
+        Ok(TransactionalProducer {
+            client: self.clone(),
+            options: ProducerOptions {
+                guarantee: Guarantee::ExactlyOnce,
+                name: id.to_owned(),
+                stop_at_failure: true,
+                ..options.producer
+            },
+            partitioner: options.partitioner,
+            transaction: Transaction::new(identity),
+            state: State::Writing,
+            producers: Vec::new(),
+            metadata: BTreeMap::new(),
+            last_end: None,
+        })
+    }
+}
+
+impl TransactionalProducer {
+    /// Accepts a message into the transaction. [`commit`](Self::commit) reports whether it was stored.
+    ///
+    /// # Errors
+    /// The message was not accepted.
+    pub async fn send(&mut self, topic: &str, message: NewMessage<'_>) -> Result<(), ProduceError> {
+        let _: Delivery = self.topic(topic).await?.send(message).await?;
+        Ok(())
+    }
+
+    /// The transaction's producer for a topic: to learn the offsets of messages, or to send concurrently.
+    pub async fn topic(&mut self, topic: &str) -> Result<&Producer, ClientError> {
+        self.check_writing()?;
+        if let Some(at) = self
+            .producers
+            .iter()
+            .position(|known| *known.shared.topic == *topic)
+        {
+            return Ok(&self.producers[at]);
+        }
+        self.metadata
+            .retain(|_, (fetched, ..)| fetched.elapsed() < METADATA_MAX_AGE);
+        if !self.metadata.contains_key(topic) {
+            let (found, limits) = Box::pin(self.client.producer_metadata(topic)).await?;
+            self.metadata
+                .insert(topic.to_owned(), (Instant::now(), found, limits));
+        }
+        let (_, found, limits) = &self.metadata[topic];
+        let transaction = Some(Arc::clone(&self.transaction));
+        let producer =
+            self.client
+                .start_producer(topic, found, *limits, self.options.clone(), transaction);
+        self.producers
+            .push(producer.with_partitioner(self.partitioner));
+        Ok(&self.producers[self.producers.len() - 1])
+    }
+
+    /// Commits the offsets after `messages` as part of the transaction. `consumer` delivered them, and must have
+    /// [`commit_every`](crate::GroupOptions::commit_every) off.
+    ///
+    /// # Errors
+    /// For example, a partition was reassigned since its messages were read. The transaction can then only be aborted.
+    pub async fn send_offsets(
+        &mut self,
+        consumer: &GroupConsumer,
+        messages: &[Received],
+    ) -> Result<(), ClientError> {
+        self.check_writing()?;
+        // Stays so on an error, and if this call is cancelled.
+        self.state = State::Failed(out_of_order(
+            "the transaction's offsets were not stored: abort it",
+        ));
+        let requests = consumer.transactional_commits(messages);
+        let requests = requests.ok_or_else(|| {
+            out_of_order("the consumer commits by itself: set commit_every to None")
+        })?;
+        for request in requests {
+            self.transaction.begun.store(true, Ordering::Release);
+            self.client
+                .transactions()
+                .commit_offsets(&self.transaction.identity, request)
+                .await?;
+        }
+        self.state = State::Writing;
+        Ok(())
+    }
+
+    /// Flushes and commits. It returns once the decision is durable; readers see the messages a moment later.
+    ///
+    /// # Errors
+    /// With [`Outcome::Unknown`] the transaction may be committed: call this again to find out. Otherwise it is not, and
+    /// [`abort`](Self::abort) makes way for the next. After `PRODUCER_FENCED` nothing works any more.
+    pub async fn commit(&mut self) -> Result<(), ClientError> {
+        let was_in_doubt = matches!(self.state, State::InDoubt);
+        if !was_in_doubt {
+            self.check_writing()?;
+            self.flush().await?;
+            if !self.transaction.begun.load(Ordering::Acquire) {
+                return Ok(());
+            }
+        }
+        self.state = State::InDoubt;
+        let Err(error) = self.end(true).await else {
+            return Ok(());
+        };
+        let attempts = error.attempts();
+        if error.reason() != Some("TRANSACTION_ABORTED")
+            && (was_in_doubt || error.outcome() == Outcome::Unknown)
+        {
+            return Err(error.about(attempts, Outcome::Unknown));
+        }
+        Err(self.fail(error))
+    }
+
+    /// Discards the transaction. Consumers are not rewound: seek them to the first message that has to be processed again.
+    ///
+    /// # Errors
+    /// It may be called again. `INVALID_TRANSACTION_STATE` means that a commit of unknown outcome succeeded;
+    /// [`commit`](Self::commit) then confirms it.
+    pub async fn abort(&mut self) -> Result<(), ClientError> {
+        let aborted = out_of_order("the transaction is being aborted");
+        for producer in self.producers.drain(..) {
+            let _ = producer.shared.ended.set(aborted.clone());
+        }
+        if !matches!(self.state, State::InDoubt) {
+            self.state = State::Failed(aborted);
+        }
+        self.metadata.clear();
+        self.end(false).await
+    }
+
+    /// Aborts what is not committed, and waits until every partition shows the last transaction's outcome.
+    pub async fn close(mut self) -> Result<(), ClientError> {
+        if !self.producers.is_empty() || self.transaction.begun.load(Ordering::Acquire) {
+            self.abort().await?;
+        }
+        let Some(mut request) = self.last_end.take() else {
+            return Ok(());
+        };
+        request.wait_for_markers = true;
+        self.client.transactions().end(request).await.map(drop)
+    }
+
+    async fn flush(&mut self) -> Result<(), ClientError> {
+        let flushes: Vec<_> = self.producers.iter().map(Producer::flush).collect();
+        join_all(flushes).await;
+        // A closed budget means that a partition's task was lost, with its messages.
+        let is_lost = self
+            .producers
+            .iter()
+            .any(|producer| producer.shared.budget.is_closed());
+        match self
+            .producers
+            .iter()
+            .find_map(Producer::first_failure)
+            .or(is_lost.then_some(ProduceError::Closed))
+        {
+            None => Ok(()),
+            Some(ProduceError::Call(error)) => Err(self.fail(error)),
+            Some(other) => Err(self.fail(out_of_order(&format!(
+                "a message of the transaction failed: {other}"
+            )))),
+        }
+    }
+
+    async fn end(&mut self, commit: bool) -> Result<(), ClientError> {
+        let request = v1::EndTransactionRequest {
+            producer: Some(self.transaction.identity.clone()),
+            commit,
+            wait_for_markers: false,
+        };
+        self.transaction = Transaction::new(self.client.transactions().end(request.clone()).await?);
+        (self.state, self.last_end) = (State::Writing, Some(request));
+        self.producers.clear();
+        Ok(())
+    }
+
+    /// Whatever became of a message, the transaction is certainly not committed.
+    fn fail(&mut self, error: ClientError) -> ClientError {
+        let attempts = error.attempts();
+        let error = error.about(attempts, Outcome::Refused);
+        self.state = State::Failed(error.clone());
+        error
+    }
+
+    fn check_writing(&self) -> Result<(), ClientError> {
+        match &self.state {
+            State::Writing => Ok(()),
+            State::Failed(error) => Err(error.clone()),
+            State::InDoubt => Err(out_of_order(
+                "the outcome of the last commit is unknown: commit again",
+            )),
+        }
+    }
+}
+
+fn out_of_order(message: &str) -> ClientError {
+    ClientError::local(
+        Code::FailedPrecondition,
+        "INVALID_TRANSACTION_STATE",
+        message.to_owned(),
+        Outcome::NotSent,
+        "",
+    )
+}

@@ -1,0 +1,355 @@
+//! Transactions through the Rust client.
+
+#[allow(dead_code, reason = "its main is not called")]
+#[path = "../../../client/examples/transform.rs"]
+mod example;
+
+use super::kafka::{Broker, PATIENCE, eventually};
+use imprint_client::*;
+use imprint_proto::batch::{Marker, ProducerStamp};
+use std::time::Duration;
+
+/// One node with transactional topics of one partition.
+pub async fn with_topics(names: &[&str]) -> Broker {
+    let broker = Broker::start().await;
+    for name in names {
+        let settings = [("transactions".into(), "true".into())].into();
+        let topic = NewTopic {
+            name: name.to_string(),
+            partitions: 1,
+            settings,
+            ..NewTopic::default()
+        };
+        broker.client.admin().create_topic(topic).await.unwrap();
+    }
+    broker
+}
+
+pub async fn read(client: &Client, topic: &str) -> Vec<String> {
+    let until = client.confirmed_ends(topic, &[0]).await.unwrap();
+    let mut consumer = client
+        .consumer(
+            topic,
+            ConsumerOptions {
+                until,
+                ..ConsumerOptions::default()
+            },
+        )
+        .await
+        .unwrap();
+    let mut texts = Vec::new();
+    while let Some(fetched) = consumer.next().await {
+        texts.extend(
+            fetched
+                .unwrap()
+                .records()
+                .map(|record| String::from_utf8_lossy(record.payload()).into_owned()),
+        );
+    }
+    texts
+}
+
+async fn start(client: &Client, id: &str) -> TransactionalProducer {
+    client
+        .transactional_producer(id, TransactionOptions::default())
+        .await
+        .unwrap()
+}
+
+async fn store(producer: &Producer, text: &str) {
+    let message = NewMessage {
+        payload: text.as_bytes(),
+        ..NewMessage::default()
+    };
+    producer.send(message).await.unwrap().wait().await.unwrap();
+}
+
+async fn write(producer: &mut TransactionalProducer, topic: &str, text: &str) {
+    store(producer.topic(topic).await.unwrap(), text).await;
+}
+
+async fn commit(mut producer: TransactionalProducer) {
+    producer.commit().await.unwrap();
+    producer.close().await.unwrap();
+}
+
+#[track_caller]
+fn assert_refused<T: std::fmt::Debug>(result: Result<T, ClientError>, reason: &str) {
+    let error = result.unwrap_err();
+    assert_eq!(error.reason(), Some(reason), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_see_committed_messages_up_to_the_oldest_open_transaction() {
+    let broker = with_topics(&["a", "b"]).await;
+    let client = &broker.client;
+    let plain = client
+        .producer("a", ProducerOptions::default())
+        .await
+        .unwrap();
+    store(&plain, "plain").await;
+    let (mut slow, mut quick) = (start(client, "slow").await, start(client, "quick").await);
+    write(&mut slow, "a", "aborted").await;
+    write(&mut quick, "a", "one").await;
+    write(&mut quick, "b", "two").await;
+    commit(quick).await;
+    assert_eq!(read(client, "a").await, ["plain"]);
+    assert_eq!(read(client, "b").await, ["two"]);
+    assert_eq!(
+        read(&client.with_isolation(Isolation::Uncommitted), "a").await,
+        ["plain", "aborted", "one"]
+    );
+
+    let trim = TrimTopic {
+        topic: "a".into(),
+        partitions: vec![0],
+        before: Position::Offset(2),
+        dry_run: false,
+    };
+    let trimmed = client.admin().trim_topic(trim).await.unwrap();
+    assert!(
+        trimmed[0].error.contains("open from offset 1"),
+        "{trimmed:?}"
+    );
+
+    slow.abort().await.unwrap();
+    write(&mut slow, "a", "three").await;
+    commit(slow).await;
+    assert_eq!(read(client, "a").await, ["plain", "one", "three"]);
+
+    let poll = |offset| client.poll("a", 0, Position::Offset(offset), PollOptions::default());
+    assert_eq!(poll(0).await.unwrap().next_offset, 1);
+    assert_refused(poll(1).await, "CLIENT_TOO_OLD");
+    assert_refused(poll(3).await, "CLIENT_TOO_OLD");
+    let mut log = v1::log_service_client::LogServiceClient::connect(format!(
+        "http://{}",
+        broker.cluster.servers()
+    ))
+    .await
+    .unwrap();
+    let text = log
+        .poll_text(v1::PollTextRequest {
+            topic: "a".into(),
+            ..Default::default()
+        })
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!(
+        (
+            Vec::from_iter(text.records.iter().map(|record| record.offset)),
+            text.next_offset
+        ),
+        (vec![0, 2, 5], 7)
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_successor_and_a_timeout_abort_and_a_deleted_topic_blocks_nothing() {
+    let broker = with_topics(&["a", "gone"]).await;
+    let (client, calls) = (&broker.client, broker.client.transactions());
+    let mut zombie = start(client, "id").await;
+    write(&mut zombie, "a", "zombie").await;
+    let mut successor = start(client, "id").await;
+    assert_refused(zombie.commit().await, "PRODUCER_FENCED");
+    assert_refused(zombie.abort().await, "PRODUCER_FENCED");
+    write(&mut successor, "a", "kept").await;
+    write(&mut successor, "gone", "deleted").await;
+    client.admin().delete_topic("gone").await.unwrap();
+    commit(successor).await;
+    assert_eq!(read(client, "a").await, ["kept"]);
+
+    let late = calls.init("late", Duration::from_millis(1)).await.unwrap();
+    calls.add(&late, "a", 0).await.unwrap();
+    eventually("the timeout", async || {
+        (calls.describe("late").await.ok()?.state() == v1::TransactionState::Aborted).then_some(())
+    })
+    .await;
+    assert_refused(calls.end(end(&late, true)).await, "TRANSACTION_ABORTED");
+    assert_eq!(calls.end(end(&late, false)).await.unwrap().epoch, 1);
+}
+
+fn end(producer: &v1::TransactionalIdentity, commit: bool) -> v1::EndTransactionRequest {
+    v1::EndTransactionRequest {
+        producer: Some(producer.clone()),
+        commit,
+        wait_for_markers: true,
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_out_of_order_are_refused_and_change_nothing() {
+    let broker = with_topics(&["a"]).await;
+    broker.create_topic("plain", 1).await;
+    let (client, calls) = (&broker.client, broker.client.transactions());
+    let send =
+        async |mut builder: BatchBuilder, producer: &v1::TransactionalIdentity, first_sequence| {
+            builder
+                .push(Message {
+                    payload: b"m",
+                    ..Message::default()
+                })
+                .unwrap();
+            let stamp = ProducerStamp {
+                producer_id: producer.producer_id,
+                epoch: producer.epoch as u16,
+                first_sequence,
+            };
+            client
+                .send(
+                    "a",
+                    0,
+                    &builder.build_stamped(stamp).unwrap(),
+                    SendOptions::default(),
+                )
+                .await
+        };
+    let (limits, out_of_order) = (BatchLimits::default(), "INVALID_TRANSACTION_STATE");
+    let batch = || BatchBuilder::for_transaction(limits);
+    assert_refused(send(batch(), &Default::default(), 0).await, out_of_order);
+    assert_refused(calls.describe("id").await, "TRANSACTIONAL_ID_NOT_FOUND");
+    assert_refused(calls.init("", PATIENCE).await, "INVALID_ARGUMENT");
+    assert_refused(
+        calls.init("id", Duration::from_secs(901)).await,
+        "INVALID_ARGUMENT",
+    );
+    assert!(calls.list().await.unwrap().is_empty());
+
+    let first = calls.init("id", PATIENCE).await.unwrap();
+    let before = calls.describe("id").await.unwrap();
+    assert_refused(send(batch(), &first, 0).await, out_of_order);
+    assert_refused(calls.end(end(&first, true)).await, out_of_order);
+    assert_refused(calls.abort("id", 0).await, out_of_order);
+    assert_refused(calls.add(&first, "plain", 0).await, "TRANSACTIONS_DISABLED");
+    assert_refused(
+        calls.add(&first, "@transactions", 0).await,
+        "INTERNAL_TOPIC",
+    );
+    assert_refused(calls.add(&first, "a", 1).await, "PARTITION_NOT_FOUND");
+    assert_eq!(calls.list().await.unwrap(), [before]);
+
+    calls.add(&first, "a", 0).await.unwrap();
+    assert_eq!(send(batch(), &first, 0).await.unwrap().base_offset, 0);
+    assert_refused(
+        send(BatchBuilder::for_producer(limits), &first, 1).await,
+        out_of_order,
+    );
+    let marker = Marker::abort(first.producer_id, 0, 1)
+        .batch(0, 1)
+        .unwrap()
+        .stamp(0, 0)
+        .unwrap();
+    let mut log = v1::log_service_client::LogServiceClient::connect(format!(
+        "http://{}",
+        broker.cluster.servers()
+    ))
+    .await
+    .unwrap();
+    let refused = log
+        .send(v1::SendRequest {
+            topic: "a".into(),
+            batch: marker.to_contiguous(),
+            ..Default::default()
+        })
+        .await
+        .unwrap_err();
+    assert!(
+        refused.message().contains("producer flags 0x03"),
+        "{refused}"
+    );
+
+    let second = calls.end(end(&first, true)).await.unwrap();
+    calls.add(&second, "a", 0).await.unwrap();
+    assert_eq!(calls.end(end(&first, true)).await.unwrap(), second);
+    assert_refused(calls.end(end(&first, false)).await, out_of_order);
+    assert_refused(calls.add(&first, "a", 0).await, "PRODUCER_FENCED");
+    assert_refused(send(batch(), &first, 1).await, "PRODUCER_FENCED");
+    assert_eq!(
+        calls.describe("id").await.unwrap().state(),
+        v1::TransactionState::Open
+    );
+    assert_eq!(read(client, "a").await, ["m"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offsets_are_fenced_and_a_new_owner_waits_for_them() {
+    let broker = with_topics(&["in"]).await;
+    let client = &broker.client;
+    let plain = client
+        .producer("in", ProducerOptions::default())
+        .await
+        .unwrap();
+    store(&plain, "0").await;
+    store(&plain, "1").await;
+    let options = GroupOptions {
+        commit_every: None,
+        static_name: Some("same".into()),
+        ..GroupOptions::default()
+    };
+    let mut old = client
+        .group_consumer("g", &["in"], options.clone())
+        .await
+        .unwrap();
+    let messages = [old.next().await.unwrap(), old.next().await.unwrap()];
+    let mut producer = start(client, "id").await;
+    producer.send_offsets(&old, &messages).await.unwrap();
+    producer.abort().await.unwrap();
+    producer.send_offsets(&old, &messages[..1]).await.unwrap();
+
+    let mut new = client.group_consumer("g", &["in"], options).await.unwrap();
+    assert!(
+        tokio::time::timeout(Duration::from_millis(300), new.next())
+            .await
+            .is_err()
+    );
+    producer.commit().await.unwrap();
+    assert_eq!(new.next().await.unwrap().offset, 1);
+    assert_refused(
+        producer.send_offsets(&old, &messages).await,
+        "MEMBER_FENCED",
+    );
+    assert_refused(producer.commit().await, "INVALID_TRANSACTION_STATE");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_example_transforms_each_message_once_across_restarts() {
+    let broker = with_topics(&["orders", "invoices"]).await;
+    let client = &broker.client;
+    let orders = client
+        .producer("orders", ProducerOptions::default())
+        .await
+        .unwrap();
+    let expected: Vec<String> = (0..1500).map(|number| format!("ORDER {number}")).collect();
+    for invoice in &expected {
+        drop(
+            orders
+                .send(NewMessage {
+                    payload: invoice.to_lowercase().as_bytes(),
+                    ..NewMessage::default()
+                })
+                .await
+                .unwrap(),
+        );
+    }
+    orders.close().await.unwrap();
+    // An instance that is stopped here has just written output, which it has most likely not committed.
+    let uncommitted = client.with_isolation(Isolation::Uncommitted);
+    for offset in [150, 450, 850] {
+        let written = async {
+            while uncommitted.confirmed_ends("invoices", &[0]).await.unwrap()[&0] < offset {
+                tokio::task::yield_now().await;
+            }
+        };
+        tokio::select! {
+            ended = Box::pin(example::transform(client.clone())) => panic!("{ended:?}"),
+            written = tokio::time::timeout(PATIENCE, written) => written.unwrap(),
+        }
+    }
+    let all = eventually("all are transformed", async || {
+        Some(read(client, "invoices").await).filter(|invoices| invoices.len() >= expected.len())
+    });
+    tokio::select! {
+        ended = Box::pin(example::transform(client.clone())) => panic!("{ended:?}"),
+        invoices = all => assert_eq!(invoices, expected),
+    }
+}

@@ -158,6 +158,9 @@ impl Fault {
             Self::BitFlip => {
                 let partition = rng.pick(&model.partitions());
                 model.log(&partition).flip_bit(host, rng);
+                model
+                    .transactions
+                    .flip_bits(&world.machine(host).drive.disk, rng);
                 later(|_| {})
             }
         }

@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 8] = [
+const BUGS: [(&str, Bug); 10] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -56,6 +56,8 @@ const BUGS: [(&str, Bug); 8] = [
     ("skip-checksum", Bug::SkipChecksum),
     ("trim-too-far", Bug::TrimTooFar),
     ("commit-goes-back", Bug::CommitGoesBack),
+    ("unverified-transaction", Bug::UnverifiedTransaction),
+    ("serve-above-stable", Bug::ServeAboveStable),
 ];
 
 /// What a history depends on besides the seed.
@@ -70,6 +72,9 @@ struct Variant {
     /// Flip a stored bit, whichever faults the seed picks
     #[arg(long)]
     flip_bit: bool,
+    /// Run transactions in every seed, not only in those that end in 7
+    #[arg(long)]
+    transactions: bool,
 }
 
 impl Variant {
@@ -79,6 +84,7 @@ impl Variant {
         arguments.extend(self.bug.iter().map(|bug| format!("--bug={bug}")));
         arguments.extend(self.break_sync.then(|| "--break-sync".to_owned()));
         arguments.extend(self.flip_bit.then(|| "--flip-bit".to_owned()));
+        arguments.extend(self.transactions.then(|| "--transactions".to_owned()));
         arguments
     }
 

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use tokio::task::JoinHandle;
 
 use crate::Variant;
-use crate::check::Invariant::{self, Bounds, ConsumerGroups, Convergence, Liveness};
+use crate::check::Invariant::{self, Atomicity, Bounds, ConsumerGroups, Convergence, Liveness};
 use crate::check::replicas::Observer;
 use crate::check::{Model, audit};
 use crate::faults::{Fault, Undo};
 use crate::history::{note, require};
 use crate::plan::Plan;
-use crate::workload::{Activity, Actor, Role, Shared, admin, writers};
+use crate::workload::{Activity, Actor, Role, Shared, admin, transactions, writers};
 use crate::world::{Host, Millis, Rng, World, now};
 
 /// How often the replicas are looked at. Replies are checked as they arrive.
@@ -40,6 +40,9 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
     }
+    if variant.transactions || seed % 10 == 7 {
+        plan.roles.push(Role::Transactor);
+    }
     plan.maybe_add_operator(&Rng::new(!seed));
     note!("{} nodes, {:?}", plan.nodes, plan.topics);
     let mut scenario = Scenario {
@@ -61,6 +64,12 @@ pub fn run(seed: u64, variant: &Variant) {
     scenario.recover(&finite);
     if plan.roles.contains(&Role::GroupMember) {
         scenario.wait(ConsumerGroups, now() + PATIENCE, audit::unmet_delivery);
+    }
+    if plan.roles.contains(&Role::Transactor) {
+        let audit = scenario
+            .world
+            .spawn_client(transactions::audit(scenario.actor()));
+        scenario.join(Atomicity, now() + PATIENCE, &[audit], "a transaction hangs");
     }
     endless.iter().for_each(Task::abort);
     scenario.audit();
@@ -118,6 +127,10 @@ impl Scenario {
                 .map(|machine| (machine.host, machine.drive.disk.clone()));
             let create = admin::create_topic(self.actor(), topic.clone(), disks.collect());
             let task = self.world.spawn_client(create);
+            self.join(Liveness, PATIENCE, &[task], "the topic was not created");
+        }
+        if plan.roles.contains(&Role::Transactor) {
+            let task = self.world.spawn_client(transactions::set_up(self.actor()));
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }
     }

@@ -6,6 +6,7 @@ mod log;
 mod messages;
 mod placement;
 pub mod replicas;
+pub mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -34,6 +35,7 @@ pub enum Invariant {
     Integrity,
     Bounds,
     Liveness,
+    Atomicity,
 }
 
 impl fmt::Display for Invariant {
@@ -55,6 +57,7 @@ impl fmt::Display for Invariant {
             Self::Integrity => "I14 (integrity)",
             Self::Bounds => "I15 (bounds)",
             Self::Liveness => "I15 (liveness)",
+            Self::Atomicity => "I16 (transactions)",
         })
     }
 }
@@ -63,6 +66,7 @@ impl fmt::Display for Invariant {
 pub struct Model {
     /// By partition id.
     pub logs: BTreeMap<u64, Log>,
+    pub transactions: transactions::Ledger,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

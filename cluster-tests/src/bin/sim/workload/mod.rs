@@ -4,6 +4,7 @@ pub mod admin;
 mod consumer_groups;
 pub mod operator;
 mod readers;
+pub mod transactions;
 pub mod writers;
 
 use std::cell::{Cell, RefCell, RefMut};
@@ -41,6 +42,8 @@ pub enum Role {
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
     Trimmer,
+    /// Everything about transactions.
+    Transactor,
     Operator(operator::Operator),
 }
 
@@ -56,6 +59,7 @@ impl Role {
             Self::Committer => consumer_groups::commit(&actor).await,
             Self::Operator(operator) => operator.run(&actor).await,
             Self::Trimmer => admin::trim(&actor).await,
+            Self::Transactor => Box::pin(transactions::run(&actor)).await,
         }
     }
 

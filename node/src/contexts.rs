@@ -72,11 +72,10 @@ impl Store {
 
     /// Sorted.
     pub fn names(&self) -> io::Result<Vec<String>> {
+        let dir = self.dir.join("contexts");
+        let entries = fs::read_dir(&dir).map_err(|error| private_file::named(&dir, &error));
         let mut names = Vec::new();
-        for entry in if_found(fs::read_dir(self.dir.join("contexts")))?
-            .into_iter()
-            .flatten()
-        {
+        for entry in if_found(entries)?.into_iter().flatten() {
             let file = entry?.file_name();
             let name = file.to_str().and_then(|file| file.strip_suffix(".toml"));
             names.extend(name.and_then(|name| private_file::name(name).ok()));

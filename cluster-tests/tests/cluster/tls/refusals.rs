@@ -12,7 +12,10 @@ use imprint_client::{
     Ambient, Client, ClientOptions, Dial, Outcome, Security, SystemAmbient, TLS_FAILED, TcpDial,
     tls,
 };
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, tls::tls_from};
+use imprint_cluster_tests::cluster::{
+    Cluster, PATIENCE, eventually,
+    tls::{TlsUse, tls_from},
+};
 use imprint_proto::ids::NodeId;
 use imprint_raft::rpc::{CallOptions, Class, Hello, PeerTable, RpcConfig, TableParts, methods};
 use imprint_raft::seams::{BoxStream, Listener, Net, TcpNet, Wrap};
@@ -28,12 +31,16 @@ const PLAINTEXT: &str = "it speaks plaintext, not TLS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_certificates_and_plaintext_are_refused_with_their_cause() {
-    let mut cluster = Cluster::start_tls(&[]).await;
+    let mut cluster = Cluster::prepare().await;
+    cluster.enable_kafka();
+    cluster.use_tls(TlsUse::NodesAndClients);
+    cluster.start_all().await;
     other_ca(&cluster);
     cluster.issue(&["--client=late", "--node=7", "--valid-for=1s"]);
     let expiry = tokio::time::sleep(Duration::from_secs(2));
     clients_refuse_servers(&cluster).await;
     http_needs_tls(&cluster).await;
+    kafka_needs_tls(&cluster).await;
     expiry.await;
     nodes_refuse_clients(&cluster).await;
     nodes_refuse_peers(&cluster).await;
@@ -222,6 +229,29 @@ async fn http_needs_tls(cluster: &Cluster) {
         page.contains("imprint_tls_handshake_failures_total{port=\"http\"} 1\n"),
         "{page}"
     );
+}
+
+async fn kafka_needs_tls(cluster: &Cluster) {
+    // ApiVersions v0 with correlation id 7 and an empty client id.
+    const REQUEST: &[u8] = &[0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 7, 0, 0];
+    let correlation_id = async |mut stream: BoxStream| -> io::Result<i32> {
+        stream.write_all(REQUEST).await?;
+        let _length = stream.read_i32().await?;
+        stream.read_i32().await
+    };
+    let address = cluster.kafka_address(3).to_owned();
+    let client = Presenting::new(cluster.dir(), "tls/admin");
+    eventually("the Kafka listener replies", async || {
+        let stream = TcpNet.dial(&address).await.expect("it listens");
+        match client.outgoing(&address, stream).await {
+            Ok(stream) => correlation_id(stream).await.is_ok_and(|id| id == 7),
+            Err(_) => false,
+        }
+    })
+    .await;
+    let plaintext = TcpNet.dial(&address).await.expect("it listens");
+    correlation_id(plaintext).await.expect_err("only an alert");
+    logged(cluster, 3, &["kafka", PLAINTEXT]).await;
 }
 
 #[derive(Debug)]

@@ -78,7 +78,16 @@ impl Operator {
             (11, _) => run!(undrain(node)),
             (12, _) => {
                 let plan = admin.plan_rebalance().await?;
-                run!(move_replicas(plan.moves, false));
+                let moves: Vec<_> = plan
+                    .moves
+                    .into_iter()
+                    .map(|one| v1::ReplicaAssignment {
+                        topic: one.topic,
+                        partition: one.partition,
+                        nodes: one.to_nodes,
+                    })
+                    .collect();
+                run!(move_replicas(moves, false));
             }
             (13, _) if rng.one_in(2) => {
                 let rate: u64 = rng.pick(&[0, 256 << 10, 4 << 20]);

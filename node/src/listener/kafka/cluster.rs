@@ -239,6 +239,7 @@ async fn create(
     let request = v1::CreateTopicRequest {
         name: name.to_owned(),
         partitions: core.node.settings.integer("kafka.default_partitions") as u32,
+        settings: super::admin::initial_settings().into_iter().collect(),
         ..Default::default()
     };
     if let Err(failure) = Box::pin(core.create_topic(request, context)).await {

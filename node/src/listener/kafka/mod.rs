@@ -7,12 +7,14 @@
 //! `connection` runs this loop. A handler takes a [`Call`] and a request and returns the response, with any error inside it; `errors`
 //! has the codes. A request that can't be decoded closes the connection, since the protocol has no general error response.
 
+mod admin;
 mod api;
 mod call;
 mod cluster;
 mod connection;
 mod errors;
 mod fetch;
+mod groups;
 mod inbox;
 mod leaders;
 mod offsets;

@@ -1,7 +1,9 @@
 //! The Kafka listener, through a client that sends exactly the requests that a test builds.
 
+mod admin;
 mod bad_input;
 mod cluster;
+mod groups;
 mod log;
 
 use bytes::{Buf, Bytes};

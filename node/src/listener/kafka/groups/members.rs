@@ -1,0 +1,199 @@
+//! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
+
+use super::{code_of, error_code, identity, non_empty};
+use crate::{
+    access::{Resource, Right},
+    consumer_groups::classic::{ClassicJoin, ClassicLeave, ClassicMember},
+    failure::{Failure, Reason},
+    listener::kafka::Call,
+    request::CallContext,
+};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        HeartbeatRequest, HeartbeatResponse, JoinGroupRequest, JoinGroupResponse,
+        LeaveGroupRequest, LeaveGroupResponse, SyncGroupRequest, SyncGroupResponse,
+        join_group_response::JoinGroupResponseMember, leave_group_request::MemberIdentity,
+        leave_group_response::MemberResponse,
+    },
+};
+
+/// How much of a client id is stored for DescribeGroups.
+const CLIENT_ID_BYTES: usize = 256;
+
+/// The context of a request that needs the right to consume in the group.
+pub(super) fn member_context(call: &Call, group: &str) -> Result<CallContext, Failure> {
+    let context = call.context();
+    call.core
+        .authorize(&context, Right::Read, Resource::Group(group))?;
+    Ok(context)
+}
+
+fn rebalance_error(failure: &Failure) -> i16 {
+    match failure.reason {
+        Reason::GroupHasMembers => ResponseError::InconsistentGroupProtocol.code(),
+        _ => error_code(failure),
+    }
+}
+
+pub(crate) async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupResponse {
+    try_join(call, &request).await.unwrap_or_else(|failure| {
+        JoinGroupResponse::default()
+            .with_error_code(rebalance_error(&failure))
+            .with_member_id(request.member_id)
+    })
+}
+
+async fn try_join(call: &Call, request: &JoinGroupRequest) -> Result<JoinGroupResponse, Failure> {
+    let (coordinator, group) = (&call.core.coordinator, request.group_id.as_str());
+    let context = member_context(call, group)?;
+    let instance_id = request.group_instance_id.as_deref();
+    let member_id = match request.member_id.as_str() {
+        "" => {
+            let name = instance_id.unwrap_or(call.client_id.as_str());
+            coordinator.issue_member_id(group, name, &context).await?
+        }
+        known => known.to_owned(),
+    };
+    let response = JoinGroupResponse::default().with_member_id(member_id.clone().into());
+    // The client learns its id before it waits, so that a retry adds no second member.
+    if request.member_id.is_empty() && instance_id.is_none() && call.version >= 4 {
+        return Ok(response.with_error_code(ResponseError::MemberIdRequired.code()));
+    }
+    let join = ClassicJoin {
+        group: group.to_owned(),
+        member_id,
+        is_new: false,
+        protocol_type: request.protocol_type.to_string(),
+        member: member(call, request),
+    };
+    let mut joined = coordinator.classic_join(join, &context).await?;
+    // A static leader that has restarted must not assign again. Older clients can only be told that they don't lead.
+    let skips_assignment = joined.assigned && !joined.members.is_empty();
+    if skips_assignment && call.version < 9 {
+        joined.members.clear();
+        joined.leader.push_str("-previous");
+    }
+    let members = joined.members.into_iter().map(|(id, member)| {
+        JoinGroupResponseMember::default()
+            .with_member_id(id.into())
+            .with_group_instance_id(non_empty(&member.instance_id))
+            .with_metadata(
+                member
+                    .metadata(&joined.protocol)
+                    .cloned()
+                    .unwrap_or_default(),
+            )
+    });
+    Ok(response
+        .with_members(members.collect())
+        .with_generation_id(joined.generation)
+        .with_protocol_type(Some(request.protocol_type.clone()))
+        .with_protocol_name(Some(joined.protocol.into()))
+        .with_leader(joined.leader.into())
+        .with_skip_assignment(skips_assignment && call.version >= 9))
+}
+
+fn member(call: &Call, request: &JoinGroupRequest) -> ClassicMember {
+    let session_timeout_ms = u32::try_from(request.session_timeout_ms).unwrap_or(0);
+    let (client_id, protocols) = (call.client_id.as_str(), request.protocols.iter());
+    ClassicMember {
+        instance_id: request
+            .group_instance_id
+            .as_deref()
+            .unwrap_or_default()
+            .to_owned(),
+        client_id: client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES)].to_owned(),
+        client_host: format!("/{}", call.connection.peer.ip()),
+        session_timeout_ms,
+        // Version 0 has none.
+        rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms)
+            .unwrap_or(session_timeout_ms),
+        protocols: protocols
+            .map(|one| (one.name.to_string(), one.metadata.clone()))
+            .collect(),
+        ..ClassicMember::default()
+    }
+}
+
+pub(crate) async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
+    let group = request.group_id.as_str();
+    let member = identity(
+        &request.member_id,
+        request.group_instance_id.as_deref(),
+        request.generation_id,
+    );
+    let protocol = (
+        request.protocol_type.as_deref(),
+        request.protocol_name.as_deref(),
+    );
+    let assignments = request.assignments.into_iter();
+    let assignments = assignments
+        .map(|one| (one.member_id.to_string(), one.assignment))
+        .collect();
+    let synced = async {
+        let context = member_context(call, group)?;
+        call.core
+            .coordinator
+            .classic_sync(group, &member, protocol, assignments, &context)
+            .await
+    };
+    match synced.await {
+        Ok(synced) => SyncGroupResponse::default()
+            .with_protocol_type(Some(synced.protocol_type.into()))
+            .with_protocol_name(Some(synced.protocol.into()))
+            .with_assignment(synced.assignment),
+        Err(failure) => SyncGroupResponse::default().with_error_code(rebalance_error(&failure)),
+    }
+}
+
+pub(crate) async fn heartbeat(call: &Call, request: HeartbeatRequest) -> HeartbeatResponse {
+    let group = request.group_id.as_str();
+    let member = identity(
+        &request.member_id,
+        request.group_instance_id.as_deref(),
+        request.generation_id,
+    );
+    let result = async {
+        let context = member_context(call, group)?;
+        call.core
+            .coordinator
+            .classic_heartbeat(group, &member, &context)
+            .await
+    };
+    HeartbeatResponse::default().with_error_code(code_of(&result.await))
+}
+
+pub(crate) async fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {
+    let members = match call.version {
+        ..3 => vec![MemberIdentity::default().with_member_id(request.member_id)],
+        _ => request.members,
+    };
+    let leave = ClassicLeave {
+        group: request.group_id.to_string(),
+        members: members
+            .iter()
+            .map(|one| identity(&one.member_id, one.group_instance_id.as_deref(), -1))
+            .collect(),
+    };
+    let results = async {
+        let context = member_context(call, &leave.group)?;
+        call.core.coordinator.classic_leave(leave, &context).await
+    };
+    let response = LeaveGroupResponse::default();
+    match results.await {
+        Err(failure) => response.with_error_code(error_code(&failure)),
+        Ok(results) if call.version < 3 => {
+            response.with_error_code(results.first().map_or(0, code_of))
+        }
+        Ok(results) => {
+            let members = members.into_iter().zip(results).map(|(member, result)| {
+                MemberResponse::default()
+                    .with_member_id(member.member_id)
+                    .with_group_instance_id(member.group_instance_id)
+                    .with_error_code(code_of(&result))
+            });
+            response.with_members(members.collect())
+        }
+    }
+}

@@ -1,0 +1,316 @@
+//! OffsetCommit, OffsetFetch and OffsetDelete.
+
+use super::{code_of, error_code, identity, members::member_context, text};
+use crate::{
+    access::{Resource, Right},
+    consumer_groups::{
+        GroupsState, TopicSlots,
+        classic::{ClassicOffset, DeleteOffsets},
+    },
+    controller::ControllerState,
+    core::coordinator::MAX_METADATA_BYTES,
+    failure::Reason,
+    listener::kafka::Call,
+    request::CallContext,
+};
+use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        OffsetCommitRequest, OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse,
+        OffsetFetchRequest, OffsetFetchResponse, TopicName,
+        offset_commit_response::{OffsetCommitResponsePartition, OffsetCommitResponseTopic},
+        offset_delete_response::{OffsetDeleteResponsePartition, OffsetDeleteResponseTopic},
+        offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics},
+        offset_fetch_response::{
+            OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
+            OffsetFetchResponseTopic, OffsetFetchResponseTopics,
+        },
+    },
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Partitions by topic. Repetitions are dropped, so that a small request cannot cause a huge response.
+type Partitions = BTreeMap<TopicName, BTreeSet<i32>>;
+
+fn topic_code(call: &Call, context: &CallContext, right: Right, topic: &str) -> i16 {
+    match topic.len() > MAX_TOPIC_NAME_BYTES as usize {
+        true => ResponseError::UnknownTopicOrPartition.code(),
+        false => code_of(&call.core.authorize(context, right, Resource::Topic(topic))),
+    }
+}
+
+pub(crate) async fn commit_offsets(
+    call: &Call,
+    request: OffsetCommitRequest,
+) -> OffsetCommitResponse {
+    let (mut topics, mut offsets) = (Vec::new(), Vec::new());
+    for topic in &request.topics {
+        let refused = topic_code(call, &call.context(), Right::Read, &topic.name);
+        let partitions = topic.partitions.iter().map(|partition| {
+            let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
+            let code = match metadata.len() > MAX_METADATA_BYTES {
+                true => ResponseError::OffsetMetadataTooLarge.code(),
+                false => refused,
+            };
+            if code == 0 {
+                let offset = ClassicOffset {
+                    partition: partition.partition_index.cast_unsigned(),
+                    next_offset: u64::try_from(partition.committed_offset).ok(),
+                    leader_epoch: partition.committed_leader_epoch,
+                    metadata: metadata.to_owned(),
+                };
+                offsets.push((topic.name.as_str(), offset));
+            }
+            OffsetCommitResponsePartition::default()
+                .with_partition_index(partition.partition_index)
+                .with_error_code(code)
+        });
+        topics.push(
+            OffsetCommitResponseTopic::default()
+                .with_name(topic.name.clone())
+                .with_partitions(partitions.collect()),
+        );
+    }
+    let group = request.group_id.as_str();
+    let member = identity(
+        &request.member_id,
+        request.group_instance_id.as_deref(),
+        request.generation_id_or_member_epoch,
+    );
+    let results = match member_context(call, group) {
+        Ok(context) => {
+            call.core
+                .coordinator
+                .classic_commit(group, &member, offsets, &context)
+                .await
+        }
+        Err(failure) => Err(failure),
+    };
+    let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+    for (at, partition) in partitions.filter(|one| one.error_code == 0).enumerate() {
+        partition.error_code = match &results {
+            Ok(results) => code_of(&results[at]),
+            Err(failure) if failure.reason == Reason::GroupLimit => {
+                ResponseError::InvalidCommitOffsetSize.code()
+            }
+            Err(failure) => error_code(failure),
+        };
+    }
+    OffsetCommitResponse::default().with_topics(topics)
+}
+
+pub(crate) async fn fetch_offsets(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let (context, mut response) = (call.context(), OffsetFetchResponse::default());
+    if call.version >= 8 {
+        let mut seen = BTreeSet::new();
+        for group in request.groups {
+            if seen.insert(group.group_id.clone()) {
+                response
+                    .groups
+                    .push(fetch_group(call, group, &context).await);
+            }
+        }
+        return response;
+    }
+    // Older versions have the same fields, for one group.
+    let topics = request.topics.map(|topics| {
+        let topics = topics.into_iter().map(|topic| {
+            OffsetFetchRequestTopics::default()
+                .with_name(topic.name)
+                .with_partition_indexes(topic.partition_indexes)
+        });
+        topics.collect()
+    });
+    let group = OffsetFetchRequestGroup::default()
+        .with_group_id(request.group_id)
+        .with_topics(topics);
+    let fetched = fetch_group(call, group, &context).await;
+    let topics = fetched.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.into_iter().map(|one| {
+            OffsetFetchResponsePartition::default()
+                .with_partition_index(one.partition_index)
+                .with_committed_offset(one.committed_offset)
+                .with_committed_leader_epoch(one.committed_leader_epoch)
+                .with_metadata(one.metadata)
+                .with_error_code(one.error_code)
+        });
+        OffsetFetchResponseTopic::default()
+            .with_name(topic.name)
+            .with_partitions(partitions.collect())
+    });
+    response
+        .with_error_code(fetched.error_code)
+        .with_topics(topics.collect())
+}
+
+async fn fetch_group(
+    call: &Call,
+    request: OffsetFetchRequestGroup,
+    context: &CallContext,
+) -> OffsetFetchResponseGroup {
+    let (group, wants_all) = (request.group_id.as_str(), request.topics.is_none());
+    let mut wanted = Partitions::new();
+    for topic in request.topics.unwrap_or_default() {
+        wanted
+            .entry(topic.name)
+            .or_default()
+            .extend(topic.partition_indexes);
+    }
+    let read = |state: &GroupsState| {
+        if wants_all {
+            wanted = all_committed(state, group);
+            wanted.retain(|topic, _| {
+                call.core
+                    .may(context, Right::Describe, Resource::Topic(topic))
+            });
+        }
+        let controller = call.core.controller();
+        by_topic(&wanted, |topic, index| {
+            match topic_code(call, context, Right::Describe, topic) {
+                0 => committed(state, &controller, group, topic, index.cast_unsigned())
+                    .unwrap_or_else(|| no_offset(0)),
+                code => no_offset(code),
+            }
+        })
+    };
+    let topics = match call
+        .core
+        .authorize(context, Right::Describe, Resource::Group(group))
+    {
+        Ok(()) => call.core.coordinator.read_state(group, context, read).await,
+        Err(failure) => Err(failure),
+    };
+    let code = code_of(&topics);
+    // Version 1 has no error code for the group.
+    let topics = topics.unwrap_or_else(|_| by_topic(&wanted, |_, _| no_offset(code)));
+    OffsetFetchResponseGroup::default()
+        .with_group_id(request.group_id)
+        .with_error_code(code)
+        .with_topics(topics)
+}
+
+fn all_committed(state: &GroupsState, group: &str) -> Partitions {
+    let mut all = Partitions::new();
+    let slots = state
+        .group(group)
+        .into_iter()
+        .flat_map(|group| group.slots());
+    for (topic, _, index, _) in slots.filter(|(.., slot)| slot.committed.is_some()) {
+        all.entry(TopicName(text(topic)))
+            .or_default()
+            .insert(index.cast_signed());
+    }
+    all
+}
+
+fn by_topic(
+    wanted: &Partitions,
+    offset: impl Fn(&str, i32) -> OffsetFetchResponsePartitions,
+) -> Vec<OffsetFetchResponseTopics> {
+    let topics = wanted.iter().map(|(name, indexes)| {
+        let partitions = indexes
+            .iter()
+            .map(|index| offset(name, *index).with_partition_index(*index));
+        OffsetFetchResponseTopics::default()
+            .with_name(name.clone())
+            .with_partitions(partitions.collect())
+    });
+    topics.collect()
+}
+
+fn no_offset(code: i16) -> OffsetFetchResponsePartitions {
+    OffsetFetchResponsePartitions::default()
+        .with_committed_offset(-1)
+        .with_error_code(code)
+}
+
+fn committed(
+    state: &GroupsState,
+    controller: &ControllerState,
+    group: &str,
+    topic: &str,
+    index: u32,
+) -> Option<OffsetFetchResponsePartitions> {
+    let group = state.group(group)?;
+    let (committed, topic_id) = (
+        group.committed(topic, index)?,
+        group.topics.get(topic)?.topic_id,
+    );
+    // The group learns only shortly afterwards that a topic was re-created.
+    if controller
+        .topics
+        .get(topic)
+        .is_some_and(|now| now.topic_id > topic_id)
+    {
+        return None;
+    }
+    let epoch = group.leader_epochs.get(&(topic_id, index));
+    let offset = OffsetFetchResponsePartitions::default()
+        .with_committed_offset(committed.next_offset.cast_signed())
+        .with_committed_leader_epoch(epoch.copied().unwrap_or(-1))
+        .with_metadata(Some(text(&committed.metadata)));
+    Some(offset)
+}
+
+pub(crate) async fn delete_offsets(
+    call: &Call,
+    request: OffsetDeleteRequest,
+) -> OffsetDeleteResponse {
+    let (context, group) = (call.context(), request.group_id.as_str());
+    let controller = call.core.controller();
+    let (mut topics, mut deleted) = (Vec::new(), Vec::new());
+    for topic in request.topics {
+        let refused = topic_code(call, &context, Right::Read, &topic.name);
+        let count = controller
+            .topics
+            .get(topic.name.as_str())
+            .map_or(0, |known| known.partitions.len());
+        let mut slots = TopicSlots {
+            topic: topic.name.to_string(),
+            partitions: Vec::new(),
+        };
+        let partitions = topic.partitions.iter().map(|partition| {
+            let index = partition.partition_index.cast_unsigned();
+            let code = match refused {
+                0 if index as usize >= count => ResponseError::UnknownTopicOrPartition.code(),
+                code => code,
+            };
+            slots.partitions.extend((code == 0).then_some(index));
+            OffsetDeleteResponsePartition::default()
+                .with_partition_index(partition.partition_index)
+                .with_error_code(code)
+        });
+        topics.push(
+            OffsetDeleteResponseTopic::default()
+                .with_partitions(partitions.collect())
+                .with_name(topic.name),
+        );
+        deleted.push(slots);
+    }
+    let results = async {
+        call.core
+            .authorize(&context, Right::Admin, Resource::Group(group))?;
+        let delete = DeleteOffsets {
+            group: group.to_owned(),
+            topics: deleted,
+        };
+        call.core.coordinator.delete_offsets(delete, &context).await
+    };
+    let results = match results.await {
+        Ok(results) => results,
+        Err(failure) => {
+            return OffsetDeleteResponse::default().with_error_code(error_code(&failure));
+        }
+    };
+    for (topic, result) in topics.iter_mut().zip(results) {
+        for partition in topic
+            .partitions
+            .iter_mut()
+            .filter(|one| one.error_code == 0)
+        {
+            partition.error_code = code_of(&result);
+        }
+    }
+    OffsetDeleteResponse::default().with_topics(topics)
+}

@@ -8,6 +8,7 @@ use crate::ledger::Ledger;
 
 pub mod clients;
 pub mod expired;
+pub mod kafka_group;
 pub mod placement;
 
 /// The topic in every fixture.

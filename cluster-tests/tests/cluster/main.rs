@@ -15,6 +15,7 @@ mod golden;
 mod group_members;
 mod groups;
 mod idempotence;
+mod kafka_clients;
 mod lost_volume;
 mod main_job;
 mod mixed_versions;

@@ -1,0 +1,6 @@
+//! Real Kafka clients and tools against a cluster. `scripts/kafka-clients.sh` installs them.
+
+mod failover;
+mod round_trip;
+pub mod support;
+mod tools;

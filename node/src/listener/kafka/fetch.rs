@@ -171,7 +171,7 @@ impl Cursor {
                 age < MAX_STALENESS && (call.version >= FOLLOWER_FETCH || replica.is_leader())
             }
             // Its commit point is not known yet, and a low one would look like the end of the log.
-            None => false,
+            None => replica.is_leader() && hosted.confirm_leadership(context).await.is_ok(),
         };
         if !may_serve {
             return Err(ResponseError::NotLeaderOrFollower);

@@ -110,6 +110,7 @@ async fn producers_beyond_the_budgets_are_slowed_not_refused() {
 async fn an_idle_connection_is_closed_but_a_waiting_one_is_not() {
     let broker = Broker::start_with(1, &[("kafka.idle_timeout", "500ms")]).await;
     broker.create_topic("t", 1).await;
+    offset_at(&mut broker.connect().await, 7, -1).await;
     let mut wire = broker.connect().await;
     let fetched = wire
         .fetch(12, &fetch_request("t", &[0], 0).with_max_wait_ms(1800))

@@ -12,7 +12,14 @@ use kafka_protocol::messages::{
 async fn with_topic(partitions: u32) -> (Broker, Wire) {
     let broker = Broker::start().await;
     broker.create_topic("t", partitions).await;
-    let wire = broker.connect().await;
+    let mut wire = broker.connect().await;
+    for index in 0..partitions as i32 {
+        let request = fetch_request("t", &[index], 0).with_max_wait_ms(0);
+        eventually("the leader serves", async || {
+            (wire.fetch(12, &request).await.error_code == 0).then_some(())
+        })
+        .await;
+    }
     (broker, wire)
 }
 

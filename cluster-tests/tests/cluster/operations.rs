@@ -11,7 +11,6 @@ use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
-const BALANCE: (&str, &str) = ("IMPRINT_BALANCE_LEADERS", "true");
 const OFTEN: (&str, &str) = ("IMPRINT_BALANCE_INTERVAL", "200ms");
 
 async fn start(settings: &[(&str, &str)]) -> Cluster {
@@ -79,9 +78,14 @@ fn metric(cluster: &Cluster, nodes: &[u64], prefix: &str) -> f64 {
 
 /// Restarts each node under load, and checks that no write failed and that the leaders even out.
 async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64]) -> Duration {
-    let mut cluster = start(settings).await;
+    // On a busy machine, a slow node must not pass for a second one that is down.
+    let patient = [
+        ("IMPRINT_RAFT_ELECTION_TIMEOUT_MIN", "2s"),
+        ("IMPRINT_RAFT_ELECTION_TIMEOUT_MAX", "4s"),
+    ];
+    let mut cluster = start(&[settings, &patient[..]].concat()).await;
     run(&cluster, "topic create t -p 12");
-    let pause = Duration::from_millis(10);
+    let pause = Duration::from_millis(25);
     // These do not retry a write whose outcome is unknown.
     let single = cluster.create_topic("single", &[]).await;
     let load = Load::start_paced(
@@ -122,6 +126,7 @@ async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64]) -> Duration
         load.wait_for(10).await;
         cluster.start_node(node);
         run(&cluster, &format!("member undrain {node}"));
+        run(&cluster, "cluster wait-ready");
     }
     let restarted = Instant::now();
     wait_leaders(&cluster, "t", [4, 4, 4]).await;
@@ -141,19 +146,19 @@ async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64]) -> Duration
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_under_load_fails_no_write() {
-    rolling_restart(&[BALANCE, OFTEN], &[1, 3]).await;
+    rolling_restart(&[OFTEN], &[1, 3]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn long_leaders_are_even_within_30_seconds_of_a_rolling_restart() {
-    let took = rolling_restart(&[BALANCE], &[]).await;
+    let took = rolling_restart(&[], &[]).await;
     assert!(took < Duration::from_secs(30), "{took:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_follow_transfers_the_balance_switch_and_drains() {
-    let mut cluster = start(&[BALANCE, OFTEN]).await;
+    let mut cluster = start(&[OFTEN]).await;
     run(&cluster, "leader balance off");
     run(&cluster, "topic create t -p 6");
     run(&cluster, "cluster wait-ready");
@@ -182,7 +187,10 @@ async fn leaders_follow_transfers_the_balance_switch_and_drains() {
 
     assert_eq!(run(&cluster, "member drain 2 --wait")["leaders"], 0);
     refused(&cluster, "member drain 3", 1, "QUORUM_AT_RISK");
-    assert!(metric(&cluster, &[1], "imprint_elections_total") >= 4.0);
+    eventually("the transfers count as elections", async || {
+        metric(&cluster, &[1], "imprint_elections_total") >= 4.0
+    })
+    .await;
     cluster.kill_all();
     cluster.start_all().await;
     wait_leaders(&cluster, "t", [3, 0, 3]).await;

@@ -12,7 +12,7 @@
 
 x-node: &node
   image: imprint:dev
-  # imprint-1 builds the image for all three.
+  # imprint-1 builds the image for all nodes.
   pull_policy: never
   restart: unless-stopped
   # SIGTERM hands leadership over and lets requests end; this is how long that may take before SIGKILL.
@@ -73,7 +73,36 @@ services:
     ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462", "127.0.0.1:39092:9093"]
     volumes: ["imprint-3:/data"]
 
+  # They join after `imprint member add`: see docs/operations.md. `docker compose --profile grow down` stops all five.
+  imprint-4:
+    <<: *node
+    profiles: [grow]
+    environment:
+      <<: *environment
+      IMPRINT_NODE_ID: "4"
+      IMPRINT_ADVERTISE_CLIENT: imprint-4:7460
+      IMPRINT_ADVERTISE_PEER: imprint-4:7461
+      IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7490
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-4:9092,host=0.0.0.0:9093@127.0.0.1:49092
+    ports: ["127.0.0.1:7490:7463", "127.0.0.1:7491:7461", "127.0.0.1:7492:7462", "127.0.0.1:49092:9093"]
+    volumes: ["imprint-4:/data"]
+
+  imprint-5:
+    <<: *node
+    profiles: [grow]
+    environment:
+      <<: *environment
+      IMPRINT_NODE_ID: "5"
+      IMPRINT_ADVERTISE_CLIENT: imprint-5:7460
+      IMPRINT_ADVERTISE_PEER: imprint-5:7461
+      IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7500
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-5:9092,host=0.0.0.0:9093@127.0.0.1:59092
+    ports: ["127.0.0.1:7500:7463", "127.0.0.1:7501:7461", "127.0.0.1:7502:7462", "127.0.0.1:59092:9093"]
+    volumes: ["imprint-5:/data"]
+
 volumes:
   imprint-1:
   imprint-2:
   imprint-3:
+  imprint-4:
+  imprint-5:

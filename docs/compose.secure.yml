@@ -24,7 +24,7 @@ services:
   certificates:
     image: imprint:dev
     pull_policy: never
-    command: tls init /data --if-not-exists --node 1=imprint-1 --node 2=imprint-2 --node 3=imprint-3
+    command: tls init /data --if-not-exists --node 1=imprint-1 --node 2=imprint-2 --node 3=imprint-3 --node 4=imprint-4 --node 5=imprint-5
     healthcheck:
       disable: true
     # A new volume takes its owner from the image's /data.
@@ -50,6 +50,20 @@ services:
       <<: *environment
       IMPRINT_TLS_CERT: /tls/node-3.crt
       IMPRINT_TLS_KEY: /tls/node-3.key
+
+  imprint-4:
+    <<: *node
+    environment:
+      <<: *environment
+      IMPRINT_TLS_CERT: /tls/node-4.crt
+      IMPRINT_TLS_KEY: /tls/node-4.key
+
+  imprint-5:
+    <<: *node
+    environment:
+      <<: *environment
+      IMPRINT_TLS_CERT: /tls/node-5.crt
+      IMPRINT_TLS_KEY: /tls/node-5.key
 
 volumes:
   tls:

@@ -32,9 +32,10 @@ main() {
   trap 'exit 130' INT TERM
   [[ -x $IMPRINT ]] || die "no binary at $IMPRINT"
   docker image inspect "$IMAGE" >/dev/null 2>&1 || die "no image $IMAGE; '.ci/run release' builds it"
+  have kcat || install_packages kcat
   work=$(mktemp -d)
   : >"$work/expected"
-  compose down -v --remove-orphans >/dev/null 2>&1
+  compose --profile grow down -v --remove-orphans >/dev/null 2>&1
 
   check "docker-compose 1.29 starts the cluster" legacy_compose up -d --build
   check "three nodes are healthy" all_healthy
@@ -43,6 +44,7 @@ main() {
   check "the README's first commands deliver a message" quick_start
   check "a text file comes out of each container unchanged" text_file
   check "another container reaches the cluster" docker run --rm --network "$(network)" "$IMAGE" --server imprint-1:7460 topic list
+  check "a Kafka client on the machine reads the text file" kafka_reads_text
   check "each node answers on its http port" each_node http_ready
   check "a topic is created" run_on 1 topic create "$TOPIC" -p 1 -r 3
   check "produce with all nodes up" produce_without 0
@@ -84,6 +86,36 @@ main() {
   check "replicas hold the same bytes" run_on 1 verify "$TOPIC"
   check "produce after all that" produce_without 0
   compare
+
+  check "the manual's restart works" manual restart
+  check "the manual grows the cluster to five nodes" manual grow
+  check "each of five nodes holds 6 replicas" spread 5 6
+  check "the manual shrinks it again" manual shrink
+  check "each of three nodes holds 10 replicas" spread 3 10
+  compare
+
+  secure_override
+}
+
+# The steps of docs/security.md, on the volumes that the plaintext cluster has filled.
+secure_override() {
+  check "the plaintext cluster stops" compose down
+  export COMPOSE_FILE=docker-compose.yml:docs/compose.secure.yml
+  check "the secure override starts" compose up -d --wait
+  check "the certificates are copied out" compose cp imprint-1:/tls "$work/tls"
+  check "plaintext is refused" refused 'it requires TLS'
+  check "an anonymous client is refused" refused UNAUTHENTICATED --tls-ca "$work/tls/ca.crt"
+  export IMPRINT_CLIENT_CA=$work/tls/ca.crt IMPRINT_CLIENT_CERT=$work/tls/admin.crt IMPRINT_CLIENT_KEY=$work/tls/admin.key
+  check "starting it again keeps the CA" same_ca_after_up
+  check "produce as the administrator" produce_without 0
+  compare
+}
+
+same_ca_after_up() { compose up -d --wait && compose exec -T imprint-1 cat /tls/ca.crt | cmp - "$work/tls/ca.crt"; }
+
+# refused CAUSE FLAG...
+refused() {
+  ! run_on 1 topic list "${@:2}" 2>"$work/got" && cat "$work/got" && grep -q "$1" "$work/got"
 }
 
 compose() { docker compose "$@" </dev/null; }
@@ -94,9 +126,32 @@ legacy_compose() {
   DOCKER_BUILDKIT=0 /usr/bin/docker-compose "$@" </dev/null
 }
 
-quick_start() {
+# blocks FILE NAME: the commands of the code blocks marked `sh NAME`.
+blocks() {
   # shellcheck disable=SC2016 # Markdown fences
-  bash -euo pipefail -c "$(sed -n '/^```sh quickstart$/,/^```$/{/^```/!p}' README.md)" </dev/null >"$work/got" || return 1
+  sed -n '/^```sh '"$2"'$/,/^```$/{/^```/!p}' "$1" | grep .
+}
+
+manual() {
+  local commands
+  commands=$(blocks docs/operations.md "$1") || return 1
+  ln -sf "$IMPRINT" "$work/imprint"
+  PATH=$work:$PATH timeout -k 5 $((2 * READY_SECONDS)) bash -euxo pipefail -c "$commands" </dev/null
+}
+
+# spread NODES REPLICAS: each node has so many replicas of the manual's topic, and the last one serves all its messages.
+spread() {
+  local n held
+  run_on "$1" topic describe growth -o json >"$work/got" || return 1
+  for n in $(seq "$1"); do
+    held=$(grep -cE "\"node_id\": $n,?$" "$work/got")
+    [[ $held == "$2" ]] || { echo "node $n holds $held replicas"; return 1; }
+  done
+  run_on "$1" consume growth --exit-at-end | sort -n | cmp - <(seq 1000)
+}
+
+quick_start() {
+  bash -euo pipefail -c "$(blocks README.md quickstart)" </dev/null >"$work/got" || return 1
   tail -n 1 "$work/got" | grep -x hello
 }
 
@@ -106,6 +161,13 @@ text_file() {
   docker compose exec -T imprint-1 imprint produce text <LICENSE || return 1
   for n in "${NODES[@]}"; do
     compose exec -T "imprint-$n" imprint consume text --at "$n" --exit-at-end | cmp - LICENSE || return 1
+  done
+}
+
+kafka_reads_text() {
+  local n
+  for n in "${NODES[@]}"; do
+    timeout "$COMMAND_SECONDS" kcat -b "127.0.0.1:${n}9092" -C -t text -e -q | cmp - LICENSE || return 1
   done
 }
 
@@ -142,12 +204,12 @@ finish() {
     say "--- containers"
     compose ps >&2 || true
     say "--- logs"
-    compose logs --no-color --tail 80 >&2 || true
+    compose --profile grow logs --no-color --tail 80 >&2 || true
   fi
   if [[ -n $work ]]; then
     # A paused container can't be stopped.
     docker unpause "$(container 1)" >/dev/null 2>&1 || true
-    compose down -v --remove-orphans >/dev/null 2>&1 || { say "could not remove the containers"; code=1; }
+    compose --profile grow down -v --remove-orphans >/dev/null 2>&1 || { say "could not remove the containers"; code=1; }
     rm -rf "$work"
   fi
   printf '%d passed, %d failed\n' "$passed" "$failed"

@@ -14,10 +14,12 @@ pub struct BenchArgs {
 /// What to measure.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {
-    /// Measure produce throughput and latency in a closed loop: each producer waits for acknowledgements
+    /// Measure produce throughput and latency, in a closed loop or at a fixed rate
     Produce(BenchProduceArgs),
     /// Measure consume throughput from the start of a topic
     Consume(BenchConsumeArgs),
+    /// Measure the time from sending a message until a consumer has it
+    EndToEnd(BenchEndToEndArgs),
 }
 
 /// `imprint bench produce`.
@@ -44,6 +46,9 @@ pub struct BenchProduceArgs {
     /// Batches in flight per producer; above 1, as many more are buffered
     #[arg(long, default_value_t = 1, value_name = "N", value_parser = units::count::<1000>)]
     pub in_flight: u32,
+    /// Open loop: offer this many messages a second over all producers, whatever the latency. Batches that queue are merged
+    #[arg(long, value_name = "N", conflicts_with = "raw", value_parser = units::count::<100_000_000>)]
+    pub rate: Option<u32>,
     /// Seconds to measure
     #[arg(long, default_value_t = 10, value_name = "S", value_parser = units::seconds::<1>)]
     pub seconds: u64,
@@ -60,6 +65,26 @@ pub struct BenchProduceArgs {
     /// Keep the new topic
     #[arg(long)]
     pub keep: bool,
+}
+
+/// `imprint bench end-to-end`.
+#[derive(Debug, Clone, Args)]
+pub struct BenchEndToEndArgs {
+    /// Topic whose partition 0 is appended to [default: a new one that is deleted at the end]
+    #[arg(long, value_name = "NAME")]
+    pub topic: Option<String>,
+    /// Payload bytes of a message
+    #[arg(long, default_value = "1024", value_name = "BYTES", value_parser = units::bytes)]
+    pub size: u64,
+    /// Read from this node's replica [default: the leader]
+    #[arg(long, value_name = "NODE")]
+    pub at: Option<u64>,
+    /// Seconds to measure
+    #[arg(long, default_value_t = 10, value_name = "S", value_parser = units::seconds::<1>)]
+    pub seconds: u64,
+    /// Seconds of warm-up, not measured
+    #[arg(long, default_value_t = 2, value_name = "S", value_parser = units::seconds::<0>)]
+    pub warm_up: u64,
 }
 
 /// `imprint bench consume`.

@@ -5,7 +5,9 @@
 
 mod args;
 mod consume;
+mod end_to_end;
 mod produce;
+mod topic;
 
 pub use args::BenchArgs;
 
@@ -13,6 +15,7 @@ use self::args::BenchCommand;
 use super::context::Context;
 use super::exit::CliError;
 use hdrhistogram::Histogram;
+use imprint_client::{Ambient, SystemAmbient};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -21,11 +24,15 @@ const LONGEST_US: u64 = 60_000_000;
 /// Digits of a latency that are kept.
 const DIGITS: u8 = 3;
 
+/// Bytes of random payload that messages are cut from.
+const NOISE_BYTES: usize = 4 << 20;
+
 /// Runs a benchmark.
 pub async fn run(context: &Context, args: BenchArgs) -> Result<(), CliError> {
     match args.command {
         BenchCommand::Produce(args) => produce::run(context, args).await,
         BenchCommand::Consume(args) => consume::run(context, args).await,
+        BenchCommand::EndToEnd(args) => end_to_end::run(context, args).await,
     }
 }
 
@@ -63,6 +70,22 @@ impl Latencies {
             "max": self.0.max(),
         })
     }
+}
+
+/// Random bytes, more than one message's, so that neighbours differ.
+fn noise(size: usize) -> Result<Vec<u8>, CliError> {
+    if size > NOISE_BYTES << 4 {
+        return Err(CliError::Usage(
+            "--size exceeds the maximum batch size".to_owned(),
+        ));
+    }
+    let length = NOISE_BYTES + size;
+    let mut bytes = Vec::with_capacity(length + 8);
+    while bytes.len() < length {
+        bytes.extend_from_slice(&SystemAmbient.random_u64().to_le_bytes());
+    }
+    bytes.truncate(length);
+    Ok(bytes)
 }
 
 /// Processor time of this process so far, user and system.

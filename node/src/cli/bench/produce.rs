@@ -1,6 +1,5 @@
-//! `imprint bench produce`: a closed loop. Each producer keeps a fixed number of batches under way and
-//! sends the next ones when an acknowledgement comes, so latency is that of a system as busy as this load
-//! makes it, not of one that more load arrives at meanwhile.
+//! `imprint bench produce`. In the closed loop, each producer keeps a fixed number of batches in flight, so the load slows down with
+//! the cluster. In the open loop of `--rate`, batches are due on a schedule, and latency includes the time that they queue.
 //!
 //! `client` is the load that the client makes; `raw` sends what was built before over bare gRPC streams, and
 //! so shows what the servers take if the load costs next to nothing. Measured in turns, their ratio is the
@@ -11,11 +10,11 @@ mod load;
 mod raw;
 mod report;
 
-use super::super::context::{Context, interrupted};
+use super::super::context::Context;
 use super::super::exit::CliError;
-use super::super::output::{self, say};
+use super::super::output;
 use super::args::BenchProduceArgs;
-use imprint_client::{Ambient, NewTopic, SystemAmbient};
+use super::topic::BenchTopic;
 use load::{Load, Measured};
 use report::Round;
 use serde_json::Value;
@@ -23,41 +22,17 @@ use std::sync::Arc;
 
 /// Measures and prints.
 pub async fn run(context: &Context, args: BenchProduceArgs) -> Result<(), CliError> {
-    let (topic, partitions, temporary) = topic(context, &args).await?;
-    let measured = tokio::select! {
-        measured = measure(context, &args, &topic, partitions) => measured,
-        ended = interrupted() => Err(ended),
-    };
-    if temporary && !args.keep {
-        let deleted = context.admin().delete_topic(&topic).await;
-        if let Err(error) = deleted {
-            say(&format!("warning: topic {topic} was not deleted: {error}"));
-        }
-    }
-    let value = measured?;
+    let mut topic = BenchTopic::open(
+        context,
+        args.topic.as_deref(),
+        args.partitions,
+        args.replication,
+    )
+    .await?;
+    topic.is_temporary &= !args.keep;
+    let measure = measure(context, &args, &topic.name, topic.partitions);
+    let value = topic.run(context, measure).await?;
     output::document(context.format, &value, || report::described(&value))
-}
-
-/// Name, partitions, and whether it was made here.
-async fn topic(
-    context: &Context,
-    args: &BenchProduceArgs,
-) -> Result<(String, u32, bool), CliError> {
-    let admin = context.admin();
-    if let Some(name) = &args.topic {
-        let partitions = admin.get_topic(name).await?.partitions.len();
-        let partitions = u32::try_from(partitions).unwrap_or(u32::MAX);
-        return Ok((name.clone(), partitions, false));
-    }
-    let new = NewTopic {
-        name: format!("bench-{:016x}", SystemAmbient.random_u64()),
-        partitions: args.partitions,
-        replication: args.replication,
-        ..NewTopic::default()
-    };
-    let name = new.name.clone();
-    admin.create_topic(new).await?;
-    Ok((name, args.partitions, true))
 }
 
 /// Many disks get slower while they are written to, fast at first and less later. Where every second round has the other order, and

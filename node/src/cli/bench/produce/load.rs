@@ -1,6 +1,6 @@
 //! What both loads have in common: their messages, the window in which answers count, and what they measured.
 
-use super::super::{Latencies, processor_time};
+use super::super::{Latencies, NOISE_BYTES, noise, processor_time};
 use crate::cli::bench::args::BenchProduceArgs;
 use crate::cli::exit::CliError;
 use imprint_client::v1::GetLimitsResponse;
@@ -13,14 +13,12 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-/// Bytes of random payload that messages are cut from.
-const NOISE_BYTES: usize = 4 << 20;
-
 /// When measuring begins and ends.
 #[derive(Debug, Clone, Copy)]
 pub struct Window {
     begin: Instant,
-    end: Instant,
+    pub end: Instant,
+    is_open_loop: bool,
 }
 
 impl Window {
@@ -37,6 +35,8 @@ pub struct Measured {
     pub failures: u64,
     pub first_failure: Option<String>,
     pub latencies: Latencies,
+    /// Includes acknowledgements after the window, so that a stall at its end shows.
+    pub longest_wait: Duration,
     /// Processor time that the load itself took in the window.
     pub busy: Option<Duration>,
 }
@@ -48,16 +48,20 @@ impl Measured {
             failures: 0,
             first_failure: None,
             latencies: Latencies::new()?,
+            longest_wait: Duration::ZERO,
             busy: None,
         })
     }
 
-    /// Counts an answer by when it came: what was asked for in the window but answered later is not throughput
-    /// of the window.
+    /// An acknowledgement after the window is not its throughput. In an open loop its latency counts, as the backlog is the result.
     pub fn acknowledged(&mut self, window: &Window, sent: Instant) {
         let now = Instant::now();
-        if window.begin <= now && now < window.end {
-            self.batches += 1;
+        if now < window.begin {
+            return;
+        }
+        self.longest_wait = self.longest_wait.max(now - sent);
+        self.batches += u64::from(now < window.end);
+        if now < window.end || window.is_open_loop {
             self.latencies.record(now - sent);
         }
     }
@@ -82,6 +86,7 @@ impl Measured {
     fn add(&mut self, other: Measured) -> Result<(), CliError> {
         self.batches += other.batches;
         self.failures += other.failures;
+        self.longest_wait = self.longest_wait.max(other.longest_wait);
         self.first_failure = self.first_failure.take().or(other.first_failure);
         self.latencies.add(&other.latencies)
     }
@@ -136,7 +141,11 @@ impl Load {
     {
         let begin = Instant::now() + Duration::from_secs(self.args.warm_up);
         let end = begin + Duration::from_secs(self.args.seconds);
-        let window = Window { begin, end };
+        let window = Window {
+            begin,
+            end,
+            is_open_loop: self.args.rate.is_some(),
+        };
         let mut producers = JoinSet::new();
         for number in 0..self.args.producers {
             producers.spawn(produce(Arc::clone(self), number, window));
@@ -178,20 +187,4 @@ impl Load {
         }
         Ok(builder.build()?)
     }
-}
-
-/// Random bytes, more than one message's, so that neighbours differ.
-fn noise(size: usize) -> Result<Vec<u8>, CliError> {
-    if size > NOISE_BYTES << 4 {
-        return Err(CliError::Usage(
-            "--size exceeds the maximum batch size".to_owned(),
-        ));
-    }
-    let length = NOISE_BYTES + size;
-    let mut bytes = Vec::with_capacity(length + 8);
-    while bytes.len() < length {
-        bytes.extend_from_slice(&SystemAmbient.random_u64().to_le_bytes());
-    }
-    bytes.truncate(length);
-    Ok(bytes)
 }

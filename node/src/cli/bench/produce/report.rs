@@ -27,7 +27,8 @@ pub fn value(args: &BenchProduceArgs, topic: &str, partitions: u32, rounds: &[Ro
     by_rate.sort_by_key(|round| round.client.batches);
     let mut value = Map::new();
     let conditions = json!({
-        "loop": "closed",
+        "loop": if args.rate.is_some() { "open" } else { "closed" },
+        "offered_messages_per_second": args.rate,
         "topic": topic,
         "partitions": partitions,
         "payload_bytes": args.size,
@@ -110,6 +111,10 @@ fn figures(args: &BenchProduceArgs, measured: &Measured) -> Map<String, Value> {
         ("megabytes_per_second", json!(round(megabytes))),
         ("latency_us", measured.latencies.value()),
         (
+            "longest_wait_us",
+            json!(measured.longest_wait.as_micros() as u64),
+        ),
+        (
             "load_processor_percent",
             json!(percent(measured.busy, Duration::from_secs(args.seconds))),
         ),
@@ -122,10 +127,14 @@ fn figures(args: &BenchProduceArgs, measured: &Measured) -> Map<String, Value> {
 
 pub fn described(value: &Value) -> String {
     let conditions = &value["conditions"];
+    let pace = match conditions["offered_messages_per_second"].as_u64() {
+        Some(rate) => format!("open loop at {rate} msg/s"),
+        None => "closed loop".to_owned(),
+    };
     let mut pairs = vec![(
         "conditions",
         format!(
-            "closed loop, {} producer(s) with {} x {} messages of {} B in flight each, {} partition(s), \
+            "{pace}, {} producer(s) with {} x {} messages of {} B in flight each, {} partition(s), \
              {} s after {} s warm-up, {} round(s)",
             conditions["producers"],
             conditions["in_flight_per_producer"],

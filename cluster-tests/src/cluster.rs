@@ -140,7 +140,7 @@ impl Cluster {
     /// As [`Cluster::start`], with nothing between the nodes: for figures. They can't be cut off from each other.
     pub async fn start_direct() -> Cluster {
         let mut cluster = Cluster::prepare().await;
-        cluster.is_direct = true;
+        cluster.bypass_links();
         cluster.start_all().await;
         cluster
     }
@@ -176,6 +176,11 @@ impl Cluster {
     pub fn kafka_bootstrap(&self) -> String {
         let addresses: Vec<&str> = self.nodes.iter().map(|node| node.kafka.as_str()).collect();
         addresses.join(",")
+    }
+
+    /// Lets nodes reach each other directly. Call it before the first start.
+    pub fn bypass_links(&mut self) {
+        self.is_direct = true;
     }
 
     /// What a node runs from its next start on.

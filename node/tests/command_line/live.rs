@@ -251,3 +251,27 @@ fn health_fails_when_a_node_is_down() {
     assert!(health(&live, 4, "node 3 is down"));
     assert!(health(&live, 4, "partition t/0, replica on node 3: "));
 }
+
+#[test]
+fn an_open_loop_sends_no_more_than_its_rate_and_times_every_message() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    let result =
+        live.json("bench produce --topic t --rate 20 --producers 2 --seconds 2 --warm-up 0");
+    assert_eq!(result["conditions"]["loop"], "open");
+    let stored = live.ok("consume t --exit-at-end -o json").lines().count();
+    assert!((1..=40).contains(&stored), "{stored}");
+    assert_eq!(result["latency_us"]["count"], stored);
+}
+
+#[test]
+fn the_end_to_end_benchmark_times_only_its_own_messages() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", "earlier\n");
+    let result = live.json("bench end-to-end --topic t --seconds 1 --warm-up 0");
+    let stored = live.ok("consume t --exit-at-end -o json").lines().count();
+    assert!(stored > 1);
+    assert_eq!(result["latency_us"]["count"], stored - 1);
+    assert_eq!(result["acknowledgement_us"]["count"], stored - 1);
+}

@@ -1,0 +1,157 @@
+//! The measured figures and their table.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::ValueEnum;
+use imprint_cluster_tests::machine::DiskLimits;
+
+pub const WRITE_RATE: &str = "W3 MB/s";
+pub const READ_RATE: &str = "W4 MB/s";
+
+/// A column of the table.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Subject {
+    Imprint,
+    Released,
+    SyncedKafka,
+    Kafka,
+}
+
+impl Subject {
+    pub fn title(self) -> &'static str {
+        match self {
+            Subject::Imprint => "Imprint",
+            Subject::Released => "last release",
+            Subject::SyncedKafka => "Kafka, synced",
+            Subject::Kafka => "Kafka, default",
+        }
+    }
+
+    pub fn is_kafka(self) -> bool {
+        matches!(self, Subject::SyncedKafka | Subject::Kafka)
+    }
+}
+
+/// What an open loop achieved at one offered rate.
+#[derive(Debug, Clone, Copy)]
+pub struct Point {
+    pub messages_per_second: f64,
+    pub p50_ms: f64,
+    pub p99_ms: f64,
+}
+
+#[derive(Default)]
+pub struct Report {
+    samples: Vec<(Subject, String, f64)>,
+    pub curves: BTreeMap<Subject, Vec<Point>>,
+}
+
+impl Report {
+    pub fn put(&mut self, subject: Subject, figure: &str, value: f64) {
+        eprintln!("{}: {figure}: {}", subject.title(), shown(value));
+        self.samples.push((subject, figure.to_owned(), value));
+    }
+
+    pub fn add(&mut self, other: Report) {
+        self.samples.extend(other.samples);
+        self.curves.extend(other.curves);
+    }
+
+    /// Adds the machine's limits to the figures of one round, with the ratios to them.
+    pub fn relate_to_machine(&mut self, subject: Subject, disk: DiskLimits, tcp_mb_s: f64) {
+        self.put(
+            subject,
+            "machine: 4 KiB append and sync, p50, ms",
+            disk.sync_p50_ms,
+        );
+        let limits = [
+            (
+                WRITE_RATE,
+                "one of three appenders",
+                disk.three_appends_mb_s,
+            ),
+            (READ_RATE, "loopback TCP", tcp_mb_s),
+        ];
+        for (figure, name, limit) in limits {
+            self.put(subject, &format!("machine: {name}, MB/s"), limit);
+            for rate in self.sorted(subject, figure) {
+                self.put(subject, &format!("{figure}, ratio to {name}"), rate / limit);
+            }
+        }
+    }
+
+    fn sorted(&self, subject: Subject, figure: &str) -> Vec<f64> {
+        let samples = self
+            .samples
+            .iter()
+            .filter(|sample| sample.0 == subject && sample.1 == figure);
+        let mut values: Vec<f64> = samples.map(|sample| sample.2).collect();
+        values.sort_by(f64::total_cmp);
+        values
+    }
+
+    /// Markdown: the median and range of each figure, and Imprint's ratio to each other median.
+    pub fn table(&self) -> String {
+        let subjects: BTreeSet<Subject> = self.samples.iter().map(|sample| sample.0).collect();
+        let number = |figure: &str| {
+            figure
+                .split(|c: char| !c.is_ascii_digit())
+                .nth(1)?
+                .parse::<u32>()
+                .ok()
+        };
+        let figures: BTreeSet<_> = self
+            .samples
+            .iter()
+            .map(|(_, figure, _)| (number(figure), figure))
+            .collect();
+        let titles: Vec<&str> = subjects.iter().map(|subject| subject.title()).collect();
+        let mut table = format!(
+            "| figure | {} |\n|---|{}\n",
+            titles.join(" | "),
+            "---:|".repeat(titles.len())
+        );
+        for (_, figure) in figures {
+            let cells: Vec<String> = subjects
+                .iter()
+                .map(|&subject| self.cell(subject, figure))
+                .collect();
+            table += &format!("| {figure} | {} |\n", cells.join(" | "));
+        }
+        table
+    }
+
+    fn cell(&self, subject: Subject, figure: &str) -> String {
+        let values = self.sorted(subject, figure);
+        let Some(middle) = median(&values) else {
+            return String::new();
+        };
+        let mut cell = shown(middle);
+        if let [min, .., max] = values[..] {
+            cell += &format!(" ({}–{})", shown(min), shown(max));
+        }
+        let is_compared = subject != Subject::Imprint
+            && middle > 0.0
+            && !figure.starts_with("machine")
+            && !figure.contains("ratio");
+        if is_compared && let Some(ours) = median(&self.sorted(Subject::Imprint, figure)) {
+            cell += &format!(" **×{}**", shown(ours / middle));
+        }
+        cell
+    }
+}
+
+fn median(sorted: &[f64]) -> Option<f64> {
+    let last = sorted.len().checked_sub(1)?;
+    Some(sorted[last / 2].midpoint(sorted[sorted.len() / 2]))
+}
+
+fn shown(value: f64) -> String {
+    let decimals = match value {
+        0.0 | 100.0.. => 0,
+        10.0.. => 1,
+        0.05.. => 2,
+        _ => 3,
+    };
+    format!("{value:.decimals$}")
+}

@@ -20,6 +20,8 @@ use tempfile::TempDir;
 
 use crate::proxy::Links;
 
+mod growth;
+
 /// How long anything that should take a second may take on a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 /// Between two looks at something that can only be asked.
@@ -41,6 +43,12 @@ pub struct NodeProcess {
 pub struct Cluster {
     pub nodes: Vec<NodeProcess>,
     pub links: Links,
+    /// Nodes 1 to this form the cluster.
+    founders: u64,
+    /// Stopped nodes that are not members.
+    spares: Vec<NodeProcess>,
+    /// The one seed of each node that was added.
+    seed_of: BTreeMap<u64, u64>,
     /// Added to every node's environment.
     settings: Vec<(String, String)>,
     /// What nodes run that don't run [`binary`].
@@ -194,9 +202,9 @@ impl Cluster {
         self.settings = settings.iter().map(owned).collect();
     }
 
-    /// Starts the three nodes and waits until the cluster is ready.
+    /// Starts the nodes and waits until the cluster is ready.
     pub async fn start_all(&mut self) {
-        for id in 1..=3 {
+        for id in Vec::from_iter(self.nodes.iter().map(|node| node.id)) {
             self.start_node(id);
         }
         self.wait_ready().await;
@@ -211,9 +219,13 @@ impl Cluster {
 
     /// Assigns ports and directories, and starts no node.
     pub async fn prepare() -> Cluster {
+        Cluster::prepare_nodes(3).await
+    }
+
+    async fn prepare_nodes(count: usize) -> Cluster {
         let (slot, lock) = take_slot().await;
         let dir = TempDir::new().expect("a temporary directory");
-        let ports = free_ports(slot, 12);
+        let ports = free_ports(slot, 4 * count);
         let nodes: Vec<NodeProcess> = ports
             .chunks(4)
             .zip(1..)
@@ -233,6 +245,9 @@ impl Cluster {
         Cluster {
             nodes,
             links,
+            founders: count as u64,
+            spares: Vec::new(),
+            seed_of: BTreeMap::new(),
             settings: Vec::new(),
             binaries: BTreeMap::new(),
             is_direct: false,
@@ -247,14 +262,14 @@ impl Cluster {
         self.nodes
             .iter()
             .find(|node| node.id == id)
-            .expect("nodes 1 to 3")
+            .expect("a member")
     }
 
     fn node_mut(&mut self, id: u64) -> &mut NodeProcess {
         self.nodes
             .iter_mut()
             .find(|node| node.id == id)
-            .expect("nodes 1 to 3")
+            .expect("a member")
     }
 
     /// A directory for the test's own files.
@@ -272,7 +287,7 @@ impl Cluster {
 
     /// Starts a node that isn't running.
     pub fn start_node(&mut self, id: u64) {
-        let seeds: Vec<String> = (1..=3).map(|node| self.peer_address(node)).collect();
+        let seeds = self.seeds(id);
         let advertised = self.peer_address(id);
         let mut settings = self.settings.clone();
         if self.has_kafka {
@@ -384,10 +399,14 @@ impl Cluster {
     }
 
     pub fn servers(&self) -> Vec<String> {
-        self.nodes.iter().map(|node| node.client.clone()).collect()
+        self.nodes
+            .iter()
+            .chain(&self.spares)
+            .map(|node| node.client.clone())
+            .collect()
     }
 
-    /// A client of all three nodes.
+    /// A client of all nodes.
     pub fn client(&self) -> Client {
         self.client_with(ClientOptions::default())
     }

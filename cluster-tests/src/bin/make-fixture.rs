@@ -16,7 +16,7 @@ use std::process::ExitCode;
 use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
-use imprint_cluster_tests::fixture::{Expected, TOPIC, clients, expired, placement};
+use imprint_cluster_tests::fixture::{Expected, TOPIC, clients, expired, moved, placement};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::{copy_dir, set_len};
@@ -44,6 +44,7 @@ async fn make(target: &Path) {
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
     expired::write(&cluster).await;
+    moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,
         pause: std::time::Duration::from_millis(100),
@@ -109,6 +110,7 @@ async fn make(target: &Path) {
     hold_audit(&cluster, &topic, &ledger).await;
     clients::check(&cluster).await;
     expired::check(&cluster).await;
+    moved::check(&cluster).await;
     placement::check(&cluster).await;
 }
 

@@ -1,7 +1,7 @@
 //! Data directories of earlier versions stay readable, and life goes on in them.
 
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{self, Expected, TOPIC, clients, expired};
+use imprint_cluster_tests::fixture::{self, Expected, TOPIC, clients, expired, moved};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::ledger::Ledger;
 use imprint_cluster_tests::load::Load;
@@ -33,6 +33,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let version: u32 = version.expect("a fixture is named after its logical version");
         if version >= 3 {
             expired::check(&cluster).await;
+            moved::check(&cluster).await;
             fixture::placement::check(&cluster).await;
         }
         if version >= 2 {

@@ -18,6 +18,7 @@ mod idempotence;
 mod kafka_clients;
 mod lost_volume;
 mod main_job;
+mod membership;
 mod mixed_versions;
 mod network;
 mod operations;

@@ -50,6 +50,7 @@
 //! numbered, so that the cluster stores a repeated one once. A single [`Client::send`] whose answer was lost
 //! is repeated only if the caller said so ([`RetryUnknown`]).
 
+mod access;
 mod activity;
 mod address;
 mod admin;
@@ -77,6 +78,7 @@ pub mod tls;
 mod trace;
 mod transactions;
 
+pub use access::Access;
 pub use address::ConnectError;
 pub use admin::{Admin, NewTopic, TrimTopic};
 pub use ambient::{Ambient, SystemAmbient};

@@ -101,6 +101,10 @@ pub enum Command {
     /// Transfer and balance the leadership of partitions
     #[command(subcommand)]
     Leader(super::operations::leader::LeaderCommand),
+    /// Manage users, their passwords, tokens and quotas
+    User(super::user::UserArgs),
+    /// Grant, revoke and list rights
+    Acl(super::acl::AclArgs),
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
     /// Record a workload under your own faults, then check every replica against it

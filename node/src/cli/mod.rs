@@ -18,6 +18,7 @@
     reason = "a command line lives in the real world"
 )]
 
+mod acl;
 mod args;
 mod audit;
 mod bench;
@@ -51,6 +52,7 @@ mod tls;
 mod topic;
 mod transaction;
 mod units;
+mod user;
 mod verify;
 
 use args::{Cli, Command};
@@ -142,6 +144,8 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Cluster(args) => cluster::run(context, args).await,
         Command::Member(args) => member::run(context, args).await,
         Command::Leader(command) => operations::leader::run(context, command).await,
+        Command::User(args) => user::run(context, args).await,
+        Command::Acl(args) => acl::run(context, args).await,
         Command::Verify(args) => verify::run(context, args).await,
         // Handled before a runtime existed or by `dispatch`.
         Command::Serve(_)

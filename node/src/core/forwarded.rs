@@ -101,16 +101,19 @@ impl Core {
         match op {
             Op::Send => {
                 let request = v1::SendRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
                 let answer = self.produce.send(request, context).await?;
                 Ok(answer.encode_to_vec().into())
             }
             Op::Poll => {
                 let request = v1::PollRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
                 let answer = self.fetch.poll(request, context).await?;
                 Ok(answer.encode_to_vec().into())
             }
             Op::Trim => {
                 let request = v1::TrimPartitionRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
                 let answer = self.admin.trim_partition(request, context).await?;
                 Ok(answer.encode_to_vec().into())
             }

@@ -1,4 +1,4 @@
-//! The public methods of [`Core`]. Each delegates to the part that serves it.
+//! The public methods of [`Core`]. Each checks the caller's rights and delegates to the part that serves it.
 
 use super::{
     Core,
@@ -6,13 +6,14 @@ use super::{
     streams::Items,
 };
 use crate::{
+    access::{Resource, Right},
     config::Limits,
     controller::{Answer, Command, ControllerState},
     failure::Failure,
     metrics::Metrics,
     request::{CallContext, Caller},
 };
-use futures_util::Stream;
+use futures_util::{Stream, StreamExt};
 use imprint_proto::{ids::NodeId, v1};
 use std::sync::Arc;
 
@@ -21,7 +22,10 @@ macro_rules! unary {
         impl Core {$(
             $(#[$doc])*
             pub async fn $name(&self, request: $request, context: &CallContext) -> Result<$response, Failure> {
-                self.$part.$name(request, context).await
+                let action = self.node.access.admit(&request, context)?;
+                let result = self.$part.$name(request, context).await;
+                action.ended(result.as_ref().err());
+                result
             }
         )*}
     };
@@ -42,10 +46,6 @@ unary! {
     /// Gives an identity that nobody has had, or the next epoch of a name's.
     produce.init_producer(v1::InitProducerRequest) -> v1::InitProducerResponse;
 
-    /// Reads batches; waits for some if the request says so.
-    fetch.poll(v1::PollRequest) -> v1::PollResponse;
-    /// As [`Core::poll`], without putting the pieces together.
-    fetch.poll_in_pieces(v1::PollRequest) -> Polled;
     /// Reads messages as text.
     fetch.poll_text(v1::PollTextRequest) -> v1::PollTextResponse;
     /// Where an epoch ended, as the leader knows, once it is confirmed that it leads: a deposed one could take for the end what
@@ -110,11 +110,74 @@ unary! {
     coordinator.seek_group(v1::SeekGroupRequest) -> v1::SeekGroupResponse;
     /// Forgets a group and its offsets.
     coordinator.delete_group(v1::DeleteGroupRequest) -> v1::DeleteGroupResponse;
-    /// Groups by name, a page at a time; the token of the next page is the last name given.
-    coordinator.list_groups(v1::ListGroupsRequest) -> v1::ListGroupsResponse;
+
+    /// Creates a user without rights.
+    users.create_user(v1::CreateUserRequest) -> v1::CreateUserResponse;
+    /// Changes a user's password or quotas.
+    users.update_user(v1::UpdateUserRequest) -> v1::UpdateUserResponse;
+    /// Deletes a user with their tokens and ACLs.
+    users.delete_user(v1::DeleteUserRequest) -> v1::DeleteUserResponse;
+    /// All users, without secrets.
+    users.list_users(v1::ListUsersRequest) -> v1::ListUsersResponse;
+    /// The caller's name and rights.
+    users.who_am_i(v1::WhoAmIRequest) -> v1::WhoAmIResponse;
+    /// Creates an API token.
+    users.create_token(v1::CreateTokenRequest) -> v1::CreateTokenResponse;
+    /// Revokes an API token.
+    users.revoke_token(v1::RevokeTokenRequest) -> v1::RevokeTokenResponse;
+    /// Grants rights, all or none.
+    users.create_acls(v1::CreateAclsRequest) -> v1::CreateAclsResponse;
+    /// Revokes rights.
+    users.delete_acls(v1::DeleteAclsRequest) -> v1::DeleteAclsResponse;
+    /// The rights of one user, or of all.
+    users.list_acls(v1::ListAclsRequest) -> v1::ListAclsResponse;
 }
 
 impl Core {
+    /// Reads batches; waits for some if the request says so.
+    pub async fn poll(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<v1::PollResponse, Failure> {
+        Ok(self.poll_in_pieces(request, context).await?.into_response())
+    }
+
+    /// As [`Core::poll`], without putting the pieces together.
+    pub async fn poll_in_pieces(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        self.fetch.poll_for_client(request, context).await
+    }
+
+    /// The groups that the caller may see, a page at a time; the token of the next page is the last name given.
+    pub async fn list_groups(
+        &self,
+        mut request: v1::ListGroupsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListGroupsResponse, Failure> {
+        self.node.access.check(context, &[])?;
+        loop {
+            let mut page = self
+                .coordinator
+                .list_groups(request.clone(), context)
+                .await?;
+            page.groups
+                .retain(|one| self.may(context, Right::Describe, Resource::Group(&one.group)));
+            if page.next_page_token.is_empty() {
+                return Ok(page);
+            }
+            // The token must not name a hidden group.
+            if let Some(last) = page.groups.last() {
+                page.next_page_token = last.group.clone();
+                return Ok(page);
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
     pub fn node_id(&self) -> NodeId {
         self.node.node_id()
     }
@@ -179,6 +242,7 @@ impl Core {
     where
         R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin + 'static,
     {
+        let requests = self.guard_writes(requests.boxed(), &caller);
         self.produce.send_stream(requests, caller)
     }
 
@@ -191,6 +255,7 @@ impl Core {
     where
         R: Stream<Item = Result<v1::PollStreamRequest, Failure>> + Send + Unpin + 'static,
     {
+        let requests = self.guard_polls(requests.boxed(), &caller);
         self.fetch.poll_stream(requests, caller)
     }
 

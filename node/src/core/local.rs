@@ -1,6 +1,6 @@
 //! The local node: its identity, limits and replicas, and its view of the cluster. Nothing here calls another node.
 
-use super::{CONTROLLER, CoreParts};
+use super::{CONTROLLER, CoreParts, access::Access};
 use crate::{
     backend::{ClusterView, Peers, Replica, Replicas},
     config::{Limits, Settings},
@@ -21,6 +21,7 @@ pub(crate) struct LocalNode {
     node_id: NodeId,
     limits: Limits,
     pub(crate) settings: Settings,
+    pub(crate) access: Access,
     metrics: Arc<Metrics>,
     pub(super) replicas: Arc<dyn Replicas>,
     pub(super) cluster: Arc<dyn ClusterView>,
@@ -36,6 +37,7 @@ impl LocalNode {
             node_id: parts.node_id,
             limits: parts.limits.clone(),
             settings: settings.clone(),
+            access: Access::new(parts, settings),
             metrics: Arc::clone(&parts.metrics),
             replicas: Arc::clone(&parts.replicas),
             cluster: Arc::clone(&parts.cluster),

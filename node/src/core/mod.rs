@@ -12,7 +12,7 @@
 //! * Nothing above the commit point of the serving replica leaves the node.
 //! * Every call ends by its deadline.
 
-mod access;
+pub(crate) mod access;
 mod admin;
 mod control;
 pub(crate) mod coordinator;
@@ -114,6 +114,7 @@ pub struct Core {
     produce: Arc<Produce>,
     fetch: Arc<Fetch>,
     admin: Arc<Admin>,
+    users: access::UserAdmin,
     pub(crate) operations: operations::Operations,
     pub(crate) membership: membership::Membership,
     pub(crate) health: Arc<Health>,
@@ -141,6 +142,7 @@ impl Core {
             ),
             produce,
             membership: membership::Membership::new(&node, &router, &control),
+            users: access::UserAdmin::new(&parts, &node, &router, &control),
             fetch: Fetch::new(&parts, &node, &router),
             admin: Admin::new(&parts, &node, &router, &control, &retention),
             coordinator: Coordinator::new(&parts, &node, &router, &control, &retention),

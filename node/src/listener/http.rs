@@ -3,31 +3,92 @@
 //! `/livez` answers as long as the process serves anything: restarting on it helps only where the
 //! process hangs. `/readyz` is 200 only when a write through this node would work, else 503 with
 //! the reason as text.
+//!
+//! Where authentication is required, only these two probes are served without it.
 
 use super::evict::Evicting;
-use crate::{core::Core, file_limit::HTTP_CONNECTIONS, metrics::CONTENT_TYPE};
+use crate::{
+    access::{Principal, Resource, Right},
+    config::DEFAULT_LISTENER,
+    core::Core,
+    failure::Subreason,
+    file_limit::HTTP_CONNECTIONS,
+    metrics::CONTENT_TYPE,
+    permits::Budget,
+    request::CallContext,
+};
 use axum::{
     Router,
-    extract::State,
+    extract::{ConnectInfo, Request, State, connect_info::Connected},
     http::{StatusCode, header},
+    middleware::{self, Next},
     response::{IntoResponse, Response},
-    routing::get,
+    routing::{MethodRouter, get},
+    serve::IncomingStream,
 };
-use imprint_raft::seams::{BoxStream, Listener};
-use std::{future::Future, net::SocketAddr, sync::Arc, time::Duration};
+use imprint_raft::seams::{BoxStream, Listener, Session};
+use std::{future::Future, sync::Arc, time::Duration};
 
 /// After a failed accept the next one waits this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
+/// Every other path needs `describe` on the cluster.
+const ANONYMOUS: [&str; 2] = ["/livez", "/readyz"];
+
+fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
+    vec![
+        ("/metrics", get(metrics)),
+        ("/livez", get(|| async { "ok\n" })),
+        ("/readyz", get(ready)),
+        ("/", get(index)),
+    ]
+}
+
+/// The path of every page.
+pub fn paths() -> Vec<&'static str> {
+    routes().into_iter().map(|(path, _)| path).collect()
+}
+
 /// The pages of one node.
 pub fn pages(core: Arc<Core>) -> Router {
-    Router::new()
-        .route("/metrics", get(metrics))
-        .route("/livez", get(|| async { "ok\n" }))
-        .route("/readyz", get(ready))
-        .route("/", get(index))
+    routes()
+        .into_iter()
+        .fold(Router::new(), |router, (path, page)| {
+            router.route(path, page)
+        })
         .fallback(|| async { (StatusCode::NOT_FOUND, "no such page\n") })
+        .layer(middleware::from_fn_with_state(Arc::clone(&core), guard))
         .with_state(core)
+}
+
+async fn guard(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
+    if !core.node.access.is_required() || ANONYMOUS.contains(&request.uri().path()) {
+        return next.run(request).await;
+    }
+    let client = request.extensions_mut().remove::<ConnectInfo<Principal>>();
+    let client = client.map(|info| info.0).unwrap_or_default();
+    let credentials = request.headers_mut().remove(header::AUTHORIZATION);
+    let credentials = credentials.as_ref().map(|value| value.as_bytes());
+    let allowed = core
+        .authenticate(&client, credentials)
+        .await
+        .and_then(|login| {
+            let mut context = CallContext::new(DEFAULT_LISTENER, Duration::ZERO);
+            context.connection = Some(Budget::new(0).owned_by(client.with_login(login)));
+            core.authorize(&context, Right::Describe, Resource::Cluster)
+        });
+    let Err(failure) = allowed else {
+        return next.run(request).await;
+    };
+    let text = format!("{}\n", failure.message);
+    match failure.subreason() {
+        Some(Subreason::Unauthenticated) => {
+            let challenge = [(header::WWW_AUTHENTICATE, r#"Basic realm="imprint""#)];
+            (StatusCode::UNAUTHORIZED, challenge, text).into_response()
+        }
+        Some(Subreason::PermissionDenied) => (StatusCode::FORBIDDEN, text).into_response(),
+        _ => (StatusCode::SERVICE_UNAVAILABLE, text).into_response(),
+    }
 }
 
 /// Serves the pages until `stop` completes and the requests in flight have ended.
@@ -37,7 +98,8 @@ pub async fn serve(
     stop: impl Future<Output = ()> + Send + 'static,
 ) {
     let listener = Pages(listener, Evicting::new(HTTP_CONNECTIONS));
-    let served = axum::serve(listener, pages(core)).with_graceful_shutdown(stop);
+    let pages = pages(core).into_make_service_with_connect_info::<Principal>();
+    let served = axum::serve(listener, pages).with_graceful_shutdown(stop);
     if let Err(error) = served.await {
         tracing::error!(%error, "the HTTP server ended");
     }
@@ -48,12 +110,15 @@ struct Pages(Box<dyn Listener>, Evicting);
 
 impl axum::serve::Listener for Pages {
     type Io = BoxStream;
-    type Addr = SocketAddr;
+    type Addr = Principal;
 
-    async fn accept(&mut self) -> (BoxStream, SocketAddr) {
+    async fn accept(&mut self) -> (BoxStream, Principal) {
         loop {
-            match self.0.accept().await {
-                Ok((stream, from)) => return (self.1.admit(stream).await, from),
+            match self.0.accept_session().await {
+                Ok((stream, from, session)) => {
+                    let client = Principal::connected(from, session);
+                    return (self.1.admit(stream).await, client);
+                }
                 Err(error) => {
                     tracing::warn!(%error, "an HTTP connection could not be accepted");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -62,8 +127,17 @@ impl axum::serve::Listener for Pages {
         }
     }
 
-    fn local_addr(&self) -> std::io::Result<SocketAddr> {
-        self.0.local_addr()
+    fn local_addr(&self) -> std::io::Result<Principal> {
+        Ok(Principal::connected(
+            self.0.local_addr()?,
+            Session::default(),
+        ))
+    }
+}
+
+impl Connected<IncomingStream<'_, Pages>> for Principal {
+    fn connect_info(stream: IncomingStream<'_, Pages>) -> Self {
+        stream.remote_addr().clone()
     }
 }
 

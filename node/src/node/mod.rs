@@ -238,6 +238,16 @@ impl Node {
             ids_may_repeat: storage.maybe_restored.into(),
         };
         let core = Core::with_settings(parts, &settings);
+        core.prepare_logins(&seams.io)
+            .map_err(|source| NodeError::Listen {
+                address: config
+                    .listeners
+                    .first()
+                    .map_or(&config.http, |first| &first.listen)
+                    .clone(),
+                purpose: "clients".to_owned(),
+                source,
+            })?;
         let metrics = Arc::clone(core.metrics());
         seams
             .io

@@ -135,6 +135,11 @@ impl NodeTls {
             plaintext: Gauge::default(),
             failures: Counter::default(),
         });
+        if settings.flag("auth.required") && Mode::of(Port::Peer, settings) == Mode::Off {
+            tracing::warn!(
+                "the peer port has no TLS: anyone who reaches it can bypass auth.required"
+            );
+        }
         let in_use = ports.iter().any(|port| port.mode != Mode::Off);
         let Some(source) = Source::of(config, settings, io).filter(|_| in_use) else {
             return Ok(Self(None));

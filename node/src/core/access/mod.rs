@@ -1,25 +1,241 @@
-//! The one authorization check, below both protocols.
+//! Authentication, authorization, quotas and the audit log, below both protocols.
+//!
+//! A listener authenticates its client (`login`) and makes the [`Principal`] the owner of the connection's budget, which every
+//! [`CallContext`] of that client holds. A context without a connection is the node's own, and may do anything.
+//!
+//! Each request type has a [`Rule`], which [`Core`]'s methods check first. A check reads the newest applied controller state and
+//! also confirms that the login still holds, so there is nothing to invalidate after a revocation.
 
-use super::Core;
+mod audit;
+mod login;
+mod manage;
+mod quota;
+mod rules;
+mod streams;
+
+pub(crate) use audit::Action;
+pub(super) use manage::UserAdmin;
+pub(crate) use quota::Direction;
+pub(crate) use rules::{Need, Rule};
+
+use super::{Core, CoreParts};
 use crate::{
-    access::{Resource, Right},
-    failure::Failure,
+    access::{
+        Login, Principal, Proof, Resource, Right,
+        rights::{kind_name, right_name},
+        users::Users,
+    },
+    config::Settings,
+    controller::ControllerState,
+    failure::{Failure, Subreason},
     request::CallContext,
 };
+use imprint_proto::v1;
+use imprint_raft::seams::{Clock, Listener};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::watch;
+
+/// How often a request that waits is checked again.
+const RECHECK_EVERY: Duration = Duration::from_millis(500);
+
+/// Decides what clients may do on this node.
+pub(crate) struct Access {
+    required: bool,
+    superusers: Vec<String>,
+    controller: watch::Receiver<Arc<ControllerState>>,
+    clock: Arc<dyn Clock>,
+    passwords: login::Passwords,
+    quotas: quota::Quotas,
+    audit: audit::AuditLog,
+}
+
+impl Access {
+    pub(super) fn new(parts: &CoreParts, settings: &Settings) -> Self {
+        let superusers = settings.text("auth.admins").unwrap_or_default().split(',');
+        let superusers = superusers.map(str::trim).filter(|name| !name.is_empty());
+        Self {
+            required: settings.flag("auth.required"),
+            superusers: superusers.map(str::to_owned).collect(),
+            controller: parts.controller.clone(),
+            clock: Arc::clone(&parts.clock),
+            passwords: login::Passwords::new(),
+            quotas: quota::Quotas::default(),
+            audit: audit::AuditLog::new(parts),
+        }
+    }
+
+    pub fn is_required(&self) -> bool {
+        self.required
+    }
+
+    /// Admits a request: checks its rule and its user's write quota. The caller reports the result to the [`Action`].
+    pub fn admit(&self, request: &dyn Rule, context: &CallContext) -> Result<Action, Failure> {
+        let Some(principal) = self.client(context) else {
+            return Ok(Action::default());
+        };
+        self.check(context, &request.needs(principal))?;
+        self.take_write_quota(context, request.written_bytes())?;
+        Ok(self.audit.begin(principal, request.actions()))
+    }
+
+    /// Refuses a caller whose login has ended or who lacks one of the rights, and logs that.
+    pub fn check(&self, context: &CallContext, needs: &[Need<'_>]) -> Result<(), Failure> {
+        let Some(principal) = self.client(context) else {
+            return Ok(());
+        };
+        self.decide(principal, needs)
+            .map_err(|failure| self.audit.refused(principal, failure))
+    }
+
+    /// Whether the caller has a right. For filtering lists: nothing is logged.
+    pub fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
+        self.client(context)
+            .is_none_or(|principal| self.decide(principal, &[(right, resource)]).is_ok())
+    }
+
+    /// Completes once [`Access::check`] fails. Safe to cancel.
+    pub async fn revoked(&self, context: &CallContext, needs: &[Need<'_>]) -> Failure {
+        while self.client(context).is_some() {
+            if let Err(failure) = self.check(context, needs) {
+                return failure;
+            }
+            tokio::time::sleep(RECHECK_EVERY).await;
+        }
+        std::future::pending().await
+    }
+
+    /// The client behind a request, if it has to be checked.
+    fn client<'a>(&self, context: &'a CallContext) -> Option<&'a Principal> {
+        context.principal().filter(|_| self.required)
+    }
+
+    fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.controller.borrow().sections.users)
+    }
+
+    fn is_superuser(&self, user: &str) -> bool {
+        self.superusers.iter().any(|name| name == user)
+    }
+
+    fn decide(&self, principal: &Principal, needs: &[Need<'_>]) -> Result<(), Failure> {
+        let login = principal.login.as_ref().ok_or_else(login::anonymous)?;
+        let (users, name) = (self.users(), &*login.user);
+        if !self.holds(login, &users) {
+            let message = format!("the credentials of user {name:?} were revoked or have expired");
+            return Err(Subreason::Unauthenticated.failure(message));
+        }
+        if self.is_superuser(name) {
+            return Ok(());
+        }
+        let acls = &users.user(name)?.acls;
+        for &(right, resource) in needs {
+            if !acls.iter().any(|acl| acl.allows(right, resource)) {
+                let right = right_name(right.into());
+                return Err(Subreason::PermissionDenied
+                    .failure(format!(
+                        "user {name:?} lacks the {right} right on {resource}"
+                    ))
+                    .with_fact("right", right)
+                    .with_fact("resource", kind_name(resource.kind())));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether what a user authenticated with is still valid.
+    fn holds(&self, login: &Login, users: &Users) -> bool {
+        let name = &*login.user;
+        match &login.proof {
+            Proof::Password { salt } => self
+                .password_of(name, users)
+                .is_some_and(|password| password.salt == *salt),
+            Proof::Token { id } => users
+                .tokens
+                .get(id)
+                .is_some_and(|token| token.is_live(self.clock.now_micros())),
+            Proof::Certificate | Proof::Forwarded => {
+                self.is_superuser(name) || users.by_name.contains_key(name)
+            }
+        }
+    }
+}
 
 impl Core {
     /// Refuses a caller who lacks the right. Without authentication every caller has every right.
     pub(crate) fn authorize(
         &self,
-        _context: &CallContext,
-        _right: Right,
-        _resource: Resource<'_>,
+        context: &CallContext,
+        right: Right,
+        resource: Resource<'_>,
     ) -> Result<(), Failure> {
-        Ok(())
+        self.node.access.check(context, &[(right, resource)])
     }
 
     /// As [`Core::authorize`], for filtering lists: nothing is logged.
     pub(crate) fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
-        self.authorize(context, right, resource).is_ok()
+        self.node.access.may(context, right, resource)
+    }
+
+    /// Checks a forwarded request again: the node that admitted it may have missed a revocation.
+    pub(super) async fn check_forwarded(
+        &self,
+        request: &dyn Rule,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let access = &self.node.access;
+        let Some(principal) = access.client(context) else {
+            return Ok(());
+        };
+        let needs = request.needs(principal);
+        if access.decide(principal, &needs).is_ok() {
+            return Ok(());
+        }
+        // Or it is this node that has missed a grant.
+        Box::pin(self.catch_up_with_users()).await?;
+        access.check(context, &needs)
+    }
+
+    /// The status as this caller may see it. Every user gets what a client needs to find the nodes.
+    pub(crate) fn status_for(&self, context: &CallContext) -> v1::GetStatusResponse {
+        let status = self.status(&context.listener);
+        if self.may(context, Right::Describe, Resource::Cluster) {
+            return status;
+        }
+        let hidden = || "the details need the describe right on the cluster".to_owned();
+        let nodes = status.nodes.into_iter().map(|node| v1::NodeStatus {
+            node_id: node.node_id,
+            client_address: node.client_address,
+            alive: node.alive,
+            ..v1::NodeStatus::default()
+        });
+        v1::GetStatusResponse {
+            cluster_id: status.cluster_id,
+            answered_by: status.answered_by,
+            controller_leader: status.controller_leader,
+            nodes: nodes.collect(),
+            ready: status.ready,
+            node_ready: status.node_ready,
+            not_ready_reason: if status.ready {
+                String::new()
+            } else {
+                hidden()
+            },
+            problems: status.problems.iter().take(1).map(|_| hidden()).collect(),
+            ..v1::GetStatusResponse::default()
+        }
+    }
+
+    /// Warns about a client listener that other hosts can use without credentials.
+    pub(crate) fn warn_if_exposed(&self, listener: &dyn Listener) {
+        if let Ok(address) = listener.local_addr()
+            && !address.ip().to_canonical().is_loopback()
+            && !self.node.access.required
+        {
+            tracing::warn!(
+                %address,
+                "listening beyond loopback without authentication: anyone who reaches this address can read and delete all \
+                 data; see auth.required in docs/security.md"
+            );
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::Admin;
 use crate::{
+    access::{Resource, Right},
     controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings},
     core::{
         batch_limits,
@@ -146,6 +147,9 @@ impl Admin {
             token => Bound::Excluded(token),
         };
         let rest = state.topics.range::<str, _>((after, Bound::Unbounded));
+        let access = &self.node.access;
+        let rest =
+            rest.filter(|(name, _)| access.may(context, Right::Describe, Resource::Topic(name)));
         let mut rest = rest.filter(|(_, topic)| request.include_internal || !topic.is_internal());
         let topics: Vec<v1::Topic> = rest.by_ref().take(size).map(|(_, t)| to_wire(t)).collect();
         let next_page_token = match (rest.next(), topics.last()) {

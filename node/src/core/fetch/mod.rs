@@ -1,5 +1,6 @@
 //! The read path. `poll` reads committed batches from any replica; streams, subscriptions and text reads are built on it.
 
+mod guarded;
 mod isolation;
 mod offsets;
 pub(super) mod poll;

@@ -76,7 +76,7 @@ impl Fetch {
         let context = caller.context(wait + self.node.limits().default_deadline);
         PolledOne {
             id: request.id,
-            result: self.poll_in_pieces(poll, &context).await,
+            result: self.poll_for_client(poll, &context).await,
         }
     }
 }

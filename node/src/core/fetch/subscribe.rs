@@ -60,7 +60,7 @@ impl Fetch {
         loop {
             let slot = answers.slot().await?;
             let context = caller.context(idle + self.node.limits().default_deadline);
-            let polled = self.poll_in_pieces(poll.clone(), &context).await?;
+            let polled = self.poll_for_client(poll.clone(), &context).await?;
             let next = At::Offset(polled.head.next_offset);
             poll.position = Some(v1::Position { at: Some(next) });
             slot.give(polled);

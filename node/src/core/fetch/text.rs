@@ -40,7 +40,7 @@ impl Fetch {
             isolation: v1::Isolation::Committed.into(),
             ..v1::PollRequest::default()
         };
-        let answer = self.poll(poll, context).await?;
+        let answer = self.poll_for_client(poll, context).await?.into_response();
         let wanted = match request.max_messages {
             0 => DEFAULT_MAX_MESSAGES,
             given => given,

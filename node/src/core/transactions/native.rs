@@ -192,14 +192,16 @@ impl Core {
         request: v1::AbortTransactionRequest,
         context: &CallContext,
     ) -> Result<v1::AbortTransactionResponse, Failure> {
+        let audited = self.node.access.admit(&request, context)?;
         let (id, number) = (request.transactional_id, request.number);
-        self.authorize(context, Right::Write, Resource::TransactionalId(&id))?;
         let act = Act {
             id: id.clone(),
             action: Action::Abort(AbortOpen { number }),
             wait_for_markers: true,
         };
-        self.transactions.act(act, context).await?;
+        let result = self.transactions.act(act, context).await;
+        audited.ended(result.as_ref().err());
+        result?;
         tracing::info!(transactional_id = ?id, number, "a transaction was aborted on request");
         Ok(v1::AbortTransactionResponse {})
     }

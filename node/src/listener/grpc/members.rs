@@ -14,7 +14,13 @@ macro_rules! methods {
         impl MemberService for Members {$(
             async fn $name(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                 let (context, request) = open(&self.0, request, Duration::ZERO);
-                answer(&self.0, &context, self.0.membership.$name(request, &context).await)
+                let result = async {
+                    let action = self.0.node.access.admit(&request, &context)?;
+                    let result = self.0.membership.$name(request, &context).await;
+                    action.ended(result.as_ref().err());
+                    result
+                };
+                answer(&self.0, &context, result.await)
             }
         )*}
     };

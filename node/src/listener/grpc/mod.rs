@@ -3,6 +3,8 @@
 //! Nothing is decided here but how a call arrives (deadline, listener) and how its failure is
 //! written; [`crate::core`] does the work.
 
+mod access;
+mod authenticate;
 mod deadline;
 mod health;
 mod members;

@@ -1,7 +1,10 @@
 //! The tonic server: its bounds and windows, and all services on one listener.
 
 use super::{
-    accept, health,
+    accept,
+    access::Access,
+    authenticate::Authenticate,
+    health,
     members::Members,
     observe::Observe,
     operations::Operations,
@@ -10,9 +13,10 @@ use super::{
 };
 use crate::{config::Limits, core::Core};
 use imprint_proto::v1::{
-    FILE_DESCRIPTOR_SET, admin_service_server::AdminServiceServer,
-    group_service_server::GroupServiceServer, log_service_server::LogServiceServer,
-    member_service_server::MemberServiceServer, operations_service_server::OperationsServiceServer,
+    FILE_DESCRIPTOR_SET, access_service_server::AccessServiceServer,
+    admin_service_server::AdminServiceServer, group_service_server::GroupServiceServer,
+    log_service_server::LogServiceServer, member_service_server::MemberServiceServer,
+    operations_service_server::OperationsServiceServer,
     transaction_service_server::TransactionServiceServer,
 };
 use imprint_raft::seams::Listener;
@@ -57,6 +61,7 @@ pub async fn serve(
     listener: Box<dyn Listener>,
     stop: impl Future<Output = ()>,
 ) -> Result<(), tonic::transport::Error> {
+    parts.core.warn_if_exposed(listener.as_ref());
     let limits = parts.core.limits().clone();
     let metrics = Arc::clone(parts.core.metrics());
     let stopping = CancellationToken::new();
@@ -91,6 +96,7 @@ pub async fn serve(
     let operations = OperationsServiceServer::new(Operations(Arc::clone(&parts.core)));
     let transactions =
         TransactionServiceServer::new(super::transactions::Transactions(Arc::clone(&parts.core)));
+    let access = AccessServiceServer::new(Access(Arc::clone(&parts.core)));
     let observe = Observe {
         metrics,
         places: parts.calls,
@@ -99,9 +105,11 @@ pub async fn serve(
     };
     let mut server = tuned(&limits)
         .layer(observe)
+        .layer(Authenticate(Arc::clone(&parts.core)))
         .add_service(log)
         .add_service(decompressing!(admin))
         .add_service(decompressing!(groups))
+        .add_service(decompressing!(access))
         .add_service(decompressing!(transactions))
         .add_service(decompressing!(members))
         .add_service(decompressing!(operations))

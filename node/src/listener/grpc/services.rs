@@ -270,7 +270,8 @@ impl AdminService for Admin {
         &self,
         request: Request<v1::GetStatusRequest>,
     ) -> Result<Response<v1::GetStatusResponse>, Status> {
-        Ok(Response::new(self.0.status(&listener(&request))))
+        let (context, _) = open(&self.0, request, Duration::ZERO);
+        Ok(Response::new(self.0.status_for(&context)))
     }
 
     async fn get_limits(

@@ -1,0 +1,103 @@
+//! Administration of users, tokens and ACLs.
+
+use crate::client::{ALL_THE_TIME, Client};
+use crate::error::ClientError;
+use crate::options::RetryUnknown;
+use crate::retry::Repeat;
+use crate::routes::Want;
+use imprint_proto::v1::{self, access_service_client::AccessServiceClient};
+use std::time::Duration;
+
+/// The calls of a [`Client`] that manage users and their rights. Most need `admin` on the cluster.
+#[derive(Debug, Clone)]
+pub struct Access {
+    client: Client,
+}
+
+const IDEMPOTENT: (Repeat, Duration) = (Repeat::Harmless, Duration::ZERO);
+const ONCE: (Repeat, Duration) = (Repeat::Writes(RetryUnknown::No), ALL_THE_TIME);
+
+macro_rules! call {
+    ($access:expr, $how:expr, $method:ident, $request:expr) => {
+        $access
+            .client
+            .ask(
+                Want::Any,
+                $how.0,
+                $how.1,
+                $request,
+                |channel, request| async move {
+                    AccessServiceClient::new(channel).$method(request).await
+                },
+            )
+            .await
+    };
+}
+
+impl Client {
+    /// The calls that manage users and their rights.
+    pub fn access(&self) -> Access {
+        Access {
+            client: self.clone(),
+        }
+    }
+}
+
+impl Access {
+    /// Creates a user, who has no rights yet.
+    pub async fn create_user(&self, request: v1::CreateUserRequest) -> Result<(), ClientError> {
+        call!(self, ONCE, create_user, request).map(drop)
+    }
+
+    /// Changes a user's password or quotas.
+    pub async fn update_user(&self, request: v1::UpdateUserRequest) -> Result<(), ClientError> {
+        call!(self, ONCE, update_user, request).map(drop)
+    }
+
+    /// Deletes a user with their tokens and ACLs.
+    pub async fn delete_user(&self, name: &str) -> Result<(), ClientError> {
+        let request = v1::DeleteUserRequest { name: name.into() };
+        call!(self, ONCE, delete_user, request).map(drop)
+    }
+
+    /// All users, by name.
+    pub async fn list_users(&self) -> Result<Vec<v1::User>, ClientError> {
+        Ok(call!(self, IDEMPOTENT, list_users, v1::ListUsersRequest {})?.users)
+    }
+
+    /// This client's user and rights.
+    pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse, ClientError> {
+        call!(self, IDEMPOTENT, who_am_i, v1::WhoAmIRequest {})
+    }
+
+    /// Creates an API token. Its secret cannot be retrieved again.
+    pub async fn create_token(
+        &self,
+        request: v1::CreateTokenRequest,
+    ) -> Result<v1::CreateTokenResponse, ClientError> {
+        call!(self, ONCE, create_token, request)
+    }
+
+    /// Revokes the token with this id.
+    pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
+        let request = v1::RevokeTokenRequest { id: id.into() };
+        call!(self, ONCE, revoke_token, request).map(drop)
+    }
+
+    /// Grants rights, all or none.
+    pub async fn grant(&self, acls: Vec<v1::Acl>) -> Result<(), ClientError> {
+        let request = v1::CreateAclsRequest { acls };
+        call!(self, IDEMPOTENT, create_acls, request).map(drop)
+    }
+
+    /// Revokes exactly these ACLs, and returns those that existed.
+    pub async fn revoke(&self, acls: Vec<v1::Acl>) -> Result<Vec<v1::Acl>, ClientError> {
+        Ok(call!(self, ONCE, delete_acls, v1::DeleteAclsRequest { acls })?.deleted)
+    }
+
+    /// The ACLs of one user, or of all.
+    pub async fn list_acls(&self, user: Option<&str>) -> Result<Vec<v1::Acl>, ClientError> {
+        let user = user.unwrap_or_default().to_owned();
+        Ok(call!(self, IDEMPOTENT, list_acls, v1::ListAclsRequest { user })?.acls)
+    }
+}

@@ -1,0 +1,150 @@
+//! `imprint acl`.
+
+use super::context::Context;
+use super::exit::CliError;
+use super::output::{self, Table};
+use crate::access::rights::{describe, kind_name, right_name};
+use crate::failure::Subreason;
+use clap::{ArgGroup, Args, Subcommand};
+use imprint_client::v1::{self, AclResource, AclRight};
+use serde_json::{Value, json};
+
+/// `imprint acl`.
+#[derive(Debug, Args)]
+pub struct AclArgs {
+    #[command(subcommand)]
+    command: AclCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum AclCommand {
+    /// Grant rights to a user
+    #[command(
+        after_help = "Example: imprint acl grant billing read --topic 'orders.*' --group billing"
+    )]
+    Grant(Rights),
+    /// Revoke rights, named exactly as they were granted
+    Revoke(Rights),
+    /// List rights
+    List {
+        /// Only those of this user
+        #[arg(value_name = "USER")]
+        name: Option<String>,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("resources").args(["topic", "group", "transactional_id", "cluster"]).required(true).multiple(true)))]
+struct Rights {
+    /// User
+    #[arg(value_name = "USER")]
+    name: String,
+    /// One or more of describe, read, write, create and admin
+    #[arg(value_name = "RIGHT", required = true, value_delimiter = ',', value_parser = right)]
+    rights: Vec<AclRight>,
+    /// A topic, or a prefix followed by *; may be repeated
+    #[arg(long, value_name = "NAME")]
+    topic: Vec<String>,
+    /// A consumer group, or a prefix followed by *; may be repeated
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
+    /// A transactional id or producer name, or a prefix followed by *; may be repeated
+    #[arg(long, value_name = "NAME")]
+    transactional_id: Vec<String>,
+    /// The cluster and everything in it
+    #[arg(long)]
+    cluster: bool,
+}
+
+fn right(text: &str) -> Result<AclRight, String> {
+    AclRight::from_str_name(&format!("ACL_RIGHT_{}", text.trim().to_ascii_uppercase()))
+        .filter(|right| *right != AclRight::Unspecified)
+        .ok_or_else(|| "expected describe, read, write, create or admin".to_owned())
+}
+
+impl Rights {
+    fn acls(self) -> Vec<v1::Acl> {
+        let cluster = Vec::from_iter(self.cluster.then(String::new));
+        let mut acls = Vec::new();
+        for (resource, patterns) in [
+            (AclResource::Cluster, cluster),
+            (AclResource::Topic, self.topic),
+            (AclResource::Group, self.group),
+            (AclResource::TransactionalId, self.transactional_id),
+        ] {
+            for pattern in &patterns {
+                let prefix = pattern.strip_suffix('*');
+                acls.extend(self.rights.iter().map(|right| v1::Acl {
+                    user: self.name.clone(),
+                    right: (*right).into(),
+                    resource: resource.into(),
+                    name: prefix.unwrap_or(pattern).to_owned(),
+                    prefix: prefix.is_some(),
+                }));
+            }
+        }
+        acls
+    }
+}
+
+/// Runs an ACL command.
+pub async fn run(context: &Context, args: AclArgs) -> Result<(), CliError> {
+    let access = context.client.access();
+    match args.command {
+        AclCommand::Grant(rights) => {
+            let acls = rights.acls();
+            access.grant(acls.clone()).await?;
+            changed(context, "granted to", &acls)
+        }
+        AclCommand::Revoke(rights) => {
+            let acls = rights.acls();
+            let revoked = access.revoke(acls.clone()).await?;
+            changed(context, "revoked from", &revoked)?;
+            // After a typo the user would keep the right.
+            match acls.iter().find(|acl| !revoked.contains(acl)) {
+                Some(acl) => {
+                    let message = format!("no such ACL: {}", describe(acl));
+                    Err(CliError::refused(Subreason::AclNotFound.name(), &message))
+                }
+                None => Ok(()),
+            }
+        }
+        AclCommand::List { name } => {
+            let acls = access.list_acls(name.as_deref()).await?;
+            output::document(context.format, &value(&acls), || table(&acls))
+        }
+    }
+}
+
+fn changed(context: &Context, verb: &str, acls: &[v1::Acl]) -> Result<(), CliError> {
+    output::document(context.format, &value(acls), || {
+        let lines = acls.iter().map(|acl| format!("{verb} {}\n", describe(acl)));
+        lines.collect::<Vec<_>>().concat()
+    })
+}
+
+pub(super) fn value(acls: &[v1::Acl]) -> Value {
+    let values = acls.iter().map(|acl| {
+        json!({
+            "user": acl.user,
+            "right": right_name(acl.right()),
+            "resource": kind_name(acl.resource()),
+            "name": acl.name,
+            "prefix": acl.prefix,
+        })
+    });
+    values.collect()
+}
+
+pub(super) fn table(acls: &[v1::Acl]) -> String {
+    let mut table = Table::new(&["USER", "RIGHT", "RESOURCE", "NAME"]);
+    for acl in acls {
+        table.row([
+            acl.user.clone(),
+            right_name(acl.right()).to_owned(),
+            kind_name(acl.resource()).to_owned(),
+            format!("{}{}", acl.name, if acl.prefix { "*" } else { "" }),
+        ]);
+    }
+    table.render()
+}

@@ -1,0 +1,345 @@
+//! Turns credentials into a [`Login`].
+//!
+//! A refusal never says whether the user exists, and never repeats what the client sent.
+
+use super::Access;
+use crate::{
+    access::{
+        Login, Principal, Proof,
+        password::{self, Hash, PasswordRecord},
+        rate::FailedLogins,
+        scram::{Challenge, ClientFirst},
+        token::Token,
+        users::Users,
+    },
+    config::DEFAULT_LISTENER,
+    core::{Core, hex},
+    failure::{Failure, Reason, Subreason},
+    request::CallContext,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use imprint_raft::disk::{Io, offloaded, read_file};
+use parking_lot::Mutex;
+use std::{
+    io,
+    path::Path,
+    sync::{Arc, OnceLock, atomic::Ordering},
+    time::Duration,
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+/// Passwords that are hashed at a time, so that logins cannot take all cores.
+const HASHERS: usize = 2;
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const PASSWORD_FILE: &str = "auth.admin_password_file";
+
+/// What checking passwords needs.
+pub(super) struct Passwords {
+    /// The first superuser's, from [`PASSWORD_FILE`].
+    from_file: OnceLock<PasswordRecord>,
+    /// Where hashing runs; in place for a core without a node.
+    io: OnceLock<Io>,
+    hashers: Arc<Semaphore>,
+    failed: Mutex<FailedLogins>,
+}
+
+impl Passwords {
+    pub fn new() -> Self {
+        Self {
+            from_file: OnceLock::new(),
+            io: OnceLock::new(),
+            hashers: Arc::new(Semaphore::new(HASHERS)),
+            failed: Mutex::default(),
+        }
+    }
+
+    pub async fn turn(&self) -> Result<OwnedSemaphorePermit, Failure> {
+        let turn = Arc::clone(&self.hashers).acquire_owned().await;
+        turn.map_err(Failure::internal)
+    }
+
+    /// Runs `work` to its end, also if the caller goes away, and keeps the turn until then.
+    pub async fn hash<T: Send + 'static>(
+        &self,
+        turn: OwnedSemaphorePermit,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let work = move || {
+            let _turn = turn;
+            work()
+        };
+        match self.io.get() {
+            Some(io) => offloaded(io, work).await.map_err(Failure::internal),
+            None => Ok(work()),
+        }
+    }
+}
+
+pub(super) fn anonymous() -> Failure {
+    Subreason::Unauthenticated
+        .failure("authentication is required: send a password, a token or a client certificate")
+}
+
+impl Access {
+    pub(super) fn password_from_file(&self, user: &str) -> Option<&PasswordRecord> {
+        let first = self.superusers.first()?;
+        self.passwords.from_file.get().filter(|_| first == user)
+    }
+
+    pub(super) fn password_of<'a>(
+        &'a self,
+        user: &str,
+        users: &'a Users,
+    ) -> Option<&'a PasswordRecord> {
+        self.password_from_file(user)
+            .or_else(|| users.by_name.get(user)?.password.as_ref())
+    }
+
+    /// Logs a failed login and returns its failure.
+    pub fn refuse_login(&self, client: &Principal, message: &str) -> Failure {
+        self.audit
+            .refused(client, Subreason::Unauthenticated.failure(message))
+    }
+
+    fn check_login_rate(&self, client: &Principal, user: &str) -> Result<(), Failure> {
+        let address = client.address().map(|address| address.ip());
+        let limited = self
+            .passwords
+            .failed
+            .lock()
+            .is_limited(address, user, Instant::now());
+        match limited {
+            true => {
+                Err(self.refuse_password(client, user, "too many failed logins, try again later"))
+            }
+            false => Ok(()),
+        }
+    }
+
+    fn wrong_password(&self, client: &Principal, user: &str) -> Failure {
+        let address = client.address().map(|address| address.ip());
+        self.passwords
+            .failed
+            .lock()
+            .record(address, user, Instant::now());
+        self.refuse_password(client, user, "wrong user name or password")
+    }
+
+    fn refuse_password(&self, client: &Principal, user: &str, message: &str) -> Failure {
+        // Otherwise guesses on a shared connection would be compared with its passwords without a limit.
+        if let Some(origin) = &client.origin {
+            origin.forget_passwords();
+        }
+        let failure = Subreason::Unauthenticated.failure(message);
+        // An unknown name may be a password that was typed into the wrong field.
+        let detail = match self.is_superuser(user) || self.users().by_name.contains_key(user) {
+            true => format!("login as {user:?}: {message}"),
+            false => format!("login as an unknown user: {message}"),
+        };
+        self.audit.refused_with(client, &failure, &detail);
+        failure
+    }
+}
+
+impl Core {
+    /// Reads the administrator's password file. Called once, before any listener serves.
+    pub(crate) fn prepare_logins(&self, io: &Io) -> io::Result<()> {
+        let passwords = &self.node.access.passwords;
+        passwords.io.get_or_init(|| io.clone());
+        let Some(path) = self.node.settings.text(PASSWORD_FILE) else {
+            return Ok(());
+        };
+        let invalid = |problem: &dyn std::fmt::Display| {
+            io::Error::other(format!("{PASSWORD_FILE} {path}: {problem}"))
+        };
+        let bytes = read_file(io.disk.as_ref(), Path::new(path)).map_err(|e| invalid(&e))?;
+        let text = String::from_utf8(bytes).map_err(|_| invalid(&"not UTF-8"))?;
+        let text = text.trim_end_matches(['\r', '\n']);
+        password::check(text).map_err(|failure| invalid(&failure.message))?;
+        passwords
+            .from_file
+            .get_or_init(|| PasswordRecord::new(text, self.random()));
+        Ok(())
+    }
+
+    /// Authenticates by the value of an `authorization` header, or without one by the connection's certificate.
+    pub(crate) async fn authenticate(
+        &self,
+        client: &Principal,
+        header: Option<&[u8]>,
+    ) -> Result<Login, Failure> {
+        let Some(header) = header else {
+            return self.login_with_certificate(client).await;
+        };
+        let header = std::str::from_utf8(header).unwrap_or_default();
+        let (scheme, value) = header.split_once(' ').unwrap_or_default();
+        if scheme.eq_ignore_ascii_case("bearer") {
+            return self.login_with_token(client, None, value.trim()).await;
+        }
+        let decoded = STANDARD.decode(value.trim()).unwrap_or_default();
+        match std::str::from_utf8(&decoded)
+            .unwrap_or_default()
+            .split_once(':')
+        {
+            Some((user, password)) if scheme.eq_ignore_ascii_case("basic") => {
+                self.login_with_password(client, user, password).await
+            }
+            _ => Err(self.node.access.refuse_login(
+                client,
+                "authorization must be `Basic base64(user:password)` or `Bearer TOKEN`",
+            )),
+        }
+    }
+
+    async fn login_with_certificate(&self, client: &Principal) -> Result<Login, Failure> {
+        let access = &self.node.access;
+        let Some(name) = client.certificate() else {
+            return Err(access.audit.refused(client, anonymous()));
+        };
+        if access.is_superuser(name) || self.current_users().await?.by_name.contains_key(name) {
+            return Ok(Login::new(name, Proof::Certificate));
+        }
+        let message = format!("the client certificate names {name:?}, who is not a user");
+        Err(access.refuse_login(client, &message))
+    }
+
+    /// Not rate-limited: a token cannot be guessed, and is cheap to check.
+    async fn login_with_token(
+        &self,
+        client: &Principal,
+        user: Option<&str>,
+        token: &str,
+    ) -> Result<Login, Failure> {
+        let users = self.current_users().await?;
+        let access = &self.node.access;
+        if let Some(token) = Token::parse(token)
+            && let Some(record) = users.tokens.get(&token.id)
+            && token.matches(&record.hash)
+            && record.is_live(access.clock.now_micros())
+            && user.is_none_or(|user| user == record.user)
+        {
+            return Ok(Login::new(&record.user, Proof::Token { id: token.id }));
+        }
+        Err(access.refuse_login(client, "the token is invalid, revoked or expired"))
+    }
+
+    /// One of the user's tokens may stand in for the password.
+    pub(crate) async fn login_with_password(
+        &self,
+        client: &Principal,
+        user: &str,
+        password: &str,
+    ) -> Result<Login, Failure> {
+        if Token::parse(password).is_some() {
+            return self.login_with_token(client, Some(user), password).await;
+        }
+        let access = &self.node.access;
+        let record = self.password_or_decoy(user).await?;
+        let salt = record.salt.clone();
+        let login = Login::new(user, Proof::Password { salt });
+        let fingerprint = record.fingerprint(password);
+        let origin = client.origin.as_ref();
+        let verified = || origin.is_some_and(|origin| origin.has_verified(&fingerprint));
+        if verified() {
+            return Ok(login);
+        }
+        access.check_login_rate(client, user)?;
+        let turn = access.passwords.turn().await?;
+        // The calls ahead in the queue may have settled it, either way.
+        if verified() {
+            return Ok(login);
+        }
+        access.check_login_rate(client, user)?;
+        let (node, client) = (Arc::clone(&self.node), client.clone());
+        let password = password.to_owned();
+        let verify = move || {
+            if !record.matches(&password) {
+                return Err(node.access.wrong_password(&client, &login.user));
+            }
+            if let Some(origin) = &client.origin {
+                origin.remember(fingerprint);
+            }
+            Ok(login)
+        };
+        access.passwords.hash(turn, verify).await?
+    }
+
+    /// Answers the first message of a SCRAM exchange.
+    pub(crate) async fn begin_scram(
+        &self,
+        client: &Principal,
+        hash: Hash,
+        message: &str,
+    ) -> Result<Challenge, Failure> {
+        let Some(first) = ClientFirst::parse(message) else {
+            return Err(self
+                .node
+                .access
+                .refuse_login(client, "malformed SCRAM message"));
+        };
+        let record = self.password_or_decoy(first.user).await?;
+        Ok(first.challenge(hash, record, &hex(&self.random())))
+    }
+
+    /// Checks the client's proof. Also returns the server's final message.
+    pub(crate) fn finish_scram(
+        &self,
+        client: &Principal,
+        challenge: Challenge,
+        message: &str,
+    ) -> Result<(Login, String), Failure> {
+        let access = &self.node.access;
+        access.check_login_rate(client, &challenge.user)?;
+        let Some(reply) = challenge.verify(message) else {
+            return Err(access.wrong_password(client, &challenge.user));
+        };
+        let salt = challenge.password.salt;
+        Ok((Login::new(&challenge.user, Proof::Password { salt }), reply))
+    }
+
+    async fn password_or_decoy(&self, user: &str) -> Result<PasswordRecord, Failure> {
+        let access = &self.node.access;
+        if let Some(record) = access.password_from_file(user) {
+            return Ok(record.clone());
+        }
+        let users = self.current_users().await?;
+        // Keyed by the cluster id, so that every node shows the same salt, as for a real user.
+        let decoy =
+            || PasswordRecord::decoy(&self.node.cluster.cluster_id().unwrap_or_default(), user);
+        Ok(access
+            .password_of(user, &users)
+            .cloned()
+            .unwrap_or_else(decoy))
+    }
+
+    /// The users, once this node has caught up with the controller since it started. Until then its state may lack new
+    /// credentials and hold revoked ones.
+    async fn current_users(&self) -> Result<Arc<Users>, Failure> {
+        if !self.router.knows_topics.load(Ordering::Acquire) {
+            Box::pin(self.catch_up_with_users()).await?;
+        }
+        Ok(self.node.access.users())
+    }
+
+    pub(super) async fn catch_up_with_users(&self) -> Result<(), Failure> {
+        let context = CallContext::new(DEFAULT_LISTENER, CATCH_UP_TIMEOUT);
+        let catch_up = timeout(
+            CATCH_UP_TIMEOUT,
+            self.router.catch_up_with_controller(&context),
+        );
+        if self.node.check_formed().is_ok() && matches!(catch_up.await, Ok(Ok(()))) {
+            return Ok(());
+        }
+        let message = "this node can't check users until it has caught up with the controller";
+        Err(Failure::new(Reason::NotReady, message))
+    }
+
+    fn random(&self) -> [u8; 32] {
+        let mut bytes = [0; 32];
+        self.parts.entropy.fill(&mut bytes);
+        bytes
+    }
+}

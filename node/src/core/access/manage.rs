@@ -1,0 +1,326 @@
+//! The calls that manage users, tokens and ACLs.
+
+use crate::{
+    access::{
+        password::{self, PasswordRecord},
+        rights::AclRecord,
+        token::{self, Token},
+        users::{MAX_ACLS_PER_USER, MAX_LABEL_BYTES, TokenRecord, Users, check_name},
+    },
+    controller::{
+        mutation::Mutation,
+        users::{ChangeAcls, DeleteUser, PutToken, PutUser},
+    },
+    core::{
+        CONTROLLER, CoreParts,
+        control::Control,
+        local::LocalNode,
+        routing::{
+            Router,
+            leader::Effect,
+            query::{decode_state, replica_query},
+        },
+    },
+    failure::{Failure, Reason, Subreason},
+    forward::ops::Op,
+    request::CallContext,
+};
+use futures_util::future::join_all;
+use imprint_proto::{ids::NodeId, v1};
+use imprint_raft::seams::Entropy;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+/// How long a change waits for the other nodes to apply it.
+const APPLIED_WITHIN: Duration = Duration::from_secs(2);
+const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
+
+/// Serves `imprint.v1.AccessService`.
+pub(crate) struct UserAdmin {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    control: Arc<Control>,
+    entropy: Arc<dyn Entropy>,
+}
+
+impl UserAdmin {
+    pub(in crate::core) fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        router: &Arc<Router>,
+        control: &Arc<Control>,
+    ) -> Self {
+        Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            control: Arc::clone(control),
+            entropy: Arc::clone(&parts.entropy),
+        }
+    }
+
+    pub async fn create_user(
+        &self,
+        request: v1::CreateUserRequest,
+        context: &CallContext,
+    ) -> Result<v1::CreateUserResponse, Failure> {
+        check_name("name", &request.name)?;
+        let put = PutUser {
+            password: self.hash(&request.name, request.password).await?,
+            name: request.name,
+            creation: Some(self.entropy.next_u64()),
+            remove_password: false,
+            write_quota: Some(request.write_bytes_per_second),
+            read_quota: Some(request.read_bytes_per_second),
+        };
+        self.change(put, context).await?;
+        Ok(v1::CreateUserResponse {})
+    }
+
+    pub async fn update_user(
+        &self,
+        request: v1::UpdateUserRequest,
+        context: &CallContext,
+    ) -> Result<v1::UpdateUserResponse, Failure> {
+        check_name("name", &request.name)?;
+        if request.remove_password && request.password.is_some() {
+            return Err(invalid("remove_password", "conflicts with password"));
+        }
+        let put = PutUser {
+            password: self.hash(&request.name, request.password).await?,
+            name: request.name,
+            creation: None,
+            remove_password: request.remove_password,
+            write_quota: request.write_bytes_per_second,
+            read_quota: request.read_bytes_per_second,
+        };
+        self.change(put, context).await?;
+        Ok(v1::UpdateUserResponse {})
+    }
+
+    pub async fn delete_user(
+        &self,
+        request: v1::DeleteUserRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteUserResponse, Failure> {
+        let name = request.name;
+        check_name("name", &name)?;
+        self.current(context).await?.user(&name)?;
+        self.change(DeleteUser { name }, context).await?;
+        Ok(v1::DeleteUserResponse {})
+    }
+
+    pub async fn list_users(
+        &self,
+        _request: v1::ListUsersRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListUsersResponse, Failure> {
+        let users = self.current(context).await?;
+        let mut tokens: BTreeMap<&str, Vec<v1::TokenInfo>> = BTreeMap::new();
+        for (id, token) in &users.tokens {
+            tokens
+                .entry(&token.user)
+                .or_default()
+                .push(token.to_wire(id));
+        }
+        let listed = users.by_name.iter().map(|(name, user)| v1::User {
+            name: name.clone(),
+            has_password: user.password.is_some(),
+            write_bytes_per_second: user.write_quota,
+            read_bytes_per_second: user.read_quota,
+            tokens: tokens.remove(name.as_str()).unwrap_or_default(),
+        });
+        Ok(v1::ListUsersResponse {
+            users: listed.collect(),
+        })
+    }
+
+    pub async fn who_am_i(
+        &self,
+        _request: v1::WhoAmIRequest,
+        context: &CallContext,
+    ) -> Result<v1::WhoAmIResponse, Failure> {
+        let access = &self.node.access;
+        let user = access.client(context).and_then(|client| client.user());
+        Ok(v1::WhoAmIResponse {
+            user: user.unwrap_or_default().to_owned(),
+            superuser: user.is_none_or(|user| access.is_superuser(user)),
+            acls: access.users().acls_of(user.unwrap_or_default()),
+        })
+    }
+
+    pub async fn create_token(
+        &self,
+        request: v1::CreateTokenRequest,
+        context: &CallContext,
+    ) -> Result<v1::CreateTokenResponse, Failure> {
+        check_name("user", &request.user)?;
+        if request.label.len() > MAX_LABEL_BYTES {
+            let problem = format!(
+                "{} bytes, the limit is {MAX_LABEL_BYTES}",
+                request.label.len()
+            );
+            return Err(invalid("label", &problem));
+        }
+        let token = Token::generate(self.entropy.as_ref());
+        let now_us = self.node.access.clock.now_micros();
+        let lifetime_us = request.lifetime_ms.saturating_mul(1000);
+        let record = TokenRecord {
+            user: request.user,
+            hash: token.hash(),
+            label: request.label,
+            created_us: now_us,
+            expires_us: (lifetime_us > 0).then_some(now_us.saturating_add(lifetime_us)),
+        };
+        let response = v1::CreateTokenResponse {
+            token: token.reveal(),
+            info: Some(record.to_wire(&token.id)),
+        };
+        let put = PutToken {
+            id: token.id,
+            token: Some(record),
+        };
+        self.change(put, context).await?;
+        Ok(response)
+    }
+
+    pub async fn revoke_token(
+        &self,
+        request: v1::RevokeTokenRequest,
+        context: &CallContext,
+    ) -> Result<v1::RevokeTokenResponse, Failure> {
+        let id = request.id;
+        // Not repeated in the error: it may be the whole token.
+        if !token::is_id(&id) {
+            return Err(invalid("id", "must be the 16 hex digits after `imp_`"));
+        }
+        if !self.current(context).await?.tokens.contains_key(&id) {
+            return Err(Subreason::TokenNotFound.failure(format!("there is no token {id}")));
+        }
+        self.change(PutToken { id, token: None }, context).await?;
+        Ok(v1::RevokeTokenResponse {})
+    }
+
+    pub async fn create_acls(
+        &self,
+        request: v1::CreateAclsRequest,
+        context: &CallContext,
+    ) -> Result<v1::CreateAclsResponse, Failure> {
+        let (grant, revoke) = (records(&request.acls)?, Vec::new());
+        self.change(ChangeAcls { grant, revoke }, context).await?;
+        Ok(v1::CreateAclsResponse {})
+    }
+
+    pub async fn delete_acls(
+        &self,
+        request: v1::DeleteAclsRequest,
+        context: &CallContext,
+    ) -> Result<v1::DeleteAclsResponse, Failure> {
+        let (grant, mut revoke) = (Vec::new(), records(&request.acls)?);
+        let users = self.current(context).await?;
+        revoke.retain(|(name, acl)| users.user(name).is_ok_and(|user| user.acls.contains(acl)));
+        let deleted = revoke.iter().map(|(user, acl)| acl.to_wire(user)).collect();
+        if !revoke.is_empty() {
+            self.change(ChangeAcls { grant, revoke }, context).await?;
+        }
+        Ok(v1::DeleteAclsResponse { deleted })
+    }
+
+    pub async fn list_acls(
+        &self,
+        request: v1::ListAclsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListAclsResponse, Failure> {
+        let users = self.current(context).await?;
+        let acls = match request.user.as_str() {
+            "" => users
+                .by_name
+                .keys()
+                .flat_map(|name| users.acls_of(name))
+                .collect(),
+            name => {
+                check_name("user", name)?;
+                users.user(name)?;
+                users.acls_of(name)
+            }
+        };
+        Ok(v1::ListAclsResponse { acls })
+    }
+
+    async fn hash(
+        &self,
+        user: &str,
+        password: Option<String>,
+    ) -> Result<Option<PasswordRecord>, Failure> {
+        let Some(password) = password else {
+            return Ok(None);
+        };
+        password::check(&password)?;
+        let access = &self.node.access;
+        if access.password_from_file(user).is_some() {
+            let problem = format!("that of {user:?} is set by auth.admin_password_file");
+            return Err(invalid("password", &problem));
+        }
+        let mut salt = [0; 32];
+        self.entropy.fill(&mut salt);
+        let turn = access.passwords.turn().await?;
+        let derive = move || Some(PasswordRecord::new(&password, salt));
+        access.passwords.hash(turn, derive).await
+    }
+
+    async fn current(&self, context: &CallContext) -> Result<Arc<Users>, Failure> {
+        self.node.check_formed()?;
+        Box::pin(self.router.catch_up_with_controller(context)).await?;
+        Ok(self.node.access.users())
+    }
+
+    async fn change(&self, mutation: impl Mutation, context: &CallContext) -> Result<(), Failure> {
+        self.node.check_not_stopping()?;
+        self.control.mutate(mutation, context).await?;
+        Box::pin(self.wait_applied_everywhere(context)).await;
+        Ok(())
+    }
+
+    /// Clients do not retry refusals, so a grant should hold on every live node when its call returns.
+    async fn wait_applied_everywhere(&self, context: &CallContext) {
+        let Some(local) = self.node.replica(CONTROLLER) else {
+            return;
+        };
+        let commit = *local.watch_commit().borrow();
+        let nodes: Vec<NodeId> = self.node.controller().nodes.keys().copied().collect();
+        let waits = nodes
+            .into_iter()
+            .map(|node| self.wait_applied_on(node, commit, context));
+        let _ = tokio::time::timeout(APPLIED_WITHIN.min(context.left() / 2), join_all(waits)).await;
+    }
+
+    async fn wait_applied_on(&self, node: NodeId, commit: u64, context: &CallContext) {
+        while node != self.node.node_id() && self.node.is_alive(node) {
+            let query = replica_query(CONTROLLER, 0, false);
+            let state = self
+                .router
+                .forward(node, Op::Describe, context, Effect::Reads, query);
+            match state.await.and_then(decode_state) {
+                Ok(state) if state.commit < commit => tokio::time::sleep(ASK_AGAIN_AFTER).await,
+                _ => return,
+            }
+        }
+    }
+}
+
+fn records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
+    if acls.len() > MAX_ACLS_PER_USER {
+        let problem = format!(
+            "{} in one call, the limit is {MAX_ACLS_PER_USER}",
+            acls.len()
+        );
+        return Err(invalid("acls", &problem));
+    }
+    let record = |acl: &v1::Acl| {
+        check_name("user", &acl.user)?;
+        Ok((acl.user.clone(), AclRecord::try_from(acl)?))
+    };
+    acls.iter().map(record).collect()
+}
+
+fn invalid(field: &str, problem: &str) -> Failure {
+    Failure::field(Reason::InvalidArgument, field, problem)
+}

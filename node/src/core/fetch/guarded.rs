@@ -1,0 +1,81 @@
+//! A client's poll, under its user's rights and read quota.
+//!
+//! Over the quota a poll behaves as if nothing had arrived: it waits, and then answers without batches. Every client handles that.
+
+use super::{Fetch, poll::Polled};
+use crate::{
+    access::{Resource, Right},
+    core::access::Direction,
+    failure::Failure,
+    request::CallContext,
+};
+use imprint_proto::v1;
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// A throttled poll waits at least this long, so that its client does not spin.
+const MIN_THROTTLE: Duration = Duration::from_millis(50);
+/// And at most this long, so that it does not hold up a shutdown.
+const MAX_THROTTLE: Duration = Duration::from_secs(1);
+
+impl Fetch {
+    /// As [`Fetch::poll_in_pieces`]. It fails as soon as the caller may not read the topic.
+    pub async fn poll_for_client(
+        &self,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        let access = &self.node.access;
+        if !access.is_required() {
+            return self.poll_in_pieces(request, context).await;
+        }
+        let topic = request.topic.clone();
+        let needs = [(Right::Read, Resource::Topic(&topic))];
+        access.check(context, &needs)?;
+        let polled = tokio::select! {
+            biased;
+            polled = Box::pin(self.poll_within_quota(request, context)) => polled?,
+            failure = access.revoked(context, &needs) => return Err(failure),
+        };
+        access.check(context, &needs)?;
+        Ok(polled)
+    }
+
+    async fn poll_within_quota(
+        &self,
+        mut request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        let access = &self.node.access;
+        let mut throttled = false;
+        if let Some(quota) = access.quota(context, Direction::Read) {
+            let started = Instant::now();
+            let wait = Duration::from_millis(request.max_wait_ms.into());
+            let patience = wait
+                .clamp(MIN_THROTTLE, MAX_THROTTLE)
+                .min(context.left() / 2);
+            let within = access.wait_for_quota(context, Direction::Read);
+            throttled = timeout(patience, within).await.is_err();
+            let (most, wait) = match throttled {
+                true => (1, Duration::ZERO),
+                false => (quota, wait.saturating_sub(started.elapsed())),
+            };
+            let asked = match request.max_bytes {
+                0 => self.node.limits().default_poll_bytes,
+                given => given.into(),
+            };
+            request.max_bytes = u32::try_from(asked.min(most)).unwrap_or(u32::MAX);
+            request.max_wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+        }
+        let mut polled = self.poll_in_pieces(request, context).await?;
+        if throttled {
+            polled.batches.clear();
+            polled.head.epochs.clear();
+            polled.head.next_offset = polled.head.position_offset;
+            polled.held.settle(0);
+        }
+        let bytes = polled.batches.iter().map(|piece| piece.len() as u64).sum();
+        access.charge(context, Direction::Read, bytes);
+        Ok(polled)
+    }
+}

@@ -1,0 +1,122 @@
+//! Authenticates every call but health checks, before its body is read. [`Core`] checks the rights.
+
+use super::accept::Arrival;
+use crate::{
+    core::Core,
+    failure::{Failure, Reason},
+};
+use std::{
+    sync::Arc,
+    task::{Context, Poll},
+};
+use tonic::{
+    body::Body,
+    codegen::{
+        BoxFuture,
+        http::{Request, Response, header::AUTHORIZATION, request::Parts},
+    },
+};
+use tower::{Layer, Service};
+
+/// Probes have no credentials.
+const ANONYMOUS: &str = "/grpc.health.v1.Health/";
+
+#[derive(Clone)]
+pub(super) struct Authenticate(pub Arc<Core>);
+
+impl<S> Layer<S> for Authenticate {
+    type Service = Authenticated<S>;
+
+    fn layer(&self, inner: S) -> Authenticated<S> {
+        let core = Arc::clone(&self.0);
+        Authenticated { inner, core }
+    }
+}
+
+/// A service with [`Authenticate`] around it.
+#[derive(Clone)]
+pub(super) struct Authenticated<S> {
+    inner: S,
+    core: Arc<Core>,
+}
+
+impl<S> Service<Request<Body>> for Authenticated<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<Response<Body>, S::Error>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        if !self.core.node.access.is_required() || request.uri().path().starts_with(ANONYMOUS) {
+            return Box::pin(self.inner.call(request));
+        }
+        // Only the service that was polled is ready.
+        let fresh = self.inner.clone();
+        let mut inner = std::mem::replace(&mut self.inner, fresh);
+        let core = Arc::clone(&self.core);
+        Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            match log_in(&core, &mut head).await {
+                Ok(()) => inner.call(Request::from_parts(head, body)).await,
+                Err(failure) => Ok(failure.into_status(|_| None).into_http()),
+            }
+        })
+    }
+}
+
+/// Replaces the call's credentials with its principal.
+async fn log_in(core: &Core, head: &mut Parts) -> Result<(), Failure> {
+    let header = head.headers.remove(AUTHORIZATION);
+    let Some(arrival) = head.extensions.get_mut::<Arrival>() else {
+        return Err(Failure::internal("the call has no connection"));
+    };
+    let client = arrival.connection.owner();
+    let header = header.as_ref().map(|value| value.as_bytes());
+    let login = core.authenticate(client, header).await?;
+    arrival.connection = arrival.connection.owned_by(client.with_login(login));
+    check_has_rule(head.uri.path())
+}
+
+/// The methods whose handlers apply a rule, by service. No other is served, so a new method is closed until it has one.
+#[rustfmt::skip]
+const WITH_RULE: &[(&str, &[&str])] = &[
+    ("/imprint.v1.LogService", &[
+        "Send", "SendStream", "SendText", "InitProducer", "Poll", "PollStream", "PollText", "Subscribe", "GetOffsets",
+        "OffsetForEpoch", "OffsetForTime",
+    ]),
+    ("/imprint.v1.GroupService", &["Join", "Heartbeat", "Leave", "Commit", "Fetch", "List", "Describe", "Seek", "Delete"]),
+    ("/imprint.v1.AdminService", &[
+        "CreateTopic", "GetTopic", "ListTopics", "UpdateTopic", "DeleteTopic", "TrimPartition", "TrimTopic", "DescribePartitions",
+        "GetStatus", "GetLimits", "ReplaceVolume", "GetFeatures", "SetFeature", "Verify",
+    ]),
+    ("/imprint.v1.AccessService", &[
+        "CreateUser", "UpdateUser", "DeleteUser", "ListUsers", "WhoAmI", "CreateToken", "RevokeToken", "CreateAcls", "DeleteAcls",
+        "ListAcls",
+    ]),
+    ("/imprint.v1.OperationsService", &[
+        "AddPartitions", "TransferLeader", "SetLeaderBalance", "PlanRebalance", "Drain", "Undrain", "CanStop", "GetReplicationStatus",
+    ]),
+    ("/imprint.v1.MemberService", &[
+        "ListMembers", "AddMember", "RemoveMember", "MoveReplicas", "SetReplication", "ListMoves", "CancelMoves", "SetMoveThrottle",
+    ]),
+    ("/imprint.v1.TransactionService", &["Init", "Add", "CommitOffsets", "End", "List", "Describe", "Abort"]),
+    ("/grpc.reflection.v1.ServerReflection", &["ServerReflectionInfo"]),
+    ("/grpc.reflection.v1alpha.ServerReflection", &["ServerReflectionInfo"]),
+];
+
+fn check_has_rule(path: &str) -> Result<(), Failure> {
+    let (service, method) = path.rsplit_once('/').unwrap_or_default();
+    let mut services = WITH_RULE.iter();
+    if services.any(|(name, methods)| *name == service && methods.contains(&method)) {
+        return Ok(());
+    }
+    let message = format!("{path} is unknown or has no access rule");
+    Err(Failure::new(Reason::Unsupported, message))
+}

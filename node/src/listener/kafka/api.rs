@@ -39,6 +39,11 @@ macro_rules! handlers {
 
 handlers! {
     ApiVersions => api::api_versions,
+    SaslHandshake => sasl::handshake,
+    SaslAuthenticate => sasl::authenticate,
+    DescribeAcls => acls::describe,
+    CreateAcls => acls::create,
+    DeleteAcls => acls::delete,
     Metadata => cluster::metadata,
     DescribeCluster => cluster::describe,
     FindCoordinator => groups::find_coordinator,

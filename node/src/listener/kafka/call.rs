@@ -1,6 +1,6 @@
 //! What a handler knows beside its request.
 
-use super::{Server, registered_name};
+use super::{Server, registered_name, sasl::Sasl};
 use crate::{
     config::HostPort,
     core::Core,
@@ -25,6 +25,7 @@ pub(crate) struct Connection {
     pub listener: Arc<str>,
     pub peer: SocketAddr,
     pub caller: Mutex<Caller>,
+    pub(super) sasl: Mutex<Sasl>,
     pub(super) server: Arc<Server>,
     advertised: HostPort,
     /// No further request is read.
@@ -50,6 +51,7 @@ impl Connection {
                 connection: Some(arrival.connection),
                 ends: None,
             }),
+            sasl: Mutex::default(),
             server: Arc::clone(server),
             advertised: advertised.clone(),
             closing: stopping.child_token(),

@@ -6,6 +6,7 @@
 use super::{
     Call, Connection,
     api::{self, Reply},
+    throttle,
 };
 use crate::{
     core::{Core, Pipeline},
@@ -45,6 +46,8 @@ pub(super) enum Closed {
         "a request of {size} bytes exceeds kafka.max_request_bytes ({limit}), or the client uses another protocol"
     )]
     TooLarge { size: u32, limit: u64 },
+    #[error("a request of {size} bytes before authentication, the limit is {limit}")]
+    BeforeLogin { size: u32, limit: u64 },
     #[error(transparent)]
     Request(#[from] RequestError),
     #[error("a response can't be encoded: {0}")]
@@ -78,6 +81,7 @@ pub(super) async fn serve(connection: Arc<Connection>, stream: ClientStream) {
         // First, so that a client that never pauses still gets its responses.
         written = write_in_order(&connection, output, queued) => report(&connection, written),
         () = reading => {}
+        failure = Box::pin(connection.login_ended()) => report(&connection, Err(Closed::Unavailable(failure))),
     }
 }
 
@@ -142,12 +146,18 @@ impl Reader {
             return Err(Closed::ByClient);
         }
         let server = &self.connection.server;
-        let (mut body, mut charge) = server.inbox.read(&mut self.input).await?;
+        throttle::before_request(&self.connection, self.input.buffer()).await;
+        let login_limit = self.connection.login_limit();
+        let (mut body, mut charge) = server.inbox.read(&mut self.input, login_limit).await?;
+        if let Some(reply) = self.connection.bare_sasl(&body).await? {
+            return Ok(reply);
+        }
         let checked = match requests::check(&body) {
             Ok(checked) => checked,
             Err(error) => return api::refuse(error),
         };
         let (key, version, started) = (checked.key, checked.version, Instant::now());
+        self.connection.check_login(key).await?;
         let decoded_bytes = (checked.elements * ELEMENT_BYTES) as u64;
         charge.permit.settle(body.len() as u64 + decoded_bytes);
         let header = RequestHeader::decode(&mut body, key.request_header_version(version));

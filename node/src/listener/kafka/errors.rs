@@ -3,7 +3,7 @@
 //! Clients act on the code. They take NOT_LEADER_OR_FOLLOWER and KAFKA_STORAGE_ERROR to mean that nothing was stored, so an
 //! unknown outcome is always REQUEST_TIMED_OUT.
 
-use crate::failure::{Failure, Reason};
+use crate::failure::{Failure, Reason, Subreason};
 use imprint_proto::kafka::RecordError;
 use kafka_protocol::{ResponseError as Kafka, protocol::StrBytes};
 
@@ -34,7 +34,31 @@ pub(super) fn message(failure: &Failure) -> Option<StrBytes> {
     Some(failure.message[..end].to_owned().into())
 }
 
+/// The code of a refusal names the kind of resource.
+fn unauthorized(failure: &Failure) -> Option<Kafka> {
+    let resource = failure.facts.iter().find(|(name, _)| name == "resource");
+    Some(
+        match (
+            failure.subreason()?,
+            resource.map(|(_, kind)| kind.as_str()),
+        ) {
+            (Subreason::PermissionDenied, Some("topic")) => Kafka::TopicAuthorizationFailed,
+            (Subreason::PermissionDenied, Some("group")) => Kafka::GroupAuthorizationFailed,
+            (Subreason::PermissionDenied, Some("transactional-id")) => {
+                Kafka::TransactionalIdAuthorizationFailed
+            }
+            (Subreason::PermissionDenied | Subreason::Unauthenticated, _) => {
+                Kafka::ClusterAuthorizationFailed
+            }
+            _ => return None,
+        },
+    )
+}
+
 pub(super) fn error(failure: &Failure) -> Kafka {
+    if let Some(error) = unauthorized(failure) {
+        return error;
+    }
     let expects_zero =
         |(name, value): &(String, String)| name == "expected-sequence" && value == "0";
     match failure.reason {

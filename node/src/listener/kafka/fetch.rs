@@ -8,10 +8,11 @@ use super::{
     call::millis,
     errors,
     partitions::{Named, broker_id, epoch_at},
+    throttle,
 };
 use crate::{
-    access::Right,
-    core::{Hosted, Polled},
+    access::{Resource, Right},
+    core::{Hosted, Polled, access::Direction},
     failure::{Failure, Reason},
     request::CallContext,
 };
@@ -52,7 +53,7 @@ struct Cursor {
 
 type Slot = Result<Cursor, ResponseError>;
 
-pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
+pub(super) async fn fetch(call: &Call, mut request: FetchRequest) -> FetchResponse {
     if request.session_epoch > 0 {
         return FetchResponse::default()
             .with_error_code(ResponseError::FetchSessionIdNotFound.code());
@@ -63,7 +64,12 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
             slots.push(Cursor::open(call, &request, &topic.topic, wanted, &context).await);
         }
     }
-    fill(call, &request, &mut slots).await;
+    if throttle::before_fetch(call, &mut request).await {
+        fill(call, &request, &mut slots).await;
+    }
+    for slot in &mut slots {
+        release(call, slot, &context);
+    }
     let mut slots = slots.into_iter();
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut slots);
@@ -73,7 +79,23 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
             .with_partitions(partitions.collect())
             .with_topic(topic.topic)
     });
-    FetchResponse::default().with_responses(topics.collect())
+    FetchResponse::default()
+        .with_throttle_time_ms(throttle::pause_ms(call, Direction::Read))
+        .with_responses(topics.collect())
+}
+
+/// Charges a partition's records to the read quota, or withholds them if the right was revoked during the wait.
+fn release(call: &Call, slot: &mut Slot, context: &CallContext) {
+    let Ok(cursor) = slot else { return };
+    let (core, bytes) = (&call.core, cursor.records.len() as u64);
+    match core.authorize(
+        context,
+        Right::Read,
+        Resource::Topic(&cursor.hosted.found.topic.name),
+    ) {
+        Ok(()) => core.node.access.charge(context, Direction::Read, bytes),
+        Err(failure) => *slot = Err(errors::error(&failure)),
+    }
 }
 
 fn byte_count(bytes: i32) -> usize {

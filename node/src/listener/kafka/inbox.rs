@@ -58,6 +58,7 @@ impl Inbox {
     pub async fn read(
         &self,
         socket: &mut (dyn AsyncRead + Send + Unpin),
+        login_limit: Option<u64>,
     ) -> Result<(Bytes, Charge), Closed> {
         let mut deadline = Instant::now() + ARRIVAL_TIMEOUT;
         let (size, limit) = (
@@ -66,6 +67,9 @@ impl Inbox {
         );
         if u64::from(size) > limit {
             return Err(Closed::TooLarge { size, limit });
+        }
+        if let Some(limit) = login_limit.filter(|limit| u64::from(size) > *limit) {
+            return Err(Closed::BeforeLogin { size, limit });
         }
         let size = size as usize;
         let mut request: Vec<u8> = Vec::with_capacity(size.min(FIRST_ALLOCATION));

@@ -7,6 +7,7 @@
 //! `connection` runs this loop. A handler takes a [`Call`] and a request and returns the response, with any error inside it; `errors`
 //! has the codes. A request that can't be decoded closes the connection, since the protocol has no general error response.
 
+mod acls;
 mod admin;
 mod api;
 mod call;
@@ -20,6 +21,8 @@ mod leaders;
 mod offsets;
 mod partitions;
 mod produce;
+mod sasl;
+mod throttle;
 mod time_index;
 
 pub(crate) use call::{Call, Connection};
@@ -99,6 +102,7 @@ impl Server {
             socket,
         } = endpoint;
         tracing::info!(listener = %name, address = %advertised, "Kafka clients");
+        self.core.warn_if_exposed(socket.as_ref());
         let stopping = CancellationToken::new();
         let mut accepted = Box::pin(accept::connections(
             socket,

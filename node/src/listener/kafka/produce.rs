@@ -2,11 +2,11 @@
 //!
 //! Every `acks` value takes the same write path: a batch is acknowledged when a majority has synced it.
 
-use super::{Call, call::millis, errors, partitions::Named};
+use super::{Call, call::millis, errors, partitions::Named, throttle};
 use crate::{
     access::Right,
     backend::Proposed,
-    core::{Found, Pipeline},
+    core::{Found, Pipeline, access::Direction},
     failure::Failure,
     request::CallContext,
 };
@@ -119,6 +119,10 @@ async fn propose(
         records.admit(&options)
     };
     let batch = admitted.map_err(|error| errors::of_records(&error))?;
+    call.core
+        .node
+        .access
+        .charge(context, Direction::Write, batch.batch_length());
     Ok(InFlight {
         group: found.group(),
         log_append_time: options.log_append_time,
@@ -161,6 +165,7 @@ impl Submitted {
             }
             response.responses.push(topic);
         }
+        response.throttle_time_ms = throttle::pause_ms(call, Direction::Write);
         (self.acks != 0).then_some(response)
     }
 }

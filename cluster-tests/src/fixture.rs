@@ -11,6 +11,7 @@ pub mod expired;
 pub mod kafka_group;
 pub mod moved;
 pub mod placement;
+pub mod users;
 
 /// The topic in every fixture.
 pub const TOPIC: &str = "kept";

@@ -44,6 +44,7 @@ async fn make(target: &Path) {
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
     expired::write(&cluster).await;
+    imprint_cluster_tests::fixture::users::write(&cluster).await;
     moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,

@@ -45,5 +45,8 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let mut ledger = load.finish().await;
         expected.add_to(&mut ledger);
         hold_audit(&cluster, &topic, &ledger).await;
+        if version >= 3 {
+            fixture::users::check(&mut cluster).await;
+        }
     }
 }

@@ -5,6 +5,7 @@
     reason = "these tests use real sockets and clocks"
 )]
 
+mod access;
 mod audit;
 mod chaos;
 mod connections;

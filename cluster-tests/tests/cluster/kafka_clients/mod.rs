@@ -2,5 +2,6 @@
 
 mod failover;
 mod round_trip;
+mod secured;
 pub mod support;
 mod tools;

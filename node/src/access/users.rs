@@ -19,6 +19,8 @@ envelope! {
     /// A section of the controller's state.
     #[derive(Debug, Clone, Default, PartialEq)]
     pub(crate) struct Users: version 0, compat 0 {
+        /// Counts changes.
+        revision: u64,
         by_name: BTreeMap<String, UserRecord>,
         /// By id. The user of each exists.
         tokens: BTreeMap<String, TokenRecord>,

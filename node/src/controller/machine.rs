@@ -69,7 +69,13 @@ impl ControllerMachine {
     }
 
     fn publish(&self) {
-        self.visible.send_replace(Arc::new(self.state.clone()));
+        let mut state = self.state.clone();
+        // A replica that is rebuilt replays its log, which must not bring revoked credentials back.
+        let shown = Arc::clone(&self.visible.borrow().sections.users);
+        if shown.revision > state.sections.users.revision {
+            state.sections.users = shown;
+        }
+        self.visible.send_replace(Arc::new(state));
     }
 
     /// The whole state as versioned bytes.

@@ -140,7 +140,9 @@ impl Mutation for ChangeAcls {
 }
 
 fn users(state: &mut ControllerState) -> &mut Users {
-    Arc::make_mut(&mut state.sections.users)
+    let users = Arc::make_mut(&mut state.sections.users);
+    users.revision = users.revision.saturating_add(1);
+    users
 }
 
 fn within(count: usize, limit: usize, what: &str) -> Result<(), Failure> {
@@ -150,4 +152,27 @@ fn within(count: usize, limit: usize, what: &str) -> Result<(), Failure> {
     Err(Subreason::AccessLimit.failure(format!(
         "that would be {count} {what}, the limit is {limit}"
     )))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::ControllerMachine;
+
+    #[test]
+    fn a_rebuilt_replica_never_shows_a_deleted_user_again() {
+        let snapshot = |state: &ControllerState| envelope::encode_checked(&state.to_record());
+        let mut state = ControllerState::default();
+        users(&mut state)
+            .by_name
+            .insert("a".into(), UserRecord::default());
+        let old = snapshot(&state);
+        let (mut machine, view) = ControllerMachine::new();
+        machine.restore_state(old.clone()).unwrap();
+        assert!(view.borrow().sections.users.user("a").is_ok());
+        DeleteUser { name: "a".into() }.apply(&mut state).unwrap();
+        machine.restore_state(snapshot(&state)).unwrap();
+        machine.anew().restore_state(old).unwrap();
+        assert!(view.borrow().sections.users.user("a").is_err());
+    }
 }

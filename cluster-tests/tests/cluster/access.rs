@@ -178,6 +178,32 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_leader_checks_a_forwarded_request_again() {
+    let fixed_leaders = ("IMPRINT_BALANCE_LEADERS", "false");
+    let mut cluster = Cluster::start_tls(&[REQUIRED, fixed_leaders]).await;
+    create_app(&cluster);
+    let lenient = cluster.follower_of("other").await;
+    cluster.stop(lenient);
+    cluster.set(&[
+        REQUIRED,
+        fixed_leaders,
+        ("IMPRINT_AUTH_ADMINS", "admin, app"),
+    ]);
+    cluster.start_node(lenient);
+    let there = format!("{APP} --server {}", cluster.node(lenient).client);
+    run(&cluster, &there, "user whoami", 0, "with every right");
+    run(
+        &cluster,
+        &there,
+        "topic trim other --before 0 --yes",
+        1,
+        "PERMISSION_DENIED",
+    );
+    let logs = [1, 2, 3].map(|id| cluster.log_of(id)).concat();
+    assert!(logs.contains(r#"user="app" via=forwarded"#));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs grpcurl"]
 async fn grpcurl_connects_with_tls_and_each_credential() {
     let cluster = Cluster::start_tls(&[REQUIRED]).await;

@@ -2,6 +2,7 @@
 
 mod every_api;
 mod every_method;
+mod exposure;
 mod kafka;
 mod quotas;
 mod users;

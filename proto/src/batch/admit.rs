@@ -392,15 +392,18 @@ struct LowestFault(Option<AdmissionError>);
 
 impl LowestFault {
     fn could_be_lowered_by(&self, rule: u8) -> bool {
-        self.0.is_none_or(|fault| rule < fault.rule())
+        self.0.as_ref().is_none_or(|fault| rule < fault.rule())
     }
 
+    #[inline]
     fn inspect(&mut self, index: u32, frame: &FrameView<'_>, limits: &BatchLimits) {
-        let found = self.find(index, frame, limits);
-        self.0 = found.or(self.0);
+        if let Some(found) = self.find(index, frame, limits) {
+            self.0 = Some(found);
+        }
     }
 
     /// The frame's lowest fault, if that is lower than what is known.
+    #[inline]
     fn find(
         &self,
         index: u32,
@@ -421,7 +424,7 @@ impl LowestFault {
                 });
             }
         }
-        if self.could_be_lowered_by(10) {
+        if !frame.user_headers.is_empty() && self.could_be_lowered_by(10) {
             let checked = user_headers::check(frame.user_headers, limits);
             return checked
                 .err()

@@ -65,6 +65,7 @@ pub struct FrameView<'a> {
 
 impl<'a> FrameView<'a> {
     /// The checksum that the frame's bytes have, to compare with the stored one.
+    #[inline]
     pub fn computed_checksum(&self) -> u64 {
         xxh3_64(self.covered)
     }
@@ -112,6 +113,7 @@ impl<'a> Frames<'a> {
         }
     }
 
+    #[inline(always)]
     fn step(&mut self) -> Result<Option<FrameView<'a>>, TilingError> {
         let rest = &self.blob[self.at..];
         if self.index == self.message_count {
@@ -143,6 +145,8 @@ impl<'a> Frames<'a> {
 impl<'a> Iterator for Frames<'a> {
     type Item = Result<FrameView<'a>, TilingError>;
 
+    // Inlined with its helpers, so that a view stays in registers: copying it costs as much as hashing a small message.
+    #[inline(always)]
     fn next(&mut self) -> Option<Self::Item> {
         if self.done {
             return None;
@@ -154,6 +158,7 @@ impl<'a> Iterator for Frames<'a> {
 }
 
 /// Cuts the frame at the front of `rest`, which begins at byte `at` of the blob.
+#[inline(always)]
 fn cut_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, TilingError> {
     let Some((header, body)) = rest.split_at_checked(FRAME_HEADER_LEN) else {
         return Err(TilingError::HeaderCut {
@@ -220,6 +225,7 @@ impl<'a> FrameIter<'a> {
 impl<'a> Iterator for FrameIter<'a> {
     type Item = FrameView<'a>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.0.next()?.ok()
     }

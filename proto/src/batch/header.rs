@@ -161,6 +161,7 @@ impl Seal {
     }
 
     /// Adds the next frame's checksum.
+    #[inline]
     pub(super) fn push(&mut self, frame_checksum: u64) {
         self.0.extend_from_slice(&frame_checksum.to_le_bytes());
     }

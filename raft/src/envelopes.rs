@@ -294,7 +294,10 @@ fn append_reply_seeds() -> Vec<Bytes> {
         Err(StreamAppendError::Conflict(types::log_id(pos(3)))),
         Err(StreamAppendError::HigherVote(vote())),
     ];
-    results.iter().map(codec::encode_append_reply).collect()
+    results
+        .iter()
+        .map(|result| codec::encode_append_reply(result, false))
+        .collect()
 }
 
 fn repair_seeds() -> Vec<Bytes> {

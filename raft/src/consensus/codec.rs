@@ -64,10 +64,13 @@ imprint_proto::envelope! {
     /// The answer to AppendEntries. `result`: 0 matched up to `log_id`, 1 conflict at `log_id`,
     /// 2 a higher vote.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct AppendReply: version 0, compat 0 {
+    pub(crate) struct AppendReply: version 1, compat 0 {
         result: u8,
         log_id: Option<LogIdWire>,
         vote: Option<VoteWire>,
+        /// The leader may delay commit notices. False: it sends them at once, as an old leader always does.
+        #[since(1)]
+        has_no_readers: bool = false,
     }
 }
 
@@ -479,41 +482,36 @@ fn entry_from_wire(wire: EntryWire, group: u64) -> Result<Entry, CodecError> {
 
 pub(crate) type StreamResult = Result<Option<LogId>, StreamAppendError<TypeConfig>>;
 
-pub(crate) fn encode_append_reply(result: &StreamResult) -> Bytes {
-    let reply = match result {
-        Ok(matched) => AppendReply {
-            result: 0,
-            log_id: wire_opt(matched.as_ref()),
-            vote: None,
-        },
-        Err(StreamAppendError::Conflict(id)) => AppendReply {
-            result: 1,
-            log_id: Some(LogIdWire::from(id)),
-            vote: None,
-        },
-        Err(StreamAppendError::HigherVote(vote)) => AppendReply {
-            result: 2,
-            log_id: None,
-            vote: Some(VoteWire::from(vote)),
-        },
+pub(crate) fn encode_append_reply(result: &StreamResult, has_no_readers: bool) -> Bytes {
+    let (result, log_id, vote) = match result {
+        Ok(matched) => (0, wire_opt(matched.as_ref()), None),
+        Err(StreamAppendError::Conflict(id)) => (1, Some(LogIdWire::from(id)), None),
+        Err(StreamAppendError::HigherVote(vote)) => (2, None, Some(VoteWire::from(vote))),
     };
-    envelope::encode(&reply)
+    envelope::encode(&AppendReply {
+        result,
+        log_id,
+        vote,
+        has_no_readers,
+    })
 }
 
-pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<StreamResult, CodecError> {
+/// The result, and [`AppendReply::has_no_readers`].
+pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<(StreamResult, bool), CodecError> {
     let reply: AppendReply = envelope::decode(bytes)?;
-    match reply.result {
-        0 => Ok(Ok(log_id_opt(reply.log_id))),
+    let result = match reply.result {
+        0 => Ok(log_id_opt(reply.log_id)),
         1 => {
             let id = reply.log_id.ok_or(CodecError::MissingField(1))?;
-            Ok(Err(StreamAppendError::Conflict(id.log_id())))
+            Err(StreamAppendError::Conflict(id.log_id()))
         }
         2 => {
             let vote = reply.vote.ok_or(CodecError::MissingField(2))?;
-            Ok(Err(StreamAppendError::HigherVote(vote.vote())))
+            Err(StreamAppendError::HigherVote(vote.vote()))
         }
-        other => Err(CodecError::UnknownResult(other)),
-    }
+        other => return Err(CodecError::UnknownResult(other)),
+    };
+    Ok((result, reply.has_no_readers))
 }
 
 pub(crate) fn vote_message(

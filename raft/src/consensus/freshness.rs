@@ -24,6 +24,9 @@ use super::group::Group;
 use super::types::TypeConfig;
 use crate::rpc::PeerTable;
 
+/// A replica has readers for this long after the last one.
+const READERS_STAY: Duration = Duration::from_secs(2);
+
 /// What a follower heard of its leader.
 #[derive(Debug, Default)]
 pub(crate) struct Heard(Mutex<HeardState>);
@@ -35,6 +38,8 @@ struct HeardState {
     /// Committed up to this index, as the leader said then, and not applied yet when last looked. Not replaced by what the
     /// leader says later: under load there is always something newer.
     awaited: Option<(u64, Instant)>,
+    /// When a reader last asked for the high watermark.
+    read: Option<Instant>,
 }
 
 impl Heard {
@@ -78,6 +83,16 @@ fn is_of_term(id: Option<&super::types::LogId>, term: u64) -> bool {
 }
 
 impl Group {
+    pub(super) fn note_reader(&self) {
+        self.heard.0.lock().read = Some(Instant::now());
+    }
+
+    /// Whether a state machine or a consumer on this node waits for commits.
+    pub(super) fn has_readers(&self) -> bool {
+        let read = self.heard.0.lock().read;
+        self.keeps_state || read.is_some_and(|read| read.elapsed() < READERS_STAY)
+    }
+
     /// Notes what a message of a leader says about the commit point, if it is the leader that this replica follows.
     pub(crate) fn note_heard(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let applied = {

@@ -254,13 +254,14 @@ impl Group {
 
     /// A view of the commit point that can be awaited.
     pub fn watch_commit(&self) -> watch::Receiver<u64> {
+        self.note_reader();
         self.commit.clone()
     }
 
     /// Waits until the commit point is above `offset`; false when the deadline came first or the
     /// replica closed.
     pub async fn wait_commit_above(&self, offset: u64, deadline: Instant) -> bool {
-        let mut commit = self.commit.clone();
+        let mut commit = self.watch_commit();
         let wait = commit.wait_for(|point| *point > offset);
         matches!(tokio::time::timeout_at(deadline, wait).await, Ok(Ok(_)))
     }

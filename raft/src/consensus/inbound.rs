@@ -95,7 +95,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
     });
     let mut reply = Some(reply);
     if follows && !group.has_stopped() {
-        answer(Some(Ok(Ok(request.prev_log_id))), reply.take());
+        answer(&group, Some(Ok(Ok(request.prev_log_id))), reply.take());
     }
     tokio::spawn(async move {
         let _pending = pending;
@@ -106,7 +106,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
         if let Some(reply) = reply {
             let patience = Duration::from_millis(group.raft().config().election_timeout_min);
             if let Ok(result) = tokio::time::timeout(patience, results.next()).await {
-                answer(result, Some(reply));
+                answer(&group, result, Some(reply));
                 return;
             }
             reply.error(status::NOT_READY, BUSY);
@@ -166,7 +166,7 @@ async fn run_stream(
             biased;
             result = results.next(), if !idle => {
                 let reply = waiting.pop_front();
-                if !answer(result, reply) {
+                if !answer(group, result, reply) {
                     break;
                 }
             }
@@ -188,13 +188,14 @@ async fn run_stream(
 
 /// Answers one request; false when the stream is over.
 fn answer(
+    group: &Group,
     result: Option<Result<StreamResult, openraft::errors::Fatal<TypeConfig>>>,
     reply: Option<Replier>,
 ) -> bool {
     let Some(reply) = reply else { return false };
     match result {
         Some(Ok(result)) => {
-            reply.ok(vec![encode_append_reply(&result)]);
+            reply.ok(vec![encode_append_reply(&result, !group.has_readers())]);
             result.is_ok()
         }
         Some(Err(fatal)) => {

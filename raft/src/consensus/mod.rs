@@ -31,6 +31,7 @@ mod leadership;
 mod machine;
 mod membership;
 mod network;
+mod outbound;
 mod quiesce;
 pub(crate) mod repair;
 mod runtime;

@@ -25,11 +25,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use tokio::time::Instant;
 
 use super::codec::{
     self, SnapshotMessage, TransferMessage, VoteReply, VoteWire, decode_append_reply,
     encode_append, wire_opt,
 };
+use super::outbound::{Feedback, Paced};
 use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
@@ -130,15 +132,19 @@ impl ReplicaNetwork {
     async fn start_append(
         self,
         request: AppendEntriesRequest<TypeConfig>,
+        feedback: Feedback,
     ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 'static + use<>
     {
         let call = match encode_append(self.group, self.replica, &request) {
             Ok(parts) => Ok(self.replicate(methods::APPEND_ENTRIES, parts).await),
             Err(error) => Err(error),
         };
+        let sent = Instant::now();
         async move {
             let reply = call.map_err(codec_error)?.await?;
-            decode_append_reply(reply).map_err(codec_error)
+            let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
+            feedback.replied(sent.elapsed(), has_no_readers);
+            Ok(result)
         }
     }
 
@@ -185,7 +191,8 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             .last()
             .map(|e| e.log_id)
             .or(request.prev_log_id);
-        let result = self.clone().start_append(request).flatten().await?;
+        let call = self.clone().start_append(request, Feedback::default());
+        let result = call.flatten().await?;
         Ok(match result {
             Ok(matched) if matched == last => AppendEntriesResponse::Success,
             Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
@@ -203,8 +210,9 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let network = self.clone();
-        let replies = input
-            .then(move |request| network.clone().start_append(request))
+        let feedback = Feedback::default();
+        let replies = Paced::new(input, feedback.clone())
+            .then(move |request| network.clone().start_append(request, feedback.clone()))
             .buffered(APPENDS_IN_FLIGHT);
         let stream: BoxStream<'s, _> = Box::pin(replies);
         Box::pin(async move { Ok(stream) })

@@ -216,7 +216,7 @@ fn to_entries(stored: Vec<StoredEntry>) -> io::Result<Vec<Entry>> {
         .collect()
 }
 
-fn data_bytes(entry: &Entry) -> u64 {
+pub(super) fn data_bytes(entry: &Entry) -> u64 {
     match &entry.payload {
         EntryPayload::Normal(AppRecord::Stamped(batch)) => batch.len(),
         _ => 0,

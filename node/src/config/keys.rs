@@ -278,6 +278,12 @@ pub const KEYS: &[Key] = &[
         "Newest bytes of each partition kept in memory for followers and tailing readers.",
     ),
     key(
+        "storage.tail_cache_total_bytes",
+        size(64 * KIB, 1024 * GIB),
+        "256MiB",
+        "Memory for the tail caches of all partitions together; idle partitions are evicted first. Raised to storage.tail_cache_bytes if that is larger.",
+    ),
+    key(
         "storage.disk_reserve",
         size(0, 1024 * GIB),
         "",

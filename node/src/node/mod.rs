@@ -165,6 +165,10 @@ impl Node {
         let members = crate::core::founders(&config);
         let clock = Arc::new(ClusterClock::new(config.node_id, members, seams.io.clock));
         seams.io.clock = Arc::clone(&clock) as _;
+        let tails = settings.size("storage.tail_cache_total_bytes");
+        seams.io = seams
+            .io
+            .with_tail_budget(tails.max(config.storage.tail_cache_bytes));
         let storage = Storage::open(&config, &seams).await?;
         let bound = Bound::listen(&config, seams.net.as_ref()).await?;
         let kafka_endpoints = bind_kafka(&settings, seams.net.as_ref()).await?;

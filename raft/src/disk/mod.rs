@@ -16,6 +16,7 @@ mod offload;
 mod real;
 pub mod sim;
 mod space;
+mod tails;
 mod warm;
 mod watched;
 mod window;
@@ -31,6 +32,7 @@ pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
 pub use real::RealDisk;
 pub use sim::SimDisk;
 pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
+pub(crate) use tails::TailBudget;
 pub use warm::{Cooling, DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
 pub(crate) use window::{SCAN_BYTES, Window, is_lost, scan_len, unless_lost};
@@ -101,6 +103,13 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
 pub trait DiskFile: Send + Sync + fmt::Debug {
     /// Reads at `pos` until `buf` is full or the file ends; returns how many bytes that were.
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize>;
+    /// As [`DiskFile::read_at`], into a new buffer of up to `len` bytes.
+    fn read_to_vec(&self, len: usize, pos: u64) -> io::Result<Vec<u8>> {
+        let mut buf = vec![0; len];
+        let got = self.read_at(&mut buf, pos)?;
+        buf.truncate(got);
+        Ok(buf)
+    }
     /// Writes all parts one after the other from `pos` on.
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()>;
     /// Makes the contents durable, with the metadata that is needed to read them back.
@@ -174,6 +183,8 @@ pub struct Io {
     pub on_fatal: FatalHook,
     /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
+    /// The memory of all tail caches.
+    pub(crate) tails: Arc<TailBudget>,
     /// What the disk is busy with.
     pub watch: Arc<DiskWatch>,
     /// Whether there is disk space on it, and who waits for some.
@@ -197,6 +208,7 @@ impl Io {
             clock,
             on_fatal: Arc::new(|_| {}),
             warm: Arc::default(),
+            tails: Arc::new(TailBudget::new(u64::MAX)),
             watch,
             space: Arc::default(),
             home,
@@ -235,6 +247,13 @@ impl Io {
     #[must_use]
     pub fn with_warm_files(mut self, warm: WarmFiles) -> Self {
         self.warm = Arc::new(warm);
+        self
+    }
+
+    /// Bounds the bytes in the tail caches of all journals together.
+    #[must_use]
+    pub fn with_tail_budget(mut self, bytes: u64) -> Self {
+        self.tails = Arc::new(TailBudget::new(bytes));
         self
     }
 

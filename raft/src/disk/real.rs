@@ -241,6 +241,21 @@ impl DiskFile for RealFile {
         Ok(got)
     }
 
+    /// Does not zero the buffer first.
+    fn read_to_vec(&self, len: usize, pos: u64) -> io::Result<Vec<u8>> {
+        let mut buf = Vec::with_capacity(len);
+        while buf.len() < len {
+            let at = pos + buf.len() as u64;
+            match rustix::io::pread(&self.0, rustix::buffer::spare_capacity(&mut buf), at) {
+                Ok(0) => break,
+                Ok(_) | Err(rustix::io::Errno::INTR) => {}
+                Err(e) => return Err(e.into()),
+            }
+        }
+        buf.truncate(len);
+        Ok(buf)
+    }
+
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
         let mut pos = pos;
         for some in parts.chunks(PARTS_PER_CALL) {

@@ -22,7 +22,7 @@ pub struct JournalConfig {
     pub max_unsynced_bytes: u64,
     /// Bytes written between two syncs at most, unless one batch is larger. Default 8 MiB.
     pub sync_group_bytes: u64,
-    /// Space zeroed ahead of the active end at a time, in bytes; 0 switches it off. Default 4 MiB.
+    /// Space zeroed ahead of the active end at a time, in bytes at most; 0 switches it off. Default 4 MiB.
     pub zero_step_bytes: u64,
 }
 

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 
 use super::config::ReadError;
@@ -72,8 +72,12 @@ impl Budget {
         }
     }
 
+    fn allows(&self, bytes: u64) -> bool {
+        !self.used || bytes <= self.left
+    }
+
     pub fn take(&mut self, bytes: u64) -> bool {
-        if self.used && bytes > self.left {
+        if !self.allows(bytes) {
             return false;
         }
         self.left = self.left.saturating_sub(bytes);
@@ -241,10 +245,13 @@ impl Journal {
             let Next::Disk { run, first } = next else {
                 return Ok(out);
             };
-            let batches = match self.read_entries(&run, first) {
+            let batches = match self.read_entries(&run, first, &budget) {
                 Err(_) if self.inner.lock().shape.cuts != cuts => continue,
                 result => self.judged(&run.segment, cuts, result)?,
             };
+            if batches.is_empty() {
+                return Ok(out);
+            }
             for (index, batch) in (first.index..).zip(batches) {
                 if !budget.take(batch.len()) {
                     return Ok(out);
@@ -291,10 +298,15 @@ impl Journal {
         self.inner.lock().tail.is_near(index)
     }
 
-    fn read_entries(&self, run: &Run, first: LogPos) -> Result<Vec<StampedBatch>, ReadError> {
+    fn read_entries(
+        &self,
+        run: &Run,
+        first: LogPos,
+        budget: &Budget,
+    ) -> Result<Vec<StampedBatch>, ReadError> {
         let located = self.locate_index(&run.segment, first.index)?;
         let below = self.undamaged_from(located.header.base_offset)?;
-        self.read_run(run, below, &located)
+        self.read_within(run, below, &located, budget)
     }
 
     /// Whole batches from the one that holds `offset`, those that end at or before `below`: at least one if there is one,
@@ -340,7 +352,7 @@ impl Journal {
                     inner.shape.cuts,
                 )
             };
-            let more = match self.read_offsets(&run, at) {
+            let more = match self.read_offsets(&run, at, &budget) {
                 Err(_) if self.inner.lock().shape.cuts != cuts => continue,
                 result => match self.judged(&run.segment, cuts, result) {
                     // What is before the damage is good; whoever goes on from its end is told.
@@ -368,10 +380,37 @@ impl Journal {
         Ok(StampedRead::of(&self.inner.lock().shape, offset, batches))
     }
 
-    fn read_offsets(&self, run: &Run, offset: u64) -> Result<Vec<StampedBatch>, ReadError> {
+    fn read_offsets(
+        &self,
+        run: &Run,
+        offset: u64,
+        budget: &Budget,
+    ) -> Result<Vec<StampedBatch>, ReadError> {
         let below = self.undamaged_from(offset)?;
         let located = self.locate_offset(&run.segment, offset)?;
-        self.read_run(run, below, &located)
+        self.read_within(run, below, &located, budget)
+    }
+
+    /// As [`Journal::read_run`], but avoids reading what `budget` would discard; empty if that is the first batch.
+    fn read_within(
+        &self,
+        run: &Run,
+        below: u64,
+        first: &Located,
+        budget: &Budget,
+    ) -> Result<Vec<StampedBatch>, ReadError> {
+        let length = first.header.batch_length;
+        if !budget.allows(length) {
+            return Ok(Vec::new());
+        }
+        // Neighbouring batches tend to have one size.
+        let max_bytes = run.max_bytes.min(READ_BYTES);
+        let run = Run {
+            segment: Arc::clone(&run.segment),
+            max_bytes: max_bytes - max_bytes % length.max(1),
+            ..*run
+        };
+        self.read_run(&run, below, first)
     }
 
     /// Where the next marked range behind an offset begins; an error inside of one.
@@ -418,10 +457,8 @@ impl Journal {
             .min(READ_BYTES)
             .max(first.header.batch_length)
             .min(there);
-        let mut buf = BytesMut::zeroed(usize::try_from(wanted).map_err(io::Error::other)?);
-        let got = file.read_at(&mut buf, first.pos)?;
-        buf.truncate(got);
-        let mut rest = buf.freeze();
+        let wanted = usize::try_from(wanted).map_err(io::Error::other)?;
+        let mut rest = Bytes::from(file.read_to_vec(wanted, first.pos)?);
         let mut batches = Vec::new();
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
         while offset < below && (batches.len() as u64) < run.max_count {

@@ -6,14 +6,17 @@
 //! It also knows what was written just before, without keeping it: see [`TailCache::is_near`].
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
 
-use super::StoredEntry;
+use super::{Journal, StoredEntry};
+use crate::disk::TailBudget;
 
 /// See the module's text.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct TailCache {
+    budget: Arc<TailBudget>,
     entries: VecDeque<TailEntry>,
     bytes: u64,
     /// Bytes of all entries so far.
@@ -30,6 +33,8 @@ struct TailEntry {
 
 /// How much more than what is kept counts as near.
 const NEAR_TIMES: u64 = 16;
+/// With the defaults, the bytes that producers may have in flight to a partition.
+const UNCOMMITTED_TIMES: u64 = 4;
 /// Distance of marks.
 const MARK_BYTES: u64 = 1 << 20;
 
@@ -44,7 +49,33 @@ fn cost(entry: &StoredEntry) -> u64 {
         }
 }
 
+impl Journal {
+    /// Evicts synced entries from the tail cache, down to `max_bytes`.
+    pub(crate) fn evict_tail(&self, max_bytes: u64) {
+        let mut inner = self.inner.lock();
+        if let Some(synced) = inner.shape.pointers.synced() {
+            inner.tail.evict(max_bytes, synced.index);
+        }
+    }
+}
+
+impl Drop for TailCache {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
 impl TailCache {
+    pub(super) fn new(budget: Arc<TailBudget>) -> Self {
+        Self {
+            budget,
+            entries: VecDeque::new(),
+            bytes: 0,
+            pushed: 0,
+            marks: VecDeque::new(),
+        }
+    }
+
     /// Index of the first entry kept.
     pub fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|kept| kept.entry.pos().index)
@@ -84,23 +115,38 @@ impl TailCache {
         }
         self.pushed += cost(&entry);
         self.bytes += cost(&entry);
+        self.budget.charge(cost(&entry));
         self.entries.push_back(TailEntry { offset, entry });
     }
 
-    /// Drops old entries beyond the bound, but none above `synced_index`.
-    pub fn shrink(&mut self, max_bytes: u64, synced_index: u64) {
+    /// Drops old entries beyond the bound or the node's budget, but none above `synced_index`. Those after `committed_index` are
+    /// about to be replicated and applied, so they may take [`UNCOMMITTED_TIMES`] the bound.
+    pub fn shrink(&mut self, max_bytes: u64, synced_index: u64, committed_index: u64) {
         let near = max_bytes.saturating_mul(NEAR_TIMES);
         let is_far = |mark: Option<&(u64, u64)>| mark.is_some_and(|m| self.pushed - m.1 > near);
         while is_far(self.marks.front()) {
             self.marks.pop_front();
         }
+        self.evict(max_bytes, synced_index.min(committed_index));
+        let affordable = self.bytes.saturating_sub(self.budget.excess());
+        self.evict(
+            max_bytes.saturating_mul(UNCOMMITTED_TIMES).min(affordable),
+            synced_index,
+        );
+    }
+
+    fn evict(&mut self, max_bytes: u64, upto_index: u64) {
         while self.bytes > max_bytes {
-            if self.first_index().is_none_or(|first| first > synced_index) {
+            if self.first_index().is_none_or(|first| first > upto_index) {
                 return;
             }
             if let Some(gone) = self.entries.pop_front() {
                 self.bytes -= cost(&gone.entry);
+                self.budget.release(cost(&gone.entry));
             }
+        }
+        if self.entries.len() < self.entries.capacity() / 8 {
+            self.entries.shrink_to(self.entries.len() * 2);
         }
     }
 
@@ -117,6 +163,7 @@ impl TailCache {
             .entries
             .partition_point(|kept| kept.entry.pos().index < from_index);
         for gone in self.entries.drain(kept..) {
+            self.budget.release(cost(&gone.entry));
             self.bytes -= cost(&gone.entry);
         }
     }
@@ -125,7 +172,7 @@ impl TailCache {
     pub fn clear(&mut self) {
         self.marks.clear();
         self.entries.clear();
-        self.bytes = 0;
+        self.budget.release(std::mem::take(&mut self.bytes));
     }
 
     /// The entry of this index.

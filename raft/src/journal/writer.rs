@@ -137,6 +137,9 @@ struct Run {
 /// would cost more than it saves.
 const ZERO_BELOW_GROUP_BYTES: u64 = 256 << 10;
 
+/// Bytes zeroed ahead of a small segment.
+const FIRST_ZERO_STEP: u64 = 256 << 10;
+
 /// Zeros are written in pieces of this size, so that the writer waits for one piece at most.
 const ZERO_PIECE: usize = 128 << 10;
 
@@ -476,7 +479,11 @@ impl Journal {
             }
             let risen = inner.note_synced(&finished, written.map(StampedBatch::next_offset));
             let synced_index = inner.shape.pointers.synced().map_or(0, |pos| pos.index);
-            inner.tail.shrink(self.cfg.tail_cache_bytes, synced_index);
+            let committed = inner.shape.pointers.committed();
+            let committed_index = committed.map_or(synced_index, |pos| pos.index);
+            inner
+                .tail
+                .shrink(self.cfg.tail_cache_bytes, synced_index, committed_index);
             risen
         };
         if let Some(synced_offset) = risen {
@@ -522,7 +529,11 @@ impl Journal {
 
     /// Starts writing zeros ahead of the active end if little is left of them.
     fn zero_ahead(self: &Arc<Self>, segment: &Arc<Segment>) {
-        let step = self.cfg.zero_step_bytes;
+        // It grows with the segment, so that many small partitions do not write gigabytes of zeros.
+        let step = self
+            .cfg
+            .zero_step_bytes
+            .min(segment.len().max(FIRST_ZERO_STEP));
         let segment_bytes = self.roll_settings().segment_bytes;
         {
             let mut extent = segment.extent.lock();

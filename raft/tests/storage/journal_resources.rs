@@ -203,3 +203,30 @@ fn a_start_after_a_kill_reads_each_batch_once_however_large() {
     let read = io.watch.counts().read_bytes;
     assert!((bytes..bytes + 10_000).contains(&read), "{read} of {bytes}");
 }
+
+#[test]
+fn a_read_fetches_no_batch_that_it_does_not_return() {
+    let config = JournalConfig {
+        tail_cache_bytes: 0,
+        ..JournalConfig::default()
+    };
+    let Storage { io, journal, .. } = open_sim(&SimDisk::new(), config);
+    append_ok(&journal, vec![blank(1, 0)]);
+    for index in 1..=5 {
+        let entry = NewEntry::Admit {
+            pos: at(1, index),
+            batch: batch(index, 1, 1_000_000),
+            expected_offset: None,
+            turn: None,
+        };
+        append_ok(&journal, vec![entry]);
+    }
+    let before = io.watch.counts().read_bytes;
+    assert_eq!(
+        journal.read_stamped(0, 5, 2_900_000).unwrap().batches.len(),
+        2
+    );
+    assert_eq!(journal.read(1, 6, 1_900_000).unwrap().len(), 1);
+    let read = io.watch.counts().read_bytes - before;
+    assert!((3_000_000..3_600_000).contains(&read), "{read} bytes");
+}

@@ -207,7 +207,7 @@ impl Journal {
             shape,
             producers: ProducerTable::default(),
             keeping: Keeping::default(),
-            tail: TailCache::default(),
+            tail: TailCache::new(Arc::clone(&io.tails)),
             queue: Queue::default(),
             vote: kept.vote,
             failed: None,

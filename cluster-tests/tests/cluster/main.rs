@@ -20,6 +20,8 @@ mod kafka_clients;
 mod lost_volume;
 mod main_job;
 mod membership;
+#[cfg(target_os = "linux")]
+mod memory;
 mod mixed_versions;
 mod network;
 mod operations;

@@ -492,7 +492,15 @@ impl Fetch {
 
     /// Waits for room to read into.
     async fn read_share(&self, want: &Wanted) -> Result<Permit, Failure> {
-        let free = self.read_budget.take_when_free(want.max_bytes);
+        // The first batch is read whole, however little was asked for. A small budget still admits several reads.
+        let first_batch = self
+            .node
+            .limits()
+            .max_batch_bytes
+            .min(self.read_budget.limit() / 16);
+        let free = self
+            .read_budget
+            .take_when_free(want.max_bytes.max(first_batch));
         match tokio::time::timeout_at(want.latest, free).await {
             Ok(permit) => Ok(permit),
             Err(_) => {

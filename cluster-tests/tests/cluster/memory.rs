@@ -1,0 +1,108 @@
+//! Resident memory of real nodes, against their configured budgets.
+
+use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
+use imprint_proto::v1::{self, log_service_client::LogServiceClient, position::At};
+use std::time::{Duration, Instant};
+use tokio::task::JoinSet;
+use tonic::transport::{Channel, Endpoint};
+
+const TOPIC: &str = "t";
+const READERS: u64 = 1000;
+const MIB: u64 = 1 << 20;
+/// What `docs/scaling.md` allows for an open read stream, and for freed memory that the allocator keeps.
+const STREAM_BYTES: u64 = 288 << 10;
+const ALLOCATOR_BYTES: u64 = 64 * MIB;
+
+fn number_after(text: &str, name: &str) -> u64 {
+    let line = text.lines().find_map(|line| line.strip_prefix(name));
+    let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
+    number.unwrap_or_else(|| panic!("no {name} in {text}"))
+}
+
+fn peak_bytes(pid: u32) -> u64 {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status"));
+    number_after(&status.expect("the node runs"), "VmHWM:") << 10
+}
+
+/// Subscribes and takes nothing. Every other reader asks for less than a batch, and still gets a whole one.
+async fn stall(channel: Channel, reader: u64) {
+    let request = v1::SubscribeRequest {
+        topic: TOPIC.into(),
+        position: Some(v1::Position {
+            at: Some(At::First(true)),
+        }),
+        max_bytes: if reader.is_multiple_of(2) { 1024 } else { 0 },
+        idle_ms: 30_000,
+        ..Default::default()
+    };
+    let subscribed = LogServiceClient::new(channel).subscribe(request).await;
+    let _unread = subscribed.expect("subscribed");
+    std::future::pending().await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_thousand_slow_readers_of_a_busy_partition_stay_within_the_budgets() {
+    let cluster = Cluster::start_with(&[
+        ("IMPRINT_LIMITS_READ_BYTES", "64MiB"),
+        ("IMPRINT_LIMITS_NODE_BYTES", "16MiB"),
+        ("IMPRINT_STORAGE_TAIL_CACHE_TOTAL_BYTES", "8MiB"),
+        ("IMPRINT_LIMITS_SLOW_READER", "200ms"),
+        ("IMPRINT_LIMITS_DEFAULT_DEADLINE", "30s"),
+    ])
+    .await;
+    let budget = (64 + 16 + 8) * MIB + READERS * STREAM_BYTES + ALLOCATOR_BYTES;
+    cluster.create_topic(TOPIC, &[]).await;
+    let leader = cluster.leader_of(TOPIC).await;
+    let before = peak_bytes(cluster.pid(leader));
+
+    let mut builder = BatchBuilder::new(BatchLimits::default());
+    for _ in 0..1000 {
+        let message = Message {
+            payload: &[7; 1024],
+            ..Message::default()
+        };
+        builder.push(message).expect("fits");
+    }
+    let (batch, client) = (builder.build().expect("a batch"), cluster.client());
+    let produce = async || {
+        let sends = (0..5).map(|_| client.send(TOPIC, 0, &batch, SendOptions::default()));
+        futures_util::future::try_join_all(sends)
+            .await
+            .expect("stored");
+    };
+    // Beyond the tail cache, so that the readers share no buffers.
+    for _ in 0..3 {
+        produce().await;
+    }
+
+    let mut readers = JoinSet::new();
+    let endpoint = Endpoint::from_shared(format!("http://{}", cluster.node(leader).client));
+    let endpoint = endpoint
+        .expect("an address")
+        .initial_stream_window_size(1 << 16)
+        .initial_connection_window_size(1 << 24);
+    for _ in 0..10 {
+        let channel = endpoint.connect().await.expect("connected");
+        for reader in 0..READERS / 10 {
+            readers.spawn(stall(channel.clone(), reader));
+        }
+    }
+    let (begun, mut ended) = (Instant::now(), 0);
+    while ended < READERS {
+        assert!(
+            begun.elapsed() < 3 * PATIENCE,
+            "only {ended} readers were served"
+        );
+        assert!(readers.try_join_next().is_none(), "a reader was refused");
+        produce().await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        ended = number_after(&cluster.metrics(leader), "imprint_slow_readers_total ");
+    }
+    let grown = peak_bytes(cluster.pid(leader)) - before;
+    println!("grew by {} MiB of {}", grown / MIB, budget / MIB);
+    assert!(
+        grown <= budget,
+        "grew by {grown} bytes, the budget is {budget}"
+    );
+}

@@ -29,7 +29,7 @@ use super::keeper;
 use super::leadership::Sleep;
 use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
 use super::membership::assigned::Assigned;
-use super::membership::bootstrap::Bootstrap;
+use super::membership::bootstrap::{Bootstrap, Founding};
 use super::membership::renewal::Renewal;
 use super::network::GroupNetwork;
 use super::repair::{ANSWERS_AT_A_TIME, Down, DownGroup, Patient, RepairCounts, RepairStats};
@@ -147,6 +147,7 @@ pub struct Groups {
     pub(super) renewal: Arc<Renewal>,
     raft_config: Arc<Config>,
     catch_up: Arc<CatchUpLimit>,
+    founding: Founding,
     pub(super) move_throttle: Arc<CatchUpLimit>,
     pub(super) assigned: Arc<Assigned>,
     pub(super) open: RwLock<BTreeMap<u64, Arc<Group>>>,
@@ -195,6 +196,7 @@ impl Groups {
         let catch_up = CatchUpLimit::new(config.catch_up_bytes_per_second);
         let groups = Arc::new(Groups {
             catch_up,
+            founding: Founding::new(),
             move_throttle: CatchUpLimit::new(0),
             assigned: Arc::default(),
             node_id,
@@ -441,6 +443,7 @@ impl Groups {
         // A group that the lost volume was part of is founded by others, if it still has to be.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());
         if let Some(delay) = founds {
+            self.founding.admit(&group).await;
             let bootstrap = Bootstrap {
                 group: Arc::clone(&group),
                 members: spec.members,

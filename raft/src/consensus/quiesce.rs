@@ -14,6 +14,9 @@
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
+//! A node that leads many Raft groups that are awake ([`Groups::is_crowded`]) puts them to sleep sooner, and does not wait for
+//! followers on dead nodes.
+//!
 //! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
 //! either wakes the leader.
 //!
@@ -36,6 +39,8 @@ use crate::rpc::{CallOptions, Class, PeerEvent, methods};
 
 /// How often idle groups are looked for.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
+/// The idle time before sleep on a crowded node.
+const CROWDED_QUIESCE_AFTER: Duration = Duration::from_millis(300);
 /// How old a synced or committed mark may get before it is on disk. Nothing is written when there
 /// are no new marks.
 const MARKS_INTERVAL: Duration = Duration::from_millis(100);
@@ -63,7 +68,10 @@ impl Groups {
                     None => return,
                 },
                 _ = heartbeats.tick() => self.send_heartbeats(),
-                _ = marks.tick() => self.flush_marks(),
+                _ = marks.tick() => {
+                    self.flush_marks();
+                    self.share_tail_caches();
+                }
                 _ = sweep.tick() => {
                     // Asking the followers takes a while; marks and events don't wait for it.
                     while asking.try_join_next().is_some() {}
@@ -78,6 +86,22 @@ impl Groups {
                         });
                     }
                 }
+            }
+        }
+    }
+
+    /// Takes memory from sleeping replicas, and from those above an equal share, before the node's budget is used up.
+    fn share_tail_caches(&self) {
+        let Some(target) = self.io.tails.eviction_target() else {
+            return;
+        };
+        let (asleep, awake): (Vec<_>, Vec<_>) =
+            self.all().into_iter().partition(|group| group.is_asleep());
+        let share = target / awake.len().max(1) as u64;
+        let shares = asleep.iter().map(|group| (group, 0));
+        for (group, bytes) in shares.chain(awake.iter().map(|group| (group, share))) {
+            if self.io.tails.eviction_target().is_some() {
+                group.journal.evict_tail(bytes);
             }
         }
     }
@@ -124,33 +148,40 @@ impl Groups {
     }
 
     async fn put_idle_to_sleep(&self) {
+        let crowded = self.is_crowded();
+        let after = match crowded {
+            true => self.config.quiesce_after.min(CROWDED_QUIESCE_AFTER),
+            false => self.config.quiesce_after,
+        };
         let idle: Vec<(Arc<Group>, QuiesceItem)> = self
             .all()
             .into_iter()
             .filter(|group| !group.is_asleep())
-            .filter(|group| group.sleep.idle_for() >= self.config.quiesce_after)
-            .filter_map(|group| group.settled().map(|item| (group, item)))
+            .filter(|group| group.sleep.idle_for() >= after)
+            .filter_map(|group| group.settled(crowded).map(|item| (group, item)))
             .take(GROUPS_PER_MESSAGE)
             .collect();
         if idle.is_empty() {
             return;
         }
-        let refused = self.ask_followers(&idle).await;
+        let refused = self.ask_followers(&idle, crowded).await;
         for (group, item) in &idle {
             // Asked again: a write may have come in between.
-            let unchanged = group.settled().is_some_and(|now| now.last == item.last);
+            let unchanged = group
+                .settled(crowded)
+                .is_some_and(|now| now.last == item.last);
             if !refused.contains(&group.id) && unchanged {
-                group.fall_asleep(self.config.quiesce_after);
+                group.fall_asleep(after);
             }
         }
     }
 
     /// Asks every follower's node; gives the groups that some follower would not sleep for.
-    async fn ask_followers(&self, idle: &[(Arc<Group>, QuiesceItem)]) -> Vec<u64> {
+    async fn ask_followers(&self, idle: &[(Arc<Group>, QuiesceItem)], skip_dead: bool) -> Vec<u64> {
         let mut by_node: BTreeMap<NodeId, Vec<QuiesceItem>> = BTreeMap::new();
         for (group, item) in idle {
             for (replica, node, _) in group.members() {
-                if node != self.node_id {
+                if node != self.node_id && (!skip_dead || self.peers.is_alive(node)) {
                     let item = QuiesceItem {
                         replica,
                         ..item.clone()
@@ -222,17 +253,18 @@ impl Group {
     }
 
     /// What the group would sleep at: it leads, and every member holds all of a committed log.
-    fn settled(&self) -> Option<QuiesceItem> {
+    fn settled(&self, skip_dead: bool) -> Option<QuiesceItem> {
         let metrics = self.raft().metrics();
         let m = metrics.borrow_watched();
         let applied = m.last_applied?;
         let replication = m.replication.as_ref()?;
+        let is_skipped = |id| skip_dead && !self.reaches(&m, id) && self.reaches_quorum(&m);
         let whole = m.state == ServerState::Leader
             && m.last_log_index == Some(applied.index)
             && m.cluster_committed == Some(applied)
             && replication
                 .iter()
-                .all(|(id, at)| *id == self.replica || *at == Some(applied));
+                .all(|(id, at)| *id == self.replica || *at == Some(applied) || is_skipped(*id));
         whole.then(|| QuiesceItem {
             group: self.id,
             replica: self.replica,

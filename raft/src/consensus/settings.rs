@@ -76,6 +76,8 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
         // its identity is refused. What a quorum accepted stays accepted.
         allow_log_reversion: Some(true),
         broadcast_submitted_on_append: Some(true),
+        // Sizes buffers for statistics that are compiled out.
+        log_stage_capacity: Some(1),
         backoff: "50ms 100ms 200ms ...1s".into(),
         ..Config::default()
     }

@@ -28,6 +28,8 @@ pub(crate) const QUESTIONS_AT_A_TIME: usize = 32;
 
 /// Between two questions after a leader on another node.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(20);
+/// Partitions of a new topic whose leaders are awaited together.
+const AWAITED_AT_A_TIME: usize = 64;
 
 /// An answer about leadership from another node may take this long before the next one is asked.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -187,8 +189,12 @@ impl Router {
             _ => return Err(not_yet("it is not in this node's metadata yet".into())),
         }
         let partitions = all_partitions(topic);
-        let waits = partitions.iter().map(|found| self.wait_led(found, context));
-        let led = futures_util::future::join_all(waits).await;
+        let mut led = Vec::new();
+        // Each of them polls until its replica is open.
+        for some in partitions.chunks(AWAITED_AT_A_TIME) {
+            let waits = some.iter().map(|found| self.wait_led(found, context));
+            led.extend(futures_util::future::join_all(waits).await);
+        }
         match led.iter().position(|led| !led) {
             None => Ok(()),
             Some(index) => Err(not_yet(format!("partition {index} has no leader"))),

@@ -5,6 +5,8 @@
 //!
 //! All followers notice a crash at the same moment, so they campaign in turns to avoid a split vote. The order rotates with the
 //! group id, which spreads the dead node's leaderships. If no turn succeeds, the ordinary election timer takes over.
+//!
+//! Many elections start in waves, because an election that waits for the CPU misses its turn. Raft groups that are awake go first.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,26 +21,37 @@ use crate::consensus::{Group, Groups};
 /// The length of a turn in the first round, besides its round trips: time to sync a vote. It grows each round.
 const FIRST_TURN: Duration = Duration::from_millis(20);
 
+/// Elections that start together, and the time until the next ones.
+const WAVE: usize = 16;
+const WAVE_INTERVAL: Duration = Duration::from_millis(40);
+
 impl Groups {
     /// Starts an election in every group that `node` leads.
     pub(crate) fn fail_over_from(&self, node: NodeId) {
-        for group in self.all() {
-            let vote = group.with_metrics(|m| m.vote);
-            if group.leader() == Some(node) {
-                group.suspect_leader();
-                tokio::spawn(group.replace_leader(vote));
-            }
+        let groups = self.all().into_iter();
+        let mut led: Vec<_> = groups
+            .map(|group| (group.with_metrics(|m| m.vote), group))
+            .collect();
+        led.retain(|(_, group)| group.leader() == Some(node));
+        led.sort_by_cached_key(|(_, group)| group.id != 0 && group.is_asleep());
+        for (position, (vote, group)) in led.into_iter().enumerate() {
+            let delay = WAVE_INTERVAL * (position / WAVE) as u32;
+            group.suspect_leader(delay);
+            tokio::spawn(group.replace_leader(vote, delay));
         }
     }
 }
 
 impl Group {
-    async fn replace_leader(self: Arc<Self>, old: Vote) {
+    async fn replace_leader(self: Arc<Self>, old: Vote, delay: Duration) {
         let leader = old.leader_id.voted_for;
         // A transfer to any other replica does nothing here but end the lease.
         let end_lease = TransferLeaderRequest::new(old, leader, None);
         if leader == self.replica || self.raft.handle_transfer_leader(end_lease).await.is_err() {
             return;
+        }
+        if !delay.is_zero() {
+            sleep(delay).await;
         }
         let Some((before, candidates, mut turn)) = self.turns_after(leader) else {
             return;

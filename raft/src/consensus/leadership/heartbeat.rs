@@ -5,6 +5,10 @@
 //!
 //! A leader that cannot reach a quorum sends none. Otherwise it would keep the followers that it does reach from voting, and in
 //! a partial partition the connected majority may need their votes. Pings tell it when to resume.
+//!
+//! No heartbeat is sent while all followers acknowledge appends. A crowded node sends them only as often as the lease needs.
+
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use openraft::{Instant as _, ServerState};
@@ -13,17 +17,47 @@ use tokio::time::Instant;
 use super::Metrics;
 use crate::consensus::{Group, Groups};
 
+/// A node is crowded while it leads more Raft groups than this that are awake.
+const CROWDED_ABOVE: usize = 32;
+
 impl Groups {
+    /// Whether heartbeats at the configured interval would take a noticeable share of a core.
+    pub(crate) fn is_crowded(&self) -> bool {
+        let open = self.open.read();
+        let mut led = open
+            .values()
+            .filter(|group| !group.is_asleep() && group.is_leader());
+        led.nth(CROWDED_ABOVE).is_some()
+    }
+
     /// Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self) {
+        let recently = match self.is_crowded() {
+            true => self.config.election_timeout_max / 4,
+            false => self.config.heartbeat_interval / 2,
+        };
         for group in self.open.read().values().filter(|group| !group.is_asleep()) {
             group.resume_election_timer();
-            group.send_heartbeat();
+            if !group.was_acknowledged_within(recently) {
+                group.send_heartbeat();
+            }
         }
     }
 }
 
 impl Group {
+    /// Whether a quorum, and every follower within reach, has answered a request that is younger than `age`.
+    fn was_acknowledged_within(&self, age: Duration) -> bool {
+        self.with_metrics(|m| {
+            m.last_quorum_acked.is_some_and(|sent| sent.elapsed() < age)
+                && m.heartbeat.iter().flatten().all(|(id, sent)| {
+                    *id == self.replica
+                        || sent.is_some_and(|sent| sent.elapsed() < age)
+                        || !self.reaches(m, *id)
+                })
+        })
+    }
+
     /// Sends a heartbeat if this replica is a leader that reaches a quorum. Never waits.
     pub(crate) fn send_heartbeat(&self) {
         if self.is_leader() && !self.is_cut_off() {

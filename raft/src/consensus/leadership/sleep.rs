@@ -122,12 +122,12 @@ impl Group {
         })
     }
 
-    /// Wakes without loyalty to the leader, and with the election timer off: failover decides when to campaign.
-    pub(super) fn suspect_leader(&self) {
+    /// Wakes without loyalty to the leader, and with the election timer off: failover campaigns, after `delay`.
+    pub(super) fn suspect_leader(&self, delay: Duration) {
         let mut state = self.sleep.0.lock();
         let now = Instant::now();
         *state = State {
-            phase: Phase::Waking { since: now },
+            phase: Phase::Waking { since: now + delay },
             active: now,
             leader_seen: None,
         };

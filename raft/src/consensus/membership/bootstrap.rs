@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use imprint_proto::ids::NodeId;
 use openraft::errors::InitializeError;
+use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::consensus::asking::ask_group_state;
 use crate::consensus::group::Group;
@@ -22,6 +24,32 @@ use crate::rpc::PeerTable;
 /// The wait between two rounds of asking; doubles up to [`ASK_INTERVAL_MAX`].
 const ASK_INTERVAL: Duration = Duration::from_millis(5);
 const ASK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+
+/// New Raft groups without a leader on one node, and how long each counts as one.
+const FOUNDING_AT_A_TIME: usize = 32;
+const FOUNDING_TIME: Duration = Duration::from_millis(500);
+
+/// Paces the creation of many partitions. It keeps the nodes in step, and first elections from delaying heartbeats.
+pub(crate) struct Founding(Arc<Semaphore>);
+
+impl Founding {
+    pub(crate) fn new() -> Self {
+        Self(Arc::new(Semaphore::new(FOUNDING_AT_A_TIME)))
+    }
+
+    /// Waits while too many new Raft groups have no leader. A replica with a log does not wait.
+    pub(crate) async fn admit(&self, group: &Arc<Group>) {
+        if group.journal.last().is_some() {
+            return;
+        }
+        let permit = Arc::clone(&self.0).acquire_owned().await;
+        let group = Arc::clone(group);
+        tokio::spawn(async move {
+            group.wait_leader(Instant::now() + FOUNDING_TIME).await;
+            drop(permit);
+        });
+    }
+}
 
 pub(crate) struct Bootstrap {
     pub(crate) group: Arc<Group>,

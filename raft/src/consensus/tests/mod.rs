@@ -9,6 +9,7 @@ mod lane;
 mod leadership;
 mod links;
 mod lost_ends;
+mod pacing;
 mod power;
 mod producers;
 mod renewal;

@@ -214,3 +214,16 @@ async fn rotating_certificates_and_the_ca_fails_no_write() {
     rolling_restart(&mut cluster, &writer).await;
     writer.audit(&cluster).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_joins_with_a_certificate_issued_later() {
+    let mut cluster = Cluster::prepare_growing(3, 1).await;
+    cluster.use_tls(TlsUse::NodesAndClients);
+    cluster.set(&[("IMPRINT_AUTH_REQUIRED", "true")]);
+    cluster.start_all().await;
+    cluster.wait_version(imprint_node::version::LATEST).await;
+    cluster.issue(&["--node=4"]);
+    cluster.add_node(4, 1);
+    let created = cluster.imprint_at(4, &["topic", "create", TOPIC, "-p", "4"]);
+    assert!(created.status.success(), "{created:?}");
+}

@@ -239,7 +239,7 @@ async fn kafka_needs_tls(cluster: &Cluster) {
         let _length = stream.read_i32().await?;
         stream.read_i32().await
     };
-    let address = cluster.kafka_address(3).to_owned();
+    let address = cluster.kafka_address(3);
     let client = Presenting::new(cluster.dir(), "tls/admin");
     eventually("the Kafka listener replies", async || {
         let stream = TcpNet.dial(&address).await.expect("it listens");

@@ -16,7 +16,9 @@ use std::process::ExitCode;
 use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
-use imprint_cluster_tests::fixture::{Expected, TOPIC, clients, expired, moved, placement};
+use imprint_cluster_tests::fixture::{
+    Expected, TOPIC, clients, expired, kafka_group, moved, placement,
+};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
 use imprint_cluster_tests::tamper::{copy_dir, set_len};
@@ -39,10 +41,11 @@ async fn main() -> ExitCode {
 }
 
 async fn make(target: &Path) {
-    let mut cluster = Cluster::start().await;
+    let mut cluster = Cluster::start_kafka(&[]).await;
     placement::write(&mut cluster).await;
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
+    kafka_group::write(&cluster).await;
     expired::write(&cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
     moved::write(&cluster).await;
@@ -110,6 +113,7 @@ async fn make(target: &Path) {
     cluster.wait_ready().await;
     hold_audit(&cluster, &topic, &ledger).await;
     clients::check(&cluster).await;
+    kafka_group::check(&cluster).await;
     expired::check(&cluster).await;
     moved::check(&cluster).await;
     placement::check(&cluster).await;

@@ -4,9 +4,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::fixture::kafka_group;
 use serde_json::Value;
 
 use super::support::{Process, cluster_with, committed, describe, kcat, read_natively, run, tool};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_assignments_and_offsets_survive_a_crash_of_all_nodes() {
+    let mut cluster = Cluster::start_kafka(&[]).await;
+    kafka_group::write(&cluster).await;
+    cluster.kill_all();
+    cluster.start_all().await;
+    kafka_group::check(&cluster).await;
+}
 
 /// Waits until each of that many members has partitions, and all three are assigned.
 async fn wait_stable(cluster: &Cluster, members: usize) {

@@ -512,3 +512,26 @@ async fn a_group_has_one_kind_of_member_and_both_protocols_describe_it() {
         SUBSCRIPTION
     );
 }
+
+#[tokio::test]
+async fn every_node_names_the_coordinator_and_the_others_refuse() {
+    let broker = Broker::start_with(3, &[]).await;
+    let find = FindCoordinatorRequest::default().with_coordinator_keys(vec!["g".into()]);
+    for node in 1..=3 {
+        let mut member = Member {
+            wire: broker.connect_to(node).await,
+            ..Member::new(&broker).await
+        };
+        // Leadership may move between the two requests.
+        super::eventually("only the coordinator serves the group", async || {
+            let found = member.wire.call(4, &find).await.coordinators.remove(0);
+            let expected = if found.node_id.0 == node {
+                UnknownMemberId
+            } else {
+                NotCoordinator
+            };
+            (found.error_code == 0 && member.heartbeat().await == expected.code()).then_some(())
+        })
+        .await;
+    }
+}

@@ -1,13 +1,13 @@
 //! What a read may return of transactions. Batches are never rewritten or left out, so clients do the filtering.
 
-use super::poll::{concat, failed_read};
+use super::poll::failed_read;
 use crate::{
     backend::{ReadBatches, Replica},
     core::routing::position,
     failure::{Failure, Reason, Subreason},
 };
 use imprint_proto::{
-    batch::{StampedBatch, split_batches},
+    batch::{StampedBatch, batches_in},
     v1::{self, Isolation, position::At},
 };
 
@@ -47,39 +47,41 @@ pub(super) async fn complete(
     offset: u64,
     read: &mut ReadBatches,
 ) -> Result<Vec<v1::AbortedTransaction>, Failure> {
-    match isolation {
-        _ if read.pieces.is_empty() || !replica.has_transactions() => Ok(Vec::new()),
-        Isolation::Uncommitted => Ok(Vec::new()),
-        Isolation::Unspecified => stop_at_transaction(read).map(|()| Vec::new()),
-        Isolation::Committed => replica
-            .aborted(offset..read.next_offset)
-            .await
-            .map_err(|error| failed_read(error, replica)),
+    if isolation == Isolation::Uncommitted || !replica.has_transactions() {
+        return Ok(Vec::new());
     }
+    let batches = batches_in(&read.pieces).map_err(Failure::internal)?;
+    if isolation == Isolation::Unspecified {
+        return stop_at_transaction(&batches, read).map(|()| Vec::new());
+    }
+    // A transaction's marker follows within its timeout. After other batches, the search could run through the whole log.
+    let Some(last) = batches.iter().rfind(|batch| batch.is_transactional()) else {
+        return Ok(Vec::new());
+    };
+    replica
+        .aborted(offset..last.next_offset())
+        .await
+        .map_err(|error| failed_read(error, replica))
 }
 
 /// Ends a read before its first transactional batch, for a client that would hand markers and aborted messages to the
 /// application.
-fn stop_at_transaction(read: &mut ReadBatches) -> Result<(), Failure> {
-    let (bytes, mut plain) = (concat(&read.pieces), 0);
-    for batch in split_batches(bytes.clone()) {
-        let batch = batch
-            .and_then(StampedBatch::from_contiguous)
-            .map_err(Failure::internal)?;
-        if batch.is_transactional() {
-            let offset = batch.base_offset();
-            if plain == 0 {
-                let message = format!(
-                    "offset {offset} is part of a transaction, and the read sets no isolation level: upgrade the client"
-                );
-                return Err(Subreason::ClientTooOld.failure(message));
-            }
-            read.next_offset = offset;
-            read.epochs.retain(|(_, start)| *start < offset);
-            read.pieces = vec![bytes.slice(..plain)];
-            break;
-        }
-        plain += batch.len() as usize;
+fn stop_at_transaction(batches: &[StampedBatch], read: &mut ReadBatches) -> Result<(), Failure> {
+    let Some(first) = batches.iter().position(StampedBatch::is_transactional) else {
+        return Ok(());
+    };
+    let offset = batches[first].base_offset();
+    if first == 0 {
+        let message = format!(
+            "offset {offset} is part of a transaction, and the read sets no isolation level: upgrade the client"
+        );
+        return Err(Subreason::ClientTooOld.failure(message));
     }
+    read.next_offset = offset;
+    read.epochs.retain(|(_, start)| *start < offset);
+    read.pieces = batches[..first]
+        .iter()
+        .map(StampedBatch::to_contiguous)
+        .collect();
     Ok(())
 }

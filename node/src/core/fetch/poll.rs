@@ -565,7 +565,7 @@ fn nothing(offset: u64) -> ReadBatches {
 }
 
 /// One piece is passed on without a copy.
-pub(super) fn concat(pieces: &[Bytes]) -> Bytes {
+fn concat(pieces: &[Bytes]) -> Bytes {
     match pieces {
         [] => Bytes::new(),
         [one] => one.clone(),

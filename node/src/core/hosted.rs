@@ -97,11 +97,13 @@ impl Core {
         hosted: &Hosted,
         offset: u64,
         max_bytes: u64,
+        isolation: v1::Isolation,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
         let request = v1::PollRequest {
             topic: hosted.found.topic.name.clone(),
             partition: hosted.found.index,
+            isolation: isolation.into(),
             position: Some(v1::Position {
                 at: Some(v1::position::At::Offset(offset)),
             }),

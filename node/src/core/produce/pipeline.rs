@@ -109,6 +109,10 @@ impl Pipeline {
         produce
             .check_producer(&batch, replica.as_ref(), context)
             .await?;
+        let batch = produce
+            .verifier
+            .verify_batch(batch, replica.as_ref(), context)
+            .await?;
         let (bytes, messages) = (batch.batch_length(), batch.message_count());
         let submitted = shared
             .lane

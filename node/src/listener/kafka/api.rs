@@ -68,6 +68,13 @@ handlers! {
     ListOffsets => offsets::list,
     OffsetForLeaderEpoch => offsets::for_leader_epoch,
     InitProducerId => produce::init_producer_id,
+    AddPartitionsToTxn => transactions::add_partitions,
+    AddOffsetsToTxn => transactions::add_offsets,
+    TxnOffsetCommit => transactions::commit_offsets,
+    EndTxn => transactions::end,
+    ListTransactions => transactions::list,
+    DescribeTransactions => transactions::describe,
+    DescribeProducers => transactions::describe_producers,
 }
 
 /// Decodes a checked Produce request and proposes its batches.

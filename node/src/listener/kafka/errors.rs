@@ -61,6 +61,14 @@ pub(super) fn error(failure: &Failure) -> Kafka {
     }
     let expects_zero =
         |(name, value): &(String, String)| name == "expected-sequence" && value == "0";
+    match failure.subreason() {
+        Some(Subreason::InvalidTransactionState) => return Kafka::InvalidTxnState,
+        Some(Subreason::TransactionalIdNotFound) => return Kafka::InvalidProducerIdMapping,
+        Some(Subreason::TransactionsDisabled | Subreason::TransactionLimit) => {
+            return Kafka::PolicyViolation;
+        }
+        _ => {}
+    }
     match failure.reason {
         Reason::TopicNotFound | Reason::PartitionNotFound => Kafka::UnknownTopicOrPartition,
         Reason::TopicExists => Kafka::TopicAlreadyExists,

@@ -17,16 +17,16 @@ use crate::{
     request::CallContext,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use imprint_proto::{batch::batches_in, ids::NodeId, kafka::render};
+use imprint_proto::{batch::batches_in, ids::NodeId, kafka::render, v1::Isolation};
 use kafka_protocol::{
     ResponseError,
     messages::{
         FetchRequest, FetchResponse,
         fetch_request::FetchPartition,
-        fetch_response::{FetchableTopicResponse, PartitionData},
+        fetch_response::{AbortedTransaction, FetchableTopicResponse, PartitionData},
     },
 };
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// The first version whose clients may read from followers.
@@ -40,7 +40,10 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 struct Cursor {
     hosted: Hosted,
     commit: watch::Receiver<u64>,
-    /// The commit point before the last read.
+    isolation: Isolation,
+    /// First offset and producer id of the aborted transactions that were read.
+    aborted: BTreeSet<(u64, u64)>,
+    /// The commit point before the last read, or the last stable offset for a committed read.
     seen_commit: u64,
     offset: u64,
     max_bytes: usize,
@@ -125,7 +128,13 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
             }
             let polled = call
                 .core
-                .read_hosted(&cursor.hosted, cursor.offset, space as u64, &context)
+                .read_hosted(
+                    &cursor.hosted,
+                    cursor.offset,
+                    space as u64,
+                    cursor.isolation,
+                    &context,
+                )
                 .await;
             match polled.and_then(|polled| cursor.append(&polled, space, total)) {
                 // Its batch did not fit. Reading other partitions would likely be wasted too.
@@ -204,6 +213,11 @@ impl Cursor {
             redirect: follower_in_rack(call, &hosted, &request.rack_id, offset, context).await,
             commit: replica.watch_commit(),
             seen_commit: 0,
+            isolation: match request.isolation_level {
+                0 => Isolation::Uncommitted,
+                _ => Isolation::Committed,
+            },
+            aborted: BTreeSet::new(),
             hosted,
             offset,
             max_bytes: byte_count(wanted.partition_max_bytes),
@@ -215,6 +229,14 @@ impl Cursor {
     /// An offset above the commit point is read too, since Poll decides whether it is out of range.
     fn should_read(&mut self) -> bool {
         self.seen_commit = *self.commit.borrow_and_update();
+        if self.isolation == Isolation::Committed {
+            // While it is unknown, the read says so.
+            self.seen_commit = self
+                .hosted
+                .replica
+                .stable_offset(self.seen_commit)
+                .unwrap_or(u64::MAX);
+        }
         self.seen_commit != self.offset && !self.is_full && self.redirect.is_none()
     }
 
@@ -248,6 +270,13 @@ impl Cursor {
             }
             self.offset = batch.next_offset();
         }
+        let aborted = polled
+            .head
+            .aborted
+            .iter()
+            .filter(|range| range.first_offset < self.offset);
+        self.aborted
+            .extend(aborted.map(|range| (range.first_offset, range.producer_id)));
         self.is_full = !polled.batches.is_empty() && self.offset < self.seen_commit;
         Ok(self.records.len() - start)
     }
@@ -291,9 +320,20 @@ fn respond(slot: Slot) -> PartitionData {
         }
     };
     let log = cursor.hosted.replica.offsets();
+    let stable = cursor
+        .hosted
+        .replica
+        .stable_offset(log.commit)
+        .unwrap_or(log.start);
+    let aborted = cursor.aborted.iter().map(|(first, producer)| {
+        AbortedTransaction::default()
+            .with_first_offset(*first as i64)
+            .with_producer_id((*producer as i64).into())
+    });
     PartitionData::default()
         .with_high_watermark(log.commit as i64)
-        .with_last_stable_offset(log.commit as i64)
+        .with_last_stable_offset(stable as i64)
+        .with_aborted_transactions(Some(aborted.collect()))
         .with_log_start_offset(log.start as i64)
         .with_preferred_read_replica(cursor.redirect.map_or((-1).into(), broker_id))
         .with_records(Some(cursor.records.into()))

@@ -24,6 +24,7 @@ mod produce;
 mod sasl;
 mod throttle;
 mod time_index;
+mod transactions;
 
 pub(crate) use call::{Call, Connection};
 

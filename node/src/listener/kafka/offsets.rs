@@ -30,7 +30,7 @@ pub(super) async fn list(call: &Call, request: ListOffsetsRequest) -> ListOffset
     let (context, mut response) = (call.context(), ListOffsetsResponse::default());
     for topic in request.topics {
         let partitions = stream::iter(topic.partitions)
-            .map(|wanted| list_one(call, &topic.name, wanted, &context));
+            .map(|wanted| list_one(call, &topic.name, wanted, request.isolation_level, &context));
         let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
         response.topics.push(
             ListOffsetsTopicResponse::default()
@@ -45,11 +45,12 @@ async fn list_one(
     call: &Call,
     topic: &str,
     wanted: ListOffsetsPartition,
+    isolation_level: i8,
     context: &CallContext,
 ) -> ListOffsetsPartitionResponse {
     let response =
         ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
-    match locate(call, topic, &wanted, context).await {
+    match locate(call, topic, &wanted, isolation_level, context).await {
         Ok(Some(found)) => response
             .with_offset(found.offset as i64)
             .with_timestamp(found.timestamp)
@@ -66,6 +67,7 @@ async fn locate(
     call: &Call,
     topic: &str,
     wanted: &ListOffsetsPartition,
+    isolation_level: i8,
     context: &CallContext,
 ) -> Result<Option<Located>, ResponseError> {
     let named = Named {
@@ -74,6 +76,13 @@ async fn locate(
     };
     let hosted = confirmed_leader(call, named, wanted.current_leader_epoch, context).await?;
     let (log, epoch) = (hosted.replica.offsets(), epoch(hosted.replica.epoch()));
+    let end = match isolation_level {
+        0 => log.commit,
+        _ => hosted
+            .replica
+            .stable_offset(log.commit)
+            .ok_or(ResponseError::OffsetNotAvailable)?,
+    };
     let bound = |offset| {
         Some(Located {
             offset,
@@ -82,7 +91,7 @@ async fn locate(
         })
     };
     let search = match wanted.timestamp {
-        LATEST => return Ok(bound(log.commit)),
+        LATEST => return Ok(bound(end)),
         EARLIEST => return Ok(bound(log.start)),
         MAX_TIMESTAMP => Search::Newest,
         time @ 0.. => Search::AtOrAfter(time),
@@ -95,6 +104,7 @@ async fn locate(
     let found = tokio::time::timeout_at(context.deadline, Box::pin(found)).await;
     found
         .map_err(|_| ResponseError::OffsetNotAvailable)?
+        .map(|found| found.filter(|found| isolation_level == 0 || found.offset < end))
         .map_err(|failure| lookup_error(&failure))
 }
 

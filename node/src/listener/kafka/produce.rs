@@ -196,8 +196,8 @@ pub(super) async fn init_producer_id(
     request: InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let response = InitProducerIdResponse::default().with_producer_epoch(-1);
-    if request.transactional_id.is_some() {
-        return response.with_error_code(ResponseError::InvalidRequest.code());
+    if let Some(id) = &request.transactional_id {
+        return super::transactions::init(call, id, &request).await;
     }
     match call
         .core

@@ -147,7 +147,13 @@ impl Log<'_> {
         tokio::task::yield_now().await;
         let polled = self
             .core
-            .read_hosted(self.hosted, offsets.start, READ_BYTES, self.context)
+            .read_hosted(
+                self.hosted,
+                offsets.start,
+                READ_BYTES,
+                imprint_proto::v1::Isolation::Uncommitted,
+                self.context,
+            )
             .await?;
         let (mut span, mut found) = (Span::empty(offsets.start), None);
         for batch in batches_in(&polled.batches).map_err(Failure::internal)? {

@@ -5,6 +5,7 @@ mod bad_input;
 mod cluster;
 mod groups;
 mod log;
+mod transactions;
 
 use bytes::{Buf, Bytes};
 use imprint_client::{Client, ClientOptions, NewTopic};

@@ -17,6 +17,7 @@ use kafka_protocol::{
 };
 
 const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
 
 pub(crate) async fn find_coordinator(
     call: &Call,
@@ -90,6 +91,11 @@ async fn coordinator(
             call.core
                 .authorize(context, Right::Describe, Resource::Group(key))?;
             Box::pin(call.core.coordinator.find_coordinator(key, context)).await
+        }
+        TRANSACTION_KEY => {
+            call.core
+                .authorize(context, Right::Describe, Resource::TransactionalId(key))?;
+            Box::pin(call.core.transactions.find_coordinator(key, context)).await
         }
         other => Err(Failure::field(
             Reason::InvalidArgument,

@@ -108,7 +108,7 @@ pub(crate) async fn fetch_offsets(call: &Call, request: OffsetFetchRequest) -> O
             if seen.insert(group.group_id.clone()) {
                 response
                     .groups
-                    .push(fetch_group(call, group, &context).await);
+                    .push(fetch_group(call, group, request.require_stable, &context).await);
             }
         }
         return response;
@@ -125,7 +125,7 @@ pub(crate) async fn fetch_offsets(call: &Call, request: OffsetFetchRequest) -> O
     let group = OffsetFetchRequestGroup::default()
         .with_group_id(request.group_id)
         .with_topics(topics);
-    let fetched = fetch_group(call, group, &context).await;
+    let fetched = fetch_group(call, group, request.require_stable, &context).await;
     let topics = fetched.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.into_iter().map(|one| {
             OffsetFetchResponsePartition::default()
@@ -147,6 +147,7 @@ pub(crate) async fn fetch_offsets(call: &Call, request: OffsetFetchRequest) -> O
 async fn fetch_group(
     call: &Call,
     request: OffsetFetchRequestGroup,
+    require_stable: bool,
     context: &CallContext,
 ) -> OffsetFetchResponseGroup {
     let (group, wants_all) = (request.group_id.as_str(), request.topics.is_none());
@@ -158,6 +159,15 @@ async fn fetch_group(
             .extend(topic.partition_indexes);
     }
     let read = |state: &GroupsState| {
+        let pending = if require_stable {
+            state.pending.of_group(group)
+        } else {
+            Vec::new()
+        };
+        let pending: BTreeSet<_> = pending
+            .into_iter()
+            .map(|(_, topic, index)| (topic, index.cast_signed()))
+            .collect();
         if wants_all {
             wanted = all_committed(state, group);
             wanted.retain(|topic, _| {
@@ -168,6 +178,9 @@ async fn fetch_group(
         let controller = call.core.controller();
         by_topic(&wanted, |topic, index| {
             match topic_code(call, context, Right::Describe, topic) {
+                0 if pending.contains(&(topic, index)) => {
+                    no_offset(ResponseError::UnstableOffsetCommit.code())
+                }
                 0 => committed(state, &controller, group, topic, index.cast_unsigned())
                     .unwrap_or_else(|| no_offset(0)),
                 code => no_offset(code),

@@ -11,6 +11,7 @@ pub mod expired;
 pub mod kafka_group;
 pub mod moved;
 pub mod placement;
+pub mod transactions;
 pub mod users;
 
 /// The topic in every fixture.

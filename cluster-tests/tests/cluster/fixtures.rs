@@ -33,6 +33,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let version: u32 = version.expect("a fixture is named after its logical version");
         if version >= 3 {
             expired::check(&cluster).await;
+            fixture::transactions::check(&cluster).await;
             fixture::kafka_group::check(&cluster).await;
             moved::check(&cluster).await;
             fixture::placement::check(&cluster).await;

@@ -34,3 +34,4 @@ mod retention;
 mod terms;
 mod tls;
 mod tour;
+mod transactions;

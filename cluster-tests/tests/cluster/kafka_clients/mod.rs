@@ -5,3 +5,4 @@ mod round_trip;
 mod secured;
 pub mod support;
 mod tools;
+mod transactions;

@@ -9,6 +9,7 @@ use crate::ledger::Ledger;
 pub mod clients;
 pub mod expired;
 pub mod kafka_group;
+pub mod kafka_records;
 pub mod moved;
 pub mod placement;
 pub mod transactions;

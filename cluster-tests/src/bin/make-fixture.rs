@@ -17,7 +17,7 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    Expected, TOPIC, clients, expired, kafka_group, moved, placement, transactions,
+    Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, placement, transactions,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -47,6 +47,7 @@ async fn make(target: &Path) {
     clients::write(&cluster).await;
     kafka_group::write(&cluster).await;
     expired::write(&cluster).await;
+    kafka_records::write(&cluster).await;
     transactions::write(&mut cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
     moved::write(&cluster).await;
@@ -116,6 +117,7 @@ async fn make(target: &Path) {
     clients::check(&cluster).await;
     kafka_group::check(&cluster).await;
     expired::check(&cluster).await;
+    kafka_records::check(&cluster).await;
     transactions::check(&cluster).await;
     moved::check(&cluster).await;
     placement::check(&cluster).await;

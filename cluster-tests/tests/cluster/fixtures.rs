@@ -21,6 +21,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         for node in &cluster.nodes {
             copy_dir(&dir.join(format!("node-{}", node.id)), &node.data_dir);
         }
+        cluster.enable_kafka();
         cluster.start_all().await;
         let topic = cluster.client().admin().get_topic(TOPIC).await;
         let topic = topic.expect("the topic is known");
@@ -33,6 +34,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         let version: u32 = version.expect("a fixture is named after its logical version");
         if version >= 3 {
             expired::check(&cluster).await;
+            fixture::kafka_records::check(&cluster).await;
             fixture::transactions::check(&cluster).await;
             fixture::kafka_group::check(&cluster).await;
             moved::check(&cluster).await;

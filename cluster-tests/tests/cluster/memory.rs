@@ -11,7 +11,7 @@ const TOPIC: &str = "t";
 const READERS: u64 = 1000;
 const MIB: u64 = 1 << 20;
 /// What `docs/scaling.md` allows for an open read stream, and for freed memory that the allocator keeps.
-const STREAM_BYTES: u64 = 288 << 10;
+const STREAM_BYTES: u64 = 96 << 10;
 const ALLOCATOR_BYTES: u64 = 64 * MIB;
 
 fn number_after(text: &str, name: &str) -> u64 {
@@ -51,7 +51,7 @@ async fn a_thousand_slow_readers_of_a_busy_partition_stay_within_the_budgets() {
         ("IMPRINT_LIMITS_DEFAULT_DEADLINE", "30s"),
     ])
     .await;
-    let budget = (64 + 16 + 8) * MIB + READERS * STREAM_BYTES + ALLOCATOR_BYTES;
+    let budget = (64 + 64 / 4 + 16 + 8) * MIB + READERS * STREAM_BYTES + ALLOCATOR_BYTES;
     cluster.create_topic(TOPIC, &[]).await;
     let leader = cluster.leader_of(TOPIC).await;
     let before = peak_bytes(cluster.pid(leader));

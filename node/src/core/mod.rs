@@ -179,6 +179,10 @@ impl Core {
     pub fn read_bytes_in_flight(&self) -> u64 {
         self.fetch.read_budget.used()
     }
+
+    pub(crate) fn lent_budget(&self) -> Arc<crate::permits::Budget> {
+        Arc::clone(&self.fetch.lent_budget)
+    }
 }
 
 /// The limits that batches are checked against on a node with this configuration.

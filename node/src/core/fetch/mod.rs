@@ -18,6 +18,8 @@ pub(crate) struct Fetch {
     router: Arc<Router>,
     /// Bounds the bytes that are being read or sent to clients.
     pub(super) read_budget: Arc<Budget>,
+    /// Bounds the read buffers that connections refer to without a copy.
+    pub(super) lent_budget: Arc<Budget>,
     streams: StreamLimit,
 }
 
@@ -27,6 +29,7 @@ impl Fetch {
             node: Arc::clone(node),
             router: Arc::clone(router),
             read_budget: Budget::new(parts.limits.read_bytes),
+            lent_budget: Budget::new(parts.limits.read_bytes / 4),
             streams: StreamLimit::new(node, parts.limits.read_streams),
         })
     }

@@ -2,19 +2,19 @@
 //!
 //! Messages are kept in the pieces that they were read in. A piece of at most [`FRAME_BYTES`] is copied out for each frame when the
 //! connection asks for one, which it does when the client's flow-control window has room again. So however slow a client is, what
-//! the connection holds of an answer is one frame; the rest is here, where it can be dropped.
+//! the connection holds of an answer is a few frames; the rest is here, where it can be dropped.
 //!
 //! It is dropped when the client has taken nothing for `limits.slow_reader`. The stream then ends with SLOW_CONSUMER, maybe in the
 //! middle of a message; a client that comes back to it reads that, once it has taken what was on its way.
 //!
-//! The copy is the only one between the buffers that a log is read into and the socket. It is small enough to stay in the
-//! processor's cache until it is written.
+//! Large pieces are lent to the connection instead of copied. A lent frame keeps its whole read buffer alive and can't be taken
+//! back, so loans have a budget of their own. While stalled clients hold all of it, frames are copied.
 
 use crate::{
     config::format_duration,
     failure::{Failure, Reason},
     metrics::Metrics,
-    permits::Permit,
+    permits::{Budget, Permit},
 };
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::{StreamExt, stream::BoxStream};
@@ -31,8 +31,9 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::{Status, codegen::http::HeaderMap};
 
-/// The most that one frame carries.
-const FRAME_BYTES: usize = 128 << 10;
+/// The most that a copied frame carries, and a lent one.
+const FRAME_BYTES: usize = 32 << 10;
+const LENT_FRAME_BYTES: usize = 256 << 10;
 
 /// One message, framed for gRPC.
 #[derive(Debug, Default)]
@@ -54,14 +55,31 @@ pub(super) struct Outbox {
 struct Shared {
     messages: Option<Messages>,
     current: Message,
+    lent: Option<Arc<Budget>>,
+    /// Pays for the buffers of `current`, if its pieces may be lent.
+    loan: Option<Arc<Permit>>,
     /// How it ended, until that is sent.
     end: Option<Status>,
     /// Since when the client has been given what it had room for. `None`: it waits for us.
     given: Option<Instant>,
 }
 
-/// Who is told, and when.
+/// A frame that refers to a read buffer.
+struct Lent {
+    bytes: Bytes,
+    _loan: Arc<Permit>,
+}
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+/// What a slow client may hold, for how long, and who is told.
 pub(super) struct Patience {
+    /// `None`: every frame is copied.
+    pub lent: Option<Arc<Budget>>,
     pub slow_reader: Duration,
     pub metrics: Arc<Metrics>,
 }
@@ -70,7 +88,7 @@ impl Outbox {
     /// An answer of one message.
     pub fn of_one(message: Message, patience: Patience) -> Self {
         let is_small = message.pieces.iter().map(Bytes::len).sum::<usize>() <= FRAME_BYTES;
-        let shared = Shared::new(message, None);
+        let shared = Shared::new(message, None, &patience);
         match is_small {
             // It is handed over as a whole, and nothing is left to be watched.
             true => Self {
@@ -83,7 +101,7 @@ impl Outbox {
 
     /// An answer of many.
     pub fn of_many(messages: Messages, patience: Patience) -> Self {
-        let shared = Shared::new(Message::default(), Some(messages));
+        let shared = Shared::new(Message::default(), Some(messages), &patience);
         Self::watched(shared, patience)
     }
 
@@ -97,12 +115,41 @@ impl Outbox {
 }
 
 impl Shared {
-    fn new(current: Message, messages: Option<Messages>) -> Arc<Mutex<Self>> {
-        Arc::new(Mutex::new(Self {
+    fn new(current: Message, messages: Option<Messages>, patience: &Patience) -> Arc<Mutex<Self>> {
+        let mut shared = Self {
             end: messages.is_none().then(|| Status::ok("")),
             messages,
-            current,
+            current: Message::default(),
+            lent: patience.lent.clone(),
+            loan: None,
             given: None,
+        };
+        shared.begin(current);
+        Arc::new(Mutex::new(shared))
+    }
+
+    fn begin(&mut self, message: Message) {
+        let lengths = || message.pieces.iter().map(Bytes::len);
+        let budget = self
+            .lent
+            .as_ref()
+            .filter(|_| lengths().any(|length| length > 2 * FRAME_BYTES));
+        self.loan = budget
+            .and_then(|budget| budget.take(lengths().sum::<usize>() as u64))
+            .map(Arc::new);
+        self.current = message;
+    }
+
+    /// The next frame without a copy, if a large piece is next and may be lent.
+    fn lend(&mut self) -> Option<Bytes> {
+        let piece = self
+            .current
+            .pieces
+            .front_mut()
+            .filter(|piece| piece.len() >= FRAME_BYTES)?;
+        Some(Bytes::from_owner(Lent {
+            _loan: self.loan.clone()?,
+            bytes: piece.split_to(piece.len().min(LENT_FRAME_BYTES)),
         }))
     }
 
@@ -113,11 +160,12 @@ impl Shared {
             if frame.len() >= FRAME_BYTES {
                 return;
             }
+            self.loan = None;
             let Some(messages) = &mut self.messages else {
                 return;
             };
             match messages.poll_next_unpin(cx) {
-                Poll::Ready(Some(Ok(message))) => self.current = message,
+                Poll::Ready(Some(Ok(message))) => self.begin(message),
                 Poll::Ready(ended) => {
                     let end = ended.and_then(Result::err);
                     self.end = Some(end.unwrap_or_else(|| Status::ok("")));
@@ -137,9 +185,10 @@ impl Message {
                 return;
             }
             if frame.capacity() == 0 {
-                let there: usize =
-                    piece.len() + self.pieces.iter().skip(1).map(Bytes::len).sum::<usize>();
-                frame.reserve(there.min(FRAME_BYTES));
+                let there = self.pieces.iter().try_fold(0, |sum, piece| {
+                    Some(sum + piece.len()).filter(|sum| *sum < FRAME_BYTES)
+                });
+                frame.reserve(there.unwrap_or(FRAME_BYTES).max(1));
                 continue;
             }
             let part = room.min(piece.len());
@@ -163,11 +212,14 @@ impl http_body::Body for Outbox {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let mut shared = self.shared.lock();
         shared.given = None;
-        let mut frame = BytesMut::new();
-        shared.fill(&mut frame, cx);
+        let frame = shared.lend().unwrap_or_else(|| {
+            let mut frame = BytesMut::new();
+            shared.fill(&mut frame, cx);
+            frame.freeze()
+        });
         if !frame.is_empty() {
             shared.given = Some(Instant::now());
-            return Poll::Ready(Some(Ok(Frame::data(frame.freeze()))));
+            return Poll::Ready(Some(Ok(Frame::data(frame))));
         }
         if let Some(end) = shared.end.take() {
             let mut trailers = HeaderMap::new();
@@ -186,6 +238,7 @@ async fn watch(shared: Weak<Mutex<Shared>>, patience: Patience) {
     let Patience {
         slow_reader,
         metrics,
+        ..
     } = patience;
     let mut look_at = Instant::now() + slow_reader;
     loop {
@@ -198,7 +251,8 @@ async fn watch(shared: Weak<Mutex<Shared>>, patience: Patience) {
         look_at = since + slow_reader;
         if look_at <= Instant::now() {
             metrics.slow_reader();
-            (shared.messages, shared.current) = (None, Message::default());
+            shared.messages = None;
+            shared.begin(Message::default());
             shared.end = Some(slow_consumer(slow_reader));
             return;
         }
@@ -214,7 +268,6 @@ fn slow_consumer(patience: Duration) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::permits::Budget;
     use futures_util::stream;
     use http_body::Body as _;
     use std::future::poll_fn;
@@ -222,6 +275,7 @@ mod tests {
 
     fn patience(metrics: &Arc<Metrics>) -> Patience {
         Patience {
+            lent: None,
             slow_reader: Duration::from_secs(10),
             metrics: Arc::clone(metrics),
         }
@@ -308,6 +362,28 @@ mod tests {
         assert_eq!(rest(&mut outbox).await, (Vec::new(), Code::Aborted));
         let page = metrics.encode().expect("page");
         assert!(page.contains("imprint_slow_readers_total 1"), "{page}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn large_pieces_are_lent_until_stalled_clients_hold_the_budget() {
+        let (budget, metrics) = (Budget::new(1 << 30), Metrics::new("test"));
+        let lent = Budget::new(1 << 20);
+        let mut stalled = Vec::new();
+        for is_lent in [true, false] {
+            let message = message(&budget, 1, &[1 << 20]);
+            let buffer = message.pieces[0].as_ptr();
+            let patience = Patience {
+                lent: Some(Arc::clone(&lent)),
+                ..patience(&metrics)
+            };
+            let frame = next(&mut Outbox::of_one(message, patience)).await;
+            let frame = frame.expect("a frame").into_data().expect("data");
+            assert_eq!(frame.as_ptr() == buffer, is_lent);
+            stalled.push(frame);
+        }
+        assert_eq!((budget.used(), lent.used()), (0, 1 << 20));
+        drop(stalled);
+        assert_eq!(lent.used(), 0);
     }
 
     #[tokio::test(start_paused = true)]

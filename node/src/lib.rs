@@ -34,6 +34,7 @@ pub mod permits;
 mod private_file;
 pub mod request;
 pub mod retention;
+mod runtime;
 pub mod serve;
 pub mod tasks;
 mod tls;

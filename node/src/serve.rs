@@ -60,12 +60,10 @@ pub fn run(args: ServeArgs) -> ExitCode {
         print!("{}", config::print(&config, &written));
         return ExitCode::SUCCESS;
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build();
-    match runtime {
+    let settings = config::Settings::of(&written);
+    match crate::runtime::for_node(settings.integer("worker_threads")) {
         Ok(runtime) => {
-            let code = runtime.block_on(serve(config, config::Settings::of(&written)));
+            let code = runtime.block_on(serve(config, settings));
             // All is closed and synced: a blocking thread that still reads must not hold the process.
             runtime.shutdown_timeout(LAST_WAIT);
             code

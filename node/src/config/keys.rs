@@ -194,6 +194,12 @@ pub const KEYS: &[Key] = &[
         "Rack or availability zone of this node, at most 64 letters, digits, '.', '_' or '-'. The replicas of a partition are spread over racks.",
     ),
     key(
+        "worker_threads",
+        Kind::Integer { min: 0, max: 1024 },
+        "0",
+        "Threads of `imprint serve` for requests and replication; disk I/O has its own. 0: half of the available cores.",
+    ),
+    key(
         "log_format",
         Kind::Choice(&["text", "json"]),
         "text",

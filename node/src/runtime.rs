@@ -1,0 +1,40 @@
+//! The threads and the allocator of an `imprint` process.
+
+use std::{io, num::NonZero};
+use tokio::runtime::{Builder, Runtime};
+
+/// Half of the cores: disk threads and the kernel need the rest, and waking a spare worker costs more than a small append.
+pub(crate) fn default_workers() -> usize {
+    std::thread::available_parallelism()
+        .map_or(1, NonZero::get)
+        .div_ceil(2)
+}
+
+/// A node's runtime, with [`default_workers`] if `workers` is 0.
+pub(crate) fn for_node(workers: u64) -> io::Result<Runtime> {
+    match NonZero::new(workers as usize).map_or_else(default_workers, NonZero::get) {
+        // It runs tasks first in, first out, so more of them share each socket write.
+        1 => Builder::new_current_thread().enable_all().build(),
+        workers => Builder::new_multi_thread()
+            .worker_threads(workers)
+            .enable_all()
+            .build(),
+    }
+}
+
+/// Has glibc reuse the buffers of large batches. By default it returns them to the kernel, which faults in and clears every page
+/// again. An operator's `GLIBC_TUNABLES` takes precedence.
+pub(crate) fn tune_allocator() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    if std::env::var_os("GLIBC_TUNABLES").is_none() {
+        // Each arena keeps freed memory of its own.
+        let arenas = i32::try_from(2 * default_workers()).unwrap_or(i32::MAX);
+        #[allow(unsafe_code, reason = "mallopt has no safe wrapper")]
+        // SAFETY: mallopt takes only integers, and the caller has not started a thread yet.
+        unsafe {
+            libc::mallopt(libc::M_MMAP_THRESHOLD, 16 << 20);
+            libc::mallopt(libc::M_TRIM_THRESHOLD, 32 << 20);
+            libc::mallopt(libc::M_ARENA_MAX, arenas);
+        }
+    }
+}

@@ -94,7 +94,7 @@ pub use group::{
     DeadLetters, GroupConsumer, GroupError, GroupEvents, GroupOptions, Groups, Received, Revoked,
     SeekGroup,
 };
-pub use options::{ClientOptions, RetryUnknown};
+pub use options::{ClientOptions, Isolation, RetryUnknown};
 pub use partition::TopicPartition;
 pub use partitioner::{Partitioner, partition_for_key};
 pub use producer::{
@@ -104,7 +104,7 @@ pub use producer::{TransactionOptions, TransactionalProducer};
 pub use security::{Credentials, Security, Tls};
 pub use tls::TlsError;
 pub use trace::{BadTraceparent, TRACEPARENT_HEADER, TRACESTATE_HEADER, TraceContext, TraceSource};
-pub use transactions::{Isolation, Transactions};
+pub use transactions::Transactions;
 
 pub use imprint_proto::batch::{BatchBuilder, HeaderValue, Message, ProducerBatch, UserHeader};
 pub use imprint_proto::limits::BatchLimits;

@@ -57,3 +57,14 @@ impl Default for ClientOptions {
         }
     }
 }
+
+/// What a reader sees of transactions. It never sees their markers, which leave gaps in the offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Isolation {
+    /// No aborted messages, and nothing from the start of the oldest open transaction on.
+    #[default]
+    Committed,
+    /// Every replicated message.
+    Uncommitted,
+}

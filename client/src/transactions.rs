@@ -8,17 +8,6 @@ use imprint_proto::v1;
 use imprint_proto::v1::transaction_service_client::TransactionServiceClient;
 use std::time::Duration;
 
-/// What a reader sees of transactions. It never sees their markers, which leave gaps in the offsets.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub enum Isolation {
-    /// No aborted messages, and nothing from the start of the oldest open transaction on.
-    #[default]
-    Committed,
-    /// Every replicated message.
-    Uncommitted,
-}
-
 /// The calls about transactions of a [`Client`]: for operators, and for programs that build their own batches.
 #[derive(Debug, Clone)]
 pub struct Transactions {

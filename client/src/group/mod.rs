@@ -34,6 +34,7 @@ mod received;
 mod session;
 mod share;
 mod starts;
+mod transactional;
 mod tries;
 mod turns;
 
@@ -330,45 +331,6 @@ impl GroupConsumer {
         offsets: &[(TopicPartition, u64)],
     ) -> Result<(), GroupError> {
         self.commits.commit(offsets).await
-    }
-
-    /// The commits for `messages`, one per generation in which they were read, so that a reassignment since then fences them.
-    /// `None` if this consumer commits by itself.
-    pub(crate) fn transactional_commits(
-        &self,
-        messages: &[Received],
-    ) -> Option<Vec<v1::CommitOffsetsRequest>> {
-        if self.options.commit_every.is_some() {
-            return None;
-        }
-        let mut generations: BTreeMap<u64, BTreeMap<&TopicPartition, u64>> = BTreeMap::new();
-        for message in messages {
-            let next = generations
-                .entry(message.generation)
-                .or_default()
-                .entry(&message.partition)
-                .or_default();
-            *next = message.next_offset.max(*next);
-        }
-        let offset = |(partition, next_offset): (&TopicPartition, u64)| {
-            self.commits.supersede(partition);
-            v1::OffsetCommit {
-                topic: partition.topic.to_string(),
-                partition: partition.partition,
-                next_offset,
-                metadata: String::new(),
-            }
-        };
-        let requests =
-            generations
-                .into_iter()
-                .map(|(generation, offsets)| v1::CommitOffsetsRequest {
-                    group: self.group.to_string(),
-                    member_id: self.member_id.clone(),
-                    generation,
-                    offsets: offsets.into_iter().map(offset).collect(),
-                });
-        Some(requests.collect())
     }
 
     /// The partitions that this member owns, each with the next offset that it delivers, if that is known

@@ -6,7 +6,6 @@ use super::identity::Who;
 use super::{Delivery, Guarantee, NewMessage, ProduceError, Producer, ProducerOptions};
 use crate::client::Client;
 use crate::error::{ClientError, Outcome};
-use crate::group::{GroupConsumer, Received};
 use crate::partitioner::Partitioner;
 use futures_util::future::join_all;
 use imprint_proto::limits::{BatchLimits, REMEMBERED_BATCHES};
@@ -181,26 +180,17 @@ impl TransactionalProducer {
         Ok(&self.producers[self.producers.len() - 1])
     }
 
-    /// Commits the offsets after `messages` as part of the transaction. `consumer` delivered them, and must have
-    /// [`commit_every`](crate::GroupOptions::commit_every) off.
-    ///
-    /// # Errors
-    /// For example, a partition was reassigned since its messages were read. The transaction can then only be aborted.
-    pub async fn send_offsets(
+    /// Adds offsets to the transaction. An error, also one that is passed in, leaves only an abort.
+    pub(crate) async fn add_offsets(
         &mut self,
-        consumer: &GroupConsumer,
-        messages: &[Received],
+        requests: Result<Vec<v1::CommitOffsetsRequest>, &str>,
     ) -> Result<(), ClientError> {
         self.check_writing()?;
         // Stays so on an error, and if this call is cancelled.
         self.state = State::Failed(out_of_order(
             "the transaction's offsets were not stored: abort it",
         ));
-        let requests = consumer.transactional_commits(messages);
-        let requests = requests.ok_or_else(|| {
-            out_of_order("the consumer commits by itself: set commit_every to None")
-        })?;
-        for request in requests {
+        for request in requests.map_err(out_of_order)? {
             self.transaction.begun.store(true, Ordering::Release);
             self.client
                 .transactions()

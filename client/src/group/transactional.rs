@@ -1,0 +1,66 @@
+//! A member's offsets in a producer's transaction.
+
+use super::{GroupConsumer, Received};
+use crate::error::ClientError;
+use crate::partition::TopicPartition;
+use crate::producer::TransactionalProducer;
+use imprint_proto::v1;
+use std::collections::BTreeMap;
+
+impl TransactionalProducer {
+    /// Commits the offsets after `messages` as part of the transaction. `consumer` delivered them, and must have
+    /// [`commit_every`](crate::GroupOptions::commit_every) off.
+    ///
+    /// # Errors
+    /// For example, a partition was reassigned since its messages were read. The transaction can then only be aborted.
+    pub async fn send_offsets(
+        &mut self,
+        consumer: &GroupConsumer,
+        messages: &[Received],
+    ) -> Result<(), ClientError> {
+        let requests = consumer.transactional_commits(messages);
+        self.add_offsets(requests.ok_or("the consumer commits by itself: set commit_every to None"))
+            .await
+    }
+}
+
+impl GroupConsumer {
+    /// The commits for `messages`, one per generation in which they were read, so that a reassignment since then fences them.
+    /// `None` if this consumer commits by itself.
+    fn transactional_commits(
+        &self,
+        messages: &[Received],
+    ) -> Option<Vec<v1::CommitOffsetsRequest>> {
+        if self.options.commit_every.is_some() {
+            return None;
+        }
+        let mut generations: BTreeMap<u64, BTreeMap<&TopicPartition, u64>> = BTreeMap::new();
+        for message in messages {
+            let next = generations
+                .entry(message.generation)
+                .or_default()
+                .entry(&message.partition)
+                .or_default();
+            *next = message.next_offset.max(*next);
+        }
+        let offset = |(partition, next_offset): (&TopicPartition, u64)| {
+            self.commits.supersede(partition);
+            v1::OffsetCommit {
+                topic: partition.topic.to_string(),
+                partition: partition.partition,
+                next_offset,
+                metadata: String::new(),
+            }
+        };
+        let requests =
+            generations
+                .into_iter()
+                .map(|(generation, offsets)| v1::CommitOffsetsRequest {
+                    group: self.group.to_string(),
+                    member_id: self.member_id.clone(),
+                    generation,
+                    offsets: offsets.into_iter().map(offset).collect(),
+                });
+        Some(requests.collect())
+    }
+}

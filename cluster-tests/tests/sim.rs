@@ -88,6 +88,27 @@ planted_bugs! {
 }
 
 #[test]
+fn an_unverified_transaction_and_a_read_above_the_stable_offset_are_caught() {
+    let run = |seed: u64, more: &[&str]| {
+        sim(&[
+            &["--transactions", "--seed", seed.to_string().as_str()][..],
+            more,
+        ]
+        .concat())
+    };
+    let is_caught = |seed, bug| text(&run(seed, &["--bug", bug]).stderr).contains(": I16 (");
+    let caught = (2..50).find(|seed| {
+        is_caught(*seed, "unverified-transaction") && is_caught(*seed, "serve-above-stable")
+    });
+    let control = run(caught.expect("I16 catches both"), &[]);
+    assert!(
+        control.status.success(),
+        "without the bugs: {}",
+        text(&control.stderr)
+    );
+}
+
+#[test]
 fn the_runner_counts_failures_and_prints_commands_that_replay_them() {
     let run = sim(&["--seeds", "4..6", "--jobs", "2", "--break-sync"]);
     let report = text(&run.stdout);

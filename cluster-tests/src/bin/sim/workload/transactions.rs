@@ -463,22 +463,25 @@ impl Workload<'_> {
                 let options = PollOptions {
                     at_node: Some(node),
                     linearizable: true,
-                    max_bytes: 4 << 20,
+
                     ..PollOptions::default()
                 };
-                let (reply, found) = self.poll(partition, Position::First, options).await?;
+                let (mut reply, mut found) = self.poll(partition, Position::First, options).await?;
+                let start = reply.position_offset;
+                while !reply.batches.is_empty() {
+                    let (next, more) = self
+                        .poll(partition, Position::Offset(reply.next_offset), options)
+                        .await?;
+                    found.extend(more);
+                    reply = next;
+                }
                 let witness = format!("{TOPIC}/{partition} on n{node}");
                 if reply.next_offset < reply.commit_offset {
                     return Err(
                         format!("{witness} is stuck at offset {}", reply.next_offset).into(),
                     );
                 }
-                logs.push((
-                    partition,
-                    reply.position_offset,
-                    BTreeSet::from_iter(found),
-                    witness,
-                ));
+                logs.push((partition, start, BTreeSet::from_iter(found), witness));
             }
         }
         self.check_offsets().await?;

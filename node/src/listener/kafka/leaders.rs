@@ -13,41 +13,52 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long another node's answer is reused: the default retry backoff of clients.
+/// How long other nodes' answers are reused: the default retry backoff of clients.
 const FRESH_FOR: Duration = Duration::from_millis(100);
+/// A local replica learns of a new leader by itself, unless it is cut off. Asking sooner would only add load to an election.
+const FRESH_WITH_REPLICA: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
     pub node: NodeId,
     pub term: u64,
-    seen: Instant,
 }
 
 #[derive(Default)]
-pub(super) struct Leaders(PerPartition<Mutex<Option<Leader>>>);
+struct Cached {
+    leader: Option<Leader>,
+    looked_up: Option<Instant>,
+}
+
+#[derive(Default)]
+pub(super) struct Leaders(PerPartition<Mutex<Cached>>);
 
 impl Leaders {
     /// The last known leader, which may be down.
     pub async fn of(&self, core: &Core, found: &Found, context: &CallContext) -> Option<Leader> {
         let cached = self.0.get(core, found.group());
-        let known = *cached.lock();
-        let seen = match local(core, found) {
-            None if known.is_none_or(|known| known.seen.elapsed() >= FRESH_FOR) => {
-                remote(core, found, context).await
+        let mut seen = local(core, found);
+        if seen.is_none() {
+            let is_hosted = found.nodes().contains(&core.node_id());
+            let fresh_for = if is_hosted {
+                FRESH_WITH_REPLICA
+            } else {
+                FRESH_FOR
+            };
+            let looked_up = cached.lock().looked_up;
+            if looked_up.is_some_and(|at| at.elapsed() < fresh_for) {
+                return cached.lock().leader;
             }
-            seen => seen,
-        };
-        let mut cached = cached.lock();
-        if let Some((node, term)) = seen
-            && cached.is_none_or(|known| known.term <= term)
-        {
-            *cached = Some(Leader {
-                node,
-                term,
-                seen: Instant::now(),
-            });
+            seen = remote(core, found, context).await;
         }
-        *cached
+        let mut cached = cached.lock();
+        cached.looked_up = Some(Instant::now());
+        if let Some((node, term)) = seen
+            && cached.leader.is_none_or(|known| known.term <= term)
+        {
+            cached.leader = Some(Leader { node, term });
+        }
+        cached.leader
     }
 }
 

@@ -157,7 +157,11 @@ async fn each_credential_works_until_revoked_and_no_secret_is_logged_or_stored()
             "from=127.0.0.1:",
             "OK",
         ],
-        [r#"write right on topic "other""#, id, "PERMISSION_DENIED"],
+        [
+            r#"describe right on topic "other""#,
+            id,
+            "PERMISSION_DENIED",
+        ],
         [
             "login as an unknown user",
             "from=127.0.0.1:",

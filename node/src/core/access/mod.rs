@@ -201,6 +201,12 @@ impl Core {
         if self.may(context, Right::Describe, Resource::Cluster) {
             return status;
         }
+        let state = self.controller();
+        let visible = state
+            .topics
+            .values()
+            .filter(|topic| self.may(context, Right::Describe, Resource::Topic(&topic.name)));
+        let partitions: Vec<u64> = visible.map(|topic| topic.partitions.len() as u64).collect();
         let hidden = || "the details need the describe right on the cluster".to_owned();
         let nodes = status.nodes.into_iter().map(|node| v1::NodeStatus {
             node_id: node.node_id,
@@ -213,6 +219,8 @@ impl Core {
             answered_by: status.answered_by,
             controller_leader: status.controller_leader,
             nodes: nodes.collect(),
+            topics: partitions.len() as u64,
+            partitions: partitions.iter().sum(),
             ready: status.ready,
             node_ready: status.node_ready,
             not_ready_reason: if status.ready {

@@ -19,9 +19,9 @@ pub(crate) enum Direction {
     Read,
 }
 
-/// A bucket for each direction, by user.
+/// The quota and its bucket for each direction, by user.
 #[derive(Default)]
-pub(super) struct Quotas(Mutex<BTreeMap<Arc<str>, [Bucket; 2]>>);
+pub(super) struct Quotas(Mutex<BTreeMap<Arc<str>, [(u64, Bucket); 2]>>);
 
 impl Access {
     /// The caller's quota in bytes per second, if there is one.
@@ -94,7 +94,11 @@ impl Access {
             let users = self.users();
             buckets.retain(|name, _| users.by_name.contains_key(&**name));
         }
-        let bucket = &mut buckets.entry(Arc::clone(user)).or_default()[direction as usize];
+        let (quota, bucket) = &mut buckets.entry(Arc::clone(user)).or_default()[direction as usize];
+        // A debt from a high quota would take very long to repay at a low one.
+        if *quota != per_second {
+            (*quota, *bucket) = (per_second, Bucket::default());
+        }
         let rate = Rate {
             per_second,
             burst: per_second,

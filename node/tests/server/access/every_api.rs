@@ -14,6 +14,7 @@ use kafka_protocol::{
 };
 use std::fmt::Debug;
 
+const NOT_COORDINATOR: &str = "error_code: 16,";
 /// The error code of a refusal.
 const REFUSALS: [(AclResource, i16); 4] = [
     (Topic, 29),
@@ -54,13 +55,24 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
                         before_login,
                         "{key:?} {version}: {anonymous:?}"
                     );
-                    for (user, refused) in &tries {
+                }
+                for (user, refused) in &tries {
+                    let mut responses = Vec::new();
+                    for node in 1..=3 {
                         let response = case.call(secured.kafka(node, user).await).await;
-                        if response.as_deref().map(refusals_in).as_ref() != Some(refused) {
-                            wrong.push(format!(
-                                "{key:?} {version}: expected refusals {refused:?}, got {response:?}"
-                            ));
-                        }
+                        responses
+                            .push(response.unwrap_or_else(|| panic!("{key:?} {version}: closed")));
+                    }
+                    // A node that is not the coordinator may say so first.
+                    responses.retain(|text| {
+                        !text.contains(NOT_COORDINATOR) || refusals_in(text) == *refused
+                    });
+                    if responses.is_empty()
+                        || responses.iter().any(|text| refusals_in(text) != *refused)
+                    {
+                        wrong.push(format!(
+                            "{key:?} {version}: expected refusals {refused:?}, got {responses:?}"
+                        ));
                     }
                 }
             }

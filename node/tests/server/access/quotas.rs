@@ -68,7 +68,7 @@ async fn both_protocols_share_a_quota_which_holds_back_only_its_user() {
     assert!(wire.call(9, &produce).await.throttle_time_ms > 0);
     assert_eq!(records_in(&wire.fetch(12, &fetch).await).len(), 1);
 
-    for user in [first, second] {
+    for (user, raised) in [(first, 0), (second, 1 << 20)] {
         let refused = log.send(user.request(send.clone())).await.unwrap_err();
         assert_eq!(
             refused.metadata().get("imprint-reason").unwrap(),
@@ -90,7 +90,7 @@ async fn both_protocols_share_a_quota_which_holds_back_only_its_user() {
         assert!(timeout(A_WHILE, stream.message()).await.is_err());
         assert!(timeout(A_WHILE, wire.receive_frame()).await.is_err());
 
-        set_quotas(&secured, &user, 0).await;
+        set_quotas(&secured, &user, raised).await;
         assert_eq!(wire.acknowledgement(9).await.0, 0);
         while stream.message().await.unwrap().is_some() {}
         let records = records_in(&wire.fetch(12, &fetch).await);

@@ -329,6 +329,6 @@ async fn lists_and_their_page_tokens_show_only_what_the_caller_may_see() {
     let status = secured.client(&user).admin().status().await.unwrap();
     assert_eq!(
         (status.topics, status.nodes[0].peer_address.as_str()),
-        (0, "")
+        (1, "")
     );
 }

@@ -6,8 +6,8 @@
 use super::extra::{EXTRA_HEADER, KafkaExtra};
 use super::wire::{Reader, put_nullable, put_varint};
 use super::{
-    CODEC, CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, MAGIC, RECORDS_AT, RecordError,
-    TRANSACTIONAL, compression,
+    CODEC, CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, MAGIC, MAX_REPORTED_RECORDS, RECORDS_AT,
+    RecordError, TRANSACTIONAL, compression,
 };
 use crate::batch::{
     AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, PRODUCER_HEADER_KEY, assemble::Assembler,
@@ -157,12 +157,13 @@ impl RecordBatch {
 
     /// Checks that the records fill their bytes. Returns the earliest representable time, and an estimate of the frames' bytes.
     fn survey(&self, records: &[u8], options: &ImportOptions) -> Result<(u64, usize), RecordError> {
-        let mut rest = Reader(records);
+        let (mut rest, mut keyless) = (Reader(records), Vec::new());
         let (mut origin_us, mut bytes) = (None::<u64>, FIRST_FRAME_RESERVE);
         for index in 0..self.count {
             let record = self.next_record(&mut rest, index)?;
-            if options.require_keys && record.key.is_none() {
-                return Err(RecordError::MissingKey { index });
+            if options.require_keys && record.key.is_none() && keyless.len() < MAX_REPORTED_RECORDS
+            {
+                keyless.push(index);
             }
             if let Some(time) = record.time_us() {
                 origin_us = Some(origin_us.map_or(time, |origin| origin.min(time)));
@@ -171,6 +172,9 @@ impl RecordBatch {
         }
         if !rest.0.is_empty() {
             return Err(RecordError::Invalid("bytes follow the last record"));
+        }
+        if !keyless.is_empty() {
+            return Err(RecordError::MissingKeys(keyless));
         }
         let (count, limit) = (self.count, options.limits.max_messages);
         if count > limit {

@@ -23,6 +23,9 @@ use crate::batch::ProducerHeaderError;
 /// The header that holds a record's key.
 const KEY_HEADER: &str = "imprint.key";
 
+/// Invalid records that an error names.
+pub const MAX_REPORTED_RECORDS: usize = 1000;
+
 /// The record batch format.
 const MAGIC: u8 = 2;
 /// Positions in a record batch.
@@ -60,8 +63,9 @@ pub enum RecordError {
     Invalid(&'static str),
     #[error("record {index} is malformed or missing")]
     Record { index: u32 },
-    #[error("record {index} has no key, which cleanup.policy=compact requires")]
-    MissingKey { index: u32 },
+    /// The positions of the first [`MAX_REPORTED_RECORDS`] such records.
+    #[error("a record has no key, which cleanup.policy=compact requires")]
+    MissingKeys(Vec<u32>),
     #[error(transparent)]
     Producer(ProducerHeaderError),
 }

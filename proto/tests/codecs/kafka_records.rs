@@ -179,10 +179,13 @@ fn each_fault_is_named() {
     let mut compacted = options();
     compacted.require_keys = true;
     assert!(store(&good, &compacted).is_ok());
-    let keyless = batch(&[Record::default()], Codec::None);
+    let keyless = batch(
+        &[Record::default(), samples()[0].clone(), Record::default()],
+        Codec::None,
+    );
     assert_eq!(
         store(&keyless, &compacted),
-        Err(RecordError::MissingKey { index: 0 })
+        Err(RecordError::MissingKeys(vec![0, 2]))
     );
 }
 

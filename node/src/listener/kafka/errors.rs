@@ -128,15 +128,17 @@ pub(super) fn of_records(error: &RecordError) -> Failure {
     };
     let failure = Failure::new(reason, error.to_string());
     match error {
-        RecordError::MissingKey { index } => failure.with_fact(RECORD_FACT, index),
+        RecordError::MissingKeys(indexes) => indexes.iter().fold(failure, |failure, index| {
+            failure.with_fact(RECORD_FACT, index)
+        }),
         _ => failure,
     }
 }
 
 const RECORD_FACT: &str = "record";
 
-/// The position in its batch of the record that [`of_records`] refused.
-pub(super) fn refused_record(failure: &Failure) -> Option<i32> {
-    let (_, index) = failure.facts.iter().find(|(name, _)| name == RECORD_FACT)?;
-    index.parse().ok()
+/// The positions in their batch of the records that [`of_records`] refused.
+pub(super) fn refused_records(failure: &Failure) -> impl Iterator<Item = i32> + '_ {
+    let records = failure.facts.iter().filter(|(name, _)| name == RECORD_FACT);
+    records.filter_map(|(_, index)| index.parse().ok())
 }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use imprint_proto::{
     ids::GroupId,
-    kafka::{ImportOptions, RecordBatch},
+    kafka::{ImportOptions, MAX_REPORTED_RECORDS, RecordBatch},
     v1,
 };
 use imprint_raft::disk::offloaded;
@@ -59,6 +59,7 @@ pub(super) async fn submit(
             .min(limits.max_deadline),
     );
     let mut topics = Vec::with_capacity(request.topic_data.len());
+    let mut reportable = MAX_REPORTED_RECORDS;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
@@ -85,6 +86,9 @@ pub(super) async fn submit(
                 response.error_code = ResponseError::InvalidRequiredAcks.code();
                 None
             };
+            response.record_errors.truncate(reportable);
+            response.record_errors.shrink_to_fit();
+            reportable -= response.record_errors.len();
             partitions.push(Partition {
                 response,
                 in_flight,
@@ -143,10 +147,11 @@ fn fail(call: &Call, response: &mut PartitionProduceResponse, failure: &Failure)
     call.core.metrics().error(failure.reason_name());
     response.error_code = errors::code(failure);
     response.error_message = errors::message(failure);
-    if let Some(index) = errors::refused_record(failure) {
-        let record = BatchIndexAndErrorMessage::default().with_batch_index(index);
-        response.record_errors =
-            vec![record.with_batch_index_error_message(errors::message(failure))];
+    for index in errors::refused_records(failure) {
+        let record = BatchIndexAndErrorMessage::default()
+            .with_batch_index(index)
+            .with_batch_index_error_message(response.error_message.clone());
+        response.record_errors.push(record);
     }
 }
 

@@ -117,21 +117,25 @@ impl Coordinator {
         }
         let (name, id) = (join.group.clone(), join.member_id.clone());
         let instance_id = join.member.instance_id.clone();
-        let command = ClassicCommand::Join(join).encode();
-        seat.propose_encoded(command, context.deadline).await?;
-        self.wait_for(&seat, &name, &id, |state| {
-            let group = &state
-                .group(&name)
-                .ok_or_else(|| unknown_member(&id))?
-                .classic;
-            match (group.member(&id, &instance_id)?.waiting, group.preparing) {
-                (true, _) => Ok(None),
-                // The next rebalance has already begun.
-                (false, true) => Err(rebalancing()),
-                (false, false) => Ok(Some(joined(group, &id))),
+        let mut deadline = context.deadline;
+        loop {
+            let command = ClassicCommand::Join(join.clone()).encode();
+            seat.propose_encoded(command, deadline).await?;
+            let completed = self.wait_for(&seat, &name, &id, |state| {
+                let group = state.group(&name).ok_or_else(|| unknown_member(&id))?;
+                let group = &group.classic;
+                Ok(match group.member(&id, &instance_id)?.waiting {
+                    true => None,
+                    false => Some((!group.preparing).then(|| joined(group, &id))),
+                })
+            });
+            if let Some(joined) = completed.await? {
+                return Ok(joined);
             }
-        })
-        .await
+            // The next rebalance has already begun. After an error, an older client would return as a second member.
+            join.is_new = false;
+            deadline = Instant::now() + CONFIRM_TIMEOUT;
+        }
     }
 
     /// Stores the assignments if the member is the group leader, and waits for the member's own.

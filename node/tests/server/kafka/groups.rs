@@ -535,3 +535,25 @@ async fn every_node_names_the_coordinator_and_the_others_refuse() {
         .await;
     }
 }
+
+#[tokio::test]
+async fn members_that_start_together_form_one_generation_without_a_failed_join() {
+    let broker = &broker().await;
+    let members = (0..20).map(|_| async move {
+        let mut member = Member {
+            version: 2,
+            ..Member::new(broker).await
+        };
+        // Commands that queue behind a commit are applied together, before any join is answered.
+        member.commit(0).await;
+        loop {
+            assert_eq!(member.join().await.error_code, 0);
+            let group = member.describe().await;
+            if group.members.len() == 20 && member.heartbeat().await == 0 {
+                return member.generation;
+            }
+        }
+    });
+    let generations = futures_util::future::join_all(members).await;
+    assert_eq!(generations, [generations[0]; 20]);
+}

@@ -479,6 +479,12 @@ pub const KEYS: &[Key] = &[
         "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes if that is higher.",
     ),
     key(
+        "kafka.initial_rebalance_delay",
+        duration(0, 60 * SECOND),
+        "0s",
+        "How long an empty Kafka consumer group waits for more members before its first assignment; at most half the first member's session and rebalance timeouts.",
+    ),
+    key(
         "kafka.idle_timeout",
         duration(100 * MS, 24 * 3600 * SECOND),
         "600s",

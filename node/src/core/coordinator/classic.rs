@@ -118,9 +118,14 @@ impl Coordinator {
         let (name, id) = (join.group.clone(), join.member_id.clone());
         let instance_id = join.member.instance_id.clone();
         let mut deadline = context.deadline;
+        let mut delay = self.initial_delay(&seat, &join);
         loop {
             let command = ClassicCommand::Join(join.clone()).encode();
             seat.propose_encoded(command, deadline).await?;
+            if let Some(delay) = delay.take() {
+                seat.hear(&name, &id, self.shards.clock.now_ms());
+                tokio::time::sleep(delay).await;
+            }
             let completed = self.wait_for(&seat, &name, &id, |state| {
                 let group = state.group(&name).ok_or_else(|| unknown_member(&id))?;
                 let group = &group.classic;
@@ -136,6 +141,22 @@ impl Coordinator {
             join.is_new = false;
             deadline = Instant::now() + CONFIRM_TIMEOUT;
         }
+    }
+
+    /// How long an empty group's first member waits for its response. Members that join meanwhile start the next
+    /// rebalance, which it then rejoins, so the first assignment covers them all.
+    fn initial_delay(&self, seat: &Seat, join: &ClassicJoin) -> Option<Duration> {
+        let delay = self.node.settings.duration("kafka.initial_rebalance_delay");
+        let is_first = seat.shard.read(|state| {
+            let group = state.group(&join.group);
+            group.is_none_or(|group| group.classic.members.is_empty())
+        });
+        let timeout_ms = join
+            .member
+            .session_timeout_ms
+            .min(join.member.rebalance_timeout_ms);
+        let limit = Duration::from_millis(u64::from(timeout_ms / 2));
+        (is_first && !delay.is_zero()).then_some(delay.min(limit))
     }
 
     /// Stores the assignments if the member is the group leader, and waits for the member's own.

@@ -557,3 +557,18 @@ async fn members_that_start_together_form_one_generation_without_a_failed_join()
     let generations = futures_util::future::join_all(members).await;
     assert_eq!(generations, [generations[0]; 20]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_that_join_during_the_initial_delay_share_the_first_assignment() {
+    let broker = Broker::start_with(1, &[("kafka.initial_rebalance_delay", "3s")]).await;
+    let find = FindCoordinatorRequest::default().with_key("g".into());
+    assert_eq!(broker.connect().await.call(0, &find).await.error_code, 0);
+    let (mut first, mut second) = (Member::new(&broker).await, Member::new(&broker).await);
+    let later = async {
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        second.join().await
+    };
+    let (first, second) = tokio::join!(first.join(), later);
+    assert_eq!(first.generation_id, second.generation_id);
+    assert_eq!(first.members.len() + second.members.len(), 2);
+}

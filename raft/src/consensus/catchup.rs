@@ -57,6 +57,15 @@ impl CatchUpLimit {
         }
     }
 
+    /// How much of `max_bytes` to read at once: about 8 ms of the rate. Other groups' appends queue after a request on
+    /// the link and the disk, so small ones delay them less.
+    pub(crate) fn slice(&self, max_bytes: u64) -> u64 {
+        match self.bytes_per_second.load(Ordering::Relaxed) {
+            0 => max_bytes,
+            rate => (rate / 128).max(32 << 10).min(max_bytes),
+        }
+    }
+
     /// Notes that so many bytes were read.
     pub(crate) fn charge(&self, bytes: u64) {
         let rate = self.bytes_per_second.load(Ordering::Relaxed);

@@ -155,7 +155,9 @@ impl LogStore {
         if let Some(quorum) = self.quorum.get()
             && let Some(throttle) = quorum.throttle_learners(from).await
         {
-            let entries = self.read_or_name(from, to, max_bytes).await?;
+            let entries = self
+                .read_or_name(from, to, throttle.slice(max_bytes))
+                .await?;
             throttle.charge(entries.iter().map(data_bytes).sum());
             return Ok(entries);
         }

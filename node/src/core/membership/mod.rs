@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use plan::Planner;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// At this rate one AppendEntries already takes 16 seconds.
+/// At this rate a batch of 1 MiB already takes 16 seconds.
 const MIN_THROTTLE: u64 = 64 << 10;
 /// The longest host name, and a port.
 const MAX_ADDRESS_BYTES: usize = 260;

@@ -169,6 +169,53 @@ async fn a_successor_and_a_timeout_abort_and_a_deleted_topic_blocks_nothing() {
     assert_eq!(calls.end(end(&late, false)).await.unwrap().epoch, 1);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trim_right_after_a_commit_waits_for_the_marker() {
+    let broker = with_topics(&["a"]).await;
+    let mut producer = start(&broker.client, "id").await;
+    write(&mut producer, "a", "m").await;
+    producer.commit().await.unwrap();
+    let trim = TrimTopic {
+        topic: "a".into(),
+        partitions: vec![0],
+        before: Position::Offset(1),
+        dry_run: false,
+    };
+    let trimmed = broker.client.admin().trim_topic(trim).await.unwrap();
+    assert_eq!(trimmed[0].start_offset, 1, "{trimmed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_stops_at_an_open_transaction() {
+    let broker = with_topics(&["a"]).await;
+    let client = &broker.client;
+    store(
+        &client
+            .producer("a", ProducerOptions::default())
+            .await
+            .unwrap(),
+        "plain",
+    )
+    .await;
+    let mut producer = start(client, "id").await;
+    write(&mut producer, "a", "open").await;
+    let mut retention_ms = 1;
+    let start_offset = eventually("retention trims", async || {
+        // Each change of the settings starts a retention check.
+        retention_ms = 3 - retention_ms;
+        let set = [("retention_ms".to_owned(), format!("{retention_ms}"))];
+        client
+            .admin()
+            .update_topic("a", set.into_iter().collect(), Vec::new())
+            .await
+            .unwrap();
+        Some(client.offsets("a", &[0], None).await.unwrap()[0].start_offset)
+            .filter(|offset| *offset > 0)
+    })
+    .await;
+    assert_eq!(start_offset, 1);
+}
+
 fn end(producer: &v1::TransactionalIdentity, commit: bool) -> v1::EndTransactionRequest {
     v1::EndTransactionRequest {
         producer: Some(producer.clone()),

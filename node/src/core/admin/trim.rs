@@ -22,7 +22,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1;
 use prost::Message;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+/// Markers follow a moment after their commit is acknowledged, so a trim waits this long for them.
+const MARKER_WAIT: Duration = Duration::from_secs(1);
 
 impl Admin {
     /// Moves the start of one partition up.
@@ -70,10 +73,7 @@ impl Admin {
         let before = position::resolve(request.before.as_ref(), replica.as_ref()).await?;
         let log = self.log_with(replica.as_ref(), before, context).await?;
         let start = log.start.max(before);
-        let stable = replica
-            .stable_offset(log.commit)
-            .unwrap_or(log.start)
-            .max(log.start);
+        let stable = wait_stable(replica.as_ref(), start, context).await;
         if start > stable {
             let message = format!(
                 "can't trim before offset {before}: a transaction is open from offset {stable}"
@@ -167,6 +167,28 @@ impl Admin {
             .collect()
             .await;
         Ok(v1::TrimTopicResponse { partitions })
+    }
+}
+
+/// The last stable offset, once it has reached `wanted` or the wait is over.
+async fn wait_stable(replica: &dyn Replica, wanted: u64, context: &CallContext) -> u64 {
+    let until = tokio::time::Instant::now() + MARKER_WAIT.min(context.left() / 2);
+    let mut commit = replica.watch_commit();
+    loop {
+        let log = replica.offsets();
+        let stable = replica
+            .stable_offset(log.commit)
+            .unwrap_or(0)
+            .max(log.start);
+        if stable >= wanted || tokio::time::Instant::now() >= until {
+            return stable;
+        }
+        if !matches!(
+            tokio::time::timeout_at(until, commit.changed()).await,
+            Ok(Ok(()))
+        ) {
+            return stable;
+        }
     }
 }
 

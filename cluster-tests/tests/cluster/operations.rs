@@ -319,3 +319,19 @@ async fn a_running_producer_and_group_use_added_partitions() {
     assert_eq!(sum(r#"imprint_group_members{group="g"}"#), 1.0);
     assert!(sum(r#"imprint_group_rebalances_total{group="g"}"#) >= 2.0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long"]
+async fn long_balance_checks_let_idle_partitions_sleep() {
+    let cluster = start(&[OFTEN]).await;
+    run(&cluster, "topic create t -p 6");
+    let sum = |prefix: &str| metric(&cluster, &[1, 2, 3], prefix);
+    let appends = r#"imprint_rpc_served_total{method="append_entries"}"#;
+    let reports = r#"imprint_forwarded_calls_total{operation="report"}"#;
+    eventually("checks run while no heartbeat is sent", async || {
+        let before = (sum(appends), sum(reports));
+        sleep(Duration::from_secs(2)).await;
+        before.0 > 0.0 && sum(appends) == before.0 && sum(reports) > before.1 + 4.0
+    })
+    .await;
+}

@@ -32,7 +32,9 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
         .await
         .api_keys;
     assert!(apis.len() > 25, "{} APIs", apis.len());
-    apis.sort_by_key(|api| api.api_key == ApiKey::DeleteTopics as i16);
+    // FindCoordinator creates the topics of the coordinators.
+    let (first, last) = (ApiKey::FindCoordinator as i16, ApiKey::DeleteTopics as i16);
+    apis.sort_by_key(|api| (api.api_key != first, api.api_key == last));
     let mut wrong = Vec::new();
     for api in apis {
         let key = ApiKey::try_from(api.api_key).unwrap();

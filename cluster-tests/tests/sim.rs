@@ -97,7 +97,7 @@ fn an_unverified_transaction_and_a_read_above_the_stable_offset_are_caught() {
         .concat())
     };
     let is_caught = |seed, bug| text(&run(seed, &["--bug", bug]).stderr).contains(": I16 (");
-    let caught = (2..50).find(|seed| {
+    let caught = (4..50).find(|seed| {
         is_caught(*seed, "unverified-transaction") && is_caught(*seed, "serve-above-stable")
     });
     let control = run(caught.expect("I16 catches both"), &[]);

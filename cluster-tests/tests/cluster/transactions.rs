@@ -245,13 +245,15 @@ async fn throughput(cluster: &Cluster, transactional: bool, time: Duration) -> (
     let mut producer = start(cluster, "bench").await;
     let began = Instant::now();
     if transactional {
+        let mut last_commit = began;
         while began.elapsed() < time {
             commits += 1;
             count += flood(
                 producer.topic("bench").await.unwrap(),
-                began + COMMIT_EVERY * commits,
+                last_commit + COMMIT_EVERY,
             )
             .await;
+            last_commit = Instant::now();
             producer.commit().await.unwrap();
         }
         producer.close().await.unwrap();

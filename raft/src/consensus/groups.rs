@@ -26,7 +26,7 @@ use super::integrity::fitness::Fitness;
 use super::integrity::reopen::Missed;
 use super::integrity::suspect::Suspects;
 use super::keeper;
-use super::leadership::Sleep;
+use super::leadership::{PRE_VOTES_IN_FLIGHT, Sleep};
 use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
 use super::membership::assigned::Assigned;
 use super::membership::bootstrap::{Bootstrap, Founding};
@@ -148,6 +148,7 @@ pub struct Groups {
     raft_config: Arc<Config>,
     catch_up: Arc<CatchUpLimit>,
     founding: Founding,
+    pre_votes: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,
     pub(super) assigned: Arc<Assigned>,
     pub(super) open: RwLock<BTreeMap<u64, Arc<Group>>>,
@@ -197,6 +198,7 @@ impl Groups {
         let groups = Arc::new(Groups {
             catch_up,
             founding: Founding::new(),
+            pre_votes: Arc::new(Semaphore::new(PRE_VOTES_IN_FLIGHT)),
             move_throttle: CatchUpLimit::new(0),
             assigned: Arc::default(),
             node_id,
@@ -370,6 +372,7 @@ impl Groups {
         }
         let (keeps_state, files) = (machine.keeps_state(), machine.files());
         let network = GroupNetwork {
+            pre_votes: Arc::clone(&self.pre_votes),
             group: id,
             peers: Arc::clone(&self.peers),
         };

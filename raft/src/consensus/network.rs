@@ -25,6 +25,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
     StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::codec::{
@@ -49,6 +50,8 @@ const SLOWEST_BYTES_PER_MS: usize = 125;
 /// Makes the networks of one group.
 pub(crate) struct GroupNetwork {
     pub(crate) group: u64,
+    /// Shared by all Raft groups of the node.
+    pub(crate) pre_votes: Arc<Semaphore>,
     pub(crate) peers: Arc<PeerTable>,
 }
 
@@ -61,6 +64,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             replica: target,
             node: NodeId(node.node_id),
             peers: Arc::clone(&self.peers),
+            pre_votes: Arc::clone(&self.pre_votes),
             class: Class::Bulk,
         }
     }
@@ -80,6 +84,7 @@ pub(crate) struct ReplicaNetwork {
     replica: u64,
     node: NodeId,
     peers: Arc<PeerTable>,
+    pre_votes: Arc<Semaphore>,
     /// The connection that appends take.
     class: Class,
 }
@@ -231,6 +236,16 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
+        // A dead node would only tie up permits, and the controller never waits.
+        let _permit = if self.group != 0 && self.peers.is_alive(self.node) {
+            let turn = tokio::time::timeout(option.hard_ttl() / 4, self.pre_votes.acquire());
+            Some(
+                turn.await
+                    .map_err(|_| unreachable_error("too many elections are in progress".into()))?,
+            )
+        } else {
+            None
+        };
         self.vote_call(methods::PRE_VOTE, request, option).await
     }
 

@@ -60,6 +60,9 @@ impl Groups {
         let mut heartbeats =
             tokio::time::interval(self.config.heartbeat_interval.max(Duration::from_millis(1)));
         heartbeats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut elections = tokio::time::interval(self.config.election_timeout_min / 2);
+        elections.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut round = 0_usize;
         loop {
             tokio::select! {
                 biased;
@@ -68,6 +71,10 @@ impl Groups {
                     None => return,
                 },
                 _ = heartbeats.tick() => self.send_heartbeats(),
+                _ = elections.tick() => {
+                    round = round.wrapping_add(1);
+                    self.rotate_election_timers(round);
+                }
                 _ = marks.tick() => {
                     self.flush_marks();
                     self.share_tail_caches();

@@ -3,6 +3,7 @@
 //! Everything here affects availability only. Safety never depends on a timer or on the leader lease: writes are committed by a
 //! quorum, and linearizable reads confirm leadership with a new round of heartbeats (ReadIndex).
 
+mod campaigns;
 mod failover;
 mod heartbeat;
 mod progress;
@@ -19,6 +20,7 @@ use tokio::time::{Instant, timeout_at};
 use super::group::Group;
 use super::types::TypeConfig;
 
+pub(crate) use campaigns::PRE_VOTES_IN_FLIGHT;
 pub use progress::ReplicationProgress;
 pub(crate) use sleep::Sleep;
 

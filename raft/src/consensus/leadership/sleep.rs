@@ -14,7 +14,7 @@ use crate::consensus::Group;
 use crate::consensus::asking::ask_group_state;
 use crate::consensus::types::{TypeConfig, Vote};
 
-/// openraft's ticks are switched under this lock, so they always agree with the phase.
+/// openraft's ticks are switched under this lock, and are on only in [`Phase::Awake`].
 #[derive(Debug)]
 pub(crate) struct Sleep(Mutex<State>);
 
@@ -132,6 +132,23 @@ impl Group {
             leader_seen: None,
         };
         self.raft.runtime_config().tick(false);
+    }
+
+    /// Whether this replica is awake, does not lead, and has had no sign of a leader for a lease.
+    pub(super) fn awaits_election(&self) -> bool {
+        let State {
+            phase, leader_seen, ..
+        } = *self.sleep.0.lock();
+        matches!(phase, Phase::Awake)
+            && leader_seen.is_none_or(|seen| seen.elapsed() >= self.lease())
+            && !self.is_leader()
+    }
+
+    pub(super) fn set_election_timer(&self, runs: bool) {
+        let state = self.sleep.0.lock();
+        if matches!(state.phase, Phase::Awake) {
+            self.raft.runtime_config().tick(runs);
+        }
     }
 
     pub(super) fn resume_election_timer(&self) {

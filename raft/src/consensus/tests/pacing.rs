@@ -103,3 +103,27 @@ async fn tail_caches_share_one_budget_and_idle_ones_give_way() {
         sleep(ms(6000)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn many_partitions_without_a_leader_take_turns_and_all_elect_one() {
+    let links = Links::new(ms(2), 1000);
+    let cluster = links.cluster(3, timing()).await;
+    let all = join_all((1..=110).map(|id| cluster.open_group(id))).await;
+    links.cut(2, &[3], Fault::Refuse);
+    links.cut(1, &[2, 3], Fault::Refuse);
+    // Until fast failover has given up.
+    sleep(ms(2000)).await;
+    links.heal();
+    links.cut(1, &[2, 3], Fault::Refuse);
+    let until = deadline();
+    while !all
+        .iter()
+        .all(|replicas| replicas[&2].is_leader() || replicas[&3].is_leader())
+    {
+        assert!(
+            tokio::time::Instant::now() < until,
+            "a partition has no leader"
+        );
+        sleep(ms(100)).await;
+    }
+}

@@ -248,7 +248,8 @@ impl CallGuard {
                 )
             };
         }
-        if self.shared.method == methods::PING {
+        // Every Raft group without a leader repeats its pre-votes.
+        if matches!(self.shared.method, methods::PING | methods::PRE_VOTE) {
             line!(debug);
         } else {
             line!(warn);

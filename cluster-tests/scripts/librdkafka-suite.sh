@@ -25,7 +25,7 @@ for n in 1 2 3; do
   "$imprint" serve --set "node_id=$n" --set "data_dir=$work/$n" --set "seeds=$(addresses 1)" --set "rack=RACK$n" \
     --set "listen.client=$(address "$n" 0)" --set "listen.peer=$(address "$n" 1)" --set "listen.http=$(address "$n" 2)" \
     --set "kafka.listeners=$(address "$n" 3)" --set "kafka.auto_create_topics=$auto_create" --set kafka.default_partitions=4 \
-    2>"$out/node-$n.log" &
+    --set kafka.initial_rebalance_delay=3s 2>"$out/node-$n.log" &
   nodes+=($!)
 done
 "$imprint" --server "$(addresses 0)" cluster wait-ready

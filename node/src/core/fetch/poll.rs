@@ -496,7 +496,7 @@ impl Fetch {
         let first_batch = self
             .node
             .limits()
-            .max_batch_bytes
+            .default_poll_bytes
             .min(self.read_budget.limit() / 16);
         let free = self
             .read_budget

@@ -10,7 +10,7 @@ trap 'rm -rf "$scratch"' EXIT
 
 cd "$ROOT/cluster-tests/kafka/java"
 dir=$(installed java)
-javac -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$dir/jars/*" -d "$scratch" ./*.java
+javac -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$dir/jars/*" -d "$scratch" ./*.java ../../apache-kafka/*.java
 
 cd ../python
 dir=$(installed python)

@@ -59,7 +59,8 @@ impl Imprint {
         child.expect("the binary runs")
     }
 
-    fn run(&self, args: &str) -> Value {
+    /// Runs a command line that has to succeed.
+    pub fn run(&self, args: &str) -> Value {
         json_of(self.spawn(args))
     }
 

@@ -348,9 +348,9 @@ impl Run {
         );
     }
 
-    /// 1.5 GB in messages of 1 KiB. The payload comes from a file, since generating random ones would be the bottleneck.
+    /// 1 GB in messages of 1 KiB. The payload comes from a file, since generating random ones would be the bottleneck.
     fn kafka_tools(&mut self) {
-        const RECORDS: u32 = 1_500_000;
+        const RECORDS: u32 = 1_000_000;
         let (topic, servers) = (self.topic(1), self.system.kafka_bootstrap());
         let dir = tempfile::tempdir().expect("a temporary directory");
         let payload: Vec<u8> = (0..1024).map(|_| rand::random_range(b'A'..=b'Z')).collect();
@@ -376,11 +376,19 @@ impl Run {
             "org.apache.kafka.tools.ProducerPerformance --topic {topic} --num-records {RECORDS} --throughput -1 --payload-file payload \
              --producer-props bootstrap.servers={servers} acks=all batch.size=1000000"
         );
+        let transact = format!("{produce} --transactional-id bench --transaction-duration-ms 100");
         self.put("W3 with Kafka's producer tool, MB/s", megabytes(produce, 1));
         let consume = format!(
             "org.apache.kafka.tools.ConsumerPerformance --topic {topic} --messages {RECORDS} --timeout 60000 --bootstrap-server {servers}"
         );
         self.put("W4 with Kafka's consumer tool, MB/s", megabytes(consume, 9));
+        if let Some(imprint) = self.system.as_imprint() {
+            imprint.run(&format!("topic alter {topic} --set transactions=true"));
+            self.put(
+                "W3 with Kafka's producer tool, committing every 100 ms, MB/s",
+                megabytes(transact, 1),
+            );
+        }
     }
 }
 

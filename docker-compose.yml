@@ -7,7 +7,7 @@
 # Each node has two listeners for clients, because a node is reached by two names and tells each client where a leader is:
 # the default one (7460) says imprint-N:7460 to clients on this network, `host` (7463) says localhost and the mapped port to
 # clients on the machine. Host ports of the nodes: 7460, 7470, 7480 gRPC; +1 RPC between nodes; +2 HTTP (metrics, health).
-# Kafka clients use imprint-N:9092 on this network, and 127.0.0.1:19092, 29092 and 39092 on the machine.
+# Kafka clients use imprint-N:9092 on this network, and 127.0.0.1:19092, 19093 and 19094 on the machine.
 # All ports are bound to loopback: there is no authentication, and the advertised localhost means nothing to other machines anyway.
 
 x-node: &node
@@ -57,8 +57,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-2:7460
       IMPRINT_ADVERTISE_PEER: imprint-2:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7470
-      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-2:9092,host=0.0.0.0:9093@127.0.0.1:29092
-    ports: ["127.0.0.1:7470:7463", "127.0.0.1:7471:7461", "127.0.0.1:7472:7462", "127.0.0.1:29092:9093"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-2:9092,host=0.0.0.0:9093@127.0.0.1:19093
+    ports: ["127.0.0.1:7470:7463", "127.0.0.1:7471:7461", "127.0.0.1:7472:7462", "127.0.0.1:19093:9093"]
     volumes: ["imprint-2:/data"]
 
   imprint-3:
@@ -69,8 +69,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-3:7460
       IMPRINT_ADVERTISE_PEER: imprint-3:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7480
-      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-3:9092,host=0.0.0.0:9093@127.0.0.1:39092
-    ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462", "127.0.0.1:39092:9093"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-3:9092,host=0.0.0.0:9093@127.0.0.1:19094
+    ports: ["127.0.0.1:7480:7463", "127.0.0.1:7481:7461", "127.0.0.1:7482:7462", "127.0.0.1:19094:9093"]
     volumes: ["imprint-3:/data"]
 
   # They join after `imprint member add`: see docs/operations.md. `docker compose --profile grow down` stops all five.
@@ -83,8 +83,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-4:7460
       IMPRINT_ADVERTISE_PEER: imprint-4:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7490
-      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-4:9092,host=0.0.0.0:9093@127.0.0.1:49092
-    ports: ["127.0.0.1:7490:7463", "127.0.0.1:7491:7461", "127.0.0.1:7492:7462", "127.0.0.1:49092:9093"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-4:9092,host=0.0.0.0:9093@127.0.0.1:19095
+    ports: ["127.0.0.1:7490:7463", "127.0.0.1:7491:7461", "127.0.0.1:7492:7462", "127.0.0.1:19095:9093"]
     volumes: ["imprint-4:/data"]
 
   imprint-5:
@@ -96,8 +96,8 @@ services:
       IMPRINT_ADVERTISE_CLIENT: imprint-5:7460
       IMPRINT_ADVERTISE_PEER: imprint-5:7461
       IMPRINT_LISTENERS: host=0.0.0.0:7463@localhost:7500
-      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-5:9092,host=0.0.0.0:9093@127.0.0.1:59092
-    ports: ["127.0.0.1:7500:7463", "127.0.0.1:7501:7461", "127.0.0.1:7502:7462", "127.0.0.1:59092:9093"]
+      IMPRINT_KAFKA_LISTENERS: net=0.0.0.0:9092@imprint-5:9092,host=0.0.0.0:9093@127.0.0.1:19096
+    ports: ["127.0.0.1:7500:7463", "127.0.0.1:7501:7461", "127.0.0.1:7502:7462", "127.0.0.1:19096:9093"]
     volumes: ["imprint-5:/data"]
 
 volumes:

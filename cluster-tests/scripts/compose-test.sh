@@ -167,7 +167,7 @@ text_file() {
 kafka_reads_text() {
   local n
   for n in "${NODES[@]}"; do
-    timeout "$COMMAND_SECONDS" kcat -b "127.0.0.1:${n}9092" -C -t text -e -q | cmp - LICENSE || return 1
+    timeout "$COMMAND_SECONDS" kcat -b "127.0.0.1:$((19091 + n))" -C -t text -e -q | cmp - LICENSE || return 1
   done
 }
 

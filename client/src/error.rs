@@ -76,7 +76,7 @@ impl ClientError {
                 Code::Unavailable,
                 CONNECTION_LOST,
                 root_message(source),
-                Outcome::Unknown,
+                outcome_of_lost(source),
                 server,
             ),
             // What the server's transport says when a call's time is over, before anything of Imprint's could.
@@ -272,6 +272,20 @@ fn is_http_not_found(status: &Status) -> bool {
     status.code() == Code::Internal && status.message().ends_with("with status: 404 Not Found")
 }
 
+/// A request that meets a closing connection was not processed if hyper never dispatched it, or if a graceful GOAWAY
+/// excludes its stream. tonic does not export these error types; any other message leaves the outcome unknown.
+fn outcome_of_lost(source: &(dyn std::error::Error + 'static)) -> Outcome {
+    const UNPROCESSED: [&str; 2] = [
+        "operation was canceled",
+        "connection error received: not a result of an error",
+    ];
+    if chain(source).any(|error| UNPROCESSED.contains(&error.to_string().as_str())) {
+        Outcome::NotSent
+    } else {
+        Outcome::Unknown
+    }
+}
+
 fn is_connect_error(source: &(dyn std::error::Error + 'static)) -> bool {
     chain(source).any(|error| error.is::<ConnectError>())
 }
@@ -360,6 +374,15 @@ mod tests {
         assert_eq!(error.offsets(), Some((10, 20)));
         let hint = error.leader().unwrap();
         assert_eq!((hint.node_id, hint.address.as_str()), (3, "c:7460"));
+    }
+
+    #[test]
+    fn a_request_after_goaway_was_not_sent_and_a_reset_one_may_have_been() {
+        let outcome = |text: &str| outcome_of_lost(&std::io::Error::other(text.to_owned()));
+        let goaway = "connection error received: not a result of an error";
+        let reset = "stream error received: not a result of an error";
+        assert_eq!(outcome(goaway), Outcome::NotSent);
+        assert_eq!(outcome(reset), Outcome::Unknown);
     }
 
     #[test]

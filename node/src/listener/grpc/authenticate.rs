@@ -111,10 +111,14 @@ const WITH_RULE: &[(&str, &[&str])] = &[
     ("/grpc.reflection.v1alpha.ServerReflection", &["ServerReflectionInfo"]),
 ];
 
-fn check_has_rule(path: &str) -> Result<(), Failure> {
+pub(super) fn has_rule(path: &str) -> bool {
     let (service, method) = path.rsplit_once('/').unwrap_or_default();
     let mut services = WITH_RULE.iter();
-    if services.any(|(name, methods)| *name == service && methods.contains(&method)) {
+    services.any(|(name, methods)| *name == service && methods.contains(&method))
+}
+
+fn check_has_rule(path: &str) -> Result<(), Failure> {
+    if has_rule(path) {
         return Ok(());
     }
     let message = format!("{path} is unknown or has no access rule");

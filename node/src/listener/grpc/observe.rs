@@ -4,6 +4,7 @@
 //! the deadline closer. Health checks pass, so that an overloaded node isn't taken for a dead one.
 
 use super::{
+    authenticate::has_rule,
     services::{is_size_limit, undecodable},
     until_stop::until_stop,
 };
@@ -93,8 +94,14 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let metrics = Arc::clone(&self.observe.metrics);
         let path = request.uri().path().to_string();
-        let place = Arc::clone(&self.observe.places).try_acquire_owned().ok();
-        if place.is_none() && !path.starts_with(HEALTH) {
+        // Health checks need no credentials, so they must not hold the permits that other calls need.
+        let is_health = path.starts_with(HEALTH);
+        let place = if is_health {
+            None
+        } else {
+            Arc::clone(&self.observe.places).try_acquire_owned().ok()
+        };
+        if place.is_none() && !is_health {
             metrics.refused("calls");
             let failure = Failure::new(
                 Reason::OverloadedCalls,
@@ -125,17 +132,22 @@ where
                 answer = answer.map(|body| until_stop(body, stopping));
             }
             let code = code_of(answer.headers());
-            let method = if code == Code::Unimplemented {
-                "unknown"
-            } else {
-                &path
-            };
+            let method = method_label(&path, code);
             let took = started.elapsed();
             in_flight
                 .metrics
                 .answered(method, &format!("{code:?}"), took);
             Ok(answer)
         })
+    }
+}
+
+/// A failed login is answered before routing, so its path may be anything. Each label stays in memory for good.
+fn method_label(path: &str, code: Code) -> &str {
+    if code != Code::Unimplemented && (path.starts_with(HEALTH) || has_rule(path)) {
+        path
+    } else {
+        "unknown"
     }
 }
 
@@ -158,4 +170,23 @@ fn code_of(headers: &HeaderMap) -> Code {
     headers
         .get("grpc-status")
         .map_or(Code::Ok, |value| Code::from_bytes(value.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_served_methods_become_labels() {
+        let check = "/grpc.health.v1.Health/Check";
+        for (path, code, label) in [
+            (SEND, Code::Unauthenticated, SEND),
+            (check, Code::Ok, check),
+            ("/made/up", Code::Unauthenticated, "unknown"),
+            ("/made/up", Code::Unavailable, "unknown"),
+            ("/grpc.health.v1.Health/X", Code::Unimplemented, "unknown"),
+        ] {
+            assert_eq!(method_label(path, code), label, "{path}");
+        }
+    }
 }

@@ -135,7 +135,9 @@ impl NodeTls {
             plaintext: Gauge::default(),
             failures: Counter::default(),
         });
-        if settings.flag("auth.required") && Mode::of(Port::Peer, settings) == Mode::Off {
+        let plaintext_peers =
+            settings.text("tls.cert").is_none() || Mode::of(Port::Peer, settings) == Mode::Off;
+        if settings.flag("auth.required") && plaintext_peers {
             tracing::warn!(
                 "the peer port has no TLS: anyone who reaches it can bypass auth.required"
             );

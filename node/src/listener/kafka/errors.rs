@@ -29,6 +29,14 @@ pub(super) fn coordinator_code(failure: &Failure) -> i16 {
     error.code()
 }
 
+/// The error for a read of a partition. Java's consumer throws on a code that Kafka's Fetch never returns.
+pub(super) fn read_error(failure: &Failure) -> Kafka {
+    match error(failure) {
+        Kafka::RequestTimedOut => Kafka::NotLeaderOrFollower,
+        other => other,
+    }
+}
+
 pub(super) fn message(failure: &Failure) -> Option<StrBytes> {
     let end = failure.message.floor_char_boundary(MAX_MESSAGE_BYTES);
     Some(failure.message[..end].to_owned().into())

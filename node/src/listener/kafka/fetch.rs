@@ -141,7 +141,7 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
                 Ok(0) if cursor.is_full => return,
                 Ok(bytes) => total += bytes,
                 Err(failure) if failure.reason == Reason::OverloadedBytes => return,
-                Err(failure) => *slot = Err(read_error(&failure)),
+                Err(failure) => *slot = Err(errors::read_error(&failure)),
             }
             held.settle(total as u64);
         }
@@ -155,14 +155,6 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
         {
             return;
         }
-    }
-}
-
-/// Java's consumer throws on a code that Kafka's Fetch never returns.
-fn read_error(failure: &Failure) -> ResponseError {
-    match errors::error(failure) {
-        ResponseError::RequestTimedOut => ResponseError::NotLeaderOrFollower,
-        other => other,
     }
 }
 

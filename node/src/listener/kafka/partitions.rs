@@ -50,7 +50,7 @@ impl Named<'_> {
             .find(call, right, context)
             .await
             .and_then(|found| call.core.hosted(found));
-        let hosted = hosted.map_err(|failure| errors::error(&failure))?;
+        let hosted = hosted.map_err(|failure| errors::read_error(&failure))?;
         match epoch(hosted.replica.epoch()) {
             current if known_epoch < 0 || known_epoch == current => Ok(hosted),
             current if known_epoch < current => Err(ResponseError::FencedLeaderEpoch),

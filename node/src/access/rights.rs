@@ -54,7 +54,7 @@ pub(crate) fn kind_name(kind: AclResource) -> &'static str {
     }
 }
 
-/// An ACL in words, such as `alice: read on topic prefix "orders."`.
+/// An ACL in words, such as `audit: read on topic prefix "orders."`.
 pub(crate) fn describe(acl: &v1::Acl) -> String {
     let kind = kind_name(acl.resource());
     let resource = match (acl.resource(), acl.prefix) {

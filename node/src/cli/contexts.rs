@@ -20,7 +20,7 @@ enum ContextCommand {
     /// Create or update a context from --server and the TLS and login flags
     #[command(
         after_help = "Passwords and tokens are copied into the context, which only you can read. Certificates and keys \
-        are saved as paths.\n\n  imprint context set prod --server node1,node2 --tls-ca ca.crt --user alice"
+        are saved as paths.\n\n  imprint context set prod --server node1,node2 --tls-ca ca.crt --user audit"
     )]
     Set {
         /// Name

@@ -59,7 +59,7 @@ fn contexts_are_private_and_never_show_their_secrets() {
     fs::write(dir.join("secret"), "271828\r\n").expect("written");
     run(
         dir,
-        "context set a --server a.invalid --user alice --password-file secret",
+        "context set a --server a.invalid --user audit --password-file secret",
         0,
         "in the clear",
     );
@@ -71,12 +71,12 @@ fn contexts_are_private_and_never_show_their_secrets() {
     // Another user keeps the servers, but not the password.
     let saved = || fs::read_to_string(dir.join(file)).expect("a context");
     assert!(saved().contains("\"271828\""));
-    run(dir, "context set a --user bob", 0, "saved");
+    run(dir, "context set a --user app", 0, "saved");
     assert!(saved().contains("a.invalid") && !saved().contains("271828"));
 
     run(
         dir,
-        "context set a --user bob --token-file secret",
+        "context set a --user app --token-file secret",
         2,
         "not both",
     );
@@ -124,7 +124,7 @@ fn dev_secure_writes_a_context_that_logs_in() {
     run(dir, &format!("{list} {as_node}"), 1, "UNAUTHENTICATED");
     run(
         dir,
-        &format!("{list} --context dev --user alice"),
+        &format!("{list} --context dev --user audit"),
         2,
         "needs a password",
     );

@@ -27,6 +27,8 @@ pub(super) fn run(context: &Context) -> Result<(), CliError> {
             json!({
                 "name": choice.name,
                 "unit": "choice",
+                "min": null,
+                "max": null,
                 "values": choice.values,
                 "may_be_none": false,
                 "default": choice.values[0],

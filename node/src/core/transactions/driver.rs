@@ -43,6 +43,9 @@ const EXPIRE_AT_ONCE: usize = 1000;
 /// The deadline of one attempt, and the pause after a failed one.
 const ATTEMPT: Duration = Duration::from_secs(3);
 const BACKOFF: Duration = Duration::from_millis(100);
+/// The producer's next Add also records a commit's completion. It gets this long to go first, so that it does not wait for
+/// the sync of a separate command.
+const ADD_HEAD_START: Duration = Duration::from_millis(5);
 
 /// Runs until the node stops. Nothing happens before the cluster's first transactional id.
 pub(crate) async fn run(core: Arc<Core>) {
@@ -234,15 +237,17 @@ impl Driver<'_> {
                 self.shard
                     .marked
                     .send_if_modified(|all| all.insert((producer_id, number)));
-                let recorded = self
-                    .act(
-                        id,
-                        Action::Complete(Complete {
-                            producer_id,
-                            number,
-                        }),
-                    )
-                    .await;
+                if decided.committed {
+                    sleep(ADD_HEAD_START).await;
+                }
+                let complete = Action::Complete(Complete {
+                    producer_id,
+                    number,
+                });
+                let recorded = match self.decided(id, number) {
+                    Some(_) => self.act(id, complete).await,
+                    None => Ok(()),
+                };
                 self.shard
                     .marked
                     .send_if_modified(|all| all.remove(&(producer_id, number)));

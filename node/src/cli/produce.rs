@@ -68,7 +68,13 @@ async fn transact(
     settings.partitioner = partitioner(args);
     let (timeout, mut sent) = (settings.timeout, Sent::default());
     let mut producer = context.client.transactional_producer(id, settings).await?;
-    let mut result = copy(producer.topic(&args.topic).await?, args, decoder, &mut sent).await;
+    let topic = producer.topic(&args.topic).await?;
+    // Ctrl-C also ends a pipe's writer, and that end of input must not commit.
+    let mut result = tokio::select! {
+        biased;
+        ended = interrupted() => Err(ended),
+        copied = copy(topic, args, decoder, &mut sent) => copied,
+    };
     if result.is_ok() {
         result = producer.commit().await.map_err(CliError::Call);
     }

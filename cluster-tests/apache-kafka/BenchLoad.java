@@ -91,7 +91,7 @@ public final class BenchLoad {
 
   private KafkaProducer<byte[], byte[]> producer(int lingerMs, int batchBytes) {
     var config = new HashMap<String, Object>(Map.of("bootstrap.servers", servers, "acks", "all"));
-    config.putAll(Map.of("linger.ms", lingerMs, "batch.size", batchBytes));
+    config.putAll(Map.of("linger.ms", lingerMs, "batch.size", batchBytes, "send.buffer.bytes", -1));
     return new KafkaProducer<>(config, new ByteArraySerializer(), new ByteArraySerializer());
   }
 

@@ -374,7 +374,7 @@ impl Run {
         };
         let produce = format!(
             "org.apache.kafka.tools.ProducerPerformance --topic {topic} --num-records {RECORDS} --throughput -1 --payload-file payload \
-             --producer-props bootstrap.servers={servers} acks=all batch.size=1000000"
+             --producer-props bootstrap.servers={servers} acks=all batch.size=1000000 send.buffer.bytes=-1"
         );
         let transact = format!("{produce} --transactional-id bench --transaction-duration-ms 100");
         self.put("W3 with Kafka's producer tool, MB/s", megabytes(produce, 1));

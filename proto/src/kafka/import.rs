@@ -10,8 +10,8 @@ use super::{
     RecordError, TRANSACTIONAL, compression,
 };
 use crate::batch::{
-    AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, PRODUCER_HEADER_KEY, assemble::Assembler,
-    producer::ProducerRecord,
+    AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, PRODUCER_HEADER_KEY, ProducerStamp,
+    assemble::Assembler, producer::ProducerRecord,
 };
 use crate::{envelope, limits::BatchLimits};
 use bytes::Bytes;
@@ -103,6 +103,15 @@ impl RecordBatch {
             producer,
             count: count as u32,
             records: bytes.slice(RECORDS_AT..),
+        })
+    }
+
+    /// `None` unless the producer is idempotent.
+    pub fn producer(&self) -> Option<ProducerStamp> {
+        self.producer.map(|producer| ProducerStamp {
+            producer_id: producer.producer_id,
+            epoch: producer.epoch,
+            first_sequence: producer.first_sequence,
         })
     }
 

@@ -83,6 +83,25 @@ impl Pipeline {
         permit.settle(batch.batch_length());
         let (group, stamp) = (found.group(), batch.producer());
         let proposed = self.propose(found, batch, permit, context).await;
+        self.outcome(group, stamp, proposed)
+    }
+
+    /// The outcome of a batch for which [`Pipeline::reserve`] failed. Await it in order with those of [`Pipeline::submit`].
+    pub fn refuse(
+        &self,
+        found: &Found,
+        stamp: Option<ProducerStamp>,
+        failure: Failure,
+    ) -> BoxFuture<'static, Appended> {
+        self.outcome(found.group(), stamp, Err(failure))
+    }
+
+    fn outcome(
+        &self,
+        group: GroupId,
+        stamp: Option<ProducerStamp>,
+        proposed: Result<JoinHandle<Appended>, Failure>,
+    ) -> BoxFuture<'static, Appended> {
         let retries = Arc::clone(&self.retries);
         Box::pin(async move {
             let outcome = async { proposed?.await.map_err(Failure::outcome_unknown)? }.await;

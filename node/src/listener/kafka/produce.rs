@@ -113,9 +113,17 @@ async fn propose(
     let found = named.find(call, Right::Write, context).await?;
     let options = import_options(pipeline, &found);
     let records = RecordBatch::parse(&records).map_err(|error| errors::of_records(&error))?;
-    let permit = pipeline
-        .reserve(&found, records.reservation(&options.limits), context)
-        .await?;
+    let bytes = records.reservation(&options.limits);
+    let permit = match pipeline.reserve(&found, bytes, context).await {
+        Ok(permit) => permit,
+        Err(failure) => {
+            return Ok(InFlight {
+                group: found.group(),
+                log_append_time: options.log_append_time,
+                outcome: pipeline.refuse(&found, records.producer(), failure),
+            });
+        }
+    };
     let admitted = if records.is_compressed() {
         let admitted = offloaded(&call.server().io, move || records.admit(&options)).await;
         admitted.map_err(Failure::internal)?

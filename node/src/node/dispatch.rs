@@ -11,6 +11,7 @@ use imprint_raft::{
     rpc::{ConnInfo, Dispatcher, Hello, HelloSource, Refusal, Replier, methods, status},
 };
 use std::sync::{Arc, OnceLock};
+use tokio::sync::watch;
 
 /// The node's side of the internal RPC.
 pub(super) struct NodeDispatcher {
@@ -19,6 +20,8 @@ pub(super) struct NodeDispatcher {
     pub hello: HelloSource,
     /// Set once the node can serve forwarded calls.
     pub core: Arc<OnceLock<Arc<Core>>>,
+    /// The number of forwarded requests in flight.
+    pub forwards: Arc<watch::Sender<usize>>,
 }
 
 impl Dispatcher for NodeDispatcher {
@@ -68,7 +71,12 @@ impl NodeDispatcher {
         match self.core.get() {
             Some(core) => {
                 let core = Arc::clone(core);
-                tokio::spawn(async move { reply.ok(core.handle_any(request, op).await) });
+                let forwards = Arc::clone(&self.forwards);
+                forwards.send_modify(|count| *count += 1);
+                tokio::spawn(async move {
+                    reply.ok(core.handle_any(request, op).await);
+                    forwards.send_modify(|count| *count -= 1);
+                });
             }
             None => reply.error(status::NOT_READY, "the node is starting"),
         }

@@ -134,6 +134,8 @@ pub struct RunningNode {
     background: JoinSet<()>,
     failed: watch::Receiver<Option<Arc<NodeError>>>,
     rpc: RpcServer,
+    /// The number of requests in flight that peers forwarded here.
+    forwards: watch::Receiver<usize>,
     storage: Storage,
     io: Io,
 }
@@ -276,7 +278,9 @@ impl Node {
             formation: Arc::clone(&formation),
             hello,
             core: Arc::new(OnceLock::from(Arc::clone(&core))),
+            forwards: Arc::new(watch::Sender::new(0)),
         };
+        let forwards = dispatcher.forwards.subscribe();
         let rpc = RpcServer::serve(bound.peer, Arc::new(dispatcher), Arc::clone(&peers));
         let close = watch::Sender::new(false);
         let connections = Arc::new(Semaphore::new(config.limits.max_connections));
@@ -346,6 +350,7 @@ impl Node {
             background,
             failed,
             rpc,
+            forwards,
             storage,
             io: seams.io,
         })

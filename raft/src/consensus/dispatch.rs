@@ -277,7 +277,7 @@ impl RaftDispatcher {
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
         group.wake();
-        if message.to == message.replica && !group.should_lead() {
+        if message.to == message.replica && !group.completes_transfer() {
             let reason = "this replica's log has to be repaired before it may lead";
             return reply.error(status::NOT_READY, reason);
         }

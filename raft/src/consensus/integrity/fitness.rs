@@ -23,6 +23,8 @@ pub(crate) enum Unfit {
     Suspect = 2,
     /// Its volume took the place of one that was lost, and it was not brought on yet.
     Renewed = 4,
+    /// Its node is shutting down.
+    Stopping = 8,
 }
 
 /// The reasons that hold now.
@@ -45,6 +47,10 @@ impl Fitness {
         self.0.load(Ordering::Acquire) & reason as u8 != 0
     }
 
+    fn is_fit_except(&self, reason: Unfit) -> bool {
+        self.0.load(Ordering::Acquire) & !(reason as u8) == 0
+    }
+
     fn is_fit(&self) -> bool {
         self.0.load(Ordering::Acquire) == 0
     }
@@ -55,6 +61,17 @@ impl Group {
     pub(crate) fn set_unfit(&self, reason: Unfit, holds: bool) {
         let fit = self.fitness.set(reason, holds);
         self.raft.runtime_config().elect(fit);
+    }
+
+    /// For shutdown: this replica no longer campaigns, and no leader chooses it as successor. It still votes and replicates.
+    pub fn decline_leadership(&self) {
+        self.set_unfit(Unfit::Stopping, true);
+    }
+
+    /// Whether to complete a transfer that the leader has begun. A stopping replica does, and then hands over in turn: the old
+    /// leader already takes no writes, so a refusal would stall the group for a lease.
+    pub(crate) fn completes_transfer(&self) -> bool {
+        self.fitness.is_fit_except(Unfit::Stopping) && !self.journal.is_damaged()
     }
 
     /// Whether this reason not to lead holds.
@@ -95,6 +112,15 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn stopping_hides_no_other_reason() {
+        let fitness = Fitness::default();
+        assert!(!fitness.set(Unfit::Stopping, true));
+        assert!(fitness.is_fit_except(Unfit::Stopping));
+        assert!(!fitness.set(Unfit::Hole, true));
+        assert!(!fitness.is_fit_except(Unfit::Stopping));
+    }
 
     #[test]
     fn fit_again_when_the_last_reason_is_gone() {

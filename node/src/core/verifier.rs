@@ -14,6 +14,7 @@ use super::{
     },
 };
 use crate::{
+    access::{Resource, Right},
     backend::Replica,
     consumer_groups::Shards,
     controller::TRANSACTIONS_TOPIC,
@@ -136,12 +137,34 @@ impl Verifier {
             .linearize(context.deadline)
             .await
             .map_err(linearize_failure)?;
-        let number = self
-            .shards
-            .transactions
-            .of(log)
-            .read(|state| query.answer(state))?;
+        let shard = self.shards.transactions.of(log);
+        let number = shard.read(|state| query.answer(state))?;
+        if self.node.access.is_required() && query.marker_number.is_none() {
+            let id = shard.read(|state| state.id_of_producer(query.producer.id));
+            let id = id.ok_or_else(|| query.refusal())?;
+            self.authorize(&id, context).await?;
+        }
         Ok(envelope::encode(&Verified { number }))
+    }
+
+    /// Refuses a caller who may not write to the transactional id.
+    async fn authorize(&self, id: &str, context: &CallContext) -> Result<(), Failure> {
+        let (access, resource) = (&self.node.access, Resource::TransactionalId(id));
+        if access.may(context, Right::Write, resource) {
+            return Ok(());
+        }
+        // This node may have missed a grant.
+        Box::pin(self.router.catch_up_with_controller(&questions(context))).await?;
+        access
+            .check(context, &[(Right::Write, resource)])
+            .map_err(|mut failure| {
+                // The caller named only a producer id, and must not learn the transactional id.
+                if failure.subreason() == Some(Subreason::PermissionDenied) {
+                    failure.message =
+                        "the user lacks the write right on the producer's transactional id".into();
+                }
+                failure
+            })
     }
 
     async fn coordinator_of(

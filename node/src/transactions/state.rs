@@ -280,6 +280,10 @@ impl TransactionsState {
         self.record.ids.get(id)
     }
 
+    pub fn id_of_producer(&self, producer_id: u64) -> Option<String> {
+        self.by_producer.get(&producer_id).cloned()
+    }
+
     pub fn of_producer(&self, producer_id: u64) -> Option<&Transaction> {
         self.get(self.by_producer.get(&producer_id)?)
     }

@@ -5,6 +5,7 @@ mod every_method;
 mod exposure;
 mod kafka;
 mod quotas;
+mod transactions;
 mod users;
 
 use crate::kafka::{Broker, Wire};

@@ -102,10 +102,6 @@ unary! {
     coordinator.leave_group(v1::LeaveGroupRequest) -> v1::LeaveGroupResponse;
     /// Notes how far a group has read.
     coordinator.commit_offsets(v1::CommitOffsetsRequest) -> v1::CommitOffsetsResponse;
-    /// What a group has committed.
-    coordinator.fetch_offsets(v1::FetchOffsetsRequest) -> v1::FetchOffsetsResponse;
-    /// Everything about a group.
-    coordinator.describe_group(v1::DescribeGroupRequest) -> v1::GroupDescription;
     /// Puts committed offsets elsewhere.
     coordinator.seek_group(v1::SeekGroupRequest) -> v1::SeekGroupResponse;
     /// Forgets a group and its offsets.
@@ -150,6 +146,40 @@ impl Core {
         context: &CallContext,
     ) -> Result<Polled, Failure> {
         self.fetch.poll_for_client(request, context).await
+    }
+
+    /// A group's committed offsets, in the topics that the caller may describe.
+    pub async fn fetch_offsets(
+        &self,
+        request: v1::FetchOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::FetchOffsetsResponse, Failure> {
+        let action = self.node.access.admit(&request, context)?;
+        let result = self.coordinator.fetch_offsets(request, context).await;
+        action.ended(result.as_ref().err());
+        let mut response = result?;
+        response
+            .offsets
+            .retain(|one| self.may(context, Right::Describe, Resource::Topic(&one.topic)));
+        Ok(response)
+    }
+
+    /// A group's members, and its partitions in the topics that the caller may describe.
+    pub async fn describe_group(
+        &self,
+        request: v1::DescribeGroupRequest,
+        context: &CallContext,
+    ) -> Result<v1::GroupDescription, Failure> {
+        let action = self.node.access.admit(&request, context)?;
+        let result = self.coordinator.describe_group(request, context).await;
+        action.ended(result.as_ref().err());
+        let mut group = result?;
+        let visible = |topic: &str| self.may(context, Right::Describe, Resource::Topic(topic));
+        group.partitions.retain(|one| visible(&one.topic));
+        for member in &mut group.members {
+            member.partitions.retain(|one| visible(&one.topic));
+        }
+        Ok(group)
     }
 
     /// The groups that the caller may see, a page at a time; the token of the next page is the last name given.

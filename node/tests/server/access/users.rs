@@ -332,3 +332,45 @@ async fn lists_and_their_page_tokens_show_only_what_the_caller_may_see() {
         (1, "")
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_shows_only_the_topics_that_the_caller_may_describe() {
+    let mut secured = Secured::start(1).await;
+    secured.create_topic("hidden").await;
+    let all = secured.user_with(&[(Admin, Cluster)]).await;
+    let user = secured
+        .user_with(&[(Describe, Group), (Describe, Topic)])
+        .await;
+    let mut groups = GroupServiceClient::new(secured.channels().remove(0));
+    let offsets = ["hidden", X].map(|topic| v1::OffsetCommit {
+        topic: topic.into(),
+        ..Default::default()
+    });
+    let commit = v1::CommitOffsetsRequest {
+        group: X.into(),
+        offsets: offsets.into(),
+        ..Default::default()
+    };
+    eventually("a group", async || {
+        groups.commit(all.request(commit.clone())).await.ok()
+    })
+    .await;
+    for (caller, visible) in [(&all, vec!["hidden", X]), (&user, vec![X])] {
+        let request = caller.request(v1::DescribeGroupRequest { group: X.into() });
+        let partitions = groups
+            .describe(request)
+            .await
+            .unwrap()
+            .into_inner()
+            .partitions;
+        let topics: Vec<&str> = partitions.iter().map(|one| one.topic.as_str()).collect();
+        assert_eq!(topics, visible);
+        let request = caller.request(v1::FetchOffsetsRequest {
+            group: X.into(),
+            ..Default::default()
+        });
+        let offsets = groups.fetch(request).await.unwrap().into_inner().offsets;
+        let topics: Vec<&str> = offsets.iter().map(|one| one.topic.as_str()).collect();
+        assert_eq!(topics, visible);
+    }
+}

@@ -1,4 +1,4 @@
-//! The warning about a listener that other hosts can use without credentials.
+//! The warnings about a listener that other hosts can use without credentials.
 
 use crate::kafka::Broker;
 use imprint_node::listener::grpc::{ServerParts, serve};
@@ -50,5 +50,23 @@ async fn a_node_warns_only_beyond_loopback_without_authentication() {
             warns,
             "{address}: {log}"
         );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_requires_authentication_without_tls_warns() {
+    // Registers the warning's call site. Another test that did so later would cache it as disabled.
+    let _first = Broker::start_with(1, &[("auth.required", "true")]).await;
+    for (required, warns) in [("true", true), ("false", false)] {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let subscriber = tracing_subscriber::fmt()
+            .with_max_level(tracing::Level::WARN)
+            .with_writer(file.reopen().unwrap())
+            .finish();
+        let _broker = Broker::start_with(1, &[("auth.required", required)])
+            .with_subscriber(subscriber)
+            .await;
+        let log = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!(log.contains("the peer port has no TLS"), warns, "{log}");
     }
 }

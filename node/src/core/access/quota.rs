@@ -19,9 +19,12 @@ pub(crate) enum Direction {
     Read,
 }
 
-/// The quota and its bucket for each direction, by user.
+/// The quota and its bucket for each direction.
+type Buckets = [(u64, Bucket); 2];
+
+/// By user.
 #[derive(Default)]
-pub(super) struct Quotas(Mutex<BTreeMap<Arc<str>, [(u64, Bucket); 2]>>);
+pub(super) struct Quotas(Mutex<BTreeMap<Arc<str>, Buckets>>);
 
 impl Access {
     /// The caller's quota in bytes per second, if there is one.

@@ -152,7 +152,7 @@ async fn produce(client: Client, topic: String, who: u64, shared: Arc<Shared>) {
             Err(error) if error.outcome() != Outcome::Unknown => {
                 locked(&shared.ledger).refused(&text);
             }
-            Err(_) => {}
+            Err(error) => eprintln!("unknown outcome of message {sequence}: {error}"),
         }
         if !shared.pace.pause.is_zero() {
             tokio::time::sleep(shared.pace.pause).await;

@@ -100,9 +100,40 @@ services:
     ports: ["127.0.0.1:7500:7463", "127.0.0.1:7501:7461", "127.0.0.1:7502:7462", "127.0.0.1:19096:9093"]
     volumes: ["imprint-5:/data"]
 
+  # `docker compose --profile observe up -d`: alerts on http://localhost:9090/alerts, the dashboard on http://localhost:3000.
+  prometheus:
+    image: ${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}
+    profiles: [observe]
+    restart: unless-stopped
+    command: --config.file=/observe/prometheus.yml --storage.tsdb.path=/prometheus
+    ports: ["127.0.0.1:9090:9090"]
+    volumes: ["./docs/observe:/observe:ro", "prometheus:/prometheus"]
+
+  grafana:
+    image: ${GRAFANA_IMAGE:-grafana/grafana:12.1.0}
+    profiles: [observe]
+    restart: unless-stopped
+    environment:
+      # Anyone may view, and nobody can log in with a default password.
+      GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_AUTH_BASIC_ENABLED: "false"
+      GF_AUTH_DISABLE_LOGIN_FORM: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/provisioning/dashboards/imprint.json
+      GF_ANALYTICS_REPORTING_ENABLED: "false"
+      GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
+      GF_ANALYTICS_CHECK_FOR_PLUGIN_UPDATES: "false"
+      GF_NEWS_NEWS_FEED_ENABLED: "false"
+      GF_PLUGINS_PREINSTALL_DISABLED: "true"
+      GF_PLUGINS_PUBLIC_KEY_RETRIEVAL_DISABLED: "true"
+    ports: ["127.0.0.1:3000:3000"]
+    volumes:
+      - ./docs/observe/grafana/dashboards:/etc/grafana/provisioning/dashboards:ro
+      - ./docs/observe/grafana/datasources:/etc/grafana/provisioning/datasources:ro
+
 volumes:
   imprint-1:
   imprint-2:
   imprint-3:
   imprint-4:
   imprint-5:
+  prometheus:

@@ -4,7 +4,7 @@
 #   docker compose up -d --build --wait
 #   docker compose exec imprint-1 imprint cluster status
 #
-# All containers share one volume with every key, which suits a single machine. security.md has the steps for real hosts.
+# All nodes share one volume with every key, which suits a single machine. security.md has the steps for real hosts.
 
 x-node: &node
   depends_on:
@@ -65,5 +65,38 @@ services:
       IMPRINT_TLS_CERT: /tls/node-5.crt
       IMPRINT_TLS_KEY: /tls/node-5.key
 
+  # Gives Prometheus, which runs as `nobody`, a user that may only describe the cluster.
+  prometheus-user:
+    image: imprint:dev
+    pull_policy: never
+    profiles: [observe]
+    depends_on:
+      imprint-1:
+        condition: service_healthy
+    user: root
+    environment:
+      <<: *environment
+      IMPRINT_SERVER: imprint-1:7460
+    entrypoint: [sh, -ec]
+    command:
+      - |
+        imprint user create prometheus --no-password || true  # it may exist; otherwise the grant fails too
+        imprint acl grant prometheus describe --cluster
+        cp /tls/ca.crt /tls/ca.key /tmp
+        imprint tls issue /tmp --client prometheus
+        install -o 65534 -m 0600 /tmp/ca.crt /tmp/prometheus.crt /tmp/prometheus.key /out
+    healthcheck:
+      disable: true
+    tmpfs: /tmp
+    volumes: ["tls:/tls:ro", "prometheus-tls:/out"]
+
+  prometheus:
+    depends_on:
+      prometheus-user:
+        condition: service_completed_successfully
+    command: --config.file=/observe/prometheus.secure.yml --storage.tsdb.path=/prometheus
+    volumes: ["prometheus-tls:/tls:ro"]
+
 volumes:
+  prometheus-tls:
   tls:

@@ -9,13 +9,14 @@
 # usage: compose-test.sh [IMPRINT]     the image imprint:dev must be there; IMPRINT is the machine's own binary for the client side
 # Prints a line with its time per check, and at the end "N passed, N failed". Exits 1 on the first failure, after printing what
 # the nodes logged. Its project has its own name, so the containers and volumes of a cluster that you use are left alone; the
-# ports are the same, though, so that cluster has to be stopped.
+# ports are the same, though, so that cluster has to be stopped. Prometheus runs on a local image unless PULL_IMAGES is set.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
 export COMPOSE_PROJECT_NAME=imprint-test
 IMPRINT=$(realpath -m "${1:-$TARGET/release/imprint}")
+[[ ${PULL_IMAGES-} ]] || export PROMETHEUS_IMAGE=imprint-prometheus:local
 NODES=(1 2 3)
 TOPIC=compose-test
 LINES_PER_FILE=20000
@@ -33,13 +34,16 @@ main() {
   [[ -x $IMPRINT ]] || die "no binary at $IMPRINT"
   docker image inspect "$IMAGE" >/dev/null 2>&1 || die "no image $IMAGE; '.ci/run release' builds it"
   have kcat || install_packages kcat
+  [[ ${PULL_IMAGES-} ]] || quietly cluster-tests/scripts/docker-local.sh prometheus
   work=$(mktemp -d)
   : >"$work/expected"
-  compose --profile grow down -v --remove-orphans >/dev/null 2>&1
+  compose --profile grow --profile observe down -v --remove-orphans >/dev/null 2>&1
 
   check "docker-compose 1.29 starts the cluster" legacy_compose up -d --build
   check "three nodes are healthy" all_healthy
-  check "docker-compose 1.29 removes it" legacy_compose down -v
+  check "docker-compose 1.29 starts Prometheus" legacy_compose --profile observe up -d prometheus
+  check "Prometheus scrapes three nodes" until_true "$READY_SECONDS" all_scraped
+  check "docker-compose 1.29 removes it" legacy_compose --profile observe down -v
 
   check "the README's first commands deliver a message" quick_start
   check "a text file comes out of each container unchanged" text_file
@@ -109,6 +113,12 @@ secure_override() {
   check "starting it again keeps the CA" same_ca_after_up
   check "produce as the administrator" produce_without 0
   compare
+  check "Prometheus starts with a user of its own" compose --profile observe up -d --wait prometheus
+  check "Prometheus scrapes three nodes" until_true "$READY_SECONDS" all_scraped
+}
+
+all_scraped() {
+  compose --profile observe exec -T prometheus promtool query instant http://127.0.0.1:9090 'sum(imprint_ready)' | grep '=> 3 '
 }
 
 same_ca_after_up() { compose up -d --wait && compose exec -T imprint-1 cat /tls/ca.crt | cmp - "$work/tls/ca.crt"; }
@@ -204,12 +214,12 @@ finish() {
     say "--- containers"
     compose ps >&2 || true
     say "--- logs"
-    compose --profile grow logs --no-color --tail 80 >&2 || true
+    compose --profile grow --profile observe logs --no-color --tail 80 >&2 || true
   fi
   if [[ -n $work ]]; then
     # A paused container can't be stopped.
     docker unpause "$(container 1)" >/dev/null 2>&1 || true
-    compose --profile grow down -v --remove-orphans >/dev/null 2>&1 || { say "could not remove the containers"; code=1; }
+    compose --profile grow --profile observe down -v --remove-orphans >/dev/null 2>&1 || { say "could not remove the containers"; code=1; }
     rm -rf "$work"
   fi
   printf '%d passed, %d failed\n' "$passed" "$failed"

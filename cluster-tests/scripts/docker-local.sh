@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Prepares a Debian machine that has no image registry for `docker compose build`. Steps whose result exists are skipped.
 #
-# usage: docker-local.sh engine    installs and starts the engine; exit code 77 if it cannot start on this machine
-#        docker-local.sh images    makes the two base images, under the names in RUNTIME_IMAGE and RUST_IMAGE
+# usage: docker-local.sh engine       installs and starts the engine; exit code 77 if it cannot start on this machine
+#        docker-local.sh images       makes the two base images, under the names in RUNTIME_IMAGE and RUST_IMAGE
+#        docker-local.sh prometheus   makes PROMETHEUS_IMAGE, on top of the image imprint:dev
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
@@ -58,10 +59,27 @@ images() {
   DOCKER_BUILDKIT=0 quietly docker build --label "inputs=$inputs" -t "$RUST_IMAGE" "$scratch/context"
 }
 
+# The distribution's Prometheus, with the user and the data directory of the official image.
+prometheus() {
+  : "${PROMETHEUS_IMAGE:?}"
+  exists "$PROMETHEUS_IMAGE" && return
+  DOCKER_BUILDKIT=0 docker build -q -t "$PROMETHEUS_IMAGE" -f - "$(cluster-tests/scripts/prometheus.sh)" <<EOF
+FROM $IMAGE
+USER root
+COPY prometheus promtool /usr/bin/
+RUN install -d -o nobody /prometheus
+USER nobody
+WORKDIR /prometheus
+HEALTHCHECK NONE
+ENTRYPOINT ["prometheus"]
+EOF
+}
+
 cd "$ROOT"
 mkdir -p "$WORK"
 case ${1-} in
   engine) engine ;;
   images) images ;;
-  *) die "usage: docker-local.sh engine | images" ;;
+  prometheus) prometheus ;;
+  *) die "usage: docker-local.sh engine | images | prometheus" ;;
 esac

@@ -23,6 +23,7 @@ mod membership;
 #[cfg(target_os = "linux")]
 mod memory;
 mod mixed_versions;
+mod monitoring;
 mod network;
 mod operations;
 mod producing;

@@ -1,0 +1,403 @@
+# promtool test rules alerts.test.yml
+#
+# Samples are a minute apart. Each rule is quiet, fires, and is quiet again; a case without `exp_alerts` expects none.
+
+rule_files: [alerts.yml]
+
+tests:
+  - name: one live node, or another program, is no cluster outage
+    interval: 1m
+    input_series:
+      - {series: 'up{job="imprint", instance="a"}', values: 0x9}
+      - {series: 'up{job="imprint", instance="b"}', values: 1x2 0x1 1}
+      - {series: 'up{job="other", instance="c"}', values: 0x9}
+    alert_rule_test:
+      - {alertname: ImprintClusterDown, eval_time: 3m}
+      - alertname: ImprintClusterDown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint}
+            exp_annotations:
+              summary: "No node of imprint can be scraped."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintClusterDown, eval_time: 5m}
+
+  - name: a node is down for longer than a restart
+    interval: 1m
+    input_series:
+      - {series: 'up{job="imprint", instance="a"}', values: 0x2 1}
+      - {series: 'up{job="imprint", instance="b"}', values: 1x3}
+      - {series: 'up{job="other", instance="c"}', values: 0x3}
+    alert_rule_test:
+      - {alertname: ImprintNodeDown, eval_time: 1m}
+      - alertname: ImprintNodeDown
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a cannot be scraped."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintNodeDown, eval_time: 3m}
+
+  - name: a node stays unready
+    interval: 1m
+    input_series:
+      - {series: 'imprint_ready{job="imprint", instance="a"}', values: 0x5 1}
+      - {series: 'imprint_ready{job="imprint", instance="b"}', values: 1x6}
+    alert_rule_test:
+      - {alertname: ImprintNodeNotReady, eval_time: 4m}
+      - alertname: ImprintNodeNotReady
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a runs but is not ready."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintNodeNotReady, eval_time: 6m}
+
+  - name: an upgrade and its rollback are no crash loop
+    interval: 1m
+    input_series:
+      - {series: 'process_start_time_seconds{job="imprint", instance="a"}', values: 1 2 3 4x40}
+      - {series: 'process_start_time_seconds{job="imprint", instance="b"}', values: 1 2 3x40}
+    alert_rule_test:
+      - {alertname: ImprintNodeRestarting, eval_time: 2m}
+      - alertname: ImprintNodeRestarting
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a restarted at least three times in 30 minutes."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintNodeRestarting, eval_time: 35m}
+
+  - name: a stopped peer is no network partition
+    interval: 1m
+    input_series:
+      - {series: 'imprint_peers_alive{job="imprint", instance="a"}', values: 1x9}
+      - {series: 'imprint_peers_alive{job="imprint", instance="b"}', values: 2x2 1x6}
+      - {series: 'imprint_peers_alive{job="imprint", instance="c"}', values: 2x2 stale}
+    alert_rule_test:
+      - {alertname: ImprintPeerUnreachable, eval_time: 1m}
+      - alertname: ImprintPeerUnreachable
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a cannot reach a node that is running."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintPeerUnreachable, eval_time: 6m}
+
+  - name: descriptors run low
+    interval: 1m
+    input_series:
+      - {series: 'imprint_process_open_files{job="imprint", instance="a"}', values: 950x5 850}
+      - {series: 'imprint_process_open_files{job="imprint", instance="b"}', values: 850x6}
+      - {series: 'imprint_process_max_open_files{job="imprint", instance="a"}', values: 1000x6}
+      - {series: 'imprint_process_max_open_files{job="imprint", instance="b"}', values: 1000x6}
+    alert_rule_test:
+      - {alertname: ImprintFileDescriptorsLow, eval_time: 4m}
+      - alertname: ImprintFileDescriptorsLow
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a uses over 90% of its open-file limit."
+              runbook_url: docs/operations.md#node-alerts
+      - {alertname: ImprintFileDescriptorsLow, eval_time: 6m}
+
+  - name: a leader without a majority, or of another cluster, does not count
+    interval: 1m
+    input_series:
+      - {series: 'imprint_controller_leader{job="imprint", instance="a"}', values: 1x2}
+      - {series: 'imprint_ready{job="imprint", instance="a"}', values: 0x1 1}
+      - {series: 'imprint_controller_leader{job="imprint", instance="b"}', values: 0x2}
+      - {series: 'imprint_ready{job="imprint", instance="b"}', values: 1x2}
+      - {series: 'imprint_ready{job="imprint-2", instance="c"}', values: 1x2}
+      - {series: 'imprint_controller_leader{job="imprint-2", instance="c"}', values: 1x2}
+    alert_rule_test:
+      - {alertname: ImprintControllerLeaderless, eval_time: 0m}
+      - alertname: ImprintControllerLeaderless
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint}
+            exp_annotations:
+              summary: "The controller of imprint has no leader."
+              runbook_url: docs/operations.md#replication-alerts
+      - {alertname: ImprintControllerLeaderless, eval_time: 2m}
+
+  - name: nodes report the same leaderless partitions
+    interval: 1m
+    input_series:
+      - {series: 'imprint_partitions_leaderless{job="imprint", instance="a"}', values: 4x1 0}
+      - {series: 'imprint_partitions_leaderless{job="imprint", instance="b"}', values: 4x1 0}
+    alert_rule_test:
+      - {alertname: ImprintPartitionsLeaderless, eval_time: 0m}
+      - alertname: ImprintPartitionsLeaderless
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint}
+            exp_annotations:
+              summary: "Leaderless partitions in imprint: 4."
+              runbook_url: docs/operations.md#replication-alerts
+      - {alertname: ImprintPartitionsLeaderless, eval_time: 2m}
+
+  - name: each leader reports its own under-replicated partitions
+    interval: 1m
+    input_series:
+      - {series: 'imprint_partitions_under_replicated{job="imprint", instance="a"}', values: 2x5 0}
+      - {series: 'imprint_partitions_under_replicated{job="imprint", instance="b"}', values: 2x5 0}
+    alert_rule_test:
+      - {alertname: ImprintPartitionsUnderReplicated, eval_time: 4m}
+      - alertname: ImprintPartitionsUnderReplicated
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint}
+            exp_annotations:
+              summary: "Under-replicated partitions in imprint: 4."
+              runbook_url: docs/operations.md#replication-alerts
+      - {alertname: ImprintPartitionsUnderReplicated, eval_time: 6m}
+
+  - name: a burst of elections is normal, a steady rate is not
+    interval: 1m
+    input_series:
+      - {series: 'imprint_elections_total{job="imprint", instance="a"}', values: 0+1x31 31x9}
+      - {series: 'imprint_elections_total{job="imprint-2", instance="b"}', values: 0 1000x40}
+    alert_rule_test:
+      - {alertname: ImprintFrequentElections, eval_time: 30m}
+      - alertname: ImprintFrequentElections
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint}
+            exp_annotations:
+              summary: "imprint has had elections for 30 minutes."
+              runbook_url: docs/operations.md#replication-alerts
+      - {alertname: ImprintFrequentElections, eval_time: 40m}
+
+  - name: a damaged replica stops and is not repaired
+    interval: 1m
+    input_series:
+      - {series: 'imprint_damaged_ranges{job="imprint", instance="a"}', values: 1x4 0x6}
+      - {series: 'imprint_replicas_down{job="imprint", instance="a"}', values: 0x4 1x5 0}
+    alert_rule_test:
+      - {alertname: ImprintReplicaDamaged, eval_time: 9m}
+      - alertname: ImprintReplicaDamaged
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a has a damaged or stopped replica that is not repaired."
+              runbook_url: docs/operations.md#replication-alerts
+      - {alertname: ImprintReplicaDamaged, eval_time: 11m}
+
+  - name: of a filling, a steady and a mostly empty disk, only the first alerts
+    interval: 1m
+    input_series:
+      - {series: 'imprint_disk_free_bytes{job="imprint", instance="a"}', values: 300-10x30}
+      - {series: 'imprint_disk_total_bytes{job="imprint", instance="a"}', values: 1000x30}
+      - {series: 'imprint_disk_soft_floor_bytes{job="imprint", instance="a"}', values: 50x30}
+      - {series: 'imprint_disk_state{job="imprint", instance="a"}', values: 0x25 1x4}
+      - {series: 'imprint_disk_free_bytes{job="imprint", instance="b"}', values: 100x30}
+      - {series: 'imprint_disk_total_bytes{job="imprint", instance="b"}', values: 1000x30}
+      - {series: 'imprint_disk_soft_floor_bytes{job="imprint", instance="b"}', values: 50x30}
+      - {series: 'imprint_disk_state{job="imprint", instance="b"}', values: 0x30}
+      - {series: 'imprint_disk_free_bytes{job="imprint", instance="c"}', values: 900-10x30}
+      - {series: 'imprint_disk_total_bytes{job="imprint", instance="c"}', values: 1000x30}
+      - {series: 'imprint_disk_soft_floor_bytes{job="imprint", instance="c"}', values: 50x30}
+      - {series: 'imprint_disk_state{job="imprint", instance="c"}', values: 0x30}
+    alert_rule_test:
+      - {alertname: ImprintDiskFillingUp, eval_time: 15m}
+      - alertname: ImprintDiskFillingUp
+        eval_time: 16m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "The disk of a will reach its soft floor within four hours."
+              runbook_url: docs/operations.md#disk-alerts
+      - {alertname: ImprintDiskFillingUp, eval_time: 26m}
+
+  - name: a low disk becomes a full one
+    interval: 1m
+    input_series:
+      - {series: 'imprint_disk_state{job="imprint", instance="a"}', values: 1x1 2}
+      - {series: 'imprint_disk_state{job="imprint", instance="b"}', values: 0x2}
+    alert_rule_test:
+      - {alertname: ImprintDiskLow, eval_time: 0m}
+      - alertname: ImprintDiskLow
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "The disk of a is below its soft floor."
+              runbook_url: docs/operations.md#disk-alerts
+      - {alertname: ImprintDiskLow, eval_time: 2m}
+
+  - name: a full disk alerts at once
+    interval: 1m
+    input_series:
+      - {series: 'imprint_disk_state{job="imprint", instance="a"}', values: 1 2 0}
+    alert_rule_test:
+      - {alertname: ImprintDiskFull, eval_time: 0m}
+      - alertname: ImprintDiskFull
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint, instance: a}
+            exp_annotations:
+              summary: "The disk of a is below its hard floor."
+              runbook_url: docs/operations.md#disk-alerts
+      - {alertname: ImprintDiskFull, eval_time: 2m}
+
+  - name: rare slow syncs and an idle disk are fine
+    interval: 1m
+    input_series:
+      - {series: 'imprint_sync_seconds_bucket{job="imprint", instance="a", le="0.4096"}', values: 0+90x11 990x9}
+      - {series: 'imprint_sync_seconds_bucket{job="imprint", instance="a", le="0.8192"}', values: 0+100x11 1100x9}
+      - {series: 'imprint_sync_seconds_bucket{job="imprint", instance="a", le="+Inf"}', values: 0+100x11 1100x9}
+      - {series: 'imprint_sync_seconds_bucket{job="imprint", instance="b", le="0.4096"}', values: 0+999x20}
+      - {series: 'imprint_sync_seconds_bucket{job="imprint", instance="b", le="0.8192"}', values: 0+1000x20}
+      - {series: 'imprint_sync_seconds_bucket{job="imprint", instance="b", le="+Inf"}', values: 0+1000x20}
+    alert_rule_test:
+      - {alertname: ImprintDiskSlow, eval_time: 10m}
+      - alertname: ImprintDiskSlow
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "Over 1% of the syncs on a take longer than 0.5 s."
+              runbook_url: docs/operations.md#disk-alerts
+      - {alertname: ImprintDiskSlow, eval_time: 20m}
+
+  - name: a client's mistakes and one failover do not alert
+    interval: 1m
+    input_series:
+      - {series: 'imprint_errors_total{job="imprint", instance="a", reason="INTERNAL"}', values: 0+1x11 11x9}
+      - {series: 'imprint_errors_total{job="imprint", instance="a", reason="TOPIC_NOT_FOUND"}', values: 0+9x20}
+      - {series: 'imprint_errors_total{job="imprint", instance="a", reason="OUTCOME_UNKNOWN"}', values: 0 50x20}
+    alert_rule_test:
+      - {alertname: ImprintRequestsFailing, eval_time: 10m}
+      - alertname: ImprintRequestsFailing
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, reason: INTERNAL}
+            exp_annotations:
+              summary: "Requests to imprint keep failing with INTERNAL."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintRequestsFailing, eval_time: 20m}
+
+  - name: a node's limits alert, a user's quota does not
+    interval: 1m
+    input_series:
+      - {series: 'imprint_refused_total{job="imprint", instance="a", reason="connections"}', values: 0+1x11 11x9}
+      - {series: 'imprint_errors_total{job="imprint", instance="a", reason="OVERLOADED_BYTES"}', values: 0+1x11 11x9}
+      - {series: 'imprint_refused_total{job="imprint", instance="a", reason="quota"}', values: 0+9x20}
+    alert_rule_test:
+      - {alertname: ImprintOverloaded, eval_time: 10m}
+      - alertname: ImprintOverloaded
+        eval_time: 11m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, reason: connections}
+            exp_annotations:
+              summary: "a keeps refusing clients at a limit (connections)."
+              runbook_url: docs/operations.md#client-alerts
+          - exp_labels: {severity: warning, job: imprint, instance: a, reason: OVERLOADED_BYTES}
+            exp_annotations:
+              summary: "a keeps refusing clients at a limit (OVERLOADED_BYTES)."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintOverloaded, eval_time: 20m}
+
+  - name: lag lasts through a change of coordinator
+    interval: 1m
+    input_series:
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="g", topic="t", partition="0"}', values: 700x4 stale}
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="b", group="g", topic="t", partition="0"}', values: _x5 700x5 0}
+      - {series: 'imprint_group_lag_seconds{job="imprint", instance="a", group="h", topic="t", partition="0"}', values: 500x11}
+    alert_rule_test:
+      - {alertname: ImprintConsumerGroupLagging, eval_time: 9m}
+      - alertname: ImprintConsumerGroupLagging
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, group: g, topic: t}
+            exp_annotations:
+              summary: "Group g is over ten minutes behind in t."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintConsumerGroupLagging, eval_time: 11m}
+
+  - name: a transaction outlives the longest timeout
+    interval: 1m
+    input_series:
+      - {series: 'imprint_transaction_oldest_open_seconds{job="imprint", instance="a"}', values: 950x2 890}
+      - {series: 'imprint_transaction_oldest_open_seconds{job="imprint", instance="b"}', values: 890x3}
+    alert_rule_test:
+      - {alertname: ImprintTransactionStuck, eval_time: 1m}
+      - alertname: ImprintTransactionStuck
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "A transaction on a has outlived the longest timeout."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintTransactionStuck, eval_time: 3m}
+
+  - name: a late clock alerts once, however many nodes see it
+    interval: 1m
+    input_series:
+      - {series: 'imprint_clock_offset_seconds{job="imprint", instance="a", node="3"}', values: -9x5 0}
+      - {series: 'imprint_clock_offset_seconds{job="imprint", instance="b", node="3"}', values: -9x5 0}
+      - {series: 'imprint_clock_offset_seconds{job="imprint", instance="a", node="2"}', values: 4x6}
+    alert_rule_test:
+      - {alertname: ImprintClockSkew, eval_time: 4m}
+      - alertname: ImprintClockSkew
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, node: 3}
+            exp_annotations:
+              summary: "The clock of node 3 is over 5 s from cluster time."
+              runbook_url: docs/operations.md#clock-alerts
+      - {alertname: ImprintClockSkew, eval_time: 6m}
+
+  - name: clocks disagree
+    interval: 1m
+    input_series:
+      - {series: 'imprint_clock_agreed{job="imprint", instance="a"}', values: 0x10 1}
+      - {series: 'imprint_clock_agreed{job="imprint", instance="b"}', values: 1x11}
+    alert_rule_test:
+      - {alertname: ImprintExpiryPaused, eval_time: 9m}
+      - alertname: ImprintExpiryPaused
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "Nothing expires on a, because no majority of clocks agrees."
+              runbook_url: docs/operations.md#clock-alerts
+      - {alertname: ImprintExpiryPaused, eval_time: 11m}
+
+  - name: a certificate enters its last 14 days and is renewed
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tls_expiry_timestamp_seconds{job="imprint", instance="a", certificate="node"}', values: 1209630x1 31536000}
+    alert_rule_test:
+      - {alertname: ImprintCertificateExpiring, eval_time: 0m}
+      - alertname: ImprintCertificateExpiring
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, certificate: node}
+            exp_annotations:
+              summary: "The node certificate of a expires within 14 days."
+              runbook_url: docs/operations.md#certificate-alerts
+      - {alertname: ImprintCertificateExpiring, eval_time: 2m}
+
+  - name: TLS files stay unusable
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tls_reload_failed{job="imprint", instance="a"}', values: 1x5 0}
+      - {series: 'imprint_tls_reload_failed{job="imprint", instance="b"}', values: 0x6}
+    alert_rule_test:
+      - {alertname: ImprintCertificateReloadFailed, eval_time: 4m}
+      - alertname: ImprintCertificateReloadFailed
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a}
+            exp_annotations:
+              summary: "The TLS files of a are unusable, so it would not start again."
+              runbook_url: docs/operations.md#certificate-alerts
+      - {alertname: ImprintCertificateReloadFailed, eval_time: 6m}

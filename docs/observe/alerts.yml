@@ -1,0 +1,200 @@
+# Prometheus alert rules. Each cluster is one job, with a name that starts with `imprint`.
+
+groups:
+  - name: imprint-node
+    rules:
+      - alert: ImprintClusterDown
+        expr: max by (job) (up{job=~"imprint.*"}) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} can be scraped."
+          runbook_url: docs/operations.md#node-alerts
+
+      - alert: ImprintNodeDown
+        expr: up{job=~"imprint.*"} == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped."
+          runbook_url: docs/operations.md#node-alerts
+
+      - alert: ImprintNodeNotReady
+        expr: imprint_ready == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} runs but is not ready."
+          runbook_url: docs/operations.md#node-alerts
+
+      - alert: ImprintNodeRestarting
+        expr: changes(process_start_time_seconds{job=~"imprint.*"}[30m]) >= 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} restarted at least three times in 30 minutes."
+          runbook_url: docs/operations.md#node-alerts
+
+      - alert: ImprintPeerUnreachable
+        expr: imprint_peers_alive < on (job) group_left () (count by (job) (imprint_peers_alive) - 1)
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach a node that is running."
+          runbook_url: docs/operations.md#node-alerts
+
+      - alert: ImprintFileDescriptorsLow
+        expr: imprint_process_open_files / imprint_process_max_open_files > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} uses over 90% of its open-file limit."
+          runbook_url: docs/operations.md#node-alerts
+
+  - name: imprint-replication
+    rules:
+      - alert: ImprintControllerLeaderless
+        expr: max by (job) (imprint_controller_leader * imprint_ready) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The controller of {{ $labels.job }} has no leader."
+          runbook_url: docs/operations.md#replication-alerts
+
+      - alert: ImprintPartitionsLeaderless
+        expr: max by (job) (imprint_partitions_leaderless) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Leaderless partitions in {{ $labels.job }}: {{ $value }}."
+          runbook_url: docs/operations.md#replication-alerts
+
+      - alert: ImprintPartitionsUnderReplicated
+        expr: sum by (job) (imprint_partitions_under_replicated) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Under-replicated partitions in {{ $labels.job }}: {{ $value }}."
+          runbook_url: docs/operations.md#replication-alerts
+
+      - alert: ImprintFrequentElections
+        expr: max by (job) (increase(imprint_elections_total[5m])) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} has had elections for 30 minutes."
+          runbook_url: docs/operations.md#replication-alerts
+
+      - alert: ImprintReplicaDamaged
+        expr: imprint_damaged_ranges + imprint_replicas_down > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged or stopped replica that is not repaired."
+          runbook_url: docs/operations.md#replication-alerts
+
+  - name: imprint-disk
+    rules:
+      - alert: ImprintDiskFillingUp
+        expr: |
+          predict_linear(imprint_disk_free_bytes[1h], 4 * 3600) < imprint_disk_soft_floor_bytes
+          and imprint_disk_free_bytes / imprint_disk_total_bytes < 0.4
+          and imprint_disk_state == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} will reach its soft floor within four hours."
+          runbook_url: docs/operations.md#disk-alerts
+
+      - alert: ImprintDiskLow
+        expr: imprint_disk_state == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is below its soft floor."
+          runbook_url: docs/operations.md#disk-alerts
+
+      - alert: ImprintDiskFull
+        expr: imprint_disk_state == 2
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is below its hard floor."
+          runbook_url: docs/operations.md#disk-alerts
+
+      - alert: ImprintDiskSlow
+        expr: histogram_quantile(0.99, rate(imprint_sync_seconds_bucket[5m])) > 0.5
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Over 1% of the syncs on {{ $labels.instance }} take longer than 0.5 s."
+          runbook_url: docs/operations.md#disk-alerts
+
+  - name: imprint-client
+    rules:
+      - alert: ImprintRequestsFailing
+        expr: sum by (job, reason) (rate(imprint_errors_total{reason=~"INTERNAL|STORED_DATA_CORRUPT|OUTCOME_UNKNOWN|DISK_LOW"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests to {{ $labels.job }} keep failing with {{ $labels.reason }}."
+          runbook_url: docs/operations.md#client-alerts
+
+      - alert: ImprintOverloaded
+        expr: |
+          rate(imprint_refused_total{reason=~"calls|connections|streams"}[5m]) > 0
+          or rate(imprint_errors_total{reason="OVERLOADED_BYTES"}[5m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps refusing clients at a limit ({{ $labels.reason }})."
+          runbook_url: docs/operations.md#client-alerts
+
+      - alert: ImprintConsumerGroupLagging
+        expr: max by (job, group, topic) (imprint_group_lag_seconds) > 600
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} is over ten minutes behind in {{ $labels.topic }}."
+          runbook_url: docs/operations.md#client-alerts
+
+      - alert: ImprintTransactionStuck
+        expr: imprint_transaction_oldest_open_seconds > 900
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "A transaction on {{ $labels.instance }} has outlived the longest timeout."
+          runbook_url: docs/operations.md#client-alerts
+
+  - name: imprint-clock
+    rules:
+      - alert: ImprintClockSkew
+        expr: max by (job, node) (abs(imprint_clock_offset_seconds)) > 5
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of node {{ $labels.node }} is over 5 s from cluster time."
+          runbook_url: docs/operations.md#clock-alerts
+
+      - alert: ImprintExpiryPaused
+        expr: imprint_clock_agreed == 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Nothing expires on {{ $labels.instance }}, because no majority of clocks agrees."
+          runbook_url: docs/operations.md#clock-alerts
+
+  - name: imprint-certificate
+    rules:
+      - alert: ImprintCertificateExpiring
+        expr: imprint_tls_expiry_timestamp_seconds - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 14 days."
+          runbook_url: docs/operations.md#certificate-alerts
+
+      - alert: ImprintCertificateReloadFailed
+        expr: imprint_tls_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The TLS files of {{ $labels.instance }} are unusable, so it would not start again."
+          runbook_url: docs/operations.md#certificate-alerts

@@ -4,6 +4,7 @@
 //! Counters are updated where the event happens. Gauges that mirror state are read at scrape time by `tasks::collect`.
 
 mod envelopes;
+pub(crate) mod latency;
 #[cfg(target_os = "linux")]
 mod process;
 mod rpc;
@@ -14,17 +15,12 @@ pub use crate::tasks::collect::NodeCollector;
 pub use rpc::RpcCollector;
 
 use crate::forward::ops::Op;
+use latency::Latency;
 use parking_lot::RwLock;
 use prometheus_client::{
     collector::Collector,
     encoding::{EncodeLabelSet, prometheus_text},
-    metrics::{
-        counter::Counter,
-        family::Family,
-        gauge::Gauge,
-        histogram::{Histogram, exponential_buckets},
-        info::Info,
-    },
+    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram, info::Info},
     registry::Registry,
 };
 use std::{sync::Arc, time::Duration};
@@ -96,21 +92,20 @@ struct Trim {
 /// A histogram without its own type of constructor.
 type Latencies = Family<Call, Histogram, fn() -> Histogram>;
 
-/// 100 µs to about 26 s, each twice the one before.
 fn latency_buckets() -> Histogram {
-    Histogram::new(exponential_buckets(0.0001, 2.0, 19))
+    Histogram::new(latency::bounds())
 }
 
 /// The counters of one node.
 pub struct Metrics {
     registry: RwLock<Registry>,
     appends: Counter,
-    append_bytes: Counter,
-    append_messages: Counter,
+    pub(crate) append_bytes: Counter,
+    pub(crate) append_messages: Counter,
     repeated_batches: Counter,
     refused_producers: Family<Refusal, Counter>,
     polls: Counter,
-    poll_bytes: Counter,
+    pub(crate) poll_bytes: Counter,
     latencies: Latencies,
     forwarded: Family<Operation, Counter>,
     refused: Family<Refusal, Counter>,
@@ -121,7 +116,8 @@ pub struct Metrics {
     streams: Family<Stream, Gauge>,
     slow_readers: Counter,
     connections: Gauge,
-    syncs: Histogram,
+    pub(crate) commits: Latency,
+    pub(crate) syncs: Latency,
     slow_disk: Counter,
     errors: Family<Refusal, Counter>,
     pub(crate) traffic: traffic::Traffic,
@@ -148,7 +144,8 @@ impl Metrics {
             streams: Family::default(),
             slow_readers: Counter::default(),
             connections: Gauge::default(),
-            syncs: latency_buckets(),
+            commits: Latency::default(),
+            syncs: Latency::default(),
             slow_disk: Counter::default(),
             errors: Family::default(),
             traffic: traffic::Traffic::default(),
@@ -257,6 +254,10 @@ impl Metrics {
             self.slow_readers.clone(),
         );
         registry.register(
+"commit_seconds",
+"Latency of produced batches on their leader, from proposal to commit, in all protocols",
+self.commits.clone(),);
+        registry.register(
             "sync_seconds",
             "Latency of file and directory syncs",
             self.syncs.clone(),
@@ -355,7 +356,7 @@ impl Metrics {
 
     /// A sync returned.
     pub fn synced(&self, took: Duration) {
-        self.syncs.observe(took.as_secs_f64());
+        self.syncs.observe(took);
     }
 
     pub fn slow_disk(&self) {

@@ -135,12 +135,14 @@ impl Produce {
         topic_id: u64,
         bytes: u64,
         messages: u32,
+        proposed_at: Instant,
     ) -> Result<Proposed, Failure> {
         match &result {
             Ok(proposed) if proposed.duplicate => self.node.metrics().repeated(),
             Ok(_) => {
                 let metrics = self.node.metrics();
                 metrics.appended(bytes, messages);
+                metrics.commits.observe(proposed_at.elapsed());
                 metrics.traffic.of(topic_id).bytes_in.inc_by(bytes);
             }
             Err(_) => {}

@@ -25,7 +25,7 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tokio::task::JoinHandle;
+use tokio::{task::JoinHandle, time::Instant};
 
 type Appended = Result<Proposed, Failure>;
 
@@ -133,6 +133,7 @@ impl Pipeline {
             .verify_batch(batch, replica.as_ref(), context)
             .await?;
         let (bytes, messages) = (batch.batch_length(), batch.message_count());
+        let proposed_at = Instant::now();
         let submitted = shared
             .lane
             .lock()
@@ -149,7 +150,7 @@ impl Pipeline {
             let outcome = outcome.await;
             shared.failed.fetch_or(outcome.is_err(), Ordering::Release);
             drop(permit);
-            produce.record_outcome(outcome, topic_id, bytes, messages)
+            produce.record_outcome(outcome, topic_id, bytes, messages, proposed_at)
         }))
     }
 

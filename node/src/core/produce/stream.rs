@@ -57,6 +57,7 @@ struct Submitted {
     topic_id: u64,
     bytes: u64,
     messages: u32,
+    proposed_at: Instant,
     _permit: AppendPermit,
     _window: Permit,
 }
@@ -250,6 +251,7 @@ impl Reader {
             )
             .await?;
         let (bytes, messages) = (batch.batch_length(), batch.message_count());
+        let proposed_at = Instant::now();
         let submitted = lane
             .submit(batch, request.expected_offset, context.deadline)
             .await;
@@ -260,6 +262,7 @@ impl Reader {
                     topic_id: found.topic.topic_id,
                     bytes,
                     messages,
+                    proposed_at,
                     _permit: permit,
                     _window: self.window.take_anyway(bytes),
                 };
@@ -360,6 +363,7 @@ impl Answerer {
             submitted.topic_id,
             submitted.bytes,
             submitted.messages,
+            submitted.proposed_at,
         );
         match settled {
             Ok(proposed) => Ok(acknowledgement(&proposed, self.served_by.clone())),

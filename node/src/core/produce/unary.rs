@@ -22,6 +22,7 @@ use bytes::Bytes;
 use imprint_proto::{limits::BatchLimits, v1};
 use prost::Message;
 use std::sync::Arc;
+use tokio::time::Instant;
 
 impl Produce {
     /// Appends one batch and answers when it is committed.
@@ -79,6 +80,7 @@ impl Produce {
             .admit(&request.batch, replica.as_ref(), partition, limits, context)
             .await?;
         let (bytes, messages) = (batch.batch_length(), batch.message_count());
+        let proposed_at = Instant::now();
         let (expected, deadline) = (request.expected_offset, context.deadline);
         let permit = Arc::clone(permit);
         // A task of its own: when the caller goes away the batch may still be in the log's queue,
@@ -89,7 +91,9 @@ impl Produce {
             result
         });
         let proposed = match proposal.await {
-            Ok(result) => self.record_outcome(result, found.topic.topic_id, bytes, messages)?,
+            Ok(result) => {
+                self.record_outcome(result, found.topic.topic_id, bytes, messages, proposed_at)?
+            }
             Err(error) => return Err(unknown_outcome(error.to_string(), false)),
         };
         let served_by = self.node.node_ref(self.node.node_id(), &context.listener);

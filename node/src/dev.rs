@@ -289,6 +289,7 @@ fn settings(
     let mut pairs = vec![
         ("kafka.listeners", kafka.as_str()),
         ("kafka.auto_create_topics", "true"),
+        ("console.messages", "true"),
     ];
     let security = secured.map(|secured| secured.settings(NodeId(u64::from(index) + 1)));
     pairs.extend(
@@ -329,6 +330,7 @@ fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, sta
     );
     if let Some(node) = cluster.nodes.first() {
         let scheme = secured.map_or("http", |_| "https");
+        eprintln!("console: {scheme}://{}/", node.addresses().http);
         eprintln!("metrics: {scheme}://{}/metrics", node.addresses().http);
     }
     eprintln!("kafka: {}", cluster.kafka_servers());

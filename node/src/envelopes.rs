@@ -82,6 +82,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::CommittedRecord>(),
         Kind::of::<operations::survey::NodeReport>(),
         Kind::of::<operations::survey::LedGroup>(),
+        Kind::of::<operations::activity::NodeActivity>(),
+        Kind::of::<operations::activity::TopicActivity>(),
         Kind::of::<operations::LeaderTransfer>(),
         Kind::of::<consumer_groups::classic::Identity>(),
         Kind::of::<consumer_groups::classic::ClassicJoin>(),

@@ -227,7 +227,7 @@ pub const KEYS: &[Key] = &[
         "listen.http",
         Kind::Address,
         "",
-        "Listen address for /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.",
+        "Listen address for the console, /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.",
     ),
     key(
         "advertise.client",
@@ -582,6 +582,24 @@ pub const KEYS: &[Key] = &[
         Kind::Text,
         "",
         "File with the password of the first of auth.admins, read at start. Not needed if that user has a client certificate.",
+    ),
+    key(
+        "console.enabled",
+        BOOLEAN,
+        "true",
+        "Whether the HTTP port serves the web console.",
+    ),
+    key(
+        "console.messages",
+        BOOLEAN,
+        "false",
+        "Whether the console shows messages. Without auth.required, anyone who reaches the HTTP port can then read them.",
+    ),
+    key(
+        "console.hosts",
+        Kind::Text,
+        "",
+        "Comma-separated host names, without ports, at which the console answers besides localhost and IP addresses. Guards against DNS rebinding; ignored with auth.required.",
     ),
     key(
         "shutdown.grace",

@@ -50,6 +50,7 @@ impl Core {
                     .await
             }
             InternalOp::Report => Ok(envelope::encode(&self.operations.report())),
+            InternalOp::Activity => Ok(envelope::encode(&self.activity())),
             InternalOp::TransferLeader => {
                 let transfer = envelope::decode(body).map_err(Failure::internal)?;
                 self.operations.transfer_here(transfer, context).await?;

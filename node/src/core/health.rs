@@ -149,7 +149,7 @@ impl Health {
     }
 
     /// What an operator should know of this node though the cluster works.
-    fn problems(&self) -> Vec<String> {
+    pub(super) fn problems(&self) -> Vec<String> {
         let replicas = &self.node.replicas;
         let down = replicas.down();
         let mut problems: Vec<String> = down

@@ -106,7 +106,7 @@ impl LocalNode {
     }
 
     /// Waits until the node stops.
-    pub(super) async fn stopped(&self) -> Failure {
+    pub(crate) async fn stopped(&self) -> Failure {
         let mut stopping = self.stopping();
         // The sender is in this core.
         let _ = stopping.wait_for(|stopping| *stopping).await;

@@ -55,6 +55,8 @@ internal_ops! {
     Report = 30, "report";
     /// Transfer a leadership of this node: `LeaderTransfer` to an empty reply.
     TransferLeader = 31, "transfer_leader";
+    /// A node's counters, for the console: an empty body to `NodeActivity`.
+    Activity = 32, "activity";
     /// A `TransactionCall` to a transaction's coordinator or participant.
     Transaction = 50, "transaction";
     /// A participant's question to the coordinator: `VerifyTransaction` to `Verified`.

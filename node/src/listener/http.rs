@@ -1,17 +1,17 @@
-//! Monitoring endpoints: `/metrics`, `/livez`, `/readyz`.
+//! The HTTP port: `/metrics`, `/livez`, `/readyz` and the console.
 //!
 //! `/livez` answers as long as the process serves anything: restarting on it helps only where the
 //! process hangs. `/readyz` is 200 only when a write through this node would work, else 503 with
 //! the reason as text.
 //!
-//! Where authentication is required, only these two probes are served without it.
+//! Where authentication is required, only these two probes and the console's static files are served without it.
 
-use super::evict::Evicting;
+use super::{console, evict::Evicting};
 use crate::{
     access::{Principal, Resource, Right},
     config::DEFAULT_LISTENER,
     core::Core,
-    failure::Subreason,
+    failure::{Failure, Subreason},
     file_limit::HTTP_CONNECTIONS,
     metrics::CONTENT_TYPE,
     permits::Budget,
@@ -20,7 +20,7 @@ use crate::{
 use axum::{
     Router,
     extract::{ConnectInfo, Request, State, connect_info::Connected},
-    http::{StatusCode, header},
+    http::{StatusCode, header, request::Parts},
     middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::{MethodRouter, get},
@@ -32,7 +32,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 /// After a failed accept the next one waits this long.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Every other path needs `describe` on the cluster.
+/// The console checks its own requests. Every other path needs `describe` on the cluster.
 const ANONYMOUS: [&str; 2] = ["/livez", "/readyz"];
 
 fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
@@ -46,12 +46,20 @@ fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
 
 /// The path of every page.
 pub fn paths() -> Vec<&'static str> {
-    routes().into_iter().map(|(path, _)| path).collect()
+    routes()
+        .into_iter()
+        .chain(console::routes())
+        .map(|(path, _)| path)
+        .collect()
 }
 
 /// The pages of one node.
 pub fn pages(core: Arc<Core>) -> Router {
-    routes()
+    let mut routes = routes();
+    if console::is_enabled(&core) {
+        routes.extend(console::routes());
+    }
+    routes
         .into_iter()
         .fold(Router::new(), |router, (path, page)| {
             router.route(path, page)
@@ -61,24 +69,41 @@ pub fn pages(core: Arc<Core>) -> Router {
         .with_state(core)
 }
 
-async fn guard(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
-    if !core.node.access.is_required() || ANONYMOUS.contains(&request.uri().path()) {
+/// The context of a request's client, who is authenticated if the node requires that.
+pub(super) async fn log_in(
+    core: &Core,
+    request: &mut Parts,
+    timeout: Duration,
+) -> Result<CallContext, Failure> {
+    let client = request.extensions.remove::<ConnectInfo<Principal>>();
+    let mut client = client.map(|info| info.0).unwrap_or_default();
+    if core.node.access.is_required() {
+        let credentials = request.headers.remove(header::AUTHORIZATION);
+        let credentials = credentials.as_ref().map(|value| value.as_bytes());
+        let login = core.authenticate(&client, credentials).await?;
+        client = client.with_login(login);
+    }
+    let mut context = CallContext::new(DEFAULT_LISTENER, timeout);
+    context.connection = Some(Budget::new(0).owned_by(client));
+    Ok(context)
+}
+
+async fn guard(State(core): State<Arc<Core>>, request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    if ANONYMOUS.contains(&path) || path.starts_with(console::PREFIX) {
         return next.run(request).await;
     }
-    let client = request.extensions_mut().remove::<ConnectInfo<Principal>>();
-    let client = client.map(|info| info.0).unwrap_or_default();
-    let credentials = request.headers_mut().remove(header::AUTHORIZATION);
-    let credentials = credentials.as_ref().map(|value| value.as_bytes());
-    let allowed = core
-        .authenticate(&client, credentials)
+    let (mut head, body) = request.into_parts();
+    if console::is_enabled(&core)
+        && let Some(page) = console::page_for(&head)
+    {
+        return page;
+    }
+    let allowed = log_in(&core, &mut head, Duration::ZERO)
         .await
-        .and_then(|login| {
-            let mut context = CallContext::new(DEFAULT_LISTENER, Duration::ZERO);
-            context.connection = Some(Budget::new(0).owned_by(client.with_login(login)));
-            core.authorize(&context, Right::Describe, Resource::Cluster)
-        });
+        .and_then(|context| core.authorize(&context, Right::Describe, Resource::Cluster));
     let Err(failure) = allowed else {
-        return next.run(request).await;
+        return next.run(Request::from_parts(head, body)).await;
     };
     let text = format!("{}\n", failure.message);
     match failure.subreason() {

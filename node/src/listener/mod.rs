@@ -3,6 +3,7 @@
 //! A listener decodes a request, describes its [`crate::request::Caller`], calls [`crate::core::Core`] and encodes the result.
 
 mod accept;
+mod console;
 mod evict;
 pub mod grpc;
 pub mod http;

@@ -7,6 +7,7 @@
 
 mod access;
 mod cluster;
+mod console;
 mod kafka;
 mod layering;
 mod names;

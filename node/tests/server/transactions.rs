@@ -11,7 +11,7 @@ use std::time::Duration;
 
 /// One node with transactional topics of one partition.
 pub async fn with_topics(names: &[&str]) -> Broker {
-    let broker = Broker::start().await;
+    let broker = Broker::start_with(1, &[("console.messages", "true")]).await;
     for name in names {
         let settings = [("transactions".into(), "true".into())].into();
         let topic = NewTopic {
@@ -49,14 +49,14 @@ pub async fn read(client: &Client, topic: &str) -> Vec<String> {
     texts
 }
 
-async fn start(client: &Client, id: &str) -> TransactionalProducer {
+pub async fn start(client: &Client, id: &str) -> TransactionalProducer {
     client
         .transactional_producer(id, TransactionOptions::default())
         .await
         .unwrap()
 }
 
-async fn store(producer: &Producer, text: &str) {
+pub async fn store(producer: &Producer, text: &str) {
     let message = NewMessage {
         payload: text.as_bytes(),
         ..NewMessage::default()
@@ -64,11 +64,11 @@ async fn store(producer: &Producer, text: &str) {
     producer.send(message).await.unwrap().wait().await.unwrap();
 }
 
-async fn write(producer: &mut TransactionalProducer, topic: &str, text: &str) {
+pub async fn write(producer: &mut TransactionalProducer, topic: &str, text: &str) {
     store(producer.topic(topic).await.unwrap(), text).await;
 }
 
-async fn commit(mut producer: TransactionalProducer) {
+pub async fn commit(mut producer: TransactionalProducer) {
     producer.commit().await.unwrap();
     producer.close().await.unwrap();
 }

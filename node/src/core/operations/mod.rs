@@ -3,6 +3,7 @@
 //! The controller does not know who leads a partition. So each decision starts with a [`survey`] of the nodes, which reads their
 //! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
 
+pub(crate) mod activity;
 mod even;
 mod leaders;
 mod maintenance;

@@ -126,16 +126,22 @@ impl Operations {
         if node == self.node.node_id() {
             return Ok(self.report());
         }
+        let reply = self.ask(node, InternalOp::Report, context);
+        envelope::decode(reply.await?).map_err(Failure::internal)
+    }
+
+    /// Sends another node a query without a body.
+    pub(super) async fn ask(
+        &self,
+        node: NodeId,
+        op: InternalOp,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
         let mut context = context.clone();
         context.deadline = context.deadline.min(Instant::now() + REPORT_TIMEOUT);
-        let reply = self.router.forward(
-            node,
-            InternalOp::Report,
-            &context,
-            Effect::Reads,
-            Bytes::new(),
-        );
-        envelope::decode(reply.await?).map_err(Failure::internal)
+        self.router
+            .forward(node, op, &context, Effect::Reads, Bytes::new())
+            .await
     }
 
     pub(super) async fn survey(&self, context: &CallContext) -> Survey {

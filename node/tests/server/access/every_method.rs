@@ -118,6 +118,8 @@ async fn every_http_route_follows_its_rule() {
         let expected = match path {
             "/livez" | "/readyz" => [200; 3],
             "/" | "/metrics" => [401, 403, 200],
+            // `console` enumerates these.
+            _ if path.starts_with("/console/") => continue,
             _ => panic!("{path} has no rule"),
         };
         for (user, status) in [None, Some(&without), Some(&with)]

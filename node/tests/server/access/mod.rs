@@ -1,5 +1,6 @@
 //! Users, rights and quotas, on nodes that require authentication.
 
+mod console;
 mod every_api;
 mod every_method;
 mod exposure;
@@ -51,6 +52,7 @@ impl Secured {
         let path = file.path().to_str().unwrap();
         let settings = [
             ("auth.required", "true"),
+            ("console.messages", "true"),
             ("auth.admin_password_file", path),
         ];
         let broker = Broker::start_with(nodes, &settings).await;

@@ -1,0 +1,286 @@
+//! Committed messages: previews from several partitions, or one message in detail.
+//!
+//! Long keys, values and headers are cut, so a response stays below 2 MiB whatever the log holds.
+
+use super::{forbidden, invalid};
+use crate::{
+    access::{Resource, Right},
+    core::{Core, Polled, access::Direction},
+    failure::{Failure, Reason, Subreason},
+    request::CallContext,
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use futures_util::future::join_all;
+use imprint_client::{KEY_HEADER, Record, records_of};
+use imprint_proto::{
+    batch::{StampedBatch, TransactionFilter, batches_in},
+    v1::{self, position::At},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::{collections::VecDeque, time::Duration};
+
+/// Partitions in one request.
+const MAX_READS: usize = 32;
+/// Previews from one partition.
+const MAX_PREVIEWS: usize = 50;
+/// What one request may read, shared evenly by its partitions. Each reads at least one batch.
+const MAX_SCAN_BYTES: usize = 16 << 20;
+const POLL_BYTES: u32 = 64 << 10;
+/// An unavailable partition delays the others for this long.
+const READ_TIMEOUT: Duration = Duration::from_secs(3);
+
+const PREVIEW_BYTES: usize = 256;
+const VALUE_BYTES: usize = 512 << 10;
+/// Of a key or a header's value.
+const FIELD_BYTES: usize = 4 << 10;
+const MAX_HEADERS: usize = 200;
+
+pub(super) fn is_enabled(core: &Core) -> bool {
+    core.node.settings.flag("console.messages")
+}
+
+/// Returns the topic's partition count.
+async fn admit(core: &Core, topic: &str, context: &CallContext) -> Result<usize, Failure> {
+    if !is_enabled(core) {
+        return Err(forbidden(
+            "message browsing is off on this node: see the setting console.messages",
+        ));
+    }
+    core.authorize(context, Right::Read, Resource::Topic(topic))?;
+    let name = topic.to_owned();
+    let found = core
+        .get_topic(v1::GetTopicRequest { name }, context)
+        .await?;
+    Ok(found.topic.map_or(0, |topic| topic.partitions.len()))
+}
+
+#[derive(Deserialize)]
+pub(super) struct ListQuery {
+    topic: String,
+    /// Comma-separated [`Read`]s.
+    reads: String,
+}
+
+/// `PARTITION:FROM[:UNTIL]`, where `FROM` is an offset, `end` or `@MICROSECONDS`. It returns the first messages after `FROM`, or
+/// with `UNTIL` the last ones before that offset.
+struct Read {
+    partition: u32,
+    from: At,
+    until: Option<u64>,
+}
+
+impl Read {
+    fn parse(text: &str) -> Option<Self> {
+        let mut parts = text.splitn(3, ':');
+        Some(Self {
+            partition: parts.next()?.parse().ok()?,
+            from: match parts.next()? {
+                "end" => At::Last(0),
+                from => match from.strip_prefix('@') {
+                    Some(time) => At::TimestampUs(time.parse().ok()?),
+                    None => At::Offset(from.parse().ok()?),
+                },
+            },
+            until: parts.next().map(str::parse).transpose().ok()?,
+        })
+    }
+}
+
+pub(super) async fn list(
+    core: &Core,
+    query: ListQuery,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let partitions = admit(core, &query.topic, context).await?;
+    let mut reads = Vec::new();
+    for text in query.reads.split_terminator(',') {
+        let malformed = || {
+            invalid(format!(
+                "the read \"{text:.64}\" is not PARTITION:FROM[:UNTIL]"
+            ))
+        };
+        reads.push(Read::parse(text).ok_or_else(malformed)?);
+    }
+    let count = reads.len();
+    if count > MAX_READS {
+        return Err(invalid(format!(
+            "the request has {count} reads; the limit is {MAX_READS}"
+        )));
+    }
+    let context = super::within(READ_TIMEOUT, context);
+    let scans: Vec<_> = reads
+        .iter()
+        .map(|read| scan(core, &query.topic, read, MAX_SCAN_BYTES / count, &context))
+        .collect();
+    let results = join_all(scans).await.into_iter();
+    let results =
+        results.map(|result| result.unwrap_or_else(|failure| json!({ "error": failure.message })));
+    Ok(json!({ "partitions": partitions, "reads": Value::from_iter(results) }))
+}
+
+/// The result holds every visible message between its offsets `from` and `next`.
+async fn scan(
+    core: &Core,
+    topic: &str,
+    read: &Read,
+    mut budget: usize,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let mut polled = poll(core, topic, read.partition, read.from, context).await?;
+    let mut from = polled.head.position_offset;
+    let mut previews = VecDeque::<(u64, Value)>::new();
+    loop {
+        let head = &polled.head;
+        let end = head.stable_offset.unwrap_or(head.commit_offset);
+        let until = read.until.unwrap_or(u64::MAX);
+        let mut next = head.next_offset.min(until);
+        let batches = visible(&polled)?;
+        let wanted = head.position_offset..until;
+        let records = || {
+            batches
+                .iter()
+                .flat_map(records_of)
+                .filter(|record| wanted.contains(&record.offset))
+        };
+        // A batch can hold 100,000 messages, of which only those that stay are worth encoding.
+        let passed = read
+            .until
+            .map_or(0, |_| records().count().saturating_sub(MAX_PREVIEWS + 1));
+        for record in records().skip(passed) {
+            if previews.len() == MAX_PREVIEWS {
+                if read.until.is_none() {
+                    next = record.offset;
+                    break;
+                }
+                from = previews.pop_front().map_or(from, |(offset, _)| offset + 1);
+            }
+            previews.push_back((
+                record.offset,
+                message(&record, PREVIEW_BYTES, PREVIEW_BYTES),
+            ));
+        }
+        let bytes: usize = polled.batches.iter().map(|piece| piece.len()).sum();
+        budget = budget.saturating_sub(bytes);
+        let is_full = read.until.is_none() && previews.len() == MAX_PREVIEWS;
+        if is_full
+            || next >= end.min(until)
+            || bytes == 0
+            || budget == 0
+            || context.left() < READ_TIMEOUT / 2
+        {
+            return Ok(json!({
+                "from": from.to_string(),
+                "next": next.to_string(),
+                "start": head.start_offset.to_string(),
+                "end": end.to_string(),
+                "open_transaction": end < head.commit_offset,
+                "messages": Value::from_iter(previews.into_iter().map(|(_, preview)| preview)),
+            }));
+        }
+        // The next poll may wait for this one's share of the read budget.
+        drop((batches, polled));
+        polled = poll(core, topic, read.partition, At::Offset(next), context).await?;
+    }
+}
+
+#[derive(Deserialize)]
+pub(super) struct GetQuery {
+    topic: String,
+    partition: u32,
+    offset: u64,
+}
+
+pub(super) async fn get(
+    core: &Core,
+    query: GetQuery,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let GetQuery {
+        topic,
+        partition,
+        offset,
+    } = query;
+    admit(core, &topic, context).await?;
+    // Over the quota, the poll would return nothing.
+    let within_quota = core.node.access.wait_for_quota(context, Direction::Read);
+    if tokio::time::timeout(context.left() / 2, within_quota)
+        .await
+        .is_err()
+    {
+        return Err(
+            Subreason::QuotaExceeded.failure("you are over your read quota: try again later")
+        );
+    }
+    let polled = poll(core, &topic, partition, At::Offset(offset), context).await?;
+    let batches = visible(&polled)?;
+    let mut records = batches.iter().flat_map(records_of);
+    let Some(record) = records.find(|record| record.offset == offset) else {
+        let message =
+            format!("partition {topic}/{partition} has no committed message at offset {offset}");
+        return Err(Failure::new(Reason::OffsetOutOfRange, message));
+    };
+    let headers = || {
+        record
+            .typed_headers()
+            .filter(|header| header.key != KEY_HEADER.as_bytes())
+    };
+    let shown = headers().take(MAX_HEADERS).map(|header| {
+        json!({
+            "name": cut(header.key, PREVIEW_BYTES),
+            "kind": header.value_kind.name(),
+            "value": cut(header.value, FIELD_BYTES),
+        })
+    });
+    let mut detail = message(&record, FIELD_BYTES, VALUE_BYTES);
+    detail["headers"] = shown.collect();
+    detail["header_count"] = headers().count().into();
+    detail["producer_time_us"] = record.origin_timestamp_us.into();
+    Ok(detail)
+}
+
+/// A committed read. An offset that was trimmed stands for the log's start.
+async fn poll(
+    core: &Core,
+    topic: &str,
+    partition: u32,
+    mut at: At,
+    context: &CallContext,
+) -> Result<Polled, Failure> {
+    loop {
+        let request = v1::PollRequest {
+            topic: topic.to_owned(),
+            partition,
+            position: Some(v1::Position { at: Some(at) }),
+            max_bytes: POLL_BYTES,
+            isolation: v1::Isolation::Committed.into(),
+            ..v1::PollRequest::default()
+        };
+        let result = Box::pin(core.poll_in_pieces(request, context)).await;
+        match (at, result.as_ref().err().and_then(|failure| failure.range)) {
+            (At::Offset(offset), Some((start, _))) if offset < start => at = At::First(true),
+            _ => return result,
+        }
+    }
+}
+
+/// The batches without transaction markers and aborted transactions.
+fn visible(polled: &Polled) -> Result<Vec<StampedBatch>, Failure> {
+    let filter = TransactionFilter::new(polled.head.aborted.clone());
+    let mut batches = batches_in(&polled.batches).map_err(Failure::internal)?;
+    batches.retain(|batch| filter.shows(batch));
+    Ok(batches)
+}
+
+fn message(record: &Record<'_>, key_bytes: usize, value_bytes: usize) -> Value {
+    json!({
+        "offset": record.offset.to_string(),
+        "time_us": record.timestamp_us,
+        "key": record.key().map(|key| cut(key, key_bytes)),
+        "value": cut(record.payload(), value_bytes),
+    })
+}
+
+fn cut(bytes: &[u8], limit: usize) -> Value {
+    json!({ "base64": STANDARD.encode(&bytes[..bytes.len().min(limit)]), "size": bytes.len() })
+}

@@ -1,0 +1,179 @@
+//! The read-only web console: the static files of `node/console`, and the JSON API that they call.
+//!
+//! The files hold no data and need no credentials. Each API request runs as its user, under the same rules as gRPC.
+//!
+//! The API is private to the files of the same binary. Offsets and node ids are strings in it, since JavaScript rounds numbers
+//! above 2^53, and bytes are base64. `node/console/types.d.ts` describes the responses.
+
+mod assets;
+mod cluster;
+mod groups;
+mod messages;
+mod same_origin;
+mod topic;
+
+pub(super) use assets::page_for;
+
+use crate::{
+    access::Principal,
+    core::Core,
+    failure::{Failure, Reason, Subreason},
+    request::CallContext,
+};
+use axum::{
+    extract::{Request, State},
+    http::{HeaderValue, StatusCode, header, request::Parts},
+    response::Response,
+    routing::{MethodFilter, MethodRouter, on},
+};
+use futures_util::FutureExt;
+use serde::{Deserialize, de::DeserializeOwned};
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::Semaphore, time::Instant};
+use tonic::Code;
+
+/// Every path of the console but `/` starts with this.
+pub(super) const PREFIX: &str = "/console/";
+const TIMEOUT: Duration = Duration::from_secs(8);
+const MAX_QUERY_BYTES: usize = 4096;
+
+#[derive(Clone)]
+enum Endpoint {
+    Session,
+    Cluster,
+    Topic,
+    /// Holds the permit for the one verification that may run.
+    Verify(Arc<Semaphore>),
+    Groups,
+    Group,
+    Messages,
+    Message,
+}
+
+pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
+    let endpoints = [
+        ("/console/api/session", Endpoint::Session),
+        ("/console/api/cluster", Endpoint::Cluster),
+        ("/console/api/topic", Endpoint::Topic),
+        (
+            "/console/api/verify",
+            Endpoint::Verify(Arc::new(Semaphore::new(1))),
+        ),
+        ("/console/api/groups", Endpoint::Groups),
+        ("/console/api/group", Endpoint::Group),
+        ("/console/api/messages", Endpoint::Messages),
+        ("/console/api/message", Endpoint::Message),
+    ];
+    let mut routes = assets::routes();
+    for (path, endpoint) in endpoints {
+        let method = match endpoint {
+            Endpoint::Verify(_) => MethodFilter::POST,
+            _ => MethodFilter::GET,
+        };
+        let handler = move |State(core): State<Arc<Core>>, request: Request| {
+            respond(core, endpoint, request.into_parts().0)
+        };
+        routes.push((path, on(method, handler)));
+    }
+    routes
+}
+
+pub(super) fn is_enabled(core: &Core) -> bool {
+    core.node.settings.flag("console.enabled")
+}
+
+async fn respond(core: Arc<Core>, endpoint: Endpoint, request: Parts) -> Response {
+    let result = tokio::select! {
+        result = call(&core, endpoint, request) => result,
+        failure = core.node.stopped() => Err(failure),
+    };
+    let (status, body) = match result {
+        Ok(body) => (StatusCode::OK, body),
+        Err(failure) => (
+            status_of(&failure),
+            json!({ "reason": failure.reason_name(), "message": failure.message }),
+        ),
+    };
+    let mut response = assets::response("application/json", body.to_string().into());
+    *response.status_mut() = status;
+    if status == StatusCode::UNAUTHORIZED {
+        // `Basic` would open the browser's own dialog, which has no way to sign out.
+        let challenge = HeaderValue::from_static(r#"Bearer realm="imprint""#);
+        response
+            .headers_mut()
+            .insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    response
+}
+
+async fn call(core: &Arc<Core>, endpoint: Endpoint, mut request: Parts) -> Result<Value, Failure> {
+    same_origin::check(core, &request.headers)?;
+    let context = &super::http::log_in(core, &mut request, TIMEOUT).await?;
+    let query = request.uri.query().unwrap_or_default();
+    let handler = match endpoint {
+        Endpoint::Session => return Ok(session(core, context)),
+        Endpoint::Cluster => cluster::describe(core, context).map(Ok).boxed(),
+        Endpoint::Topic => topic::describe(core, parse(query)?, context).boxed(),
+        Endpoint::Verify(turn) => topic::verify(core, turn, parse(query)?, context).boxed(),
+        Endpoint::Groups => groups::list(core, parse(query)?, context).boxed(),
+        Endpoint::Group => groups::describe(core, parse(query)?, context).boxed(),
+        Endpoint::Messages => messages::list(core, parse(query)?, context).boxed(),
+        Endpoint::Message => messages::get(core, parse(query)?, context).boxed(),
+    };
+    handler.await
+}
+
+fn session(core: &Core, context: &CallContext) -> Value {
+    json!({
+        "user": context.principal().and_then(Principal::user),
+        "node": core.node_id().to_string(),
+        "messages": messages::is_enabled(core),
+    })
+}
+
+/// The query for one topic or consumer group.
+#[derive(Deserialize)]
+struct Named {
+    name: String,
+}
+
+fn parse<T: DeserializeOwned>(query: &str) -> Result<T, Failure> {
+    if query.len() > MAX_QUERY_BYTES {
+        let bytes = query.len();
+        return Err(invalid(format!(
+            "the query has {bytes} bytes; the limit is {MAX_QUERY_BYTES}"
+        )));
+    }
+    serde_urlencoded::from_str(query).map_err(|error| invalid(format!("invalid query: {error}")))
+}
+
+fn invalid(message: String) -> Failure {
+    Failure::new(Reason::InvalidArgument, message)
+}
+
+fn forbidden(message: &str) -> Failure {
+    Subreason::PermissionDenied.failure(message)
+}
+
+/// The same caller with another deadline.
+fn within(timeout: Duration, context: &CallContext) -> CallContext {
+    CallContext {
+        deadline: Instant::now() + timeout,
+        ..context.clone()
+    }
+}
+
+fn status_of(failure: &Failure) -> StatusCode {
+    match failure.code() {
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unavailable | Code::DeadlineExceeded => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

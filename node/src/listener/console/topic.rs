@@ -1,0 +1,137 @@
+//! A topic's partitions, replicas and moves, and the comparison of its replicas.
+
+use super::{Named, invalid, within};
+use crate::{
+    access::{Resource, Right},
+    core::{Core, operations::activity::Leaders},
+    failure::{Failure, Reason},
+    request::CallContext,
+};
+use imprint_proto::v1;
+use serde_json::{Value, json};
+use std::{sync::Arc, time::Duration};
+use tokio::sync::Semaphore;
+
+const MOVES_TIMEOUT: Duration = Duration::from_secs(2);
+const VERIFY_TIMEOUT: Duration = Duration::from_secs(240);
+
+pub(super) async fn describe(
+    core: &Core,
+    Named { name }: Named,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    let request = v1::GetTopicRequest { name: name.clone() };
+    let topic = core.get_topic(request, context).await?.topic;
+    let topic = topic.unwrap_or_default();
+    let request = v1::DescribePartitionsRequest {
+        topic: name.clone(),
+    };
+    let (leaders, moves, described) = tokio::join!(
+        core.operations.leaders(context),
+        moves(core, context),
+        core.describe_partitions(request, context),
+    );
+    let partitions = described?.partitions;
+    let moves = moves.iter().filter(|one| one.topic == name).map(|one| {
+        json!({
+            "partition": one.partition,
+            "from": Value::from_iter(one.from_nodes.iter().map(u64::to_string)),
+            "to": Value::from_iter(one.to_nodes.iter().map(u64::to_string)),
+            "state": one.state,
+            "blocked_by": one.blocked_by,
+            "copied_bytes": one.copied_bytes,
+            "total_bytes": one.total_bytes,
+        })
+    });
+    Ok(json!({
+        "replication": topic.replication,
+        "settings": topic.settings,
+        "may_verify": core.may(context, Right::Admin, Resource::Topic(&name)),
+        "partitions": Value::from_iter(partitions.iter().map(|one| partition(one, &leaders))),
+        "moves": Value::from_iter(moves),
+    }))
+}
+
+/// Empty without the right to see moves, or without a controller leader.
+async fn moves(core: &Core, context: &CallContext) -> Vec<v1::ReplicaMove> {
+    if core.controller().sections.moves.active.is_empty()
+        || !core.may(context, Right::Describe, Resource::Cluster)
+    {
+        return Vec::new();
+    }
+    let context = within(MOVES_TIMEOUT, context);
+    let listed = core
+        .membership
+        .list_moves(v1::ListMovesRequest {}, &context);
+    listed.await.unwrap_or_default().moves
+}
+
+fn partition(partition: &v1::PartitionDescription, leaders: &Leaders) -> Value {
+    let led = leaders.of(partition.partition_id);
+    // Replicas still name a leader that is down or has lost its quorum.
+    let leader = match leaders.is_complete() {
+        true => led.map(|led| led.leader),
+        false => Some(partition.leader_node).filter(|node| *node != 0),
+    };
+    let reachable = partition.replicas.iter().filter(|one| one.reachable);
+    let newest = reachable.max_by_key(|one| one.commit_offset);
+    let end = newest.map_or(0, |one| one.commit_offset);
+    let replicas = partition.replicas.iter().map(|one| {
+        let lag = end.saturating_sub(one.end_offset);
+        let known = led.filter(|_| leaders.is_complete());
+        json!({
+            "node": one.node_id.to_string(),
+            "lag": one.reachable.then(|| lag.to_string()),
+            "in_sync": known.map_or(lag == 0, |led| led.in_sync.contains(&one.node_id)),
+            "damaged": !one.damaged.is_empty(),
+            "error": one.error,
+        })
+    });
+    let log = newest.map(|one| {
+        json!({ "start": one.start_offset.to_string(), "end": end.to_string(), "bytes": one.bytes })
+    });
+    json!({
+        "index": partition.index,
+        "leader": leader.map(|node| node.to_string()),
+        "log": log,
+        "replicas": Value::from_iter(replicas),
+    })
+}
+
+pub(super) async fn verify(
+    core: &Arc<Core>,
+    turn: Arc<Semaphore>,
+    Named { name }: Named,
+    context: &CallContext,
+) -> Result<Value, Failure> {
+    // An empty name would mean all topics.
+    if name.is_empty() {
+        return Err(invalid("the topic name is empty".to_owned()));
+    }
+    core.authorize(context, Right::Admin, Resource::Topic(&name))?;
+    let turn = turn.try_acquire_owned().map_err(|_| {
+        let message =
+            "this node's console is already verifying a topic, and runs one verification at a time";
+        Failure::new(Reason::OverloadedCalls, message)
+    })?;
+    let (core, context) = (Arc::clone(core), within(VERIFY_TIMEOUT, context));
+    // The other nodes keep reading if the browser leaves, so the turn must outlive the request.
+    let verified = tokio::spawn(async move {
+        let _turn = turn;
+        tokio::select! {
+            verified = core.verify(v1::VerifyRequest { topic: name }, &context) => verified,
+            failure = core.node.stopped() => Err(failure),
+        }
+    });
+    let verified = verified.await.map_err(Failure::internal)??;
+    let partitions = verified.partitions.iter().map(|one| {
+        json!({
+            "partition": one.partition,
+            "equal": one.equal,
+            "incomplete": one.incomplete,
+            "problem": one.problem,
+            "bytes": one.replicas.iter().map(|replica| replica.bytes).sum::<u64>(),
+        })
+    });
+    Ok(partitions.collect())
+}

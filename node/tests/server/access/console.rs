@@ -1,0 +1,56 @@
+//! The rights that the console's routes need.
+
+use super::{Need, Secured, User};
+use crate::console::{OWN_HEADERS, request};
+use imprint_proto::v1::{
+    AclResource::{Group, Topic},
+    AclRight::{Admin, Describe, Read},
+};
+
+async fn call(secured: &Secured, path: &str, user: &User) -> (u16, String) {
+    let target = format!("{path}?name=x&topic=x&reads=0:0&partition=0&offset=0");
+    let headers = format!("{OWN_HEADERS}Authorization: Bearer {}\r\n", user.token);
+    request(&secured.broker, &target, &headers).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_console_route_follows_its_rule() {
+    let mut secured = Secured::start(1).await;
+    let paths = imprint_node::listener::http::paths().into_iter();
+    for path in paths.filter(|path| path.starts_with("/console/")) {
+        let anonymous = request(&secured.broker, path, OWN_HEADERS).await.0;
+        let needs: &[Need] = match path.strip_prefix("/console/api/") {
+            None => {
+                assert_eq!(anonymous, 200, "{path}");
+                continue;
+            }
+            Some("session" | "cluster" | "groups") => &[],
+            Some("topic") => &[(Describe, Topic)],
+            Some("verify") => &[(Admin, Topic)],
+            Some("group") => &[(Describe, Group)],
+            Some("messages" | "message") => &[(Read, Topic)],
+            Some(_) => panic!("{path} has no rule"),
+        };
+        assert_eq!(anonymous, 401, "{path}");
+        for (_, user) in secured.users_short_of(needs).await {
+            assert_eq!(call(&secured, path, &user).await.0, 403, "{path}");
+        }
+        let user = secured.user_with(needs).await;
+        let (status, body) = call(&secured, path, &user).await;
+        // Only an authorized user learns that the group and the message do not exist.
+        assert!(matches!(status, 200 | 400 | 404), "{path}: {body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_console_lists_only_what_the_user_may_describe() {
+    let mut secured = Secured::start(1).await;
+    secured.create_topic("hidden").await;
+    let user = secured.user_with(&[(Describe, Topic)]).await;
+    let (_, body) = call(&secured, "/console/api/cluster", &user).await;
+    assert!(
+        body.contains(r#""name":"x""#) && !body.contains("hidden"),
+        "{body}"
+    );
+    assert!(body.contains(r#""details":null"#), "{body}");
+}

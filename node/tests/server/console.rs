@@ -1,0 +1,198 @@
+//! The console's API. `cluster-tests/console` tests the pages in a browser.
+
+use crate::{
+    kafka::Broker,
+    transactions::{commit, start, store, with_topics, write},
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use imprint_client::{Position, ProducerOptions, TrimTopic};
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+/// What the console's scripts send.
+pub const OWN_HEADERS: &str = "Host: localhost\r\nImprint-Console: 1\r\n";
+
+/// Returns the status and the body.
+pub async fn request(broker: &Broker, target: &str, headers: &str) -> (u16, String) {
+    let address = broker.cluster.nodes[0].addresses().http.to_string();
+    let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
+    let method = if target.contains("/verify") {
+        "POST"
+    } else {
+        "GET"
+    };
+    let request = format!("{method} {target} HTTP/1.0\r\n{headers}\r\n");
+    socket.write_all(request.as_bytes()).await.unwrap();
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").unwrap();
+    (head[9..12].parse().unwrap(), body.to_owned())
+}
+
+async fn api(broker: &Broker, target: &str) -> (u16, Value) {
+    let (status, body) = request(broker, &format!("/console/api/{target}"), OWN_HEADERS).await;
+    (status, serde_json::from_str(&body).unwrap())
+}
+
+/// The result of one read of the topic `a`, and its values.
+async fn read(broker: &Broker, read: &str) -> (Value, Vec<String>) {
+    let (_, body) = api(broker, &format!("messages?topic=a&reads={read}")).await;
+    let result = &body["reads"][0];
+    let messages = result["messages"]
+        .as_array()
+        .unwrap_or_else(|| panic!("{body}"));
+    (result.clone(), messages.iter().map(value_of).collect())
+}
+
+fn value_of(message: &Value) -> String {
+    let bytes = STANDARD.decode(message["value"]["base64"].as_str().unwrap());
+    String::from_utf8(bytes.unwrap()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_browsers_get_the_console_without_messages() {
+    let broker = Broker::start().await;
+    broker.create_topic("a", 1).await;
+    let (_, page) = request(&broker, "/", "Accept: text/html,*/*\r\n").await;
+    assert!(page.starts_with("<!doctype html>"), "{page}");
+    let (_, index) = request(&broker, "/", "Accept: */*\r\n").await;
+    assert!(index.starts_with("imprint node 1\n"), "{index}");
+    assert_eq!(api(&broker, "topic?name=a").await.0, 200);
+    for target in [
+        "messages?topic=a&reads=0:0",
+        "message?topic=a&partition=0&offset=0",
+    ] {
+        let (status, body) = api(&broker, target).await;
+        assert_eq!(status, 403);
+        assert!(body.to_string().contains("console.messages"), "{body}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_disabled_console_serves_nothing() {
+    let broker = Broker::start_with(1, &[("console.enabled", "false")]).await;
+    let headers = format!("{OWN_HEADERS}Accept: text/html\r\n");
+    for path in imprint_node::listener::http::paths() {
+        let (status, body) = request(&broker, path, &headers).await;
+        assert_eq!(status == 404, path.starts_with("/console/"), "{path}");
+        assert!(!body.contains("doctype"), "{path}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_api_needs_its_header_and_a_known_host() {
+    let broker = Broker::start_with(1, &[("console.hosts", "a.test, b.test,")]).await;
+    let target = "/console/api/cluster";
+    assert_eq!(request(&broker, target, "Host: localhost\r\n").await.0, 403);
+    for (host, expected) in [
+        ("localhost:1", 200),
+        ("127.0.0.1", 200),
+        ("[::1]:1", 200),
+        ("B.test:1", 200),
+        ("c.test", 403),
+        ("localhost.c.test", 403),
+        ("127.0.0.1.c.test", 403),
+        ("", 403),
+    ] {
+        let headers = format!("Host: {host}\r\nImprint-Console: 1\r\n");
+        assert_eq!(
+            request(&broker, target, &headers).await.0,
+            expected,
+            "{host}"
+        );
+        assert_eq!(request(&broker, "/metrics", &headers).await.0, 200);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_and_aborted_transactions_are_hidden() {
+    let broker = with_topics(&["a"]).await;
+    let mut producer = start(&broker.client, "id").await;
+    write(&mut producer, "a", "aborted").await;
+    let first = "message?topic=a&partition=0&offset=0";
+    let (result, values) = read(&broker, "0:0").await;
+    assert!(
+        values.is_empty() && result["open_transaction"] == true,
+        "{result}"
+    );
+    assert_eq!(api(&broker, first).await.0, 400);
+    producer.abort().await.unwrap();
+    write(&mut producer, "a", "committed").await;
+    commit(producer).await;
+    assert_eq!(read(&broker, "0:0").await.1, ["committed"]);
+    assert_eq!(read(&broker, "0:0:4").await.1, ["committed"]);
+    assert_eq!(api(&broker, first).await.0, 400);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_are_bounded_and_say_which_offsets_they_cover() {
+    let broker = with_topics(&["a"]).await;
+    let client = &broker.client;
+    let producer = client
+        .producer("a", ProducerOptions::default())
+        .await
+        .unwrap();
+    for number in 0..70 {
+        store(&producer, &number.to_string()).await;
+    }
+    store(&producer, &"x".repeat(3 << 20)).await;
+    let trim = TrimTopic {
+        topic: "a".into(),
+        partitions: vec![0],
+        before: Position::Offset(3),
+        dry_run: false,
+    };
+    client.admin().trim_topic(trim).await.unwrap();
+    for (asked, covered) in [
+        ("0:0", 3..53),
+        ("0:@1", 3..53),
+        ("0:0:70", 20..70),
+        ("0:5:9", 5..9),
+        ("0:end", 71..71),
+    ] {
+        let (result, values) = read(&broker, asked).await;
+        assert_eq!(result["from"], json!(covered.start.to_string()), "{asked}");
+        assert_eq!(result["next"], json!(covered.end.to_string()), "{asked}");
+        assert_eq!(values, Vec::from_iter(covered.map(|n: u64| n.to_string())));
+    }
+    assert_eq!(read(&broker, "0:70").await.1, ["x".repeat(256)]);
+    let (_, large) = api(&broker, "message?topic=a&partition=0&offset=70").await;
+    assert_eq!(value_of(&large).len(), 512 << 10);
+    assert_eq!(large["value"]["size"], json!(3 << 20));
+
+    for (reads, expected) in [
+        ("0:-1".to_owned(), "PARTITION:FROM"),
+        ("0:0,".repeat(33), "33 reads; the limit is 32"),
+        ("0".repeat(5000), "the limit is 4096"),
+        (format!("0:{}", u64::MAX), "outside of the log, 3 to 71"),
+    ] {
+        let (_, body) = api(&broker, &format!("messages?topic=a&reads={reads}")).await;
+        assert!(body.to_string().contains(expected), "{body}");
+    }
+    assert_eq!(api(&broker, "verify?name=").await.0, 400);
+    assert_eq!(api(&broker, "topic?name=b").await.0, 404);
+    let (_, metrics) = request(&broker, "/metrics", "").await;
+    assert!(metrics.contains("imprint_commit_seconds_count 71\n"));
+}
+
+#[test]
+fn latencies_are_counted_up_to_and_including_each_bound() {
+    let metrics = imprint_node::metrics::Metrics::new("0");
+    for micros in [0, 100, 101, 200, 401, 60_000_000] {
+        metrics.synced(Duration::from_micros(micros));
+    }
+    let page = metrics.encode().unwrap();
+    for (bound, count) in [
+        ("0.0001", 2),
+        ("0.0002", 4),
+        ("0.0004", 4),
+        ("0.0008", 5),
+        ("26.2144", 5),
+        ("+Inf", 6),
+    ] {
+        let line = format!("imprint_sync_seconds_bucket{{le=\"{bound}\"}} {count}\n");
+        assert!(page.contains(&line), "{line} is not in {page}");
+    }
+    assert!(page.contains("imprint_sync_seconds_sum 60.000802\n"));
+}

@@ -1,0 +1,139 @@
+// The parts that pages share.
+
+/** @import { ApiError, Remote } from "./api.js" */
+/** @import { Content } from "./dom.js" */
+/** @import { Bytes, Health } from "./types.js" */
+import { asText, decode, hex } from "./bytes.js";
+import { h } from "./dom.js";
+import { integer, sentence } from "./format.js";
+
+/** @typedef {"good" | "warning" | "bad" | "info" | "neutral"} Tone */
+
+/** @param {...string} segments */
+export function route(...segments) {
+  return `#/${segments.map(encodeURIComponent).join("/")}`;
+}
+
+/**
+ * @param {"topics" | "groups"} section
+ * @param {string} name
+ */
+export function link(section, name) {
+  return h("a.name", { href: route(section, name) }, name);
+}
+
+/**
+ * @param {string} label
+ * @param {Record<string, string>} links
+ * @param {string} current
+ */
+export function navigation(label, links, current) {
+  const items = Object.entries(links).map(([text, href]) => h("a", { href, "aria-current": href === current && "page" }, text));
+  return h("nav", { "aria-label": label }, items);
+}
+
+/**
+ * @param {string} title
+ * @param {...Content} beside
+ */
+export function heading(title, ...beside) {
+  return h("div.heading", {}, h("h1", {}, title), ...beside);
+}
+
+/**
+ * @param {string} title
+ * @param {Content} tools
+ * @param {...Content} content
+ */
+export function card(title, tools, ...content) {
+  return h("section.card", { "aria-label": title }, h("header", {}, h("h2", {}, title), tools), ...content);
+}
+
+/** @param {Record<string, string>} figures */
+export function stats(figures) {
+  const items = Object.entries(figures).map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value)));
+  return h("dl.stats", {}, items);
+}
+
+/** @param {[Content, Content][]} pairs */
+export function facts(pairs) {
+  return h(
+    "dl.facts",
+    {},
+    pairs.flatMap(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]),
+  );
+}
+
+/**
+ * @param {Tone} tone
+ * @param {string} text
+ */
+export function badge(tone, text) {
+  return h(`span.badge.${tone}`, {}, text);
+}
+
+/** @param {Health} health */
+export function healthBadge(health) {
+  if (!health) return badge("neutral", "Unknown");
+  if (health.leaderless) return badge("bad", `${integer(health.leaderless)} without a leader`);
+  if (health.under_replicated) return badge("warning", `${integer(health.under_replicated)} under-replicated`);
+  return badge("good", "Healthy");
+}
+
+/**
+ * @param {Tone} tone
+ * @param {number} fraction
+ * @param {string} text
+ */
+export function meter(tone, fraction, text) {
+  const bar = h("span", { style: `width: ${Math.min(100 * fraction || 0, 100)}%` });
+  return [h(`span.meter.${tone}`, {}, bar), text];
+}
+
+/**
+ * @param {Tone} tone
+ * @param {...Content} content
+ */
+export function notice(tone, ...content) {
+  return h(`div.notice.${tone}`, { role: tone === "bad" ? "alert" : "status" }, ...content);
+}
+
+/**
+ * @param {string} title
+ * @param {...Content} hint
+ */
+export function empty(title, ...hint) {
+  return h("div.empty", {}, h("strong", {}, title), h("p", {}, ...hint));
+}
+
+/** @param {string} text */
+export function code(text) {
+  return h("code", {}, text);
+}
+
+/**
+ * Text if possible, otherwise hex.
+ * @param {Bytes | null} bytes
+ */
+export function inline(bytes) {
+  if (!bytes?.size) return h("span.muted", {}, bytes ? "empty" : "none");
+  const [data, text] = [decode(bytes), asText(bytes)];
+  return h(text === null ? "bdi.data.hex" : "bdi.data", { dir: "ltr" }, text ?? hex(data), data.length < bytes.size && "…");
+}
+
+/** @param {ApiError} error */
+function failure({ status, message }) {
+  const title = { 403: "Not allowed", 404: "Not found" }[status] ?? "Could not load this";
+  return h("div.card", { role: "alert" }, empty(title, sentence(message)));
+}
+
+/**
+ * Shows the data, or why there is none.
+ * @template T
+ * @param {Remote<T>} remote
+ * @param {(data: T) => Content} view
+ */
+export function loaded({ data, error }, view) {
+  if (data === undefined) return error ? failure(error) : h("p.loading", { role: "status" }, "Loading…");
+  return h("div.stack", {}, error && notice("bad", sentence(error.message), " The data below is out of date."), view(data));
+}

@@ -1,0 +1,93 @@
+// One consumer group: its lag over time, its members and its committed offsets.
+
+/** @import { Context } from "../main.js" */
+/** @import { Group, GroupPartition, Member } from "../types.js" */
+import { call, Remote } from "../api.js";
+import { chart } from "../chart.js";
+import { h } from "../dom.js";
+import { compact, duration, integer, plural, ranges, UNKNOWN } from "../format.js";
+import { sum } from "../history.js";
+import { numeric, Table } from "../table.js";
+import { badge, card, empty, heading, link, loaded, notice, route, stats } from "../widgets.js";
+import { groupBadge } from "./groups.js";
+
+/**
+ * @param {Context} context
+ * @param {string} name
+ */
+export function groupPage({ history, signal }, name) {
+  const group = new Remote(() => call("group", { name }, signal)).follow(signal);
+  /** @param {Member} member */
+  const owned = (member) => group.data?.partitions.filter((one) => one.owner === member.id) ?? [];
+  /** @param {string} id */
+  const memberName = (id) => group.data?.members.find((member) => member.id === id)?.static_name || id;
+
+  /** @type {Table<Member>} */
+  const members = new Table([
+    { title: "Member", cell: (member) => h("b.name", { title: member.id }, memberName(member.id)) },
+    { title: "Client", cell: (member) => h("span.name", {}, member.client) },
+    { title: "Assignment", cell: (member) => assignment(owned(member)) },
+    numeric("Lag", (member) => totalLag(owned(member))),
+    numeric("Since heartbeat", (member) => member.last_heartbeat_ms ?? NaN, duration),
+  ]);
+  /** @type {Table<GroupPartition>} */
+  const offsets = new Table(
+    [
+      { title: "Topic", cell: (one) => link("topics", one.topic), sort: (one) => one.topic },
+      { title: "Partition", cell: (one) => `${one.partition}`, sort: (one) => one.partition },
+      { title: "Member", cell: (one) => h("span.name", {}, memberName(one.owner) || UNKNOWN), sort: (one) => one.owner },
+      { title: "Committed offset", numeric: true, cell: committed },
+      { title: "High watermark", numeric: true, cell: (one) => integer(one.end) },
+      numeric("Lag", (one) => one.lag ?? NaN),
+      numeric("Oldest unread", (one) => one.lag_ms || NaN, duration),
+    ],
+    (one, filter) => `${one.topic} ${memberName(one.owner)}`.toLowerCase().includes(filter),
+  );
+
+  /** @param {Group} data */
+  function view(data) {
+    const unknown = data.partitions.filter((one) => one.lag === null).length;
+    return [
+      unknown > 0 && notice("warning", `The lag of ${plural(unknown, "unavailable partition")} is unknown.`),
+      stats({
+        Lag: integer(totalLag(data.partitions)),
+        "Oldest unread": duration(data.partitions.reduce((oldest, one) => Math.max(oldest, one.lag_ms ?? 0), 0) || null),
+        Members: integer(data.members.length),
+        Generation: integer(data.generation),
+        Coordinator: `Node ${data.coordinator}`,
+      }),
+      chart("Lag over time", history, { Messages: `lag ${name}` }, compact),
+      card("Members", null, members.view(data.members, empty("No consumer is connected"))),
+      card("Offsets", offsets.search("Filter by topic or member"), offsets.view(data.partitions, empty("No committed offsets"))),
+    ];
+  }
+  return () => [heading(name, group.data && badges(group.data)), loaded(group, view)];
+}
+
+/** @param {Group} group */
+function badges({ members, partitions, kafka_state }) {
+  const rebalancing = kafka_state.endsWith("Rebalance") || partitions.some((one) => one.rebalancing);
+  return [rebalancing ? badge("info", "Rebalancing") : groupBadge(members.length), kafka_state && badge("neutral", "Kafka")];
+}
+
+/** @param {GroupPartition[]} partitions */
+function totalLag(partitions) {
+  return sum(partitions.map((one) => one.lag ?? NaN));
+}
+
+/** @param {GroupPartition[]} partitions */
+function assignment(partitions) {
+  return [...Map.groupBy(partitions, (one) => one.topic)].map(([topic, some]) =>
+    h("div.name", {}, `${topic}: ${ranges(some.map((one) => one.partition))}`),
+  );
+}
+
+/**
+ * Links to the message that the group reads next.
+ * @param {GroupPartition} one
+ */
+function committed({ topic, partition, committed }) {
+  if (committed === null) return UNKNOWN;
+  const href = `${route("topics", topic, "messages")}?partition=${partition}&from=offset&offset=${committed}`;
+  return h("a", { href }, integer(committed));
+}

@@ -1,0 +1,60 @@
+// The list of consumer groups.
+
+/** @import { Context } from "../main.js" */
+/** @import { GroupSummary, Responses } from "../types.js" */
+import { call, Remote } from "../api.js";
+import { sparkline } from "../chart.js";
+import { h } from "../dom.js";
+import { plural } from "../format.js";
+import { numeric, Table } from "../table.js";
+import { badge, card, code, empty, heading, link, loaded, notice } from "../widgets.js";
+
+const MAX_GROUPS = 5000;
+
+/** @param {number} members */
+export function groupBadge(members) {
+  return members > 0 ? badge("good", "Active") : badge("neutral", "No members");
+}
+
+/** @param {Context} context */
+export function groupsPage({ cluster, history, session, signal }) {
+  const list = new Remote(async () => {
+    let { groups, next } = await call("groups", {}, signal);
+    while (next && groups.length < MAX_GROUPS) {
+      const page = await call("groups", { after: next }, signal);
+      [groups, next] = [groups.concat(page.groups), page.next];
+    }
+    return { groups, next };
+  }).follow(signal);
+
+  /** @param {GroupSummary} group */
+  const topics = ({ name }) => {
+    const lags = cluster.data?.lags.filter((lag) => lag.group === name) ?? [];
+    return h(
+      "span.name",
+      {},
+      lags.flatMap(({ topic }, at) => [at > 0 && ", ", link("topics", topic)]),
+    );
+  };
+  /** @type {Table<GroupSummary>} */
+  const table = new Table(
+    [
+      { title: "Name", cell: (group) => link("groups", group.name), sort: (group) => group.name },
+      { title: "Status", cell: (group) => groupBadge(group.members) },
+      { title: "Topics", cell: topics },
+      numeric("Members", (group) => group.members),
+      numeric("Lag", (group) => history.latest(`lag ${group.name}`)),
+      { title: "Trend", cell: (group) => sparkline(history, `lag ${group.name}`) },
+    ],
+    (group, filter) => group.name.toLowerCase().includes(filter),
+  );
+  const title = session.user ? "No consumer groups that you may see" : "No consumer groups yet";
+  const none = empty(title, "Start one with ", code("imprint consume TOPIC --group NAME"));
+
+  /** @param {Responses["groups"]} data */
+  const view = ({ groups, next }) => [
+    next && notice("info", "This list omits further groups. See ", code("imprint group list")),
+    card(plural(groups.length, "group"), table.search("Filter by name"), table.view(groups, none)),
+  ];
+  return () => [heading("Consumer groups"), loaded(list, view)];
+}

@@ -1,0 +1,92 @@
+// The dialog with one message: its key, its headers, and its value as JSON, text or hex.
+
+/** @import { Content, View } from "../dom.js" */
+/** @import { Row } from "../reader.js" */
+/** @import { Bytes, Message } from "../types.js" */
+import { call, Remote } from "../api.js";
+import { asText, decode, hexDump, indentJson, scalar } from "../bytes.js";
+import { h } from "../dom.js";
+import { dateTime, integer, plural, size } from "../format.js";
+import { card, code, facts, inline, loaded, notice } from "../widgets.js";
+
+/** Beyond these, laying out the value would freeze the page. */
+const MAX_HIGHLIGHTED_TOKENS = 20_000;
+const MAX_BINARY_BYTES = 64 * 1024;
+
+/**
+ * @param {string} topic
+ * @param {Row} row
+ * @param {AbortSignal} signal
+ * @param {() => void} onclose
+ */
+export function messageDialog(topic, { partition, offset }, signal, onclose) {
+  const command = `imprint consume ${topic} -p ${partition} --from ${offset} -n 1`;
+  const body = new Remote(async () => {
+    const message = await call("message", { topic, partition: `${partition}`, offset }, signal);
+    return { summary: summary(message), value: valueCard(message.value, command) };
+  });
+  body.load();
+  const title = `Partition ${partition}, offset ${offset}`;
+  const close = h("button", { onclick: (event) => event.target.closest("dialog").close() }, "Close");
+  return () =>
+    h(
+      "dialog",
+      { "aria-label": title, closedby: "any", onclose },
+      h("div.heading", {}, h("h2", {}, title), close),
+      loaded(body, ({ summary, value }) => [...summary, value()]),
+    );
+}
+
+/** @param {Message} message */
+function summary(message) {
+  /** @type {[Content, Content][]} */
+  const headers = message.headers.map(({ name, kind, value }) => {
+    const text = kind && scalar(kind, value);
+    return [inline(name), text ? [h("span.data", {}, text), h("span.muted", {}, ` ${kind}`)] : inline(value)];
+  });
+  const cut = headers.length < message.header_count && `The first ${headers.length} of ${integer(message.header_count)}`;
+  const general = facts([
+    ["Key", inline(message.key)],
+    ["Server time", dateTime(message.time_us / 1000)],
+    ["Producer time", dateTime(message.producer_time_us / 1000)],
+    ["Value size", plural(message.value.size, "byte")],
+  ]);
+  return [h("div.card", {}, general), headers.length > 0 && card("Headers", cut, facts(headers))];
+}
+
+/**
+ * @param {Bytes} value
+ * @param {string} command Prints the whole value.
+ */
+function valueCard(value, command) {
+  const [data, text] = [decode(value), asText(value)];
+  const binary = data.subarray(0, MAX_BINARY_BYTES);
+  const tokens = text && data.length === value.size && indentJson(text);
+  /** @type {(selector: string, content: Content, shown: Uint8Array) => (View | false)[]} */
+  const block = (selector, content, { length }) => [
+    length < value.size && notice("info", `Showing the first ${size(length)}. For all of it, run `, code(command)),
+    h(selector, { tabindex: 0 }, content),
+  ];
+  /** @type {Record<string, Content>} */
+  const formats = {
+    JSON: tokens && block("pre.wrap", highlight(tokens), data),
+    Text: text === null ? block("pre.wrap", new TextDecoder().decode(binary), binary) : block("pre.wrap", text, data),
+    Hex: block("pre", hexDump(binary), binary),
+  };
+  let chosen = tokens ? "JSON" : text === null ? "Hex" : "Text";
+  return () => {
+    const buttons = Object.entries(formats).map(([name, content]) =>
+      h("button", { disabled: !content, "aria-pressed": `${name === chosen}`, onclick: () => (chosen = name) }, name),
+    );
+    return card("Value", h("div.segments", { role: "group", "aria-label": "Format" }, buttons), formats[chosen]);
+  };
+}
+
+/** @param {string[]} tokens */
+function highlight(tokens) {
+  if (tokens.length > MAX_HIGHLIGHTED_TOKENS) return tokens.join("");
+  return tokens.map((token, at) => {
+    if (token.startsWith('"')) return h(tokens[at + 1] === ": " ? "bdi.json-key" : "bdi.json-string", { dir: "ltr" }, token);
+    return /^[\w-]/.test(token) ? h("span.json-literal", {}, token) : token;
+  });
+}

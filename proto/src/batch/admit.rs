@@ -34,7 +34,7 @@ use super::header::{BatchHeader, Seal, reserved_fault};
 use super::marker::{Marker, Ticket};
 use super::producer::{Flagged, ProducerHeaderError, ProducerStamp, TRANSACTIONAL};
 use super::user_headers::{self, HeadersError};
-use super::{HEADER_LEN, StampedBatch, TilingError};
+use super::{BatchError, HEADER_LEN, StampedBatch, TilingError};
 use crate::limits::BatchLimits;
 use bytes::Bytes;
 
@@ -181,6 +181,29 @@ impl AdmittedBatch {
             }
             Err(error) => Err((error, bytes)),
         }
+    }
+
+    /// A stamped batch from a backup, bound to a partition. Its header keeps the offset and the time. It names no producer here,
+    /// because the log that first stored it has checked its sequence and its transaction.
+    ///
+    /// # Errors
+    /// As of [`StampedBatch::verify_unbound`].
+    pub fn restored(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
+        let (mut header, seal) = super::stamp::verify_whole(&bytes)?;
+        header.partition_id = partition_id;
+        Ok(Self {
+            header,
+            blob: bytes.slice(HEADER_LEN..),
+            seal,
+            producer: None,
+            ticket: None,
+            matches_by_sequence: false,
+        })
+    }
+
+    /// The time that a batch from [`AdmittedBatch::restored`] keeps.
+    pub fn restored_timestamp(&self) -> Option<u64> {
+        Some(self.header.base_timestamp).filter(|time| *time != 0)
     }
 
     /// A batch whose frames the server wrote itself, from a Kafka producer's records.

@@ -116,15 +116,7 @@ impl StampedBatch {
     /// # Errors
     /// The first thing that is wrong.
     pub fn verify_unbound(bytes: Bytes) -> Result<Self, BatchError> {
-        let header = whole_header(&bytes)?;
-        let mut seal = verify_frames(&header, &bytes[HEADER_LEN..])?;
-        let computed = seal.checksum(&header);
-        if computed != header.batch_checksum {
-            return Err(BatchError::BatchChecksum {
-                stored: header.batch_checksum,
-                computed,
-            });
-        }
+        let (header, _) = verify_whole(&bytes)?;
         Ok(Self::from_checked(header, bytes))
     }
 
@@ -280,6 +272,20 @@ fn whole_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         });
     }
     Ok(header)
+}
+
+/// Checks the header, the tiling and both levels of checksums.
+pub(super) fn verify_whole(bytes: &[u8]) -> Result<(BatchHeader, Seal), BatchError> {
+    let header = whole_header(bytes)?;
+    let mut seal = verify_frames(&header, &bytes[HEADER_LEN..])?;
+    let computed = seal.checksum(&header);
+    if computed != header.batch_checksum {
+        return Err(BatchError::BatchChecksum {
+            stored: header.batch_checksum,
+            computed,
+        });
+    }
+    Ok((header, seal))
 }
 
 fn verify_frames(header: &BatchHeader, blob: &[u8]) -> Result<Seal, BatchError> {

@@ -157,6 +157,8 @@ pub struct Groups {
     /// Groups that did not open for another reason, and which. Whoever opens them tries again.
     refused: RwLock<BTreeMap<u64, String>>,
     pub(super) missed: Missed,
+    /// See [`Groups::set_first_offset`].
+    first_offsets: RwLock<BTreeMap<u64, u64>>,
     /// Counts replicas that opened.
     opened: watch::Sender<u64>,
     /// Turns to answer what other nodes ask of the logs.
@@ -214,6 +216,7 @@ impl Groups {
             down: RwLock::new(BTreeMap::new()),
             refused: RwLock::new(BTreeMap::new()),
             missed: Missed::default(),
+            first_offsets: RwLock::default(),
             opened: watch::Sender::new(0),
             answering: Semaphore::new(ANSWERS_AT_A_TIME),
             repairs: RepairStats::default(),
@@ -305,6 +308,12 @@ impl Groups {
             .chain(brought_on)
             .chain(refused)
             .collect()
+    }
+
+    /// Has a replica that is created from now on begin its log at `offset` instead of 0. Call it before each
+    /// [`Groups::open_group`], with the same offset on every node.
+    pub fn set_first_offset(&self, group: u64, offset: u64) {
+        self.first_offsets.write().insert(group, offset);
     }
 
     /// Opens a replica; an open one is returned as it is.
@@ -525,11 +534,20 @@ impl Groups {
                 expected: replica,
             }),
             Some(_) => Ok(()),
-            None => self
-                .state
-                .set_replica_marker(group, replica)
-                .await
-                .map_err(|source| OpenGroupError::Io { group, source }),
+            None => {
+                let first_offset = self.first_offsets.read().get(&group).copied();
+                let mut records = Vec::from_iter(first_offset.map(|offset| Record::Base {
+                    group,
+                    purged: None,
+                    start_offset: offset,
+                    empty_end: offset,
+                    cut: None,
+                }));
+                // The marker comes last, so a crash cannot leave a replica without its first offset.
+                records.push(Record::Replica { group, replica });
+                let written = self.state.append_synced(records).await;
+                written.map_err(|source| OpenGroupError::Io { group, source })
+            }
         }
     }
 
@@ -569,6 +587,7 @@ impl Groups {
         self.refused.write().remove(&group_id);
         self.renewal.forget(group_id);
         self.missed.forget(group_id);
+        self.first_offsets.write().remove(&group_id);
         self.assigned.remove(group_id);
         let Some(group) = self.open.write().remove(&group_id) else {
             return self.drop_closed(group_id).await;

@@ -162,7 +162,8 @@ impl Cursor<'_> {
             return Ok(Err(VoidOutcome::OffsetMismatch { expected, next }));
         }
         self.check_term(pos)?;
-        let stamped = batch.stamp(next, self.stamp.max(now_us));
+        let time_us = batch.restored_timestamp().unwrap_or(now_us);
+        let stamped = batch.stamp(next, self.stamp.max(time_us));
         Ok(stamped.map_err(|(_, batch)| VoidOutcome::OffsetOverflow {
             next,
             message_count: batch.message_count(),

@@ -55,6 +55,7 @@ mod activity;
 mod address;
 mod admin;
 mod ambient;
+mod backups;
 mod client;
 mod consumer;
 mod details;
@@ -82,6 +83,7 @@ pub use access::Access;
 pub use address::ConnectError;
 pub use admin::{Admin, NewTopic, TrimTopic};
 pub use ambient::{Ambient, SystemAmbient};
+pub use backups::Backups;
 pub use client::{Client, PollOptions, Position, SendOptions};
 pub use consumer::{
     ConsumeError, Consumer, ConsumerOptions, Fetched, OnTrimmed, ReadFrom, ReadOptions, Record,

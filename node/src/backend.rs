@@ -319,6 +319,8 @@ pub trait Replicas: Send + Sync {
     async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
         self.open(replica).await
     }
+    /// Declares that the log of the replica about to be opened begins at `offset`, as a restored partition's may.
+    fn set_first_offset(&self, _group: GroupId, _offset: u64) {}
     /// Declares that the replica about to be opened was never on a lost volume of this node.
     async fn skip_renewal(&self, _group: GroupId) -> Result<(), ReplicaError> {
         Ok(())

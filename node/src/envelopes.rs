@@ -116,6 +116,10 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::users::DeleteUser>(),
         Kind::of::<crate::controller::users::PutToken>(),
         Kind::of::<crate::controller::users::ChangeAcls>(),
+        Kind::of::<crate::controller::restore::RestoreRecord>(),
+        Kind::of::<crate::controller::restore::RestoredTopic>(),
+        Kind::of::<crate::controller::restore::BeginRestore>(),
+        Kind::of::<crate::controller::restore::FinishRestore>(),
     ];
     all.extend(crate::core::transactions::calls::envelopes());
     all

@@ -24,6 +24,7 @@ pub(crate) mod placement;
 mod producers;
 pub(crate) mod records;
 mod registry;
+pub(crate) mod restore;
 pub(crate) mod roster;
 mod setting_values;
 pub mod settings;

@@ -87,6 +87,19 @@ impl Producers {
         present.filter(|present| *present > epoch)
     }
 
+    pub(crate) fn next_id(&self) -> u64 {
+        self.next_id
+    }
+
+    /// Forgets all names and skips the ids below `first`. Returns the next id.
+    pub(super) fn restart_at(&mut self, first: u64) -> u64 {
+        *self = Self {
+            next_id: self.next_id.max(first),
+            ..Self::default()
+        };
+        self.next_id
+    }
+
     pub(super) fn take_block(&mut self, count: u32) -> Answer {
         match self.take(u64::from(count)) {
             Some(producer_id) => Answer::producer(ProducerGrant {

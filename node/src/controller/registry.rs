@@ -28,6 +28,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     // 80 to 99: the Kafka protocol.
     // 100 to 119: transactions.
     Handler::of::<super::CreateTransactionsTopic>(),
+    // 120 to 139: restores.
+    Handler::of::<super::restore::BeginRestore>(),
+    Handler::of::<super::restore::FinishRestore>(),
 ];
 
 macro_rules! sections {
@@ -65,4 +68,5 @@ sections! {
     roster: super::roster::RosterRecord,
     moves: super::roster::MovesRecord,
     placement: super::maintenance::PlacementRecord,
+    restore: super::restore::RestoreRecord,
 }

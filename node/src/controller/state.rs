@@ -33,7 +33,7 @@ pub struct ControllerState {
     pub versions: Versions,
     pub producers: Producers,
     pub(crate) sections: Sections,
-    next_topic_id: u64,
+    pub(super) next_topic_id: u64,
     pub(super) next_partition_id: u64,
     pub(super) next_replica_id: u64,
 }
@@ -231,10 +231,15 @@ impl ControllerState {
         match self.topics.remove(name) {
             Some(topic) => {
                 self.forget_moves(&topic.partitions);
+                self.forget_restored(&topic);
                 Answer::topic(topic.as_ref().clone())
             }
             None => Answer::topic_not_found(name),
         }
+    }
+
+    pub(crate) fn next_partition_id(&self) -> u64 {
+        self.next_partition_id
     }
 
     /// True when a topic of that id was there and is no more: ids are never reused.

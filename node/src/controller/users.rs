@@ -7,6 +7,7 @@ use crate::{
         rights::AclRecord,
         users::{
             MAX_ACLS, MAX_ACLS_PER_USER, MAX_TOKENS, MAX_USERS, TokenRecord, UserRecord, Users,
+            check_name,
         },
     },
     failure::{Failure, Subreason},
@@ -137,6 +138,32 @@ impl Mutation for ChangeAcls {
         within(total, MAX_ACLS, "ACLs")?;
         Ok(Bytes::new())
     }
+}
+
+/// Adds a backup's users and their tokens. Returns the names that exist here: those users stay as they are, so that whoever
+/// restores is not locked out.
+pub(super) fn merge(
+    state: &mut ControllerState,
+    mut restored: Users,
+) -> Result<Vec<String>, Failure> {
+    let users = users(state);
+    let mut existing = Vec::from_iter(users.by_name.keys().cloned());
+    existing.retain(|name| restored.by_name.remove(name).is_some());
+    for (id, token) in restored.tokens {
+        if restored.by_name.contains_key(&token.user) {
+            users.tokens.entry(id).or_insert(token);
+        }
+    }
+    for (name, user) in restored.by_name {
+        check_name("users", &name)?;
+        within(user.acls.len(), MAX_ACLS_PER_USER, "ACLs of one user")?;
+        users.by_name.insert(name, user);
+    }
+    within(users.by_name.len(), MAX_USERS, "users")?;
+    within(users.tokens.len(), MAX_TOKENS, "tokens")?;
+    let acls = users.by_name.values().map(|user| user.acls.len()).sum();
+    within(acls, MAX_ACLS, "ACLs")?;
+    Ok(existing)
 }
 
 fn users(state: &mut ControllerState) -> &mut Users {

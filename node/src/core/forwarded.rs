@@ -49,6 +49,12 @@ impl Core {
                     .verify_here(&query, context)
                     .await
             }
+            InternalOp::RestoreBatches => {
+                let request = v1::RestoreBatchesRequest::decode(body).map_err(Failure::internal)?;
+                self.check_forwarded(&request, context).await?;
+                let reply = Box::pin(self.backups().restore_batches(request, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
             InternalOp::Report => Ok(envelope::encode(&self.operations.report())),
             InternalOp::Activity => Ok(envelope::encode(&self.activity())),
             InternalOp::TransferLeader => {

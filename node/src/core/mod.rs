@@ -14,6 +14,7 @@
 
 pub(crate) mod access;
 mod admin;
+mod backup;
 mod control;
 pub(crate) mod coordinator;
 mod disk_guard;

@@ -84,6 +84,12 @@ subreasons! {
     AclNotFound = "ACL_NOT_FOUND", NotFound, InvalidArgument;
     /// A limit on users, tokens or ACLs is reached; the message names it.
     AccessLimit = "ACCESS_LIMIT", FailedPrecondition, InvalidArgument;
+    /// A restore needs an empty cluster; the message says what is there. Nothing was changed.
+    ClusterNotEmpty = "CLUSTER_NOT_EMPTY", FailedPrecondition, InvalidArgument;
+    /// Restored topics and consumer groups cannot be used until `imprint restore` has finished.
+    RestoreInProgress = "RESTORE_IN_PROGRESS", Unavailable, NotReady;
+    /// The call belongs to a restore that has not begun, has finished, or whose topic was deleted.
+    NotRestoring = "NOT_RESTORING", FailedPrecondition, InvalidArgument;
 }
 
 impl Subreason {

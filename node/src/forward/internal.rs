@@ -61,4 +61,6 @@ internal_ops! {
     Transaction = 50, "transaction";
     /// A participant's question to the coordinator: `VerifyTransaction` to `Verified`.
     VerifyTransaction = 51, "verify_transaction";
+    /// `RestoreBatchesRequest` to `RestoreBatchesResponse`, at the partition's leader.
+    RestoreBatches = 70, "restore_batches";
 }

@@ -485,6 +485,10 @@ impl Replicas for RaftReplicas {
         self.start(replica, None).await
     }
 
+    fn set_first_offset(&self, group: GroupId, offset: u64) {
+        self.groups.set_first_offset(group.0, offset);
+    }
+
     async fn skip_renewal(&self, group: GroupId) -> Result<(), ReplicaError> {
         let skipped = self.groups.skip_renewal(group.0).await;
         skipped.map_err(|error| ReplicaError(error.to_string()))

@@ -274,6 +274,9 @@ async fn open(
         core.node_id().0,
         replica.group,
     );
+    if let Some(offset) = state.sections.restore.first_offsets.get(&group.0) {
+        replicas.set_first_offset(group, *offset);
+    }
     let is_added = state.is_adding(partition, node);
     let opening = async {
         if !is_added && !state.sections.moves.moved.contains(&group.0) {

@@ -116,7 +116,14 @@ impl Visit<'_> {
             self.report("could not change the segment roll settings", &error);
         }
         let retention = Retention::of(&self.topic.settings);
-        if retention.is_off() {
+        if retention.is_off()
+            || self
+                .core
+                .controller()
+                .sections
+                .restore
+                .is_filling(&self.topic)
+        {
             return;
         }
         let now = self.core.retention.now(self.core.parts.clock.as_ref());

@@ -81,6 +81,8 @@ pub(crate) const PLACEMENT: &str = "placement";
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// Users, tokens and ACLs in the controller.
 pub(crate) const ACCESS_CONTROL: &str = "access-control";
+/// The controller's restore commands, and Raft logs that begin above offset 0.
+pub(crate) const RESTORE: &str = "restore";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -143,6 +145,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "users, tokens, rights and quotas",
+    },
+    Feature {
+        name: RESTORE,
+        since: 3,
+        always: true,
+        about: "an empty cluster can be filled from a backup",
     },
 ];
 

@@ -109,6 +109,13 @@ rules! { r:
     SetFeatureRequest => OPERATOR, audit whole(r);
     ReplaceVolumeRequest => OPERATOR, audit whole(r);
 
+    GetCheckpointRequest => OPERATOR, audit whole(r);
+    ExportOffsetsRequest => OPERATOR;
+    BeginRestoreRequest => OPERATOR, audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)];
+    RestoreBatchesRequest => OPERATOR;
+    RestoreOffsetsRequest => OPERATOR;
+    FinishRestoreRequest => OPERATOR, audit whole(r);
+
     WhoAmIRequest => ANY_USER;
     ListUsersRequest => OPERATOR;
     ListAclsRequest => OPERATOR;

@@ -46,6 +46,8 @@ calls! {
     Seek(v1::SeekGroupRequest) = 7;
     Delete(v1::DeleteGroupRequest) = 8;
     List(v1::ListGroupsRequest) = 9;
+    Export(v1::ExportOffsetsRequest) = 10;
+    Restore(v1::RestoreOffsetsRequest) = 11;
 }
 
 impl GroupCall {

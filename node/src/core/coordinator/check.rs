@@ -132,6 +132,18 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
     Ok(())
 }
 
+pub(super) fn restored(group: &str, offsets: &[v1::BackupOffset]) -> Result<(), Failure> {
+    any_group(group)?;
+    count(
+        "offsets",
+        offsets.len(),
+        1,
+        super::offsets::OFFSETS_PER_COMMAND,
+    )?;
+    let mut offsets = offsets.iter();
+    offsets.try_for_each(|one| within("metadata", one.metadata.len(), 0..=MAX_METADATA_BYTES))
+}
+
 pub(super) fn fetch(request: &v1::FetchOffsetsRequest) -> Result<(), Failure> {
     any_group(&request.group)?;
     count("partitions", request.partitions.len(), 0, MAX_PARTITIONS)

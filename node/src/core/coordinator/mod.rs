@@ -10,6 +10,7 @@
 //!
 //! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
 
+mod backup;
 mod calls;
 mod check;
 mod classic;
@@ -39,7 +40,7 @@ use super::{
 use crate::{
     backend::Replica,
     consumer_groups::{GROUPS_PARTITIONS, GROUPS_TOPIC, Shards, partition_of, unknown_member},
-    controller::{Command, CreateTopic, Verdict, settings},
+    controller::{Command, ControllerState, CreateTopic, TopicRecord, Verdict, settings},
     failure::{Failure, Reason},
     forward::ops::{GroupCallRecord, Op},
     request::CallContext,
@@ -282,7 +283,7 @@ impl Coordinator {
     async fn groups_topic(
         &self,
         context: &CallContext,
-    ) -> Result<Option<Arc<crate::controller::TopicRecord>>, Failure> {
+    ) -> Result<Option<Arc<TopicRecord>>, Failure> {
         self.node.check_not_stopping()?;
         self.node.check_formed()?;
         if !self.node.controller().topics.contains_key(GROUPS_TOPIC) {
@@ -302,10 +303,10 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Option<Found>, Failure> {
         let topic = self.groups_topic(context).await?;
-        Ok(topic.and_then(|topic| {
-            let at = partition_of(group, topic.partitions.len());
-            all_partitions(&topic).into_iter().nth(at)
-        }))
+        // A consumer that came before its restored offsets could start at the end, and skip messages.
+        let restored = |state: &ControllerState| state.sections.restore.check_finished();
+        Box::pin(self.router.look_up(context, restored)).await?;
+        Ok(topic.map(|topic| place_in(topic, group)))
     }
 
     async fn known_group_place(
@@ -326,6 +327,16 @@ impl Coordinator {
         if let Some(place) = self.group_place(group, context).await? {
             return Ok(place);
         }
+        Ok(place_in(self.groups_topic_or_make(context).await?, group))
+    }
+
+    async fn groups_topic_or_make(
+        &self,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        if let Some(topic) = self.node.controller().topics.get(GROUPS_TOPIC) {
+            return Ok(Arc::clone(topic));
+        }
         self.control.wait_all_registered(context).await?;
         let mut settings = BTreeMap::new();
         settings::write_out_roll(&mut settings, SEGMENT_BYTES);
@@ -342,8 +353,7 @@ impl Coordinator {
             _ => return Err(refusal(answer)),
         };
         self.router.wait_usable(&topic, context).await?;
-        let place = self.group_place(group, context).await?;
-        place.ok_or_else(|| Failure::internal("the @groups topic is missing after its creation"))
+        Ok(topic)
     }
 
     /// Has the coordinator carry a call out.
@@ -433,9 +443,17 @@ impl Coordinator {
             }
             GroupCall::Seek(request) => encode(self.seek_here(Some(&seat), request, context).await),
             GroupCall::Delete(request) => encode(self.delete_here(&seat, request, context).await),
+            GroupCall::Export(_) => encode(self.export_here(&seat, context).await),
+            GroupCall::Restore(request) => encode(self.restore_here(&seat, request, context).await),
             GroupCall::List(request) => encode(self.list_here(&seat, &request, context).await),
         }
     }
+}
+
+/// The partition of `@groups` that holds a consumer group.
+fn place_in(topic: Arc<TopicRecord>, group: &str) -> Found {
+    let index = partition_of(group, topic.partitions.len()) as u32;
+    Found { topic, index }
 }
 
 fn encode(answer: Result<impl Message, Failure>) -> Result<Bytes, Failure> {

@@ -18,7 +18,7 @@ use imprint_proto::v1::{self, position::At};
 use std::collections::BTreeMap;
 
 /// Offsets in one command: with the longest metadata it stays well below a batch's limit.
-const OFFSETS_PER_COMMAND: usize = 250;
+pub(super) const OFFSETS_PER_COMMAND: usize = 250;
 
 /// A partition whose offset is to be noted, with its place in the request.
 struct Wanted {

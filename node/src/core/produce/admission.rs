@@ -96,8 +96,15 @@ impl Produce {
         self.control
             .need_feature(IDEMPOTENT_PRODUCERS, context)
             .await?;
-        let producers = &self.node.controller().producers;
-        match producers.successor(stamp.producer_id, stamp.epoch) {
+        let state = self.node.controller();
+        if stamp.producer_id < state.sections.restore.first_producer_id {
+            let message = format!(
+                "producer id {} is from before the cluster was restored: restart the producer",
+                stamp.producer_id
+            );
+            return Err(Failure::new(Reason::ProducerFenced, message));
+        }
+        match state.producers.successor(stamp.producer_id, stamp.epoch) {
             Some(epoch) if !replica.has_judged(batch) => {
                 let refusal = ProducerRefusal::Fenced { epoch };
                 Err(self.append_failure(ProposeError::Producer(refusal)))

@@ -87,7 +87,8 @@ impl Produce {
             let message = "the deadline passed before the controller allocated producer ids";
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         };
-        if ids.is_empty() {
+        let first_valid = self.node.controller().sections.restore.first_producer_id;
+        if ids.is_empty() || ids.start < first_valid {
             let count = IDS_PER_BLOCK;
             let block = self
                 .grant(&Command::TakeProducerIds { count }, context)

@@ -87,13 +87,16 @@ fn topic_in(state: &ControllerState, name: &str) -> Result<Arc<TopicRecord>, Fai
     topic.ok_or_else(|| Failure::topic_not_found(name))
 }
 
-/// A partition by name, in a state of the controller's.
+/// A partition by name, in a state of the controller's. One that is being restored is closed to clients.
 pub(crate) fn partition_in(
     state: &ControllerState,
     topic: &str,
     partition: u32,
 ) -> Result<Found, Failure> {
     let topic = topic_in(state, topic)?;
+    if state.sections.restore.is_filling(&topic) {
+        state.sections.restore.check_finished()?;
+    }
     let partitions = topic.partitions.len();
     if partition as usize >= partitions {
         let name = &topic.name;

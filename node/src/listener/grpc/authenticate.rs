@@ -107,6 +107,7 @@ const WITH_RULE: &[(&str, &[&str])] = &[
         "ListMembers", "AddMember", "RemoveMember", "MoveReplicas", "SetReplication", "ListMoves", "CancelMoves", "SetMoveThrottle",
     ]),
     ("/imprint.v1.TransactionService", &["Init", "Add", "CommitOffsets", "End", "List", "Describe", "Abort"]),
+    ("/imprint.v1.BackupService", &["GetCheckpoint", "ExportOffsets", "BeginRestore", "RestoreBatches", "RestoreOffsets", "FinishRestore"]),
     ("/grpc.reflection.v1.ServerReflection", &["ServerReflectionInfo"]),
     ("/grpc.reflection.v1alpha.ServerReflection", &["ServerReflectionInfo"]),
 ];

@@ -19,6 +19,7 @@ pub(super) async fn follow(core: Arc<Core>, reporter: HealthReporter, stopped: C
         group_service_server::SERVICE_NAME,
         imprint_proto::v1::access_service_server::SERVICE_NAME,
         imprint_proto::v1::transaction_service_server::SERVICE_NAME,
+        imprint_proto::v1::backup_service_server::SERVICE_NAME,
         imprint_proto::v1::member_service_server::SERVICE_NAME,
         imprint_proto::v1::operations_service_server::SERVICE_NAME,
     ];

@@ -5,6 +5,7 @@
 
 mod access;
 mod authenticate;
+mod backups;
 mod deadline;
 mod health;
 mod members;

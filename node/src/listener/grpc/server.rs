@@ -4,6 +4,7 @@ use super::{
     accept,
     access::Access,
     authenticate::Authenticate,
+    backups::Backups,
     health,
     members::Members,
     observe::Observe,
@@ -12,11 +13,12 @@ use super::{
     services::{Admin, Groups, Log},
 };
 use crate::{config::Limits, core::Core};
+use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
 use imprint_proto::v1::{
     FILE_DESCRIPTOR_SET, access_service_server::AccessServiceServer,
-    admin_service_server::AdminServiceServer, group_service_server::GroupServiceServer,
-    log_service_server::LogServiceServer, member_service_server::MemberServiceServer,
-    operations_service_server::OperationsServiceServer,
+    admin_service_server::AdminServiceServer, backup_service_server::BackupServiceServer,
+    group_service_server::GroupServiceServer, log_service_server::LogServiceServer,
+    member_service_server::MemberServiceServer, operations_service_server::OperationsServiceServer,
     transaction_service_server::TransactionServiceServer,
 };
 use imprint_raft::seams::Listener;
@@ -97,6 +99,8 @@ pub async fn serve(
     let transactions =
         TransactionServiceServer::new(super::transactions::Transactions(Arc::clone(&parts.core)));
     let access = AccessServiceServer::new(Access(Arc::clone(&parts.core)));
+    let backups = BackupServiceServer::new(Backups(Arc::clone(&parts.core)))
+        .max_decoding_message_size(take.max(message_bytes(DEFAULT_MAX_BATCH_BYTES)));
     let observe = Observe {
         metrics,
         places: parts.calls,
@@ -110,6 +114,7 @@ pub async fn serve(
         .add_service(decompressing!(admin))
         .add_service(decompressing!(groups))
         .add_service(decompressing!(access))
+        .add_service(decompressing!(backups))
         .add_service(decompressing!(transactions))
         .add_service(decompressing!(members))
         .add_service(decompressing!(operations))

@@ -39,7 +39,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Transaction", "Describe") => &[(Describe, TransactionalId)],
         ("Admin", "GetFeatures") | ("Member", "ListMembers" | "ListMoves")
         | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus") => &[(Describe, Cluster)],
-        ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Member" | "Operations", _) => &[(Admin, Cluster)],
+        ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Operations", _) => &[(Admin, Cluster)],
         _ => panic!("{service}/{method} has no rule"),
     })
 }

@@ -1,0 +1,133 @@
+//! `RestoreBatches`: appends stamped batches through Raft, like any others.
+//!
+//! Each batch is proposed with its own offset as the expected one, and nothing else writes to the partition. So a retry, a new
+//! leader or a second restore of the same backup can store nothing twice or out of place.
+
+use super::Backups;
+use crate::{
+    backend::{ProposeError, Replica},
+    controller::ControllerState,
+    core::routing::{
+        leader::{Effect, LeaderCall, linearize_failure, propose_failure},
+        lookup::Found,
+        query::questions,
+    },
+    failure::{Failure, Reason},
+    forward::internal::InternalOp,
+    permits::Wanted,
+    request::CallContext,
+};
+use bytes::Bytes;
+use imprint_proto::{
+    batch::{AdmittedBatch, split_batches},
+    v1,
+};
+use prost::Message;
+use std::sync::Arc;
+use tokio::time::Instant;
+
+impl Backups<'_> {
+    pub async fn restore_batches(
+        &self,
+        request: v1::RestoreBatchesRequest,
+        context: &CallContext,
+    ) -> Result<v1::RestoreBatchesResponse, Failure> {
+        self.node.check_not_stopping()?;
+        let index = request.partition;
+        let look = |state: &ControllerState| {
+            state.filling_topic(&request.backup_id, &request.topic, index)
+        };
+        let topic = self.router.look_up(&questions(context), look).await?;
+        let found = Found { topic, index };
+        let nodes = found.nodes();
+        self.disks.check_room_of(&nodes)?;
+        let wanted = Wanted {
+            partition_id: found.group().0,
+            bytes: request.batches.len() as u64,
+            connection: context.connection.as_ref(),
+        };
+        let _permit = self.produce.budgets.take(wanted)?;
+        let call = LeaderCall {
+            group: found.group(),
+            nodes: &nodes,
+            context,
+            op: InternalOp::RestoreBatches,
+            effect: Effect::Repeats,
+            body: &|| request.encode_to_vec().into(),
+        };
+        let local =
+            |replica: Arc<dyn Replica>| self.append_here(replica, &request, &found, context);
+        let decode =
+            |reply: Bytes| v1::RestoreBatchesResponse::decode(reply).map_err(Failure::internal);
+        self.router.at_leader(call, local, decode).await
+    }
+
+    async fn append_here(
+        &self,
+        replica: Arc<dyn Replica>,
+        request: &v1::RestoreBatchesRequest,
+        found: &Found,
+        context: &CallContext,
+    ) -> Result<v1::RestoreBatchesResponse, Failure> {
+        let deadline = context.deadline;
+        self.disks.check_room(replica.as_ref())?;
+        let mut batches = self.admit(&request.batches, found.group().0)?;
+        let end = replica.offsets().end;
+        batches.retain(|batch| batch.header().next_offset() > Some(end));
+        if batches.is_empty() {
+            replica
+                .linearize(deadline)
+                .await
+                .map_err(linearize_failure)?;
+        } else {
+            match append(replica.as_ref(), batches, deadline).await {
+                // Another attempt got ahead of this one.
+                Err(ProposeError::OffsetMismatch { expected, next })
+                    if end <= expected && expected < next => {}
+                appended => appended.map_err(propose_failure)?,
+            }
+        }
+        if request.start_offset > replica.offsets().start {
+            let trimmed = replica.trim(request.start_offset, deadline).await;
+            trimmed.map_err(propose_failure)?;
+        }
+        Ok(v1::RestoreBatchesResponse {
+            commit_offset: replica.offsets().commit,
+            served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
+        })
+    }
+
+    fn admit(&self, batches: &Bytes, partition_id: u64) -> Result<Vec<AdmittedBatch>, Failure> {
+        let limit = self.node.limits().max_batch_bytes;
+        let admitted = split_batches(batches.clone()).map(|bytes| {
+            let batch = bytes.and_then(|bytes| AdmittedBatch::restored(bytes, partition_id));
+            let batch = batch.map_err(|error| {
+                Failure::field(Reason::BatchMalformed, "batches", error.to_string())
+            })?;
+            let length = batch.batch_length();
+            if length > limit {
+                let problem =
+                    format!("{length} bytes, the limit is {limit} (limits.max_batch_bytes)");
+                return Err(Failure::field(Reason::BatchTooLarge, "batches", problem));
+            }
+            Ok(batch)
+        });
+        admitted.collect()
+    }
+}
+
+async fn append(
+    replica: &dyn Replica,
+    batches: Vec<AdmittedBatch>,
+    deadline: Instant,
+) -> Result<(), ProposeError> {
+    let (mut lane, mut outcomes) = (replica.lane()?, Vec::new());
+    for batch in batches {
+        let offset = batch.header().base_offset;
+        outcomes.push(lane.submit(batch, Some(offset), deadline).await?);
+    }
+    for outcome in outcomes {
+        outcome.await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,229 @@
+//! The server's side of backups and restores. The command line drives both and is the only one to touch the backup's store.
+
+mod batches;
+
+use super::{
+    Core,
+    control::Control,
+    coordinator::Coordinator,
+    disk_guard::DiskGuard,
+    hex,
+    local::LocalNode,
+    produce::Produce,
+    routing::{
+        Router,
+        lookup::{Found, all_partitions},
+        query::QUESTIONS_AT_A_TIME,
+    },
+};
+use crate::{
+    access::users::Users,
+    controller::{
+        batch_for,
+        mutation::Mutation,
+        restore::{BeginRestore, FinishRestore, RestoredTopic, not_empty},
+        settings,
+    },
+    failure::{Failure, Reason},
+    forward::ops::Op,
+    request::CallContext,
+    version::RESTORE,
+};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_proto::{envelope, v1};
+use imprint_raft::seams::Clock;
+use prost::Message;
+
+/// Serves `imprint.v1.BackupService`.
+pub(crate) struct Backups<'a> {
+    node: &'a LocalNode,
+    router: &'a Router,
+    control: &'a Control,
+    produce: &'a Produce,
+    disks: &'a DiskGuard,
+    coordinator: &'a Coordinator,
+    clock: &'a dyn Clock,
+    segment_bytes: u64,
+}
+
+impl Core {
+    pub(crate) fn backups(&self) -> Backups<'_> {
+        Backups {
+            node: &self.node,
+            router: &self.router,
+            control: &self.control,
+            produce: &self.produce,
+            disks: &self.disks,
+            coordinator: &self.coordinator,
+            clock: self.parts.clock.as_ref(),
+            segment_bytes: self.parts.segment_bytes,
+        }
+    }
+}
+
+impl Backups<'_> {
+    pub async fn get_checkpoint(
+        &self,
+        _request: v1::GetCheckpointRequest,
+        context: &CallContext,
+    ) -> Result<v1::Checkpoint, Failure> {
+        self.node.check_formed()?;
+        let timestamp_us = self.clock.now_micros();
+        self.router.catch_up_with_controller(context).await?;
+        let state = self.node.controller();
+        state.sections.restore.check_finished()?;
+        let mut records = Vec::from_iter(state.topics.values());
+        records.retain(|topic| !topic.is_internal());
+        let asks: Vec<_> = records
+            .iter()
+            .flat_map(|topic| all_partitions(topic))
+            .map(|found| self.commit_point(found, context))
+            .collect();
+        let points = stream::iter(asks).buffered(QUESTIONS_AT_A_TIME);
+        let mut points = points.try_collect::<Vec<_>>().await?.into_iter();
+        let topics = records.into_iter().filter_map(|topic| {
+            let partitions = Vec::from_iter(points.by_ref().take(topic.partitions.len()));
+            Some(v1::BackupTopic {
+                name: topic.name.clone(),
+                topic_id: topic.topic_id,
+                replication: topic.replication,
+                settings: topic.settings.clone().into_iter().collect(),
+                partitions: partitions.into_iter().collect::<Option<_>>()?,
+            })
+        });
+        Ok(v1::Checkpoint {
+            cluster_id: hex(&self.node.cluster.cluster_id().unwrap_or_default()),
+            timestamp_us,
+            topics: topics.collect(),
+            users: envelope::encode_checked(&*state.sections.users),
+            next_partition_id: state.next_partition_id(),
+            next_producer_id: state.producers.next_id(),
+        })
+    }
+
+    /// `None` if the topic is deleted meanwhile.
+    async fn commit_point(
+        &self,
+        found: Found,
+        context: &CallContext,
+    ) -> Result<Option<v1::BackupPartition>, Failure> {
+        let (group, nodes) = (found.group(), found.nodes());
+        let ask = Box::pin(
+            self.router
+                .describe_at_leader(group, &nodes, context, Op::ReadIndex),
+        );
+        let leader = tokio::select! {
+            biased;
+            () = self.router.deleted(&found) => return Ok(None),
+            leader = ask => leader?,
+        };
+        Ok(Some(v1::BackupPartition {
+            partition_id: group.0,
+            start_offset: leader.start.min(leader.commit),
+            commit_offset: leader.commit,
+        }))
+    }
+
+    pub async fn export_offsets(
+        &self,
+        request: v1::ExportOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ExportOffsetsResponse, Failure> {
+        self.coordinator.export_offsets(request, context).await
+    }
+
+    pub async fn begin_restore(
+        &self,
+        request: v1::BeginRestoreRequest,
+        context: &CallContext,
+    ) -> Result<v1::BeginRestoreResponse, Failure> {
+        let dry_run = request.dry_run;
+        let begin = self.begin_command(request)?;
+        self.node.check_formed()?;
+        self.control.wait_all_registered(context).await?;
+        self.control.need_feature(RESTORE, context).await?;
+        self.router.catch_up_with_controller(context).await?;
+        let mut trial = self.node.controller().as_ref().clone();
+        let mut reply = begin.clone().apply(&mut trial)?;
+        Box::pin(self.check_no_members(context)).await?;
+        if !dry_run {
+            reply = self.control.mutate(begin, context).await?;
+        }
+        v1::BeginRestoreResponse::decode(reply).map_err(Failure::internal)
+    }
+
+    fn begin_command(&self, request: v1::BeginRestoreRequest) -> Result<BeginRestore, Failure> {
+        let users = match request.users.is_empty() {
+            true => Users::default(),
+            false => envelope::decode_checked(request.users).map_err(|error| {
+                Failure::field(Reason::InvalidArgument, "users", error.to_string())
+            })?,
+        };
+        let topics = request.topics.into_iter().map(|topic| {
+            let mut given = topic.settings.into_iter().collect();
+            settings::write_out_roll(&mut given, self.segment_bytes);
+            let partitions = topic.partitions.iter();
+            RestoredTopic {
+                name: topic.name,
+                topic_id: topic.topic_id,
+                replication: topic.replication,
+                settings: given,
+                partitions: partitions
+                    .map(|p| (p.partition_id, p.start_offset))
+                    .collect(),
+            }
+        });
+        let begin = BeginRestore {
+            backup_id: request.backup_id,
+            topics: topics.collect(),
+            users,
+            first_producer_id: request.first_producer_id,
+        };
+        batch_for(begin.to_command(), 0).map_err(|error| {
+            let message = format!("too many topics and users: {error}");
+            Failure::new(Reason::InvalidArgument, message)
+        })?;
+        Ok(begin)
+    }
+
+    /// Kafka clients can join a group before its topics exist, and would keep its offsets from being set.
+    async fn check_no_members(&self, context: &CallContext) -> Result<(), Failure> {
+        let mut request = v1::ListGroupsRequest::default();
+        loop {
+            let page = self
+                .coordinator
+                .list_groups(request.clone(), context)
+                .await?;
+            if let Some(used) = page.groups.iter().find(|group| group.members > 0) {
+                return Err(not_empty(&format!(
+                    "consumer group {:?} has members",
+                    used.group
+                )));
+            }
+            if page.next_page_token.is_empty() {
+                return Ok(());
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    pub async fn restore_offsets(
+        &self,
+        request: v1::RestoreOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::RestoreOffsetsResponse, Failure> {
+        self.coordinator.restore_offsets(request, context).await
+    }
+
+    pub async fn finish_restore(
+        &self,
+        request: v1::FinishRestoreRequest,
+        context: &CallContext,
+    ) -> Result<v1::FinishRestoreResponse, Failure> {
+        let backup_id = request.backup_id;
+        self.control
+            .mutate(FinishRestore { backup_id }, context)
+            .await?;
+        Ok(v1::FinishRestoreResponse {})
+    }
+}

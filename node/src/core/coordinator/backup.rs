@@ -1,0 +1,132 @@
+//! Exports committed offsets to a backup, and sets them from one. Native and Kafka groups store them alike.
+//!
+//! Leader epochs are left out: a restored partition has new ones.
+
+use super::{
+    Coordinator,
+    calls::GroupCall,
+    check,
+    members::facts,
+    place_in,
+    seat::{Seat, refused},
+};
+use crate::{
+    consumer_groups::{Command, CommitOffsets, GROUPS_TOPIC, NewOffset, Topic, TopicOffsets},
+    controller::ControllerState,
+    core::routing::query::questions,
+    failure::{Failure, Reason},
+    request::CallContext,
+};
+use imprint_proto::v1;
+
+impl Coordinator {
+    pub(crate) async fn export_offsets(
+        &self,
+        request: v1::ExportOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ExportOffsetsResponse, Failure> {
+        let place = match self
+            .router
+            .find(GROUPS_TOPIC, request.partition, context)
+            .await
+        {
+            Err(failure) if failure.reason == Reason::TopicNotFound => {
+                return Ok(v1::ExportOffsetsResponse::default());
+            }
+            place => place?,
+        };
+        let mut reply: v1::ExportOffsetsResponse = self
+            .ask_group(&place, GroupCall::Export(request), context)
+            .await?;
+        reply.partitions = u32::try_from(place.topic.partitions.len()).unwrap_or(u32::MAX);
+        Ok(reply)
+    }
+
+    pub(super) async fn export_here(
+        &self,
+        seat: &Seat,
+        context: &CallContext,
+    ) -> Result<v1::ExportOffsetsResponse, Failure> {
+        seat.confirm(context.deadline).await?;
+        let groups = seat.shard.read(|state| {
+            let groups = state.groups().iter().map(|(name, group)| v1::BackupGroup {
+                name: name.clone(),
+                topics: group.topics.iter().map(exported).collect(),
+            });
+            groups.collect()
+        });
+        Ok(v1::ExportOffsetsResponse {
+            groups,
+            partitions: 0,
+        })
+    }
+
+    pub(crate) async fn restore_offsets(
+        &self,
+        request: v1::RestoreOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::RestoreOffsetsResponse, Failure> {
+        // An invalid request must not create the offsets topic.
+        self.restore_command(request.clone(), context).await?;
+        let topic = Box::pin(self.groups_topic_or_make(context)).await?;
+        let place = place_in(topic, &request.group);
+        self.ask_group(&place, GroupCall::Restore(request), context)
+            .await
+    }
+
+    pub(super) async fn restore_here(
+        &self,
+        seat: &Seat,
+        request: v1::RestoreOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<v1::RestoreOffsetsResponse, Failure> {
+        let command = Box::pin(self.restore_command(request, &questions(context))).await?;
+        for result in seat.propose(&command, context.deadline).await?.offsets {
+            result.map_err(refused)?;
+        }
+        Ok(v1::RestoreOffsetsResponse {})
+    }
+
+    async fn restore_command(
+        &self,
+        request: v1::RestoreOffsetsRequest,
+        context: &CallContext,
+    ) -> Result<Command, Failure> {
+        let v1::BackupOffsets { topic, offsets, .. } = request.topic.unwrap_or_default();
+        check::restored(&request.group, &offsets)?;
+        let last = offsets.iter().map(|one| one.partition).max().unwrap_or(0);
+        let look = |state: &ControllerState| state.filling_topic(&request.backup_id, &topic, last);
+        let topic = self.router.look_up(context, look).await?;
+        let offsets = offsets.into_iter().map(|one| NewOffset {
+            partition: one.partition,
+            next_offset: one.next_offset,
+            metadata: one.metadata,
+        });
+        Ok(Command::Commit(CommitOffsets {
+            group: request.group,
+            member_id: String::new(),
+            generation: 0,
+            seek: true,
+            topics: vec![TopicOffsets {
+                topic: facts(&topic),
+                offsets: offsets.collect(),
+            }],
+        }))
+    }
+}
+
+fn exported((name, topic): (&String, &Topic)) -> v1::BackupOffsets {
+    let offsets = (0..).zip(&topic.slots).filter_map(|(partition, slot)| {
+        let committed = slot.committed.as_ref()?;
+        Some(v1::BackupOffset {
+            partition,
+            next_offset: committed.next_offset,
+            metadata: committed.metadata.clone(),
+        })
+    });
+    v1::BackupOffsets {
+        topic: name.clone(),
+        topic_id: topic.topic_id,
+        offsets: offsets.collect(),
+    }
+}

@@ -105,6 +105,10 @@ pub enum Command {
     User(super::user::UserArgs),
     /// Grant, revoke and list rights
     Acl(super::acl::AclArgs),
+    /// Copy a running cluster to a directory or S3; a repeated run copies only what is missing
+    Backup(super::backup::BackupArgs),
+    /// Fill an empty cluster from a backup, or verify one; exit status 5 if it is damaged or incomplete
+    Restore(super::backup::restore::RestoreArgs),
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
     /// Record a workload under your own faults, then check every replica against it

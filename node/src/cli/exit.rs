@@ -103,6 +103,9 @@ pub enum CliError {
         /// The status to exit with.
         status: ExitStatus,
     },
+    /// A backup's store, or the target of a restore, cannot be used.
+    #[error("{0}")]
+    Unusable(String),
     /// Verification found something.
     #[error("{0}")]
     Fault(String),
@@ -189,6 +192,7 @@ impl CliError {
             | CliError::Io(_)
             | CliError::File { .. }
             | CliError::AboveEnd { .. }
+            | CliError::Unusable(_)
             | CliError::Declined => ExitStatus::Failed,
         }
     }

@@ -21,6 +21,7 @@
 mod acl;
 mod args;
 mod audit;
+mod backup;
 mod bench;
 mod cluster;
 mod confirm;
@@ -148,6 +149,8 @@ async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
         Command::Leader(command) => operations::leader::run(context, command).await,
         Command::User(args) => user::run(context, args).await,
         Command::Acl(args) => acl::run(context, args).await,
+        Command::Backup(args) => Box::pin(backup::run(context, args)).await,
+        Command::Restore(args) => Box::pin(backup::restore::run(context, args)).await,
         Command::Verify(args) => verify::run(context, args).await,
         // Handled before a runtime existed or by `dispatch`.
         Command::Serve(_)

@@ -1,0 +1,100 @@
+//! Decides what a backup contains. Its guarantees follow from the order of the steps:
+//!
+//! 1. Read the consumer groups' offsets. What consumers produced before they committed is therefore in the backup.
+//! 2. Wait for the markers of the transactions that are committed, since a commit is acknowledged before them.
+//! 3. Take the first checkpoint.
+//! 4. Repeat 2 and 3, so that a transaction with one marker in the first checkpoint has all of them in the second.
+
+use super::format::{FORMAT, GroupOffset, Manifest, Partition, Topic};
+use crate::cli::exit::CliError;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use imprint_client::{Client, v1};
+use std::{collections::BTreeMap, time::Duration};
+use tokio::time::Instant;
+
+const LOOK_EVERY: Duration = Duration::from_millis(20);
+
+/// A manifest without chunks, and its server time in microseconds.
+pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
+    let backups = client.backups();
+    let groups = backups.export_offsets().await?;
+    wait_for_markers(client).await?;
+    let mut checkpoint = backups.checkpoint().await?;
+    let partitions = checkpoint.topics.iter().flat_map(|topic| &topic.partitions);
+    let decided = BTreeMap::from_iter(partitions.map(|one| (one.partition_id, one.commit_offset)));
+    if wait_for_markers(client).await? {
+        checkpoint = backups.checkpoint().await?;
+    }
+    let topics = checkpoint.topics.into_iter();
+    let mut topics = BTreeMap::from_iter(topics.map(|one| (one.topic_id, topic(one, &decided))));
+    for group in groups {
+        for committed in group
+            .topics
+            .into_iter()
+            .filter(|one| !one.offsets.is_empty())
+        {
+            // By id: the offsets of a deleted topic mean nothing in a new one of its name.
+            if let Some(topic) = topics.get_mut(&committed.topic_id) {
+                let offsets = committed.offsets.into_iter().map(|one| GroupOffset {
+                    partition: one.partition,
+                    next_offset: one.next_offset,
+                    metadata: one.metadata,
+                });
+                topic.groups.insert(group.name.clone(), offsets.collect());
+            }
+        }
+    }
+    let manifest = Manifest {
+        format: FORMAT,
+        cluster_id: checkpoint.cluster_id,
+        next_partition_id: checkpoint.next_partition_id,
+        next_producer_id: checkpoint.next_producer_id,
+        users_base64: STANDARD.encode(checkpoint.users),
+        topics: topics.into_values().collect(),
+    };
+    Ok((manifest, checkpoint.timestamp_us))
+}
+
+fn topic(topic: v1::BackupTopic, decided: &BTreeMap<u64, u64>) -> Topic {
+    let partitions = topic.partitions.iter().map(|one| Partition {
+        partition_id: one.partition_id,
+        start_offset: one.start_offset,
+        decided_offset: decided.get(&one.partition_id).copied().unwrap_or(0),
+        end_offset: one.commit_offset,
+        chunks: Vec::new(),
+    });
+    Topic {
+        name: topic.name,
+        topic_id: topic.topic_id,
+        replication: topic.replication,
+        settings: topic.settings.into_iter().collect(),
+        groups: BTreeMap::new(),
+        partitions: partitions.collect(),
+    }
+}
+
+/// Waits until the transactions that are committed now have all their markers. False if there is no transactional id at all.
+async fn wait_for_markers(client: &Client) -> Result<bool, CliError> {
+    let calls = client.transactions();
+    let all = calls.list().await?;
+    let deadline = Instant::now() + client.options().deadline;
+    for first in all
+        .iter()
+        .filter(|one| one.state() == v1::TransactionState::Committing)
+    {
+        let id = &first.transactional_id;
+        loop {
+            let now = calls.describe(id).await?;
+            if (now.number, now.state) != (first.number, first.state) {
+                break;
+            }
+            if Instant::now() >= deadline {
+                return Err(CliError::NotInTime(format!(
+                    "transaction {id:?} is committed but lacks a marker; `imprint cluster health` shows partitions without a leader"
+                )));
+            }
+            tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+    Ok(!all.is_empty())
+}

@@ -1,0 +1,148 @@
+//! Sends a verified backup's batches and offsets to the topics that a restore has created.
+//!
+//! What is sent depends only on the backup, so an interrupted restore continues at each partition's commit point.
+
+use super::{
+    PARTITIONS_AT_A_TIME, REQUESTS_AT_A_TIME,
+    format::{GroupOffset, Manifest, Partition, Topic},
+    meter::Meter,
+    store::Store,
+    transactions::Outcomes,
+};
+use crate::cli::exit::CliError;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_client::{Backups, v1};
+use imprint_proto::batch::StampedBatch;
+use std::time::Duration;
+
+/// Of a request, unless one batch is larger.
+const REQUEST_BYTES: u64 = 4 << 20;
+/// Each batch is a Raft entry, and all of a request's must commit within its deadline.
+const REQUEST_BATCHES: usize = 1000;
+/// The limit of `RestoreOffsets`.
+const REQUEST_OFFSETS: usize = 250;
+/// Per partition: the chunk that is being sent, and the next.
+const CHUNKS_IN_MEMORY: usize = 2;
+const AGAIN_AFTER: Duration = Duration::from_millis(50);
+
+pub struct Fill<'a> {
+    pub backups: &'a Backups,
+    pub backup_id: &'a str,
+    pub store: &'a Store,
+    pub outcomes: &'a Outcomes,
+    pub meter: &'a Meter,
+}
+
+impl Fill<'_> {
+    pub async fn run(&self, manifest: &Manifest) -> Result<(), CliError> {
+        stream::iter(manifest.partitions())
+            .map(|(topic, index, partition)| self.partition(&topic.name, index, partition))
+            .buffer_unordered(PARTITIONS_AT_A_TIME)
+            .try_collect::<()>()
+            .await?;
+        let mut requests = Vec::new();
+        for topic in &manifest.topics {
+            for (group, offsets) in &topic.groups {
+                requests.extend(
+                    offsets
+                        .chunks(REQUEST_OFFSETS)
+                        .map(|some| self.offsets(topic, group, some)),
+                );
+            }
+        }
+        let calls = stream::iter(requests).map(|request| self.backups.restore_offsets(request));
+        Ok(calls
+            .buffer_unordered(REQUESTS_AT_A_TIME)
+            .try_collect::<()>()
+            .await?)
+    }
+
+    async fn partition(
+        &self,
+        topic: &str,
+        index: u32,
+        partition: &Partition,
+    ) -> Result<(), CliError> {
+        let mut request = v1::RestoreBatchesRequest {
+            backup_id: self.backup_id.to_owned(),
+            topic: topic.to_owned(),
+            partition: index,
+            ..v1::RestoreBatchesRequest::default()
+        };
+        let committed = self.backups.restore_batches(request.clone()).await?;
+        let done = partition
+            .chunks
+            .partition_point(|chunk| chunk.to <= committed);
+        let (done, missing) = partition.chunks.split_at(done);
+        self.meter.skip(done.iter().map(|chunk| chunk.bytes).sum());
+        let mut chunks = stream::iter(missing)
+            .map(|chunk| self.store.batches(*chunk))
+            .buffered(CHUNKS_IN_MEMORY);
+        while let Some(batches) = chunks.try_next().await? {
+            self.send(&request, batches).await?;
+        }
+        self.send(&request, self.outcomes.closing_markers(partition))
+            .await?;
+        if partition.start_offset > partition.first_offset() {
+            request.start_offset = partition.start_offset;
+            self.backups.restore_batches(request).await?;
+        }
+        Ok(())
+    }
+
+    async fn send(
+        &self,
+        to: &v1::RestoreBatchesRequest,
+        batches: Vec<StampedBatch>,
+    ) -> Result<(), CliError> {
+        let mut batches = batches
+            .into_iter()
+            .map(|batch| self.outcomes.resolve(batch))
+            .peekable();
+        while batches.peek().is_some() {
+            let (mut pieces, mut bytes, mut end) = (Vec::<bytes::Bytes>::new(), 0_u64, 0);
+            while pieces.len() < REQUEST_BATCHES
+                && let Some(batch) =
+                    batches.next_if(|batch| bytes == 0 || bytes + batch.len() <= REQUEST_BYTES)
+            {
+                (bytes, end) = (bytes + batch.len(), batch.next_offset());
+                pieces.push(batch.to_contiguous());
+            }
+            let request = v1::RestoreBatchesRequest {
+                batches: pieces.concat().into(),
+                ..to.clone()
+            };
+            while self.backups.restore_batches(request.clone()).await? < end {
+                tokio::time::sleep(AGAIN_AFTER).await;
+            }
+            self.meter.advance(bytes, bytes).await;
+        }
+        Ok(())
+    }
+
+    fn offsets(
+        &self,
+        topic: &Topic,
+        group: &str,
+        offsets: &[GroupOffset],
+    ) -> v1::RestoreOffsetsRequest {
+        let offsets = offsets.iter().filter_map(|one| {
+            let end = topic.partitions.get(one.partition as usize)?.end_offset;
+            Some(v1::BackupOffset {
+                partition: one.partition,
+                // Kafka clients may commit any offset. One after the end would skip new messages.
+                next_offset: one.next_offset.min(end),
+                metadata: one.metadata.clone(),
+            })
+        });
+        v1::RestoreOffsetsRequest {
+            backup_id: self.backup_id.to_owned(),
+            group: group.to_owned(),
+            topic: Some(v1::BackupOffsets {
+                topic: topic.name.clone(),
+                topic_id: topic.topic_id,
+                offsets: offsets.collect(),
+            }),
+        }
+    }
+}

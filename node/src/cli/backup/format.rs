@@ -1,0 +1,306 @@
+//! The objects of a backup, as `docs/backup.md` describes them.
+//!
+//! Every object is written once, and its name holds its digest. So a listing tells what an interrupted run has stored, and runs
+//! cannot overwrite each other's work.
+
+use bytes::Bytes;
+use imprint_proto::batch::{StampedBatch, split_batches};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use xxhash_rust::xxh3::xxh3_64;
+
+/// Raised when an older release would restore a backup wrongly.
+pub const FORMAT: u32 = 1;
+pub const DATA: &str = "data";
+pub const MANIFESTS: &str = "manifests";
+
+/// Why stored bytes cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub enum Damage {
+    #[error("its digest is {found:016x} instead of {expected:016x}")]
+    Digest { found: u64, expected: u64 },
+    #[error(transparent)]
+    Batch(#[from] imprint_proto::batch::BatchError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("its content does not match its name")]
+    Name,
+    #[error("it has format {0}, and this release reads format {FORMAT}")]
+    Format(u32),
+    #[error("the chunks of partition id {0} do not cover its offsets")]
+    Gap(u64),
+}
+
+fn check_digest(bytes: &[u8], expected: u64) -> Result<(), Damage> {
+    match xxh3_64(bytes) {
+        found if found == expected => Ok(()),
+        found => Err(Damage::Digest { found, expected }),
+    }
+}
+
+/// One complete backup.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Manifest {
+    pub format: u32,
+    pub cluster_id: String,
+    pub next_partition_id: u64,
+    pub next_producer_id: u64,
+    pub users_base64: String,
+    pub topics: Vec<Topic>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Topic {
+    pub name: String,
+    pub topic_id: u64,
+    pub replication: u32,
+    pub settings: BTreeMap<String, String>,
+    /// By consumer group.
+    pub groups: BTreeMap<String, Vec<GroupOffset>>,
+    pub partitions: Vec<Partition>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GroupOffset {
+    pub partition: u32,
+    pub next_offset: u64,
+    pub metadata: String,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Partition {
+    pub partition_id: u64,
+    pub start_offset: u64,
+    /// The commit point at the first checkpoint: see [`super::transactions`].
+    pub decided_offset: u64,
+    pub end_offset: u64,
+    /// In order and without gaps. The first may begin before the start offset.
+    pub chunks: Vec<Chunk>,
+}
+
+impl Partition {
+    /// Where its restored log begins, before it is trimmed to the start offset.
+    pub fn first_offset(&self) -> u64 {
+        self.chunks
+            .first()
+            .map_or(self.end_offset, |first| first.from)
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.chunks.iter().map(|chunk| chunk.bytes).sum()
+    }
+
+    fn is_covered(&self) -> bool {
+        let mut chunks = self.chunks.iter();
+        let end = chunks.try_fold(self.first_offset(), |at, chunk| {
+            (chunk.from == at).then_some(chunk.to)
+        });
+        end == Some(self.end_offset)
+            && (self.first_offset()..=self.end_offset).contains(&self.start_offset)
+    }
+}
+
+impl Manifest {
+    /// Each partition with its topic and index.
+    pub fn partitions(&self) -> impl Iterator<Item = (&Topic, u32, &Partition)> {
+        self.topics.iter().flat_map(|topic| {
+            (0..)
+                .zip(&topic.partitions)
+                .map(move |(index, partition)| (topic, index, partition))
+        })
+    }
+
+    pub fn bytes(&self) -> u64 {
+        self.partitions().map(|(.., one)| one.bytes()).sum()
+    }
+
+    /// Messages and transaction markers.
+    pub fn offsets(&self) -> u64 {
+        self.partitions()
+            .map(|(.., one)| one.end_offset - one.start_offset)
+            .sum()
+    }
+
+    pub fn encode(&self, time: Timestamp) -> Result<(BackupId, Bytes), Damage> {
+        self.check()?;
+        let bytes = serde_json::to_vec_pretty(self)?;
+        let digest = xxh3_64(&bytes);
+        Ok((BackupId { time, digest }, bytes.into()))
+    }
+
+    pub fn decode(id: BackupId, bytes: &[u8]) -> Result<Self, Damage> {
+        #[derive(Deserialize)]
+        struct AnyFormat {
+            format: u32,
+        }
+        check_digest(bytes, id.digest)?;
+        let AnyFormat { format } = serde_json::from_slice(bytes)?;
+        if format != FORMAT {
+            return Err(Damage::Format(format));
+        }
+        let manifest: Self = serde_json::from_slice(bytes)?;
+        manifest.check().map(|()| manifest)
+    }
+
+    fn check(&self) -> Result<(), Damage> {
+        match self.partitions().find(|(.., one)| !one.is_covered()) {
+            Some((.., partition)) => Err(Damage::Gap(partition.partition_id)),
+            None => Ok(()),
+        }
+    }
+}
+
+/// The name of a manifest. Later backups have greater ids.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackupId {
+    pub time: Timestamp,
+    digest: u64,
+}
+
+impl BackupId {
+    pub fn path(self) -> String {
+        format!("{MANIFESTS}/{self}.json")
+    }
+
+    pub fn from_path(path: &str) -> Option<Self> {
+        let (time, digest) = path
+            .split_once('/')?
+            .1
+            .strip_suffix(".json")?
+            .split_once('-')?;
+        let id = Self {
+            time: time.parse().ok()?,
+            digest: u64::from_str_radix(digest, 16).ok()?,
+        };
+        (id.path() == path).then_some(id)
+    }
+}
+
+impl std::fmt::Display for BackupId {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let time = format!("{:.6}", self.time).replace(['-', ':'], "");
+        write!(f, "{time}-{:016x}", self.digest)
+    }
+}
+
+/// Consecutive batches of one partition, exactly as they are stored in its segments.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Chunk {
+    pub partition_id: u64,
+    pub from: u64,
+    /// Exclusive.
+    pub to: u64,
+    pub bytes: u64,
+    /// The checksum of the batch before it, or 0 if that is unknown. Chunks that link up are from the same history of the log.
+    pub previous: u64,
+    /// The checksum of its last batch.
+    pub last: u64,
+    pub digest: u64,
+}
+
+impl Chunk {
+    pub fn path(&self) -> String {
+        format!(
+            "{DATA}/{}/{:020}-{}-{}-{:016x}-{:016x}-{:016x}.batches",
+            self.partition_id,
+            self.from,
+            self.to,
+            self.bytes,
+            self.previous,
+            self.last,
+            self.digest
+        )
+    }
+
+    pub fn from_path(path: &str) -> Option<Self> {
+        let mut fields = path.split(['/', '-', '.']).skip(1);
+        let mut next = |radix| u64::from_str_radix(fields.next()?, radix).ok();
+        let chunk = Self {
+            partition_id: next(10)?,
+            from: next(10)?,
+            to: next(10)?,
+            bytes: next(10)?,
+            previous: next(16)?,
+            last: next(16)?,
+            digest: next(16)?,
+        };
+        (chunk.from < chunk.to && chunk.path() == path).then_some(chunk)
+    }
+
+    /// Checks the digest, every checksum, and the order of offsets and times.
+    pub fn decode(&self, bytes: Bytes) -> Result<Vec<StampedBatch>, Damage> {
+        check_digest(&bytes, self.digest)?;
+        let (mut batches, mut offset, mut time) = (Vec::new(), self.from, 0);
+        for batch in split_batches(bytes) {
+            let batch = StampedBatch::verify(batch?, self.partition_id)?;
+            batch.verify_chain(offset, time)?;
+            (offset, time) = (batch.next_offset(), batch.base_timestamp());
+            batches.push(batch);
+        }
+        match offset == self.to {
+            true => Ok(batches),
+            false => Err(Damage::Name),
+        }
+    }
+}
+
+impl From<Chunk> for String {
+    fn from(chunk: Chunk) -> Self {
+        chunk.path()
+    }
+}
+
+impl TryFrom<String> for Chunk {
+    type Error = &'static str;
+
+    fn try_from(path: String) -> Result<Self, Self::Error> {
+        Self::from_path(&path).ok_or("not the path of a chunk")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_format_is_named_whatever_its_fields() {
+        let bytes = br#"{"format": 2}"#;
+        let id = BackupId {
+            time: Timestamp::UNIX_EPOCH,
+            digest: xxh3_64(bytes),
+        };
+        assert_eq!(BackupId::from_path(&id.path()), Some(id));
+        assert!(matches!(
+            Manifest::decode(id, bytes),
+            Err(Damage::Format(2))
+        ));
+        assert!(matches!(
+            Manifest::decode(id, b"{}"),
+            Err(Damage::Digest { .. })
+        ));
+    }
+
+    #[test]
+    fn chunks_must_cover_a_partition_without_gaps() {
+        let covers = |ranges: &[(u64, u64)]| {
+            let chunks = ranges.iter().map(|&(from, to)| Chunk {
+                from,
+                to,
+                ..Chunk::default()
+            });
+            Partition {
+                start_offset: 3,
+                end_offset: 9,
+                chunks: chunks.collect(),
+                ..Partition::default()
+            }
+            .is_covered()
+        };
+        assert!(covers(&[(2, 5), (5, 9)]));
+        assert!(
+            !covers(&[(2, 5), (6, 9)]) && !covers(&[(4, 9)]) && !covers(&[(3, 8)]) && !covers(&[])
+        );
+    }
+}

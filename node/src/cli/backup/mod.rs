@@ -1,0 +1,230 @@
+//! `imprint backup` and `imprint restore`.
+//!
+//! A backup takes a `checkpoint`, has `copy` store the chunks that are missing, and writes its manifest last. Until then the
+//! earlier manifests are all that a restore sees. A `restore` has `verify` read everything before it changes the cluster.
+
+mod checkpoint;
+mod copy;
+mod fill;
+mod format;
+mod meter;
+pub mod restore;
+mod store;
+mod transactions;
+mod verify;
+
+use super::{context::Context, exit::CliError, output, units};
+use crate::retention::words::size;
+use clap::Args;
+use copy::PartitionCopy;
+use format::{BackupId, Chunk, Manifest, Partition, Topic};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_client::{Client, Code, Isolation};
+use jiff::Timestamp;
+use meter::Meter;
+use serde_json::{Value, json};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+use store::{Mode, Store, StoreArgs};
+use tokio::sync::Semaphore;
+
+/// With the size of a chunk, these bound the memory.
+const PARTITIONS_AT_A_TIME: usize = 4;
+const UPLOADS_AT_A_TIME: usize = 4;
+/// For requests that carry no batches.
+const REQUESTS_AT_A_TIME: usize = 16;
+
+/// `imprint backup`.
+#[derive(Debug, Args)]
+pub struct BackupArgs {
+    /// A directory or s3://BUCKET/PREFIX: new, empty, or with earlier backups of this cluster
+    #[arg(value_name = "DEST")]
+    destination: String,
+    /// Afterwards, delete all but the newest N backups, and the data that only they need [default: delete nothing]
+    #[arg(long, value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
+    keep: Option<u32>,
+    /// Bytes to copy per second, such as 50MiB; 0 is no limit
+    #[arg(long, default_value = "0", value_name = "BYTES", value_parser = units::bytes)]
+    max_rate: u64,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Makes a backup.
+pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
+    let store = Store::open(&args.destination, &args.store, Mode::Write)?;
+    let newest = store.backups().await?.pop_last();
+    let (mut manifest, time_us) = checkpoint::take(&context.client).await.map_err(too_old)?;
+    store.claim(&manifest.cluster_id).await?;
+    store.remove_temporary_files();
+    let copied = copy_all(&context.client, &store, &mut manifest, args.max_rate).await?;
+
+    let stored = store.chunks().await?;
+    if let Some(gone) = chunks_of(&manifest).find(|chunk| !stored.contains(chunk)) {
+        let path = gone.path();
+        return Err(CliError::Unusable(format!(
+            "{path} was deleted during the backup; run it again"
+        )));
+    }
+    let encoded = manifest.encode(time_after(time_us, newest));
+    let (id, bytes) =
+        encoded.map_err(|error| CliError::Fault(format!("the backup is invalid: {error}")))?;
+    store.put(&id.path(), bytes.into()).await?;
+    let deleted = match args.keep {
+        Some(keep) => prune(&store, stored, keep as usize).await?,
+        None => 0,
+    };
+
+    let (mut value, text) = summary(id, &manifest);
+    value["copied_bytes"] = copied.into();
+    value["deleted_bytes"] = deleted.into();
+    output::document(context.format, &value, || {
+        format!(
+            "created {text}; copied {}, deleted {}\n",
+            size(copied),
+            size(deleted)
+        )
+    })
+}
+
+/// The newest backup must sort last, even if the cluster's clock was set back.
+fn time_after(time_us: u64, newest: Option<BackupId>) -> Timestamp {
+    let earliest = newest.map_or(0, |id| id.time.as_microsecond() + 1);
+    Timestamp::from_microsecond(time_us.cast_signed().max(earliest)).unwrap_or(Timestamp::MAX)
+}
+
+/// Fills in the manifest's chunks, and returns the bytes copied.
+async fn copy_all(
+    client: &Client,
+    store: &Store,
+    manifest: &mut Manifest,
+    max_rate: u64,
+) -> Result<u64, CliError> {
+    let client = &client.with_isolation(Isolation::Uncommitted);
+    let stored = &store.chunks().await?;
+    let uploads = &Arc::new(Semaphore::new(UPLOADS_AT_A_TIME));
+    let meter = Meter::new("copied", manifest.offsets(), max_rate);
+    let copies = manifest.partitions().map(|(topic, index, partition)| {
+        let copy = PartitionCopy {
+            client,
+            store,
+            meter: &meter,
+            uploads,
+            topic: &topic.name,
+            index,
+            partition: partition.clone(),
+        };
+        async move {
+            match copy.run(stored).await {
+                Ok(partition) => Ok(Some((partition.partition_id, partition))),
+                Err(error) => was_deleted(client, topic)
+                    .await
+                    .then_some(None)
+                    .ok_or(error),
+            }
+        }
+    });
+    let copies = stream::iter(copies).buffer_unordered(PARTITIONS_AT_A_TIME);
+    let copied: Vec<Option<(u64, Partition)>> = copies.try_collect().await?;
+    let mut copied = BTreeMap::from_iter(copied.into_iter().flatten());
+    for topic in std::mem::take(&mut manifest.topics) {
+        let partitions = topic
+            .partitions
+            .iter()
+            .map(|one| copied.remove(&one.partition_id));
+        let partitions: Option<Vec<Partition>> = partitions.collect();
+        match partitions {
+            Some(partitions) => manifest.topics.push(Topic {
+                partitions,
+                ..topic
+            }),
+            None => meter.note(&format!(
+                "warning: topic {:?} was deleted, and is not in this backup",
+                topic.name
+            )),
+        }
+    }
+    Ok(meter.finish())
+}
+
+async fn was_deleted(client: &Client, topic: &Topic) -> bool {
+    match client.admin().get_topic(&topic.name).await {
+        Ok(now) => now.topic_id > topic.topic_id,
+        Err(error) => error.code() == Code::NotFound,
+    }
+}
+
+fn chunks_of(manifest: &Manifest) -> impl Iterator<Item = Chunk> {
+    manifest
+        .partitions()
+        .flat_map(|(.., partition)| partition.chunks.iter().copied())
+}
+
+/// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted its messages at the time of
+/// every kept backup: any other may be part of a run that is in progress or will be resumed.
+async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Result<u64, CliError> {
+    let backups = Vec::from_iter(store.backups().await?);
+    let (old, kept) = backups.split_at(backups.len().saturating_sub(keep));
+    if kept.is_empty() {
+        return Ok(0);
+    }
+    for id in kept {
+        let manifest = store.manifest(*id).await?;
+        let starts = manifest
+            .partitions()
+            .map(|(.., one)| (one.partition_id, one.first_offset()));
+        let starts = BTreeMap::from_iter(starts);
+        chunks.retain(|chunk| match starts.get(&chunk.partition_id) {
+            Some(start) => chunk.to <= *start,
+            None => chunk.partition_id < manifest.next_partition_id,
+        });
+    }
+    // Manifests first, so that an interruption leaves none without its chunks.
+    for id in old {
+        store.delete(&id.path()).await?;
+    }
+    let deletions =
+        stream::iter(&chunks).map(|chunk| async move { store.delete(&chunk.path()).await });
+    deletions
+        .buffer_unordered(REQUESTS_AT_A_TIME)
+        .try_collect::<()>()
+        .await?;
+    Ok(chunks.iter().map(|chunk| chunk.bytes).sum())
+}
+
+/// What every command says about a backup, as JSON and as text.
+fn summary(id: BackupId, manifest: &Manifest) -> (Value, String) {
+    let groups = manifest.topics.iter().flat_map(|topic| topic.groups.keys());
+    let groups = BTreeSet::from_iter(groups).len();
+    let (topics, partitions) = (manifest.topics.len(), manifest.partitions().count());
+    let value = json!({
+        "backup": id.to_string(),
+        "time": format!("{:.6}", id.time),
+        "cluster_id": manifest.cluster_id,
+        "topics": topics,
+        "partitions": partitions,
+        "groups": groups,
+        "offsets": manifest.offsets(),
+        "bytes": manifest.bytes(),
+    });
+    let text = format!(
+        "backup {id}: {topics} topic(s), {partitions} partition(s), {groups} consumer group(s), {}",
+        size(manifest.bytes())
+    );
+    (value, text)
+}
+
+/// Explains the error of a node that lacks the backup service.
+fn too_old(error: CliError) -> CliError {
+    match error {
+        CliError::Call(error) if error.code() == Code::Unimplemented => {
+            CliError::Unusable(format!(
+                "the cluster at {} has a node whose release has no backups: upgrade every node first",
+                error.server()
+            ))
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,278 @@
+//! `imprint restore`: chooses a backup, checks it and the cluster, and only then fills the cluster.
+
+use super::{
+    fill::Fill,
+    format::{BackupId, Manifest},
+    meter::Meter,
+    store::{Mode, Store, StoreArgs},
+    summary, too_old,
+    verify::{Verified, verify},
+};
+use crate::{
+    cli::{
+        context::Context,
+        exit::CliError,
+        output::{self, Table},
+        time, units,
+    },
+    retention::{Retention, words::size},
+};
+use base64::{Engine, engine::general_purpose::STANDARD};
+use clap::Args;
+use imprint_client::v1;
+use serde_json::Value;
+
+/// More producer ids than the old cluster can have assigned after the backup, so that all its producers are fenced.
+const SKIPPED_PRODUCER_IDS: u64 = 1 << 32;
+
+/// `imprint restore`.
+#[derive(Debug, Args)]
+pub struct RestoreArgs {
+    /// A directory or s3://BUCKET/PREFIX that `imprint backup` wrote to
+    #[arg(value_name = "SRC")]
+    source: String,
+    /// Only read the backup and check every digest and checksum; needs no cluster
+    #[arg(long)]
+    verify: bool,
+    /// Only list the complete backups; needs no cluster
+    #[arg(long, conflicts_with_all = ["verify", "backup"])]
+    list: bool,
+    /// Use the newest backup whose id starts with this, such as a date like 20260131 [default: the newest]
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Replication factor of all topics [default: as in the backup, or the number of nodes if fewer]
+    #[arg(long, short = 'r', value_name = "N", value_parser = units::count::<{ u32::MAX }>)]
+    replication: Option<u32>,
+    /// Leave out retention_ms and retention_bytes, so that the messages of an old backup do not expire at once
+    #[arg(long)]
+    no_retention: bool,
+    /// Leave out users, with their tokens, rights and quotas
+    #[arg(long)]
+    no_users: bool,
+    /// Bytes to send to the cluster per second, such as 50MiB; 0 is no limit
+    #[arg(long, default_value = "0", value_name = "BYTES", value_parser = units::bytes)]
+    max_rate: u64,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Restores, verifies or lists.
+pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
+    let store = Store::open(&args.source, &args.store, Mode::Read)?;
+    if args.list {
+        return list(context, &store).await;
+    }
+    let id = choose(&store, args.backup.as_deref().unwrap_or_default()).await?;
+    let mut manifest = store.manifest(id).await?;
+    let (mut value, text) = summary(id, &manifest);
+    if args.verify {
+        verify(&store, &manifest).await?;
+        return output::document(context.format, &value, || format!("verified {text}\n"));
+    }
+
+    adjust(&mut manifest, &args);
+    let (backups, backup_id) = (context.client.backups(), id.to_string());
+    let mut begin = dry_run(&backup_id, &manifest)?;
+    let plan = backups
+        .begin_restore(begin.clone())
+        .await
+        .map_err(|error| too_old(error.into()))?;
+    if !plan.resumed {
+        check_space(context, &manifest, plan.max_replication).await?;
+    }
+    let verified = verify(&store, &manifest).await?;
+    check_batch_limit(context, verified.largest_batch).await?;
+    let warnings = warnings(&manifest, &plan, &verified);
+    for warning in &warnings {
+        output::say(&format!("warning: {warning}"));
+    }
+
+    begin.dry_run = false;
+    backups.begin_restore(begin).await?;
+    let meter = Meter::new("restored", manifest.bytes(), args.max_rate);
+    let fill = Fill {
+        backups: &backups,
+        backup_id: &backup_id,
+        store: &store,
+        outcomes: &verified.outcomes,
+        meter: &meter,
+    };
+    let filled = fill.run(&manifest).await;
+    filled
+        .inspect_err(|_| meter.note("the restore is unfinished; the same command continues it"))?;
+    backups.finish_restore(&backup_id).await?;
+
+    value["copied_bytes"] = meter.finish().into();
+    value["resumed"] = plan.resumed.into();
+    value["warnings"] = warnings.into();
+    output::document(context.format, &value, || format!("restored {text}\n"))
+}
+
+async fn list(context: &Context, store: &Store) -> Result<(), CliError> {
+    let mut table = Table::new(&["BACKUP", "TOPICS", "SIZE", "PROBLEM"]);
+    let mut values = Vec::new();
+    for id in store.backups().await? {
+        match store.manifest(id).await {
+            Ok(manifest) => {
+                table.row([
+                    id.to_string(),
+                    manifest.topics.len().to_string(),
+                    size(manifest.bytes()),
+                ]);
+                values.push(summary(id, &manifest).0);
+            }
+            Err(error) => {
+                table.row([
+                    id.to_string(),
+                    String::new(),
+                    String::new(),
+                    error.to_string(),
+                ]);
+                values.push(
+                    serde_json::json!({ "backup": id.to_string(), "problem": error.to_string() }),
+                );
+            }
+        }
+    }
+    output::document(context.format, &Value::Array(values), || table.render())
+}
+
+async fn choose(store: &Store, prefix: &str) -> Result<BackupId, CliError> {
+    let (all, location) = (store.backups().await?, &store.location);
+    if all.is_empty() {
+        return Err(CliError::Fault(format!(
+            "{location} holds no complete backup; if `imprint backup` was interrupted, run it again"
+        )));
+    }
+    let chosen = all
+        .into_iter()
+        .rfind(|id| id.to_string().starts_with(prefix));
+    chosen.ok_or_else(|| {
+        CliError::Usage(format!(
+            "no backup in {location} has an id that starts with {prefix:?}; --list shows them"
+        ))
+    })
+}
+
+fn adjust(manifest: &mut Manifest, args: &RestoreArgs) {
+    if args.no_users {
+        manifest.users_base64.clear();
+    }
+    for topic in &mut manifest.topics {
+        topic.replication = args.replication.unwrap_or(topic.replication);
+        if args.no_retention {
+            topic.settings.remove("retention_ms");
+            topic.settings.remove("retention_bytes");
+        }
+    }
+}
+
+fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreRequest, CliError> {
+    let topics = manifest.topics.iter().map(|topic| {
+        let partitions = topic.partitions.iter().map(|one| v1::BackupPartition {
+            partition_id: one.partition_id,
+            start_offset: one.first_offset(),
+            commit_offset: one.end_offset,
+        });
+        v1::BackupTopic {
+            name: topic.name.clone(),
+            topic_id: topic.topic_id,
+            replication: topic.replication,
+            settings: topic.settings.clone().into_iter().collect(),
+            partitions: partitions.collect(),
+        }
+    });
+    let users = STANDARD.decode(&manifest.users_base64);
+    let users = users
+        .map_err(|error| CliError::Fault(format!("the backup's users are damaged: {error}")))?;
+    Ok(v1::BeginRestoreRequest {
+        backup_id: backup_id.to_owned(),
+        topics: topics.collect(),
+        users: users.into(),
+        first_producer_id: manifest
+            .next_producer_id
+            .saturating_add(SKIPPED_PRODUCER_IDS),
+        dry_run: true,
+    })
+}
+
+/// Refuses what cannot fit however it is placed.
+async fn check_space(context: &Context, manifest: &Manifest, nodes: u32) -> Result<(), CliError> {
+    let replicas = manifest
+        .partitions()
+        .map(|(topic, _, one)| one.bytes() * u64::from(topic.replication.min(nodes)));
+    let needed: u64 = replicas.sum();
+    let disks = context
+        .admin()
+        .status()
+        .await?
+        .nodes
+        .into_iter()
+        .map(|node| node.disk);
+    let free = disks.map(|disk| {
+        let disk = disk.filter(|disk| disk.total_bytes > 0)?;
+        Some(disk.free_bytes.saturating_sub(disk.soft_floor_bytes))
+    });
+    match free.sum::<Option<u64>>() {
+        Some(free) if free < needed => Err(CliError::Unusable(format!(
+            "the replicas need {}, and the nodes have {} of disk space; nothing was changed",
+            size(needed),
+            size(free)
+        ))),
+        _ => Ok(()),
+    }
+}
+
+async fn check_batch_limit(context: &Context, largest: u64) -> Result<(), CliError> {
+    match context.admin().limits().await?.max_batch_bytes {
+        limit if limit < largest => Err(CliError::Unusable(format!(
+            "the backup has a batch of {largest} bytes, the limit is {limit} (limits.max_batch_bytes); nothing was changed"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// How the restored cluster will differ from the backup.
+fn warnings(
+    manifest: &Manifest,
+    plan: &v1::BeginRestoreResponse,
+    verified: &Verified,
+) -> Vec<String> {
+    if plan.resumed {
+        return vec![
+            "continuing an interrupted restore, with the settings and users that it began with"
+                .to_owned(),
+        ];
+    }
+    let (mut warnings, nodes) = (Vec::new(), plan.max_replication);
+    let lowered = manifest
+        .topics
+        .iter()
+        .filter(|topic| topic.replication > nodes)
+        .count();
+    if lowered > 0 {
+        warnings.push(format!("the replication factor of {lowered} topic(s) is lowered to {nodes}, the number of nodes"));
+    }
+    if plan.partition_id_shift > 0 {
+        warnings.push(
+            "this cluster has had topics before, so batch headers get new partition ids".to_owned(),
+        );
+    }
+    for user in &plan.existing_users {
+        warnings.push(format!(
+            "user {user:?} exists, and keeps its credentials and rights"
+        ));
+    }
+    for topic in &manifest.topics {
+        if let Some(age_us) = Retention::of(&topic.settings).age_us
+            && let Some(oldest_us) = verified.oldest_us.get(&topic.topic_id)
+            && oldest_us.saturating_add(age_us) < time::now_micros()
+        {
+            warnings.push(format!(
+                "topic {:?} has messages older than its retention_ms, which are deleted after the restore; --no-retention keeps them",
+                topic.name
+            ));
+        }
+    }
+    warnings
+}

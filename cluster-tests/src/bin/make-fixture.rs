@@ -17,7 +17,8 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, placement, transactions,
+    Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, placement, restored,
+    transactions,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -42,6 +43,7 @@ async fn main() -> ExitCode {
 
 async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[]).await;
+    restored::write(&cluster).await;
     placement::write(&mut cluster).await;
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
@@ -121,6 +123,7 @@ async fn make(target: &Path) {
     transactions::check(&cluster).await;
     moved::check(&cluster).await;
     placement::check(&cluster).await;
+    restored::check(&cluster).await;
 }
 
 /// Takes out what is made anew.

@@ -7,6 +7,7 @@
 
 mod access;
 mod audit;
+mod backup;
 mod chaos;
 mod connections;
 mod disk_faults;

@@ -1,0 +1,203 @@
+//! Everything that a backup holds comes back, from this release and from the backups kept in `fixtures`.
+
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
+use imprint_cluster_tests::cluster::Cluster;
+use imprint_cluster_tests::fixture::{kafka_group, restored, transactions, users};
+use imprint_cluster_tests::tamper::{copy_dir, files_below};
+
+use super::{Shell, chunks, start, stored};
+
+async fn write(shell: &Shell, cluster: &mut Cluster) {
+    shell.run(cluster, "topic create kept -p 2 --set segment_bytes=1MiB");
+    kafka_group::write(cluster).await;
+    shell.run(cluster, "topic add-partitions kept --total 3");
+    let mut batch = BatchBuilder::new(BatchLimits::default());
+    for payload in [b"a", b"b", b"c"] {
+        batch
+            .push(Message {
+                payload,
+                ..Message::default()
+            })
+            .unwrap();
+    }
+    let (client, batch) = (cluster.client(), batch.build().unwrap());
+    for partition in [0, 0, 2] {
+        client
+            .send("kept", partition, &batch, SendOptions::default())
+            .await
+            .unwrap();
+    }
+    shell.produce(cluster, "kept -p 0", "idempotent\n");
+    // Partition 0 starts inside a batch, 1 was never written, and 2 is trimmed to its end.
+    shell.run(cluster, "topic trim kept -p 0 --before 4 --yes");
+    shell.run(cluster, "topic trim kept -p 2 --before 3 --yes");
+    assert_eq!(
+        shell.run(cluster, "consume kept --group billing -n 1"),
+        "b\n"
+    );
+    transactions::write(cluster).await;
+    let mut second = transactions::start(cluster, "second").await;
+    transactions::store(&mut second, "ledger", "open too").await;
+    shell.produce(cluster, "ledger", "after the open ones\n");
+    users::write(cluster).await;
+}
+
+/// Also appends.
+async fn check(shell: &Shell, cluster: &Cluster) {
+    let client = cluster.client();
+    let offsets = client.offsets("kept", &[], None).await.unwrap();
+    let ranges = Vec::from_iter(offsets.iter().map(|one| (one.start_offset, one.end_offset)));
+    assert_eq!(ranges, [(4, 7), (0, 0), (3, 3)]);
+    let topic = client.admin().get_topic("changelog").await.unwrap();
+    assert_eq!(topic.settings["cleanup_policy"], "compact");
+    // Kafka's offset 42 was after the end. Offset 8 was pending in a transaction.
+    for (group, expected) in [("kafka group", (0, "note")), ("ledger-offsets", (4, ""))] {
+        let committed = client
+            .groups()
+            .committed(group, &[])
+            .await
+            .unwrap()
+            .remove(0);
+        assert_eq!(
+            (committed.next_offset, committed.metadata.as_str()),
+            expected
+        );
+    }
+    shell.produce(cluster, "kept -p 0", "new\n");
+    assert_eq!(
+        shell.run(cluster, "consume kept --group billing -e"),
+        "c\nidempotent\nnew\n"
+    );
+    shell.produce(cluster, "kept -p 2", "fourth\n");
+    assert_eq!(
+        shell.run(cluster, "consume kept -p 2 --from 3 -e"),
+        "fourth\n"
+    );
+    shell.produce(cluster, "ledger --transactional-id ledger", "new\n");
+    assert_eq!(
+        shell.run(cluster, "consume ledger -e"),
+        "committed\ncommitted\nafter the open ones\nnew\n"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_node_gets_the_same_bytes_settings_offsets_and_users_as_three_had() {
+    let (shell, mut cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);
+    write(&shell, &mut cluster).await;
+    shell.run(&cluster, "backup deep/vault");
+    if let Some(fixture) = std::env::var_os("WRITE_BACKUP_FIXTURE") {
+        copy_dir(&shell.path("deep/vault"), Path::new(&fixture));
+    }
+    for path in files_below(&shell.path("deep"))
+        .into_iter()
+        .chain([shell.path("deep")])
+    {
+        assert_eq!(
+            path.metadata().unwrap().permissions().mode() & 0o077,
+            0,
+            "{}",
+            path.display()
+        );
+    }
+    let before = (
+        stored(&cluster, "kept", 0).await,
+        shell.run(&cluster, "user list"),
+        shell.run(&cluster, "acl list"),
+    );
+    drop(cluster);
+
+    let cluster = start(1, &[]).await;
+    shell.expect(&cluster, "restore deep/vault", 0, "lowered to 1");
+    let after = (
+        stored(&cluster, "kept", 0).await,
+        shell.run(&cluster, "user list"),
+        shell.run(&cluster, "acl list"),
+    );
+    assert_eq!(after, before);
+    check(&shell, &cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_1_is_restored_and_survives_a_crash() {
+    let (shell, mut cluster) = (Shell::new(), Cluster::start().await);
+    copy_dir(
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1"),
+        &shell.path("vault"),
+    );
+    shell.run(&cluster, "restore vault");
+    cluster.kill_all();
+    shell.run(
+        &cluster,
+        &format!("log check {}", cluster.node(1).data_dir.display()),
+    );
+    cluster.start_all().await;
+    shell.run(&cluster, "cluster wait-ready");
+    let chunk = std::fs::read(&chunks(&shell.path("vault/data/1"))[0]).unwrap();
+    assert_eq!(stored(&cluster, "kept", 0).await.1, chunk);
+    check(&shell, &cluster).await;
+    users::check(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn later_replicas_of_a_restored_partition_begin_at_its_first_offset() {
+    let cluster = Cluster::start().await;
+    restored::write(&cluster).await;
+    restored::check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_admin_who_restores_keeps_password_and_rights() {
+    let shell = Shell::new();
+    std::fs::write(shell.path("old"), "the old password").unwrap();
+    std::fs::write(shell.path("new"), "the new password").unwrap();
+    let cluster = start(1, &[]).await;
+    for user in ["ops", "app"] {
+        shell.run(
+            &cluster,
+            &format!("user create {user} --new-password-file old"),
+        );
+        std::fs::write(
+            shell.path(user),
+            shell.run(&cluster, &format!("user token create {user}")),
+        )
+        .unwrap();
+    }
+    shell.run(&cluster, "backup vault");
+    drop(cluster);
+
+    let mut cluster = start(1, &[]).await;
+    shell.run(&cluster, "user create ops --new-password-file new");
+    shell.run(&cluster, "acl grant ops admin --cluster");
+    cluster.kill_all();
+    cluster.set(&[crate::access::REQUIRED]);
+    cluster.start_node(1);
+    let login = "--user ops --password-file new";
+    shell.run(&cluster, &format!("restore vault --no-users {login}"));
+    assert!(
+        !shell
+            .run(&cluster, &format!("user list {login}"))
+            .contains("app")
+    );
+    shell.expect(
+        &cluster,
+        &format!("restore vault {login}"),
+        0,
+        "\"ops\" exists",
+    );
+    shell.run(&cluster, &format!("backup second {login}"));
+    shell.expect(
+        &cluster,
+        "backup third --token-file app",
+        1,
+        "PERMISSION_DENIED",
+    );
+    shell.expect(
+        &cluster,
+        "topic list --token-file ops",
+        1,
+        "UNAUTHENTICATED",
+    );
+}

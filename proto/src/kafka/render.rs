@@ -20,8 +20,10 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     let producer = batch.producer();
     let (mut first_time, mut max_time) = (None, i64::MIN);
     let (mut headers, marker) = (Headers::default(), batch.marker());
+    let no_headers = Headers::default();
     for frame in batch.frames() {
-        let extra = extra_of(&frame);
+        let is_plain = frame.user_headers.is_empty();
+        let extra = if is_plain { None } else { extra_of(&frame) };
         let extra = extra.as_ref();
         let time = create_time(batch, &frame, extra);
         let time_delta = time.wrapping_sub(*first_time.get_or_insert(time));
@@ -30,7 +32,12 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
             put_control_record(out, marker);
             continue;
         }
-        let key = headers.collect(&frame, extra, producer.is_some() && frame.offset_delta == 0);
+        let (key, headers) = if is_plain {
+            (None, &no_headers)
+        } else {
+            let has_producer = producer.is_some() && frame.offset_delta == 0;
+            (headers.collect(&frame, extra, has_producer), &headers)
+        };
         let is_null = frame.payload.is_empty() && extra.is_some_and(|extra| extra.null_value);
         let value = (!is_null).then_some(frame.payload);
         put_record(
@@ -39,7 +46,7 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
             frame.offset_delta.into(),
             key,
             value,
-            &headers,
+            headers,
         );
     }
     let append_time = log_append_time(batch);
@@ -87,6 +94,7 @@ fn seal(batch: &mut [u8], base_offset: u64, leader_epoch: i32) {
     header.put_u32(crc);
 }
 
+#[inline]
 fn put_record(
     out: &mut Vec<u8>,
     time_delta: i64,

@@ -1,6 +1,6 @@
 //! The table of handlers, and ApiVersions, which advertises it. The versions are those of [`requests::versions`].
 
-use super::{Call, connection::Closed, produce};
+use super::{Call, connection::Closed, fetch, fetch_frame, produce};
 use crate::core::Pipeline;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
@@ -13,12 +13,13 @@ use kafka_protocol::{
     protocol::{Decodable, Encodable, HeaderVersion},
 };
 
-/// The bytes to write for a request; none for `acks=0`.
-pub(super) type Reply = BoxFuture<'static, Result<Bytes, Closed>>;
+/// The bytes to write for a request, in pieces; none for `acks=0`.
+pub(super) type Frame = Vec<Bytes>;
+pub(super) type Reply = BoxFuture<'static, Result<Frame, Closed>>;
 
 macro_rules! handlers {
     ($($key:ident => $($handler:ident)::+,)*) => {
-        const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$key,)*];
+        const SERVED: &[ApiKey] = &[ApiKey::Produce, ApiKey::Fetch, $(ApiKey::$key,)*];
 
         /// Decodes a checked request. Its handler runs when the reply is awaited.
         pub(super) fn dispatch(key: ApiKey, call: Call, correlation_id: i32, body: Bytes) -> Result<Reply, Closed> {
@@ -31,6 +32,12 @@ macro_rules! handlers {
                         encode(&response, version, correlation_id)
                     }))
                 })*
+                ApiKey::Fetch => {
+                    let request = decode(body, version)?;
+                    Ok(Box::pin(async move {
+                        fetch_frame::encode(fetch::fetch(&call, request).await, version, correlation_id)
+                    }))
+                }
                 _ => refuse(RequestError::Unsupported { key: key as i16, version, correlation_id }),
             }
         }
@@ -64,7 +71,6 @@ handlers! {
     DescribeConfigs => admin::describe_configs,
     AlterConfigs => admin::alter_configs,
     IncrementalAlterConfigs => admin::incremental_alter_configs,
-    Fetch => fetch::fetch,
     ListOffsets => offsets::list,
     OffsetForLeaderEpoch => offsets::for_leader_epoch,
     InitProducerId => produce::init_producer_id,
@@ -89,7 +95,7 @@ pub(super) async fn pipelined(
     Ok(Box::pin(async move {
         match submitted.response(&call).await {
             Some(response) => encode(&response, call.version, correlation_id),
-            None => Ok(Bytes::new()),
+            None => Ok(Frame::new()),
         }
     }))
 }
@@ -144,14 +150,16 @@ pub(super) fn encode<R: Encodable + HeaderVersion>(
     response: &R,
     version: i16,
     correlation_id: i32,
-) -> Result<Bytes, Closed> {
+) -> Result<Frame, Closed> {
     let encoded = response.compute_size(version).and_then(|size| {
         let tagged_fields = usize::from(R::header_version(version) >= 1);
         let mut out = BytesMut::with_capacity(8 + tagged_fields + size);
         out.put_u32((4 + tagged_fields + size) as u32);
         out.put_i32(correlation_id);
         out.put_bytes(0, tagged_fields);
-        response.encode(&mut out, version).map(|()| out.freeze())
+        response
+            .encode(&mut out, version)
+            .map(|()| vec![out.freeze()])
     });
     encoded.map_err(|error| {
         Closed::Encoding(format!(

@@ -14,12 +14,17 @@ use crate::{
     listener::accept::ClientStream,
     version::KAFKA,
 };
+use bytes::Bytes;
 use imprint_proto::kafka::requests::{self, RequestError};
 use kafka_protocol::{
     messages::{ApiKey, RequestHeader},
     protocol::{Decodable, StrBytes},
 };
-use std::{io, sync::Arc, time::Duration};
+use std::{
+    io::{self, IoSlice},
+    sync::Arc,
+    time::Duration,
+};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf},
     sync::{Mutex, mpsc},
@@ -202,7 +207,8 @@ async fn write_in_order(
         if connection.aborted.is_cancelled() {
             break;
         }
-        let _held = core.read_budget().take_anyway(response.len() as u64);
+        let bytes: usize = response.iter().map(Bytes::len).sum();
+        let _held = core.read_budget().take_anyway(bytes as u64);
         write(core, &mut output, &response).await?;
     }
     Ok(output.shutdown().await?)
@@ -212,11 +218,18 @@ async fn write_in_order(
 async fn write(
     core: &Core,
     output: &mut WriteHalf<ClientStream>,
-    response: &[u8],
+    response: &[Bytes],
 ) -> Result<(), Closed> {
     let (budget, started) = (core.read_budget(), Instant::now());
     let mut writing = std::pin::pin!(async {
-        output.write_all(response).await?;
+        let mut slices: Vec<_> = response.iter().map(|piece| IoSlice::new(piece)).collect();
+        let mut rest = &mut slices[..];
+        while !rest.is_empty() {
+            match output.write_vectored(rest).await? {
+                0 => return Err(io::Error::from(io::ErrorKind::WriteZero)),
+                written => IoSlice::advance_slices(&mut rest, written),
+            }
+        }
         output.flush().await
     });
     loop {

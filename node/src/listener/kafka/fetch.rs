@@ -123,7 +123,8 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
                 .saturating_sub(cursor.records.len())
                 .min(max_bytes.saturating_sub(total));
             // Never wait for the budget while holding a part of it.
-            if total > 0 && (total >= max_bytes || budget.used() + space as u64 > budget.limit()) {
+            let most = limits.max_batch_bytes.max(space as u64);
+            if total > 0 && (total >= max_bytes || budget.used() + most > budget.limit()) {
                 return;
             }
             let polled = call
@@ -328,5 +329,6 @@ fn respond(slot: Slot) -> PartitionData {
         .with_aborted_transactions(Some(aborted.collect()))
         .with_log_start_offset(log.start as i64)
         .with_preferred_read_replica(cursor.redirect.map_or((-1).into(), broker_id))
-        .with_records(Some(cursor.records.into()))
+        // Without spare capacity, which the read budget does not count.
+        .with_records(Some(cursor.records.into_boxed_slice().into()))
 }

@@ -15,6 +15,7 @@ mod cluster;
 mod connection;
 mod errors;
 mod fetch;
+mod fetch_frame;
 mod groups;
 mod inbox;
 mod leaders;

@@ -114,7 +114,7 @@ impl Connection {
             .map_err(Closed::Unavailable)?;
         let size = (reply.len() as u32).to_be_bytes();
         let framed = Bytes::from([&size[..], reply.as_bytes()].concat());
-        Ok(Some(Box::pin(std::future::ready(Ok(framed)))))
+        Ok(Some(Box::pin(std::future::ready(Ok(vec![framed])))))
     }
 
     /// Refuses a request that needs a login, unless the connection has one or its certificate gives one.

@@ -251,15 +251,8 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         let seat = self.local_seat(&leave.group, context).await?;
-        let command = ClassicCommand::Leave(leave).encode();
-        let results = seat
-            .propose_encoded(command, context.deadline)
-            .await?
-            .offsets;
-        Ok(results
-            .into_iter()
-            .map(|result| result.map_err(refused))
-            .collect())
+        let command = ClassicCommand::Leave(leave);
+        seat.propose_each(command, context).await
     }
 
     /// Waits until the state has a response for a member, which cannot send heartbeats meanwhile.
@@ -284,6 +277,19 @@ impl Coordinator {
             }
             seat.take(Instant::now() + CONFIRM_TIMEOUT).await?;
         }
+    }
+}
+
+impl Seat {
+    /// Proposes a command that has a result for each of its items.
+    pub(super) async fn propose_each(
+        &self,
+        command: ClassicCommand,
+        context: &CallContext,
+    ) -> Result<Vec<Result<(), Failure>>, Failure> {
+        let answer = self.propose_encoded(command.encode(), context.deadline);
+        let results = answer.await?.offsets.into_iter();
+        Ok(results.map(|result| result.map_err(refused)).collect())
     }
 }
 

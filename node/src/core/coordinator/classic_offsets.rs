@@ -1,6 +1,6 @@
 //! Committed offsets by Kafka's rules, and reads of the state for Kafka's admin requests.
 
-use super::{Coordinator, members::facts, seat::refused};
+use super::{Coordinator, members::facts};
 use crate::{
     consumer_groups::{
         Group, GroupsState,
@@ -74,15 +74,8 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
         let seat = self.local_seat(&delete.group, context).await?;
-        let command = ClassicCommand::DeleteOffsets(delete).encode();
-        let results = seat
-            .propose_encoded(command, context.deadline)
-            .await?
-            .offsets;
-        Ok(results
-            .into_iter()
-            .map(|result| result.map_err(refused))
-            .collect())
+        let command = ClassicCommand::DeleteOffsets(delete);
+        seat.propose_each(command, context).await
     }
 
     /// A linearizable read of the state that holds a group which this node coordinates.

@@ -37,6 +37,17 @@ envelope! {
     }
 }
 
+impl Act {
+    /// Does not wait for the markers.
+    pub fn new(id: String, action: Action) -> Self {
+        Self {
+            id,
+            action,
+            wait_for_markers: false,
+        }
+    }
+}
+
 envelope! {
     /// To the coordinator; the reply is a `ListTransactionsResponse`.
     #[derive(Debug, Clone, PartialEq)]

@@ -168,11 +168,7 @@ impl Transactions {
         context: &CallContext,
     ) -> Result<ProducerEpoch, Failure> {
         let leader = self.leader(self.place(id, context).await?.group())?;
-        let act = Act {
-            id: id.to_owned(),
-            action,
-            wait_for_markers: false,
-        };
+        let act = Act::new(id.to_owned(), action);
         Box::pin(self.act_here(&leader, &act, context)).await
     }
 

@@ -198,11 +198,7 @@ impl Driver<'_> {
 
     async fn act(&self, id: &str, action: Action) -> Result<(), Failure> {
         let leader = self.transactions.leader(self.log)?;
-        let act = Act {
-            id: id.to_owned(),
-            action,
-            wait_for_markers: false,
-        };
+        let act = Act::new(id.to_owned(), action);
         let context = CallContext::new(DEFAULT_LISTENER, ATTEMPT);
         Box::pin(self.transactions.act_here(&leader, &act, &context))
             .await

@@ -81,16 +81,8 @@ impl Core {
             token: request.token,
             producer: None,
         });
-        let producer = self
-            .act_on_transaction(
-                Act {
-                    id,
-                    action,
-                    wait_for_markers: false,
-                },
-                context,
-            )
-            .await?;
+        let act = Act::new(id, action);
+        let producer = self.act_on_transaction(act, context).await?;
         Ok(v1::InitTransactionsResponse { producer })
     }
 
@@ -115,16 +107,7 @@ impl Core {
         let found = self.transactions.find_participants(&names, context).await?;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let action = Transactions::add_action(producer, &found, None);
-        self.transactions
-            .act(
-                Act {
-                    id,
-                    action,
-                    wait_for_markers: false,
-                },
-                context,
-            )
-            .await?;
+        self.transactions.act(Act::new(id, action), context).await?;
         Ok(v1::AddToTransactionResponse {})
     }
 
@@ -147,16 +130,7 @@ impl Core {
             .offsets_partition(&commit.group, context)
             .await?;
         let action = Transactions::add_action(producer, std::slice::from_ref(&place), None);
-        self.transactions
-            .act(
-                Act {
-                    id,
-                    action,
-                    wait_for_markers: false,
-                },
-                context,
-            )
-            .await?;
+        self.transactions.act(Act::new(id, action), context).await?;
         self.transactions
             .stage_offsets(&place, producer, AnyCommit::Native(commit), context)
             .await?;
@@ -174,16 +148,12 @@ impl Core {
             commit: request.commit,
             kafka_connection: None,
         });
-        let producer = self
-            .act_on_transaction(
-                Act {
-                    id,
-                    action,
-                    wait_for_markers: request.wait_for_markers,
-                },
-                context,
-            )
-            .await?;
+        let act = Act {
+            id,
+            action,
+            wait_for_markers: request.wait_for_markers,
+        };
+        let producer = self.act_on_transaction(act, context).await?;
         Ok(v1::EndTransactionResponse { producer })
     }
 

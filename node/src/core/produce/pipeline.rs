@@ -26,6 +26,7 @@ use std::{
     },
 };
 use tokio::{task::JoinHandle, time::Instant};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 type Appended = Result<Proposed, Failure>;
 
@@ -81,24 +82,28 @@ impl Pipeline {
         context: &CallContext,
     ) -> BoxFuture<'static, Appended> {
         permit.settle(batch.batch_length());
-        let (group, stamp) = (found.group(), batch.producer());
+        let (key, stamp) = (
+            PartitionKey::of(&found.topic.name, found.index),
+            batch.producer(),
+        );
         let proposed = self.propose(found, batch, permit, context).await;
-        self.outcome(group, stamp, proposed)
+        self.outcome(key, stamp, proposed)
     }
 
-    /// The outcome of a batch for which [`Pipeline::reserve`] failed. Await it in order with those of [`Pipeline::submit`].
+    /// The outcome of a batch that failed temporarily before it was submitted. Await it in order with those of [`Pipeline::submit`].
     pub fn refuse(
         &self,
-        found: &Found,
+        topic: &str,
+        partition: u32,
         stamp: Option<ProducerStamp>,
         failure: Failure,
     ) -> BoxFuture<'static, Appended> {
-        self.outcome(found.group(), stamp, Err(failure))
+        self.outcome(PartitionKey::of(topic, partition), stamp, Err(failure))
     }
 
     fn outcome(
         &self,
-        group: GroupId,
+        key: PartitionKey,
         stamp: Option<ProducerStamp>,
         proposed: Result<JoinHandle<Appended>, Failure>,
     ) -> BoxFuture<'static, Appended> {
@@ -106,7 +111,7 @@ impl Pipeline {
         Box::pin(async move {
             let outcome = async { proposed?.await.map_err(Failure::outcome_unknown)? }.await;
             match stamp {
-                Some(stamp) => retries.lock().review(group, stamp, outcome),
+                Some(stamp) => retries.lock().review(key, stamp, outcome),
                 None => outcome,
             }
         })
@@ -174,15 +179,31 @@ impl Pipeline {
     }
 }
 
+/// A hash of a partition's name, since a failed lookup gives no id and the name may be long.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct PartitionKey(u64);
+
+impl PartitionKey {
+    fn of(topic: &str, partition: u32) -> Self {
+        Self(xxh3_64_with_seed(
+            &partition.to_le_bytes(),
+            xxh3_64(topic.as_bytes()),
+        ))
+    }
+}
+
+/// Per connection, about half a mebibyte: a client can name any number of partitions that do not exist.
+const MAX_DUE_RETRIES: usize = 10_000;
+
 /// Per partition, the first batch that failed temporarily and that its producer will send again.
 ///
 /// The batches after it have a sequence gap until then. Told so, a client would renumber them or give up.
 #[derive(Default)]
-struct DueRetries(HashMap<GroupId, ProducerStamp>);
+struct DueRetries(HashMap<PartitionKey, ProducerStamp>);
 
 impl DueRetries {
-    fn review(&mut self, group: GroupId, stamp: ProducerStamp, outcome: Appended) -> Appended {
-        let follows_due = self.0.get(&group).is_some_and(|due| {
+    fn review(&mut self, key: PartitionKey, stamp: ProducerStamp, outcome: Appended) -> Appended {
+        let follows_due = self.0.get(&key).is_some_and(|due| {
             (due.producer_id, due.epoch) == (stamp.producer_id, stamp.epoch) && *due != stamp
         });
         match outcome.as_ref().map_err(|failure| failure.reason) {
@@ -194,10 +215,10 @@ impl DueRetries {
             }
             Ok(_)
             | Err(Reason::SequenceGap | Reason::SequenceReused | Reason::DuplicateSequence) => {
-                _ = self.0.remove(&group)
+                _ = self.0.remove(&key)
             }
-            Err(_) if follows_due => {}
-            Err(_) => _ = self.0.insert(group, stamp),
+            Err(_) if follows_due || self.0.len() >= MAX_DUE_RETRIES => {}
+            Err(_) => _ = self.0.insert(key, stamp),
         }
         outcome
     }
@@ -216,7 +237,7 @@ mod tests {
                 epoch: 0,
                 first_sequence,
             };
-            let outcome = retries.review(GroupId(1), stamp, Err(Failure::new(reason, "")));
+            let outcome = retries.review(PartitionKey(1), stamp, Err(Failure::new(reason, "")));
             outcome.expect_err("a failure").reason
         };
         assert_eq!(review(5, Reason::NotLeader), Reason::NotLeader);

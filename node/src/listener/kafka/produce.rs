@@ -41,7 +41,8 @@ struct Partition {
 }
 
 struct InFlight {
-    group: GroupId,
+    /// `None` if the lookup failed.
+    group: Option<GroupId>,
     log_append_time: bool,
     outcome: BoxFuture<'static, Result<Proposed, Failure>>,
 }
@@ -110,7 +111,19 @@ async fn propose(
     records: Bytes,
     context: &CallContext,
 ) -> Result<InFlight, Failure> {
-    let found = named.find(call, Right::Write, context).await?;
+    let found = match named.find(call, Right::Write, context).await {
+        Err(failure) if errors::error(&failure).is_retriable() => {
+            let stamp = RecordBatch::parse(&records)
+                .ok()
+                .and_then(|records| records.producer());
+            return Ok(InFlight {
+                group: None,
+                log_append_time: false,
+                outcome: pipeline.refuse(named.topic, named.index as u32, stamp, failure),
+            });
+        }
+        found => found?,
+    };
     let options = import_options(pipeline, &found);
     let records = RecordBatch::parse(&records).map_err(|error| errors::of_records(&error))?;
     let bytes = records.reservation(&options.limits);
@@ -118,9 +131,9 @@ async fn propose(
         Ok(permit) => permit,
         Err(failure) => {
             return Ok(InFlight {
-                group: found.group(),
+                group: Some(found.group()),
                 log_append_time: options.log_append_time,
-                outcome: pipeline.refuse(&found, records.producer(), failure),
+                outcome: pipeline.refuse(named.topic, found.index, records.producer(), failure),
             });
         }
     };
@@ -136,7 +149,7 @@ async fn propose(
         .access
         .charge(context, Direction::Write, batch.batch_length());
     Ok(InFlight {
-        group: found.group(),
+        group: Some(found.group()),
         log_append_time: options.log_append_time,
         outcome: pipeline.submit(&found, batch, permit, context).await,
     })
@@ -199,7 +212,9 @@ impl Partition {
             Err(failure) => fail(call, &mut response, &failure),
         }
         // Also after a failure: without it, Java retries UNKNOWN_PRODUCER_ID forever.
-        let replica = call.core.node.replica(in_flight.group);
+        let replica = in_flight
+            .group
+            .and_then(|group| call.core.node.replica(group));
         response.with_log_start_offset(replica.map_or(-1, |replica| replica.offsets().start as i64))
     }
 }

@@ -163,6 +163,54 @@ async fn a_retry_is_recognized_by_its_sequence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_after_a_failed_lookup_gets_a_retriable_error() {
+    let (broker, mut wire) = with_topic(1).await;
+    let init = InitProducerIdRequest::default().with_transactional_id(None);
+    let producer_id = wire.call(4, &init).await.producer_id.0;
+    let numbered = |sequence| {
+        batch(&[Record {
+            producer_id,
+            producer_epoch: 0,
+            sequence,
+            ..record(0, b"v")
+        }])
+    };
+    assert_eq!(wire.produce("late", 0, numbered(0)).await, (3, -1));
+    broker.create_topic("late", 1).await;
+    let request = fetch_request("late", &[0], 0).with_max_wait_ms(0);
+    eventually("the leader serves", async || {
+        (wire.fetch(12, &request).await.error_code == 0).then_some(())
+    })
+    .await;
+    for (sequence, expected) in [(1, (6, -1)), (0, (0, 0)), (1, (0, 1)), (5, (45, -1))] {
+        assert_eq!(wire.produce("late", 0, numbered(sequence)).await, expected);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_response_holds_large_small_empty_and_failed_partitions() {
+    let (_broker, mut wire) = with_topic(4).await;
+    let values = [vec![1u8; 900_000], vec![2; 10], vec![3; 5000]];
+    for (value, index) in values.iter().zip(0..) {
+        assert_eq!(
+            wire.produce("t", index, batch(&[record(0, value)])).await,
+            (0, 0)
+        );
+    }
+    let mut request = fetch_request("u", &[0], 0);
+    request
+        .topics
+        .extend(fetch_request("t", &[3, 0, 1, 2], 0).topics);
+    for version in 4..=12 {
+        let topics = wire.call(version, &request).await.responses;
+        assert_eq!(topics[0].partitions[0].error_code, 3);
+        let records = topics[1].partitions.iter().flat_map(records_in);
+        let read: Vec<_> = records.filter_map(|record| record.value).collect();
+        assert!(read == values, "version {version}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pipelined_batches_keep_their_order_also_without_acks() {
     let (broker, mut wire) = with_topic(1).await;
     let request = |number| produce_request("t", 0, batch(&[record(number, b"v")]));

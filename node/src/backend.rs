@@ -183,6 +183,10 @@ pub trait Replica: Send + Sync {
     /// Batches from the one that holds `offset`, below `below`, at least one if there is one.
     async fn read(&self, offset: u64, below: u64, max_bytes: u64)
     -> Result<ReadBatches, ReadError>;
+    /// The bytes of the batch that holds `offset`, if they can be told without reading it.
+    async fn batch_length(&self, _offset: u64) -> Option<u64> {
+        None
+    }
     /// The last epoch not above the given one, and the first offset of a later one or the log's end. Epoch 0: none known.
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64);
     /// How long ago it last knew that it was up to date. Zero only on a leader; `None`: not since it was opened.

@@ -1,6 +1,6 @@
 //! Resident memory of real nodes, against their configured budgets.
 
-use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
+use imprint_client::{BatchBuilder, BatchLimits, Message, RetryUnknown, SendOptions};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use imprint_proto::v1::{self, log_service_client::LogServiceClient, position::At};
 use std::time::{Duration, Instant};
@@ -8,7 +8,6 @@ use tokio::task::JoinSet;
 use tonic::transport::{Channel, Endpoint};
 
 const TOPIC: &str = "t";
-const READERS: u64 = 1000;
 const MIB: u64 = 1 << 20;
 /// What `docs/scaling.md` allows for an open read stream, and for freed memory that the allocator keeps.
 const STREAM_BYTES: u64 = 96 << 10;
@@ -43,6 +42,16 @@ async fn stall(channel: Channel, reader: u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_thousand_slow_readers_of_a_busy_partition_stay_within_the_budgets() {
+    slow_readers(1000, 1024).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn polls_smaller_than_a_batch_stay_within_the_read_budget() {
+    slow_readers(100, 4000).await;
+}
+
+/// Stalls `count` readers of a partition that takes batches of 1,000 messages.
+async fn slow_readers(count: u64, message_bytes: usize) {
     let cluster = Cluster::start_with(&[
         ("IMPRINT_LIMITS_READ_BYTES", "64MiB"),
         ("IMPRINT_LIMITS_NODE_BYTES", "16MiB"),
@@ -51,22 +60,28 @@ async fn a_thousand_slow_readers_of_a_busy_partition_stay_within_the_budgets() {
         ("IMPRINT_LIMITS_DEFAULT_DEADLINE", "30s"),
     ])
     .await;
-    let budget = (64 + 64 / 4 + 16 + 8) * MIB + READERS * STREAM_BYTES + ALLOCATOR_BYTES;
+    let budget = (64 + 64 / 4 + 16 + 8) * MIB + count * STREAM_BYTES + ALLOCATOR_BYTES;
     cluster.create_topic(TOPIC, &[]).await;
     let leader = cluster.leader_of(TOPIC).await;
     let before = peak_bytes(cluster.pid(leader));
 
     let mut builder = BatchBuilder::new(BatchLimits::default());
+    let payload = vec![7; message_bytes];
     for _ in 0..1000 {
         let message = Message {
-            payload: &[7; 1024],
+            payload: &payload,
             ..Message::default()
         };
         builder.push(message).expect("fits");
     }
     let (batch, client) = (builder.build().expect("a batch"), cluster.client());
     let produce = async || {
-        let sends = (0..5).map(|_| client.send(TOPIC, 0, &batch, SendOptions::default()));
+        // On a busy machine an attempt can time out, and a duplicate does no harm here.
+        let options = SendOptions {
+            retry_unknown: RetryUnknown::Yes,
+            ..SendOptions::default()
+        };
+        let sends = (0..5 * 1024 / message_bytes).map(|_| client.send(TOPIC, 0, &batch, options));
         futures_util::future::try_join_all(sends)
             .await
             .expect("stored");
@@ -84,12 +99,12 @@ async fn a_thousand_slow_readers_of_a_busy_partition_stay_within_the_budgets() {
         .initial_connection_window_size(1 << 24);
     for _ in 0..10 {
         let channel = endpoint.connect().await.expect("connected");
-        for reader in 0..READERS / 10 {
+        for reader in 0..count / 10 {
             readers.spawn(stall(channel.clone(), reader));
         }
     }
     let (begun, mut ended) = (Instant::now(), 0);
-    while ended < READERS {
+    while ended < count {
         assert!(
             begun.elapsed() < 3 * PATIENCE,
             "only {ended} readers were served"
@@ -97,7 +112,13 @@ async fn a_thousand_slow_readers_of_a_busy_partition_stay_within_the_budgets() {
         assert!(readers.try_join_next().is_none(), "a reader was refused");
         produce().await;
         tokio::time::sleep(Duration::from_millis(100)).await;
-        ended = number_after(&cluster.metrics(leader), "imprint_slow_readers_total ");
+        let metrics = cluster.metrics(leader);
+        let reading = number_after(&metrics, "imprint_read_bytes_in_flight ");
+        assert!(
+            reading <= 64 * MIB,
+            "{reading} bytes of polls are in flight"
+        );
+        ended = number_after(&metrics, "imprint_slow_readers_total ");
     }
     let grown = peak_bytes(cluster.pid(leader)) - before;
     println!("grew by {} MiB of {}", grown / MIB, budget / MIB);

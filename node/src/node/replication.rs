@@ -280,6 +280,14 @@ impl Replica for RaftReplica {
         })
     }
 
+    async fn batch_length(&self, offset: u64) -> Option<u64> {
+        if let Some(read) = self.journal().read_stamped_cached(offset, u64::MAX, 0) {
+            return Some(read.batches.first()?.len());
+        }
+        let stored = self.off_runtime(move |journal| Ok(journal.stored_batch_length(offset)));
+        stored.await.ok()?
+    }
+
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
         self.journal().end_of_epoch(epoch)
     }

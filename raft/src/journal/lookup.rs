@@ -85,6 +85,13 @@ impl Journal {
         self.inner.lock().shape.end_of_epoch(epoch)
     }
 
+    /// The bytes of the batch that holds `offset`, from its header on disk. `None` if that fails; a read says why. Blocks.
+    pub fn stored_batch_length(&self, offset: u64) -> Option<u64> {
+        let segment = self.inner.lock().shape.segment_by_offset(offset)?;
+        let located = self.locate_offset(&segment, offset).ok()?;
+        Some(located.header.batch_length)
+    }
+
     /// The offset of the first batch stamped at or after `stamp_us`, or the log's end. Blocks if it has to be looked up.
     pub fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
         let (start, segments, cuts) = {

@@ -218,6 +218,9 @@ impl Fetch {
         request: &v1::PollRequest,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
+        // A long poll cannot hold a share while it waits on the other node, but none starts while the budget is used up.
+        let free = self.read_budget.wait_below_limit();
+        self.wanted(request, context).wait_for_budget(free).await?;
         let mut head = self.wait_there(node, request, context).await?;
         let batches = std::mem::take(&mut head.batches);
         // They are here already: what else is read waits for them.
@@ -467,7 +470,7 @@ impl Fetch {
             if below > offset && below > read.next_offset {
                 // What was too little is read again, with what came.
                 drop((read, held));
-                held = self.read_share(want).await?;
+                held = self.read_share(replica, offset, want).await?;
                 read = read_below(replica, offset, below, want.max_bytes).await?;
                 held.settle(byte_count(&read));
             }
@@ -490,24 +493,23 @@ impl Fetch {
         }
     }
 
-    /// Waits for room to read into.
-    async fn read_share(&self, want: &Wanted) -> Result<Permit, Failure> {
-        // The first batch is read whole, however little was asked for. A small budget still admits several reads.
-        let first_batch = self
-            .node
-            .limits()
-            .default_poll_bytes
-            .min(self.read_budget.limit() / 16);
-        let free = self
-            .read_budget
-            .take_when_free(want.max_bytes.max(first_batch));
-        match tokio::time::timeout_at(want.latest, free).await {
-            Ok(permit) => Ok(permit),
-            Err(_) => {
-                let message = "too many bytes of poll responses are in flight on this node";
-                Err(Failure::new(Reason::OverloadedBytes, message))
-            }
-        }
+    /// Reserves the most that a read can return: its first batch comes whole, however little was asked for.
+    async fn read_share(
+        &self,
+        replica: &dyn Replica,
+        offset: u64,
+        want: &Wanted,
+    ) -> Result<Permit, Failure> {
+        let budget = &self.read_budget;
+        let largest = self.node.limits().max_batch_bytes;
+        // While most of the budget is free, assuming the largest batch delays nobody and saves a lookup.
+        let first_batch = if budget.used() + largest <= budget.limit() / 4 {
+            largest
+        } else {
+            replica.batch_length(offset).await.unwrap_or(0)
+        };
+        let free = budget.take_when_free(want.max_bytes.max(first_batch));
+        want.wait_for_budget(free).await
     }
 
     fn closed_meanwhile(&self, found: &Found) -> Failure {
@@ -531,6 +533,14 @@ struct Wanted {
     until: Instant,
     /// Waiting for room to read it into ends here.
     latest: Instant,
+}
+
+impl Wanted {
+    async fn wait_for_budget<T>(&self, free: impl Future<Output = T>) -> Result<T, Failure> {
+        let message = "too many bytes of poll responses are in flight on this node";
+        let in_time = tokio::time::timeout_at(self.latest, free).await;
+        in_time.map_err(|_| Failure::new(Reason::OverloadedBytes, message))
+    }
 }
 
 async fn read_below(

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use imprint_client::{
-    BatchBuilder, BatchLimits, Client, Message, Outcome, ProducerBatch, SendOptions,
+    BatchBuilder, BatchLimits, Client, ClientOptions, Message, Outcome, ProducerBatch, SendOptions,
 };
 use imprint_proto::batch::{StampedBatch, split_batches};
 use tokio::task::JoinSet;
@@ -76,13 +76,24 @@ impl Load {
 
     /// As [`Load::start`], with larger messages or fewer of them.
     pub fn start_paced(cluster: &Cluster, topic: &str, count: u64, pace: Pace) -> Load {
+        Load::start_with(cluster, topic, count, pace, &ClientOptions::default())
+    }
+
+    /// As [`Load::start_paced`], with other timeouts.
+    pub fn start_with(
+        cluster: &Cluster,
+        topic: &str,
+        count: u64,
+        pace: Pace,
+        options: &ClientOptions,
+    ) -> Load {
         let shared = Arc::new(Shared {
             pace,
             ..Shared::default()
         });
         let mut producers = JoinSet::new();
         for who in 1..=count {
-            let (client, shared) = (cluster.client(), Arc::clone(&shared));
+            let (client, shared) = (cluster.client_with(options.clone()), Arc::clone(&shared));
             producers.spawn(produce(client, topic.to_owned(), who, shared));
         }
         Load { shared, producers }

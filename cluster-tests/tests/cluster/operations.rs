@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use imprint_client::{GroupOptions, NewMessage, ProducerOptions};
+use imprint_client::{ClientOptions, GroupOptions, NewMessage, ProducerOptions};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -77,7 +77,11 @@ fn metric(cluster: &Cluster, nodes: &[u64], prefix: &str) -> f64 {
 }
 
 /// Restarts each node under load, and checks that no write failed and that the leaders even out.
-async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64], max_unknown: u64) -> Duration {
+async fn rolling_restart(
+    settings: &[(&str, &str)],
+    drained: &[u64],
+    options: ClientOptions,
+) -> Duration {
     // On a busy machine, a slow node must not pass for a second one that is down.
     let patient = [
         ("IMPRINT_RAFT_ELECTION_TIMEOUT_MIN", "2s"),
@@ -88,7 +92,7 @@ async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64], max_unknown
     let pause = Duration::from_millis(25);
     // These do not retry a write whose outcome is unknown.
     let single = cluster.create_topic("single", &[]).await;
-    let load = Load::start_paced(
+    let load = Load::start_with(
         &cluster,
         "single",
         2,
@@ -96,6 +100,7 @@ async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64], max_unknown
             payload_bytes: 0,
             pause,
         },
+        &options,
     );
     let client = cluster.client();
     let producer = client
@@ -135,8 +140,7 @@ async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64], max_unknown
     let (sent, ledger) = (sending.await.expect("no panic"), load.finish().await);
     let attempts: usize = ledger.by_producer().values().map(Vec::len).sum();
     assert_eq!(ledger.count_refused(), 0);
-    let unknown = attempts as u64 - ledger.count();
-    assert!(unknown <= max_unknown, "{unknown} unknown outcomes");
+    assert_eq!(ledger.count(), attempts as u64, "an outcome is unknown");
     hold_audit(&cluster, &single, &ledger).await;
     let stored = cluster.imprint_ok(&["consume", "t", "--exit-at-end"]);
     assert_eq!(stored.len() as u64, sent, "one newline for each message");
@@ -145,14 +149,19 @@ async fn rolling_restart(settings: &[(&str, &str)], drained: &[u64], max_unknown
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_under_load_fails_no_write() {
-    // On a saturated machine, a plain send in flight during a restart can lose its reply. The long test allows none.
-    rolling_restart(&[OFTEN], &[1, 3], 2).await;
+    // On a saturated machine, a commit can take longer than the default attempt timeout, with or without a restart.
+    let patient = ClientOptions {
+        deadline: PATIENCE,
+        attempt_timeout: PATIENCE / 2,
+        ..ClientOptions::default()
+    };
+    rolling_restart(&[OFTEN], &[1, 3], patient).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn long_leaders_are_even_within_30_seconds_of_a_rolling_restart() {
-    let took = rolling_restart(&[], &[], 0).await;
+    let took = rolling_restart(&[], &[], ClientOptions::default()).await;
     assert!(took < Duration::from_secs(30), "{took:?}");
 }
 

@@ -161,7 +161,7 @@ impl Fetch {
         loop {
             let result = match target {
                 Some(node) => read(node).await,
-                None => Err(Failure::no_leader(format!("partition {}", found.group()))),
+                None => Err(Failure::no_leader(self.node.label(found.group()))),
             };
             let failure = match result {
                 Ok(answer) => return Ok(answer),

@@ -96,10 +96,10 @@ export class Remote {
    */
   follow(signal, intervalMs = REFRESH_MS) {
     (async () => {
-      // Every refusal would add a line to the audit log.
-      while (!signal.aborted && this.error?.status !== 403) {
+      while (!signal.aborted) {
         const started = performance.now();
-        await this.load();
+        // Every refusal would add a line to the audit log.
+        if (this.error?.status !== 403) await this.load();
         const backoff = Math.min(3 * (performance.now() - started), 5 * intervalMs);
         await pause(document.hidden ? HIDDEN_REFRESH_MS : Math.max(intervalMs, backoff));
       }

@@ -43,7 +43,7 @@ export function chart(title, history, series, format) {
     known.length === 0 && h("p", {}, xs.length < 2 ? "Collecting samples…" : "No data yet"),
     pointer !== null && h("div.cursor", { style: `left: ${xs[at]}%` }, h("span", {}, clock(history.times[at]))),
   );
-  const yLabels = [top, top / 2, 0].map((value) => h("span", {}, format(value)));
+  const yLabels = [top, top / 2, 0].map((value) => h("span", {}, known.length > 0 && format(value)));
   const xLabels = [start, (start + end) / 2, end].map((time) => h("span", {}, clock(time)));
   return card(title, legend, h("div.chart", {}, h("div.y-axis", {}, yLabels), plot, h("div.x-axis", {}, xLabels)));
 }

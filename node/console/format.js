@@ -32,7 +32,7 @@ export function plural(count, noun) {
 function scaled(value, units) {
   if (Number.isNaN(value)) return UNKNOWN;
   const [factor, unit] = units.findLast(([factor]) => value >= factor) ?? units[0];
-  return `${rounded.format(value / factor)} ${unit}`;
+  return `${(value / factor < 1000 ? rounded : whole).format(value / factor)} ${unit}`;
 }
 
 /** @param {number} bytes */

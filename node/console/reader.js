@@ -26,7 +26,7 @@ class Cursor {
   /** @type {bigint | undefined} */
   tailOffset;
   openTransaction = false;
-  error = "";
+  problem = "";
 
   /**
    * @param {number} partition
@@ -140,7 +140,7 @@ export class Reader {
       if (this.backwards) cursor.retreat(read);
       else cursor.advance(read);
     }
-    for (const cursor of cursors) cursor.done ||= cursor.error !== "";
+    for (const cursor of cursors) cursor.done ||= cursor.problem !== "";
   }
 
   /**
@@ -153,7 +153,7 @@ export class Reader {
     if (cursors.length === 0) return [];
     const { reads } = await this.request(cursors.map((cursor) => `${cursor.partition}:${range(cursor)}`).join());
     return reads.flatMap((read, at) => {
-      cursors[at].error = "error" in read ? read.error : "";
+      cursors[at].problem = "error" in read ? read.error : "";
       if ("error" in read) return [];
       cursors[at].openTransaction = read.open_transaction;
       return [[cursors[at], read]];

@@ -5,9 +5,11 @@
 /** @import { Bytes, Health } from "./types.js" */
 import { asText, decode, hex } from "./bytes.js";
 import { h } from "./dom.js";
-import { integer, sentence } from "./format.js";
+import { integer, ranges, sentence } from "./format.js";
 
 /** @typedef {"good" | "warning" | "bad" | "info" | "neutral"} Tone */
+
+const MAX_PROBLEMS = 5;
 
 /** @param {...string} segments */
 export function route(...segments) {
@@ -49,7 +51,7 @@ export function card(title, tools, ...content) {
   return h("section.card", { "aria-label": title }, h("header", {}, h("h2", {}, title), tools), ...content);
 }
 
-/** @param {Record<string, string>} figures */
+/** @param {Record<string, Content>} figures */
 export function stats(figures) {
   const items = Object.entries(figures).map(([label, value]) => h("div", {}, h("dt", {}, label), h("dd", {}, value)));
   return h("dl.stats", {}, items);
@@ -121,10 +123,25 @@ export function inline(bytes) {
   return h(text === null ? "bdi.data.hex" : "bdi.data", { dir: "ltr" }, text ?? hex(data), data.length < bytes.size && "…");
 }
 
-/** @param {ApiError} error */
-function failure({ status, message }) {
+/**
+ * One line for each distinct problem.
+ * @param {{ partition: number, problem: string }[]} problems
+ */
+export function problemLines(problems) {
+  const lines = [...Map.groupBy(problems, (one) => one.problem)].map(([problem, some]) =>
+    h("p", {}, `Partition${some.length > 1 ? "s" : ""} ${ranges(some.map((one) => one.partition))}: ${problem}`),
+  );
+  const more = lines.splice(MAX_PROBLEMS).length;
+  return [...lines, more > 0 && h("p", {}, `and ${integer(more)} more`)];
+}
+
+/**
+ * @param {ApiError} error
+ * @param {() => void} onclick
+ */
+function failure({ status, message }, onclick) {
   const title = { 403: "Not allowed", 404: "Not found" }[status] ?? "Could not load this";
-  return h("div.card", { role: "alert" }, empty(title, sentence(message)));
+  return h("div.card", { role: "alert" }, empty(title, sentence(message), h("button", { onclick }, "Try again")));
 }
 
 /**
@@ -133,7 +150,8 @@ function failure({ status, message }) {
  * @param {Remote<T>} remote
  * @param {(data: T) => Content} view
  */
-export function loaded({ data, error }, view) {
-  if (data === undefined) return error ? failure(error) : h("p.loading", { role: "status" }, "Loading…");
+export function loaded(remote, view) {
+  const { data, error } = remote;
+  if (data === undefined) return error ? failure(error, () => remote.load()) : h("p.loading", { role: "status" }, "Loading…");
   return h("div.stack", {}, error && notice("bad", sentence(error.message), " The data below is out of date."), view(data));
 }

@@ -7,7 +7,7 @@ import { call, Remote } from "../api.js";
 import { h } from "../dom.js";
 import { dateTime, plural, ranges, size } from "../format.js";
 import { MAX_PARTITIONS, Reader } from "../reader.js";
-import { code, empty, inline, loaded, notice, route } from "../widgets.js";
+import { code, empty, inline, loaded, notice, problemLines, route } from "../widgets.js";
 import { messageDialog } from "./message.js";
 import { topicHeading } from "./topic.js";
 
@@ -184,10 +184,11 @@ class Browser {
 
   notices() {
     const { cursors, skipped } = this.listing.reader;
-    const errors = cursors.filter((one) => one.error).map((one) => h("p", {}, `Partition ${one.partition}: ${one.error}`));
+    const failed = cursors.filter((one) => one.problem);
     const open = ranges(cursors.filter((one) => one.openTransaction).map((one) => one.partition));
     return [
-      errors.length > 0 && notice("warning", errors),
+      failed.length > 0 &&
+        notice("warning", h("b", {}, `Could not read ${plural(failed.length, "partition")}.`), problemLines(failed)),
       open && notice("info", `An open transaction holds back newer messages in partition ${open}.`),
       skipped > 0n && notice("info", `Messages arrive faster than they can be shown: skipped ${plural(skipped, "offset")}.`),
     ];
@@ -198,6 +199,7 @@ class Browser {
     const { reader, pages, tail, overflowed } = this.listing;
     const hasMore = reader.hasMore && !tail && !overflowed;
     if (rows.length === 0 && !hasMore) {
+      if (reader.cursors.some((one) => one.problem)) return null;
       const hint = reader.backwards
         ? ["Write one with ", code(`echo hello | imprint produce ${this.topic}`)]
         : "Try an earlier start.";

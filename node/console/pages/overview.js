@@ -10,6 +10,7 @@ import { compact, duration, integer, plural, rate, sentence, size, UNKNOWN } fro
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, meter, route, stats } from "../widgets.js";
+import { stored } from "./topics.js";
 
 /** @typedef {[tone: Tone, problem: string, hint?: Content]} Finding */
 
@@ -44,13 +45,7 @@ export function overviewPage({ cluster, history }) {
     return [
       heading("Overview", !cluster.error && verdict(details, found), id),
       found.length > 0 && attention(found),
-      stats({
-        "Nodes up": `${details.nodes.filter((node) => node.alive).length} of ${details.nodes.length}`,
-        Topics: integer(data.topic_count),
-        Partitions: integer(data.partition_count),
-        Messages: compact(sum(data.topics.map((topic) => (topic.internal ? 0 : topic.stored_messages)))),
-        "Size before replication": size(sum(data.topics.map((topic) => topic.stored_bytes))),
-      }),
+      totals(data, details),
       h(
         "div.pair",
         {},
@@ -63,6 +58,22 @@ export function overviewPage({ cluster, history }) {
     ];
   }
   return () => loaded(cluster, view);
+}
+
+/**
+ * @param {Cluster} cluster
+ * @param {Details} details
+ */
+function totals({ topics, topic_count, partition_count }, { nodes }) {
+  const own = topics.filter((topic) => !topic.internal).map(stored);
+  const internal = sum(topics.map((topic) => (topic.internal ? topic.partitions : 0)));
+  return stats({
+    "Nodes up": `${nodes.filter((node) => node.alive).length} of ${nodes.length}`,
+    Topics: integer(topic_count),
+    Partitions: [integer(partition_count), internal > 0 && h("small", {}, ` + ${internal} internal`)],
+    Messages: compact(sum(own.map((topic) => topic.messages))),
+    "Size before replication": size(sum(own.map((topic) => topic.bytes))),
+  });
 }
 
 /**
@@ -142,7 +153,7 @@ function* nodeFindings({ id, alive, activity, disk, drained, leaving }) {
     return;
   }
   if (!activity) {
-    yield ["warning", `Node ${id} reports no figures.`, "It is overloaded or runs an older release. The totals leave it out."];
+    yield ["warning", `Node ${id} reports no figures.`, "It is overloaded or runs an older release. The charts leave it out."];
   }
   if (disk && disk.state !== "enough") {
     const state = disk.state === "full" ? "out of" : "low on";

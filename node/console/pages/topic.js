@@ -1,17 +1,17 @@
 // One topic: the map of its replicas, their lag and moves, and the check that they are identical.
 
+/** @import { Content } from "../dom.js" */
 /** @import { Context } from "../main.js" */
 /** @import { Move, Partition, Replica, Topic, Verification } from "../types.js" */
 import { call, Remote } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
-import { clock, integer, plural, rate, sentence, size, UNKNOWN } from "../format.js";
+import { clock, duration, integer, plural, rate, sentence, size, UNKNOWN } from "../format.js";
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import {
   badge,
   card,
-  code,
   facts,
   heading,
   healthBadge,
@@ -20,13 +20,13 @@ import {
   meter,
   navigation,
   notice,
+  problemLines,
   route,
   stats,
 } from "../widgets.js";
 
 /** With more partitions, the map's cells are small and have no numbers. */
 const MAX_NUMBERED = 64;
-const MAX_PROBLEMS = 5;
 const ROLES = {
   leader: "Leader",
   follower: "In sync",
@@ -72,9 +72,10 @@ export function topicPage(context, name) {
   function view(data) {
     const moving = new Map(data.moves.map((move) => [move.partition, move]));
     const rows = data.partitions.map((partition) => ({ ...partition, move: moving.get(partition.index) }));
+    const obstacle = !data.may_verify ? "Needs the admin right on this topic" : data.replication === 1 && "Only one replica";
     const verify = [
-      !data.may_verify && h("span.muted", {}, "Needs the admin right on this topic"),
-      h("button.primary", { disabled: !data.may_verify, onclick: () => verification.load() }, "Verify replicas"),
+      h("span.muted", {}, obstacle),
+      h("button.primary", { disabled: Boolean(obstacle), onclick: () => verification.load() }, "Verify replicas"),
     ];
     const { busy, error } = verification;
     const outcome = error ? notice("bad", sentence(error.message)) : verification.data;
@@ -105,16 +106,18 @@ export function topicPage(context, name) {
  * @param {{ group: string }[]} groups
  */
 function details(topic, groups) {
-  const settings = Object.entries(topic.settings).map(([key, value]) => h("div", {}, code(`${key} = ${value}`)));
   const links = groups.flatMap(({ group }, at) => [at > 0 && ", ", link("groups", group)]);
-  return card(
-    "Details",
-    null,
-    facts([
-      ["Settings", settings.length ? settings : "Defaults"],
-      ["Consumer groups", links.length ? links : "None"],
-    ]),
-  );
+  const settings = Object.entries(topic.settings).map(setting);
+  return card("Details", null, facts([["Consumer groups", links.length ? links : "None"], ...settings]));
+}
+
+/**
+ * @param {[string, string]} entry
+ * @returns {[string, Content]}
+ */
+function setting([key, value]) {
+  const format = key.endsWith("_ms") ? duration : key.endsWith("_bytes") && size;
+  return [key, format && Number(value) > 0 ? [format(Number(value)), h("span.muted", {}, ` (${value})`)] : value];
 }
 
 /** @param {string} topic */
@@ -139,7 +142,7 @@ function partitionTable(topic) {
             row.replicas.map((replica) => cell(row, replica, replica.node)),
           ),
       },
-      numeric("Replica lag", (row) => Math.max(...row.replicas.map((replica) => Number(replica.lag ?? NaN)))),
+      numeric("Replica lag", (row) => (row.log ? Math.max(...row.replicas.map((replica) => Number(replica.lag))) : NaN)),
       { title: "Start offset", numeric: true, cell: (row) => integer(row.log?.start) },
       { title: "High watermark", numeric: true, cell: (row) => integer(row.log?.end) },
       numeric("Size", (row) => row.log?.bytes ?? NaN, size),
@@ -230,7 +233,10 @@ function replicaMap(rows, table) {
     document.querySelector("[aria-label=Partitions]")?.scrollIntoView();
   };
   const key = Object.entries(ROLES).map(([kind, label]) => h("span.cells", {}, h(`span.cell.${kind}`), label));
-  return [h(numbered ? "div.map" : "div.map.dense", { onclick }, lanes), h("footer.key", {}, key)];
+  return [
+    h(numbered ? "div.map" : "div.map.dense", { onclick, style: `--partitions: ${rows.length}` }, lanes),
+    h("footer.key", {}, key),
+  ];
 }
 
 /** @param {Verification[]} results */
@@ -243,6 +249,5 @@ function verdict(results) {
   }
   const count = plural(problems.length, "partition");
   const summary = differing.length ? `Verification failed for ${count}.` : `Could not compare all replicas of ${count}.`;
-  const lines = problems.slice(0, MAX_PROBLEMS).map((one) => h("p", {}, `Partition ${one.partition}: ${one.problem}`));
-  return notice(differing.length ? "bad" : "warning", h("b", {}, summary), lines);
+  return notice(differing.length ? "bad" : "warning", h("b", {}, summary), problemLines(problems));
 }

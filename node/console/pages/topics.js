@@ -18,8 +18,8 @@ export function topicsPage({ cluster, history, session }) {
       { title: "Status", cell: (topic) => healthBadge(topic.health), sort: urgency },
       numeric("Partitions", (topic) => topic.partitions),
       numeric("Replication", (topic) => topic.replication),
-      numeric("Messages", (topic) => (topic.health?.leaderless === 0 ? topic.stored_messages : NaN)),
-      numeric("Size", (topic) => (topic.health?.leaderless === 0 ? topic.stored_bytes : NaN), size),
+      numeric("Messages", (topic) => stored(topic).messages),
+      numeric("Size", (topic) => stored(topic).bytes, size),
       numeric("Consumed", (topic) => history.latest(`bytes_out topic ${topic.name}`), rate),
       numeric("Produced", (topic) => history.latest(`bytes_in topic ${topic.name}`), rate),
       { title: "Trend", cell: (topic) => sparkline(history, `bytes_in topic ${topic.name}`) },
@@ -35,12 +35,22 @@ export function topicsPage({ cluster, history, session }) {
     const omitted = data.topic_count - data.topics.filter((topic) => !topic.internal).length;
     const toggle = h("input", { type: "checkbox", onchange: (event) => (showInternal = event.target.checked) });
     const tools = [h("label.check", {}, toggle, "Show internal topics"), table.search("Filter by name")];
+    const notReady = data.details?.not_ready;
     return [
+      notReady && notice("warning", "This node is not ready, so the list may be incomplete. ", sentence(notReady)),
       omitted > 0 && notice("info", `This list omits ${plural(omitted, "topic")}. See `, code("imprint topic list")),
-      card(plural(topics.length, "topic"), tools, table.view(topics, none)),
+      card(plural(topics.length, "topic"), tools, table.view(topics, !notReady && none)),
     ];
   }
   return () => [heading("Topics"), loaded(cluster, view)];
+}
+
+/**
+ * Leaders report the size, so without one of them it would look as if data were lost.
+ * @param {TopicSummary} topic
+ */
+export function stored({ health, stored_messages, stored_bytes }) {
+  return health?.leaderless === 0 ? { messages: stored_messages, bytes: stored_bytes } : { messages: NaN, bytes: NaN };
 }
 
 /** @param {TopicSummary} topic */

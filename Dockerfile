@@ -32,7 +32,7 @@ ENV IMPRINT_DATA_DIR=/data
 USER imprint
 WORKDIR /data
 VOLUME /data
-# gRPC for clients and admin, RPC between nodes, HTTP for metrics and health.
+# gRPC for clients and admin, RPC between nodes, HTTP for the console, metrics and health.
 EXPOSE 7460 7461 7462 9092
 STOPSIGNAL SIGTERM
 HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 \

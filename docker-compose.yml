@@ -6,7 +6,7 @@
 #
 # Each node has two listeners for clients, because a node is reached by two names and tells each client where a leader is:
 # the default one (7460) says imprint-N:7460 to clients on this network, `host` (7463) says localhost and the mapped port to
-# clients on the machine. Host ports of the nodes: 7460, 7470, 7480 gRPC; +1 RPC between nodes; +2 HTTP (metrics, health).
+# clients on the machine. Host ports of the nodes: 7460, 7470, 7480 gRPC; +1 RPC between nodes; +2 HTTP (console, metrics, health).
 # Kafka clients use imprint-N:9092 on this network, and 127.0.0.1:19092, 19093 and 19094 on the machine.
 # All ports are bound to loopback: there is no authentication, and the advertised localhost means nothing to other machines anyway.
 
@@ -31,6 +31,7 @@ x-environment: &environment
   IMPRINT_LISTEN_PEER: 0.0.0.0:7461
   IMPRINT_LISTEN_HTTP: 0.0.0.0:7462
   IMPRINT_KAFKA_AUTO_CREATE_TOPICS: "true"
+  IMPRINT_CONSOLE_MESSAGES: "true"
 
 services:
   imprint-1:

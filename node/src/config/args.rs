@@ -34,7 +34,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "HOST:PORT")]
     pub listen_peer: Option<String>,
 
-    /// Listen address for metrics and health checks [env: IMPRINT_LISTEN_HTTP]
+    /// Listen address for the console, metrics and health checks [env: IMPRINT_LISTEN_HTTP]
     #[arg(long, value_name = "HOST:PORT")]
     pub listen_http: Option<String>,
 

@@ -557,7 +557,7 @@ pub const KEYS: &[Key] = &[
         "tls.http",
         TLS_MODE,
         "",
-        "Overrides tls.mode for metrics and health checks.",
+        "Overrides tls.mode for the console, metrics and health checks.",
     ),
     key(
         "tls.peer",

@@ -144,6 +144,9 @@ test("every page works with a node down, and the console recovers from an outage
   await cluster.stopNode(3);
   await press(page, "Overview");
   await see(attention, "No majority: 1 of 3 nodes");
+  await press(page, "Topics");
+  await see(page, "the list may be incomplete");
+  await press(page, "Overview");
   await cluster.stopNode(1);
   await see(page, "The data below is out of date");
   await screenshot(page, "disconnected");

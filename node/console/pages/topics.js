@@ -4,7 +4,7 @@
 /** @import { Cluster, TopicSummary } from "../types.js" */
 import { sparkline } from "../chart.js";
 import { h } from "../dom.js";
-import { plural, rate, size } from "../format.js";
+import { plural, rate, sentence, size } from "../format.js";
 import { numeric, Table } from "../table.js";
 import { card, code, empty, heading, healthBadge, link, loaded, notice } from "../widgets.js";
 

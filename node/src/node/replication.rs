@@ -260,7 +260,7 @@ impl Replica for RaftReplica {
         max_bytes: u64,
     ) -> Result<ReadBatches, ReadError> {
         // What is in memory needs no thread that may block.
-        let cached = self.journal().read_stamped_cached(offset, below, max_bytes);
+        let cached = self.journal().try_read_stamped(offset, below, max_bytes);
         let read = match cached {
             Some(read) => read,
             None => {

@@ -110,6 +110,10 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
         buf.truncate(got);
         Ok(buf)
     }
+    /// Up to `len` bytes at `pos` from the page cache, without blocking. `None` if it has none, or the system can't tell.
+    fn read_cached(&self, _len: usize, _pos: u64) -> Option<Vec<u8>> {
+        None
+    }
     /// Writes all parts one after the other from `pos` on.
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()>;
     /// Makes the contents durable, with the metadata that is needed to read them back.
@@ -143,7 +147,7 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 }
 
 /// The portable way to allocate disk space.
-fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io::Result<()> {
+pub(crate) fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io::Result<()> {
     static PIECE: [u8; 64 << 10] = [0; 64 << 10];
     let mut at = file.len()?;
     while at < len {

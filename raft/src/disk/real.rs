@@ -1,6 +1,6 @@
 //! The machine's file system.
 //!
-//! `fadvise` and `fallocate` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
+//! `fadvise`, `fallocate` and `preadv2` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
 //! cache, the state log preallocates nothing, and the reserve is written as zeros.
 
 use std::fs::{self, File, OpenOptions};
@@ -254,6 +254,16 @@ impl DiskFile for RealFile {
         }
         buf.truncate(len);
         Ok(buf)
+    }
+
+    #[cfg(target_os = "linux")]
+    fn read_cached(&self, len: usize, pos: u64) -> Option<Vec<u8>> {
+        let mut buf = vec![0; len];
+        let flags = rustix::io::ReadWriteFlags::NOWAIT;
+        let got =
+            rustix::io::preadv2(&self.0, &mut [io::IoSliceMut::new(&mut buf)], pos, flags).ok()?;
+        buf.truncate(got);
+        Some(buf)
     }
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {

@@ -344,6 +344,14 @@ impl DiskFile for WatchedFile {
         Ok(buf)
     }
 
+    fn read_cached(&self, len: usize, pos: u64) -> Option<Vec<u8>> {
+        let buf = self.inner.read_cached(len, pos)?;
+        self.watch
+            .read_bytes
+            .fetch_add(buf.len() as u64, Ordering::Relaxed);
+        Some(buf)
+    }
+
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
         self.change("write", || self.inner.write_all_at(parts, pos))?;
         let bytes: u64 = parts.iter().map(|part| part.len() as u64).sum();

@@ -58,6 +58,36 @@ pub(super) struct Run {
     pub max_bytes: u64,
 }
 
+impl Run {
+    /// Without what `budget` would discard; `None` if that is the first batch.
+    pub fn within(&self, first: &Located, budget: &Budget) -> Option<Self> {
+        let length = first.header.batch_length;
+        // Neighbouring batches tend to have one size.
+        let max_bytes = self.max_bytes.min(READ_BYTES);
+        budget.allows(length).then(|| Self {
+            segment: Arc::clone(&self.segment),
+            max_bytes: max_bytes - max_bytes % length.max(1),
+            ..*self
+        })
+    }
+
+    /// How much one read takes.
+    pub fn bytes_from(&self, first: &Located) -> u64 {
+        let there = self.segment.len().saturating_sub(first.pos);
+        self.max_bytes
+            .min(READ_BYTES)
+            .max(first.header.batch_length)
+            .min(there)
+    }
+}
+
+/// Where a read may get a segment's bytes.
+#[derive(Clone, Copy)]
+enum Source {
+    Disk,
+    PageCache,
+}
+
 /// Counts bytes; the first thing is always granted.
 pub(super) struct Budget {
     pub left: u64,
@@ -320,6 +350,26 @@ impl Journal {
         below: u64,
         max_bytes: u64,
     ) -> Result<StampedRead, ReadError> {
+        self.read_from(Source::Disk, offset, below, max_bytes)
+    }
+
+    /// As [`Journal::read_stamped_cached`], but a read of moderate size may also come from the page cache. Never blocks.
+    pub fn try_read_stamped(&self, offset: u64, below: u64, max_bytes: u64) -> Option<StampedRead> {
+        match max_bytes <= super::page_cache::MAX_BYTES {
+            true => self
+                .read_from(Source::PageCache, offset, below, max_bytes)
+                .ok(),
+            false => self.read_stamped_cached(offset, below, max_bytes),
+        }
+    }
+
+    fn read_from(
+        &self,
+        source: Source,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<StampedRead, ReadError> {
         let mut budget = Budget::new(max_bytes);
         let mut batches: Vec<StampedBatch> = Vec::new();
         let (mut at, mut tries) = (offset, 0);
@@ -352,7 +402,13 @@ impl Journal {
                     inner.shape.cuts,
                 )
             };
-            let more = match self.read_offsets(&run, at, &budget) {
+            let read = match source {
+                Source::Disk => self.read_offsets(&run, at, &budget),
+                Source::PageCache => Ok(self
+                    .read_resident(&run, at, &budget)
+                    .ok_or(io::Error::from(io::ErrorKind::WouldBlock))?),
+            };
+            let more = match read {
                 Err(_) if self.inner.lock().shape.cuts != cuts => continue,
                 result => match self.judged(&run.segment, cuts, result) {
                     // What is before the damage is good; whoever goes on from its end is told.
@@ -399,18 +455,8 @@ impl Journal {
         first: &Located,
         budget: &Budget,
     ) -> Result<Vec<StampedBatch>, ReadError> {
-        let length = first.header.batch_length;
-        if !budget.allows(length) {
-            return Ok(Vec::new());
-        }
-        // Neighbouring batches tend to have one size.
-        let max_bytes = run.max_bytes.min(READ_BYTES);
-        let run = Run {
-            segment: Arc::clone(&run.segment),
-            max_bytes: max_bytes - max_bytes % length.max(1),
-            ..*run
-        };
-        self.read_run(&run, below, first)
+        run.within(first, budget)
+            .map_or(Ok(Vec::new()), |run| self.read_run(&run, below, first))
     }
 
     /// Where the next marked range behind an offset begins; an error inside of one.
@@ -448,17 +494,22 @@ impl Journal {
         below: u64,
         first: &Located,
     ) -> Result<Vec<StampedBatch>, ReadError> {
+        let wanted = usize::try_from(run.bytes_from(first)).map_err(io::Error::other)?;
+        let bytes = self
+            .readable(&run.segment)?
+            .read_to_vec(wanted, first.pos)?;
+        self.cut_run(run, below.min(run.below), first, bytes.into())
+    }
+
+    /// Checks the whole batches in bytes that were read from a located one on.
+    pub(super) fn cut_run(
+        &self,
+        run: &Run,
+        below: u64,
+        first: &Located,
+        mut rest: Bytes,
+    ) -> Result<Vec<StampedBatch>, ReadError> {
         let segment = &run.segment;
-        let below = below.min(run.below);
-        let file = self.readable(segment)?;
-        let there = segment.len().saturating_sub(first.pos);
-        let wanted = run
-            .max_bytes
-            .min(READ_BYTES)
-            .max(first.header.batch_length)
-            .min(there);
-        let wanted = usize::try_from(wanted).map_err(io::Error::other)?;
-        let mut rest = Bytes::from(file.read_to_vec(wanted, first.pos)?);
         let mut batches = Vec::new();
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
         while offset < below && (batches.len() as u64) < run.max_count {

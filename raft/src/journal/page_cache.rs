@@ -1,0 +1,58 @@
+//! Reads from the page cache, which need no thread that may block. Anything unusual is left to the blocking read.
+
+use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
+
+use super::Journal;
+use super::lookup::Located;
+use super::read::{Budget, Run};
+use super::segment::{INDEX_STEP, Seek};
+
+/// Copying and verifying more would hold up other tasks for over a millisecond.
+pub(super) const MAX_BYTES: u64 = 4 << 20;
+
+impl Journal {
+    /// As [`Journal::read_offsets`], if the segment is open and indexed, and its bytes are cached and valid.
+    pub(super) fn read_resident(
+        &self,
+        run: &Run,
+        offset: u64,
+        budget: &Budget,
+    ) -> Option<Vec<StampedBatch>> {
+        if self.is_damaged() {
+            return None;
+        }
+        let (file, sealed) = run
+            .segment
+            .with(|body| Some((body.file.clone()?, body.sealed)))?;
+        let spot = run.segment.spot_before(Seek::Offset(offset)).ok()??;
+        let ahead = if spot.offset == offset {
+            0
+        } else {
+            INDEX_STEP as usize
+        };
+        let headers = file.read_cached(ahead + HEADER_LEN, spot.pos)?;
+        let (mut skipped, mut base_offset) = (0, spot.offset);
+        let header = loop {
+            let header = BatchHeader::decode_checked(headers.get(skipped..)?).ok()?;
+            header.verify_chain(base_offset, 0).ok()?;
+            base_offset = header.next_offset()?;
+            if base_offset > offset {
+                break header;
+            }
+            skipped = skipped.checked_add(usize::try_from(header.batch_length).ok()?)?;
+        };
+        let first = Located {
+            pos: spot.pos + skipped as u64,
+            header,
+        };
+        let Some(run) = run.within(&first, budget) else {
+            return Some(Vec::new());
+        };
+        let wanted = Some(run.bytes_from(&first)).filter(|bytes| *bytes <= MAX_BYTES)?;
+        let bytes = file.read_cached(wanted as usize, first.pos)?;
+        if sealed {
+            self.keep_warm(&run.segment);
+        }
+        self.cut_run(&run, run.below, &first, bytes.into()).ok()
+    }
+}

@@ -290,6 +290,12 @@ pub const KEYS: &[Key] = &[
         "Memory for the tail caches of all partitions together; idle partitions are evicted first. Raised to storage.tail_cache_bytes if that is larger.",
     ),
     key(
+        "storage.wal_bytes",
+        size(0, 256 * MIB),
+        "16MiB",
+        "Size of the write-ahead log, through which small batches of different partitions share syncs. Less than 16 KiB turns it off.",
+    ),
+    key(
         "storage.disk_reserve",
         size(0, 1024 * GIB),
         "",

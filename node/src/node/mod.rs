@@ -313,6 +313,11 @@ impl Node {
             slow_sync: config.storage.slow_sync,
         };
         background.spawn(monitor.run());
+        background.spawn(storage::share_syncs(
+            Arc::clone(&storage.state),
+            Arc::clone(&core),
+            settings.size("storage.wal_bytes"),
+        ));
         background.spawn(crate::tasks::leadership::run(Arc::clone(&core)));
         background.spawn(tls.clone().follow_files());
         background.spawn(clock.log_problems());

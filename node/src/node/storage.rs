@@ -7,10 +7,11 @@
 
 use super::{OpenMeta, Seams};
 use crate::config::{HostPort, NodeConfig, StorageConfig};
+use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
 use crate::tasks::disk_monitor::keep_reserve;
 use crate::version::{
-    EARLIEST, LATEST,
+    EARLIEST, LATEST, SHARED_SYNCS,
     mark::{self, StartError},
 };
 use imprint_proto::ids::NodeId;
@@ -113,6 +114,18 @@ impl Storage {
     pub async fn close(self) {
         self.state.flush_lazy();
         self.meta.close();
+    }
+}
+
+/// Enables the write-ahead log once no binary without it can start in this directory.
+pub(super) async fn share_syncs(state: Arc<StateLog>, core: Arc<Core>, wal_bytes: u64) {
+    let mut states = core.parts.controller.clone();
+    if states
+        .wait_for(|state| state.versions.is_on(SHARED_SYNCS))
+        .await
+        .is_ok()
+    {
+        state.share_syncs(wal_bytes, Arc::clone(&core.parts.entropy));
     }
 }
 

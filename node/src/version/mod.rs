@@ -71,6 +71,8 @@ pub const CONSUMER_GROUPS: &str = "consumer-groups";
 pub const IDEMPOTENT_PRODUCERS: &str = "idempotent-producers";
 /// A roll entry closes the active segment, so that it can be deleted.
 pub(crate) const SEGMENT_EXPIRY: &str = "segment-expiry";
+/// Small batches are durable in the write-ahead log before their segments are synced.
+pub(crate) const SHARED_SYNCS: &str = "shared-syncs";
 /// Transactional batches, markers and the `@transactions` topic.
 pub(crate) const TRANSACTIONS: &str = "transactions";
 /// The Kafka listeners serve, and headers may be as long as a batch.
@@ -115,6 +117,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "a partition's last segment file is deleted when all its messages have expired",
+    },
+    Feature {
+        name: SHARED_SYNCS,
+        since: 3,
+        always: true,
+        about: "small batches of different partitions share syncs through a write-ahead log",
     },
     Feature {
         name: KAFKA,

@@ -84,7 +84,10 @@ impl Journal {
     /// everything.
     pub async fn close(self: &Arc<Self>) -> io::Result<()> {
         self.inner.lock().closed = true;
-        let plan = Work::Plan(Box::new(|journal| Ok(journal.plan_close())));
+        let plan = Work::Plan(Box::new(|journal| {
+            journal.state.wal.release(journal.group)?;
+            Ok(journal.plan_close())
+        }));
         self.perform(vec![Self::naming(), plan]).await
     }
 
@@ -202,6 +205,7 @@ impl Journal {
         kept: Option<&Arc<Segment>>,
         len: u64,
     ) -> io::Result<()> {
+        self.state.wal.release(self.group)?;
         for segment in gone.iter().rev() {
             segment.extent.lock().closed = true;
             self.forget_beside(segment)?;

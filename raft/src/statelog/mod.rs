@@ -24,6 +24,7 @@ pub(crate) mod scan;
 mod state;
 mod terms;
 pub(crate) mod types;
+pub(crate) mod wal;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -46,6 +47,7 @@ pub use types::{
 };
 
 use crate::disk::{DiskFile, Io, is_no_space};
+use crate::seams::Entropy;
 
 /// Called once, with the outcome of what was asked for.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
@@ -66,6 +68,7 @@ pub struct StateLog {
     state: Mutex<NodeState>,
     /// Clean stops of the run before, each taken once.
     clean: Mutex<BTreeMap<u64, CleanStop>>,
+    pub(crate) wal: Arc<wal::Wal>,
 }
 
 struct Inner {
@@ -266,6 +269,12 @@ impl StateLog {
     /// How the group was closed in the run before; answered once.
     pub fn take_clean_stop(&self, group: u64) -> Option<CleanStop> {
         self.clean.lock().remove(&group)
+    }
+
+    /// Lets the journals share syncs through a write-ahead log of this size, which is created when it is first needed. Binaries
+    /// before logical version 3 don't replay it. The first call counts; less than 16 KiB leaves it off.
+    pub fn share_syncs(&self, wal_bytes: u64, entropy: Arc<dyn Entropy>) {
+        self.wal.enable(wal_bytes, entropy);
     }
 
     /// Bytes of one copy.

@@ -12,6 +12,7 @@ use super::peers::PeerStarts;
 use super::record::{self, Record};
 use super::scan::{self, Scan, ScanError};
 use super::state::NodeState;
+use super::wal::{Wal, replay::replay};
 use super::{Files, Inner, StateLog};
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::{self, Disk, Io, OpenMode};
@@ -72,7 +73,7 @@ pub enum Presence {
 }
 
 impl StateLog {
-    /// Opens the state log in `dir`, or makes one. Blocks.
+    /// Opens the state log in `dir`, or makes one, and replays the write-ahead log. Blocks.
     pub fn open(io: Io, dir: &Path) -> Result<Arc<Self>, StateLogError> {
         Self::open_with(io, dir, Presence::MayBeNew)
     }
@@ -101,6 +102,7 @@ impl StateLog {
         let data = disk::parent(dir).map_err(wrap)?;
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
         let files = mend(disk.as_ref(), &quarantine, dir, &copies, &scan).map_err(wrap)?;
+        replay(&io, dir).map_err(wrap)?;
         let log = Self::assemble(io, dir, files, state, scan.peers.unwrap_or_default());
         if !log.clean.lock().is_empty() {
             log.append_blocking(vec![Record::Opened]).map_err(wrap)?;
@@ -140,6 +142,7 @@ impl StateLog {
         };
         let (inner, state, clean) = (Mutex::new(inner), Mutex::new(state), Mutex::new(clean));
         Arc::new(Self {
+            wal: Wal::new(io.clone(), dir),
             io,
             dir: dir.to_owned(),
             inner,

@@ -143,6 +143,7 @@ impl Journal {
             path: dir.clone(),
             source,
         };
+        state.wal.release(group).map_err(wrap)?;
         let known = state.group(group);
         let is_known = known.is_some();
         let kept = known.unwrap_or_default();

@@ -124,6 +124,11 @@ impl Rescue {
             places: Places::default(),
             cursor: Mutex::default(),
         };
+        rescue
+            .state
+            .wal
+            .release(group)
+            .map_err(|e| rescue.opening().io(e))?;
         let segments = rescue.opening().segments()?;
         let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
         rescue.places = Places::new(&rescue.kept, &names, rescue.kept.must_have());

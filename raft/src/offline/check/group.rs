@@ -94,6 +94,16 @@ impl Checker<'_> {
             self.push(item.todo(todo).fix(Fix::SetAside(dir.to_owned())));
             return Ok(());
         }
+        if let Some(segment) = self
+            .unreplayed
+            .iter()
+            .find(|segment| kept.is_some() && segment.starts_with(dir))
+        {
+            let found = "its last batches are only in the write-ahead log; this Raft group can be checked after the replay";
+            let item = Item::new("segment", Some(group), segment, Verdict::Mends, found);
+            self.push(item.todo(AT_START).fix(Fix::Recover(group)));
+            return Ok(());
+        }
         let (nothing, marks) = (GroupState::default(), DamageBook::default());
         let check = if self.options.quick {
             Check::Headers

@@ -297,6 +297,8 @@ pub(crate) struct Checker<'a> {
     pub items: Vec<Item>,
     /// What the names in use lead to, once somebody has asked.
     in_use: OnceCell<Vec<FileId>>,
+    /// Segments that lack writes which are in the write-ahead log.
+    unreplayed: Vec<PathBuf>,
 }
 
 /// Looks at everything in a place. Writes nothing.
@@ -307,6 +309,9 @@ pub fn check(disk: &dyn Disk, place: &Place, options: &Options<'_>) -> Result<Re
         options,
         items: Vec::new(),
         in_use: OnceCell::new(),
+        // Without it, what the segments lack is reported as damage.
+        unreplayed: crate::statelog::wal::replay::incomplete_files(disk, &place.data.join(STATE))
+            .unwrap_or_default(),
     };
     match &place.group {
         None => checker.everything(),

@@ -16,7 +16,7 @@ use crate::journal::{SegmentName, group_dir};
 use crate::offline::fields::{Fields, in_words};
 use crate::offline::small;
 use crate::statelog::open::{COPIES, Examined, examine};
-use crate::statelog::{ControlKind, NodeState};
+use crate::statelog::{ControlKind, NodeState, wal};
 
 /// What a person is told to do about a file that nothing else has a copy of.
 const RESTORE: &str = "restore it from a copy of this directory; without one, retire the volume with `imprint member \
@@ -218,7 +218,7 @@ impl Checker<'_> {
         for name in self.list(&dir)? {
             match name.strip_suffix(".new") {
                 Some(of) if COPIES.contains(&of) => self.unfinished(None, &dir.join(name)),
-                _ if COPIES.contains(&name.as_str()) => {}
+                _ if COPIES.iter().chain(&wal::FILES).any(|known| *known == name) => {}
                 _ => self.stranger(&dir.join(name)),
             }
         }

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use imprint_proto::batch::peek_length;
 use imprint_raft::disk::SimDisk;
 use imprint_raft::statelog::{Record, VoteRecord, record};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::Invariant::DurableVotes;
 use crate::history::require;
@@ -21,6 +22,8 @@ pub struct StoredBatch {
     pub file: PathBuf,
     pub position: usize,
     pub bytes: Bytes,
+    /// The next start would take them from the write-ahead log.
+    pub in_wal: bool,
 }
 
 /// The batch at `offset`. `position` maps a segment's base offset to where the batch lies in it.
@@ -32,21 +35,58 @@ pub fn synced_batch(
 ) -> Option<StoredBatch> {
     let dir = group_dir(raft_group);
     let mut found = None;
+    // `bytes` belong into the segment `name` at `start`.
+    let mut look = |name: &str, start: usize, bytes: &[u8], in_wal| {
+        let base: u64 = name.strip_suffix(".seg")?.get(..20)?.parse().ok()?;
+        let position = (base <= offset).then(|| position(base))??;
+        let rest = bytes.get(position.checked_sub(start)?..)?;
+        let bytes = Bytes::copy_from_slice(rest.get(..peek_length(rest).ok()? as usize)?);
+        let file = dir.join(name);
+        found.replace(StoredBatch {
+            file,
+            position,
+            bytes,
+            in_wal,
+        })
+    };
+    let mut names = Vec::new();
     disk.visit_durable(&dir, |name, bytes| {
-        let read = || {
-            let base: u64 = name.strip_suffix(".seg")?.get(..20)?.parse().ok()?;
-            let position = (base <= offset).then(|| position(base))??;
-            let rest = bytes.get(position..)?;
-            let bytes = Bytes::copy_from_slice(rest.get(..peek_length(rest).ok()? as usize)?);
-            Some(StoredBatch {
-                file: dir.join(name),
-                position,
-                bytes,
-            })
-        };
-        found = read().or(found.take());
+        names.push(name.to_owned());
+        look(name, 0, bytes, false);
+    });
+    let prefix = format!("groups/{raft_group:020}/");
+    disk.visit_durable(&state_dir(), |_, file| {
+        wal_writes(file, |path, start, bytes| {
+            if let Some(name) = path.strip_prefix(&prefix)
+                && names.iter().any(|there| there == name)
+            {
+                look(name, start, bytes, true);
+            }
+        });
     });
     found
+}
+
+/// Visits the path, position and bytes of each valid write, if `file` is a write-ahead log.
+fn wal_writes(file: &[u8], mut visit: impl FnMut(&str, usize, &[u8])) -> Option<()> {
+    fn field<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+        let len = rest.try_get_u32_le().ok()?;
+        rest.split_off(..len as usize)
+    }
+    let salt = file.strip_prefix(b"IMwal\0\0\x01")?.try_get_u64_le().ok()?;
+    let mut frames = file.get(4096..)?;
+    loop {
+        let (checksum, mut writes) = (frames.try_get_u64_le().ok()?, field(&mut frames)?);
+        (xxh3_64_with_seed(writes, salt) == checksum).then_some(())?;
+        while !writes.is_empty() {
+            let (start, path) = (writes.get_u64_le(), field(&mut writes)?);
+            visit(
+                str::from_utf8(path).ok()?,
+                start as usize,
+                field(&mut writes)?,
+            );
+        }
+    }
 }
 
 /// The votes in one node's state log (I12).

@@ -240,7 +240,11 @@ impl Log {
             return;
         }
         let batch = rng.pick(&self.batches);
-        let Some(stored) = self.intact_on_disk(host, &batch) else {
+        // A copy in the write-ahead log would hide from the audit whether the segment was repaired.
+        let Some(stored) = self
+            .intact_on_disk(host, &batch)
+            .filter(|stored| !stored.in_wal)
+        else {
             return;
         };
         let (at, bit) = (

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use imprint_node::config::{HostPort, NodeConfig};
+use imprint_node::config::{HostPort, NodeConfig, Settings};
 use imprint_node::core::Core;
 use imprint_node::formation::FormationError;
 use imprint_node::node::{Node, NodeError, Seams};
@@ -127,7 +127,8 @@ async fn serve(
     sigterm: Arc<Notify>,
 ) {
     let failed = |error: &NodeError| exited(&with_causes(error));
-    let node = match Node::start(config, seams).await {
+    let settings = Settings::from_pairs(&[("storage.wal_bytes", "64KiB")]).expect("a valid size");
+    let node = match Node::start_with(config, settings, seams).await {
         Ok(node) => node,
         Err(error) => return failed(&error),
     };

@@ -10,6 +10,9 @@
 //! Repeating the write is safe because no sync came between; a sync is never retried. [`Journal::stop_waiting`] or a shutdown
 //! fails the waiting appends without ending the process.
 
+mod shared;
+mod zeros;
+
 use std::collections::VecDeque;
 use std::io;
 use std::sync::Arc;
@@ -20,7 +23,7 @@ use imprint_proto::ids::Offset;
 use super::scan::walk::hash_of_header;
 use super::segment::Segment;
 use super::{Done, Inner, Journal, LogPos, failed_before};
-use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
+use crate::disk::{DiskFile, OpenMode};
 use crate::statelog::Record;
 
 /// Plans work when all before it is done; may change the log in memory.
@@ -116,14 +119,6 @@ impl Finished {
     }
 }
 
-/// A run that did not reach the disk.
-enum Unwritten {
-    /// To be done again when there is disk space.
-    NoSpace(io::Error, Step),
-    /// Final.
-    Failed(io::Error, Vec<Finished>),
-}
-
 /// Batches that lie back to back in one segment, and who waits for them.
 struct Run {
     segment: Arc<Segment>,
@@ -136,14 +131,6 @@ struct Run {
 /// Zeros are only written ahead for groups smaller than this: large ones carry their metadata cheaply, and writing twice
 /// would cost more than it saves.
 const ZERO_BELOW_GROUP_BYTES: u64 = 256 << 10;
-
-/// Bytes zeroed ahead of a small segment.
-const FIRST_ZERO_STEP: u64 = 256 << 10;
-
-/// Zeros are written in pieces of this size, so that the writer waits for one piece at most.
-const ZERO_PIECE: usize = 128 << 10;
-
-static ZEROS: [u8; ZERO_PIECE] = [0; ZERO_PIECE];
 
 impl Inner {
     fn next_step(&mut self, max_bytes: u64) -> Option<Step> {
@@ -277,8 +264,26 @@ impl Journal {
     }
 
     fn run_job(self: &Arc<Self>) {
+        if self.share_sync() {
+            return;
+        }
+        let is_small = self.inner.lock().has_small_write_next();
+        let contender = is_small.then(|| self.state.wal.contend());
         let journal = Arc::clone(self);
-        self.io.offload.run(Box::new(move || journal.work()));
+        self.io.offload.run(Box::new(move || {
+            journal.work();
+            drop(contender);
+        }));
+    }
+
+    /// Continues the job on another thread, or ends it if nothing is queued.
+    fn resume(self: &Arc<Self>) {
+        let mut inner = self.inner.lock();
+        inner.queue.running = !inner.queue.work.is_empty();
+        if inner.queue.running {
+            drop(inner);
+            self.run_job();
+        }
     }
 
     /// Queues work and has it done. A failed or closed journal tells everybody in it.
@@ -309,19 +314,18 @@ impl Journal {
 
     /// The job: exactly one runs, or waits for the state log, while the queue says `running`.
     fn work(self: Arc<Self>) {
-        loop {
+        while !self.share_sync() {
             let step = self.inner.lock().next_step(self.cfg.sync_group_bytes);
             let result = match step {
                 None => return,
                 Some(Step::State(records, finished)) => return self.hand_over(records, finished),
-                Some(Step::Write(run)) => match self.write(run) {
-                    Ok(()) => Ok(()),
-                    Err(Unwritten::NoSpace(error, step)) => return self.park(step, &error),
-                    Err(Unwritten::Failed(error, finished)) => {
-                        self.fail(&error.to_string(), finished);
-                        Ok(())
-                    }
-                },
+                Some(Step::Write(run)) => {
+                    let Some((run, file)) = self.write(run) else {
+                        return;
+                    };
+                    self.sync(run, file.as_ref());
+                    Ok(())
+                }
                 Some(Step::Roll { seal, create }) => match self.roll(seal.as_ref(), &create) {
                     Err(error) if self.io.space.may_pass(&error) => {
                         return self.park(Step::Roll { seal, create }, &error);
@@ -405,37 +409,47 @@ impl Journal {
         self.inner.lock().stop_waiting
     }
 
-    fn write(self: &Arc<Self>, run: Run) -> Result<(), Unwritten> {
-        if let Err(error) = self.write_run(&run) {
-            return Err(if self.io.space.may_pass(&error) {
-                Unwritten::NoSpace(error, Step::Write(run))
-            } else {
-                Unwritten::Failed(error, run.finished)
-            });
+    /// Writes a run without syncing it. `None` ends the job: the run is parked, or the journal has failed.
+    fn write(self: &Arc<Self>, run: Run) -> Option<(Run, Arc<dyn DiskFile>)> {
+        match self.write_run(&run) {
+            Ok(file) => return Some((run, file)),
+            Err(error) if self.io.space.may_pass(&error) => self.park(Step::Write(run), &error),
+            Err(error) => {
+                self.fail(&error.to_string(), run.finished);
+                self.resume();
+            }
         }
-        let Run {
-            segment,
-            pos,
-            end,
-            batches,
-            finished,
-        } = run;
-        let zero_ahead = {
-            let mut inner = self.inner.lock();
-            let queue = &mut inner.queue;
-            queue.unsynced_bytes = queue.unsynced_bytes.saturating_sub(end - pos);
-            queue.group_bytes = (queue.group_bytes * 3 + (end - pos)) / 4;
-            queue.group_bytes < ZERO_BELOW_GROUP_BYTES
-        };
-        self.finish(finished, batches.last());
-        if zero_ahead {
-            self.zero_ahead(&segment);
-        }
-        Ok(())
+        None
     }
 
-    /// Writes, a second time if the reserve made room, and syncs once.
-    fn write_run(&self, run: &Run) -> io::Result<()> {
+    fn sync(self: &Arc<Self>, run: Run, file: &dyn DiskFile) {
+        let synced = match crate::planted::Bug::AckBeforeSync.is_planted() {
+            true => Ok(()),
+            false => file.sync_data(),
+        };
+        let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
+        self.complete(run, synced);
+        let is_small = self.inner.lock().queue.group_bytes < ZERO_BELOW_GROUP_BYTES;
+        if let Some(segment) = segment.filter(|_| is_small) {
+            self.zero_ahead(&segment);
+        }
+    }
+
+    /// Reports the result of a run's sync.
+    fn complete(self: &Arc<Self>, run: Run, synced: io::Result<()>) {
+        if let Err(error) = synced {
+            return self.fail(&error.to_string(), run.finished);
+        }
+        {
+            let queue = &mut self.inner.lock().queue;
+            queue.unsynced_bytes = queue.unsynced_bytes.saturating_sub(run.end - run.pos);
+            queue.group_bytes = (queue.group_bytes * 3 + (run.end - run.pos)) / 4;
+        }
+        self.finish(run.finished, run.batches.last());
+    }
+
+    /// Writes, a second time if the reserve made room.
+    fn write_run(&self, run: &Run) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.active_file(&run.segment)?;
         {
             let mut extent = run.segment.extent.lock();
@@ -450,10 +464,7 @@ impl Journal {
         let write = || file.write_all_at(&parts, run.pos);
         let (disk, bytes) = (self.io.disk.as_ref(), run.end - run.pos);
         self.io.space.with_room(disk, &self.dir, bytes, write)?;
-        if crate::planted::Bug::AckBeforeSync.is_planted() {
-            return Ok(());
-        }
-        file.sync_data()
+        Ok(file)
     }
 
     /// The segment's file, open for writing while it is active.
@@ -527,61 +538,6 @@ impl Journal {
         Ok(())
     }
 
-    /// Starts writing zeros ahead of the active end if little is left of them.
-    fn zero_ahead(self: &Arc<Self>, segment: &Arc<Segment>) {
-        // It grows with the segment, so that many small partitions do not write gigabytes of zeros.
-        let step = self
-            .cfg
-            .zero_step_bytes
-            .min(segment.len().max(FIRST_ZERO_STEP));
-        let segment_bytes = self.roll_settings().segment_bytes;
-        {
-            let mut extent = segment.extent.lock();
-            let left = extent.zeroed_end.saturating_sub(extent.frontier);
-            let busy = extent.zeroing || extent.closed;
-            // What little room there is goes to data.
-            let short = self.io.space.level() != SpaceLevel::Enough;
-            let complete = extent.zeroed_end.max(extent.frontier) >= segment_bytes;
-            if step == 0 || busy || short || left > step / 2 || complete {
-                return;
-            }
-            extent.zeroing = true;
-        }
-        let (journal, segment) = (Arc::clone(self), Arc::clone(segment));
-        self.io
-            .offload
-            .run(Box::new(move || journal.write_zeros(&segment, step)));
-    }
-
-    fn write_zeros(self: &Arc<Self>, segment: &Segment, step: u64) {
-        let from = {
-            let extent = segment.extent.lock();
-            extent.zeroed_end.max(extent.frontier)
-        };
-        let to = (from + step).min(self.roll_settings().segment_bytes.max(from));
-        // A handle of its own: the system tells each handle once of a failed write, and the data's must hear of it too.
-        let Ok(file) = self.io.disk.open(&segment.path(), OpenMode::Write) else {
-            // Trimmed or dropped meanwhile.
-            segment.extent.lock().stop_zeros();
-            return;
-        };
-        match zero_range(file.as_ref(), segment, from, to) {
-            Ok(()) => {
-                let mut extent = segment.extent.lock();
-                extent.zeroing = false;
-                extent.zeroed_end = extent.zeroed_end.max(to);
-            }
-            Err(error) => {
-                segment.extent.lock().stop_zeros();
-                if is_no_space(&error) {
-                    tracing::warn!(%error, "no disk space to preallocate the active segment");
-                } else {
-                    self.fail(&error.to_string(), Vec::new());
-                }
-            }
-        }
-    }
-
     /// Final: everybody who waits is told, everybody who comes is refused.
     fn fail(self: &Arc<Self>, reason: &str, finished: Vec<Finished>) {
         let (first, parked, work) = self.take_all(reason);
@@ -623,20 +579,4 @@ fn tell_all(work: impl IntoIterator<Item = Work>, reason: &str) {
             _ => {}
         }
     }
-}
-
-/// Writes zeros into a range, but never where the writer has claimed space.
-fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io::Result<()> {
-    let mut at = from;
-    while at < to {
-        let extent = segment.extent.lock();
-        if extent.closed {
-            return Ok(());
-        }
-        at = at.max(extent.frontier);
-        let len = ZERO_PIECE.min(usize::try_from(to.saturating_sub(at)).unwrap_or(ZERO_PIECE));
-        file.write_all_at(&[&ZEROS[..len]], at)?;
-        at += len as u64;
-    }
-    file.sync_data()
 }

@@ -1,0 +1,88 @@
+//! Preallocates the active segment with zeros, so that the sync of a small append changes no metadata.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{Journal, Segment};
+use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
+
+/// Bytes zeroed ahead of a small segment.
+const FIRST_ZERO_STEP: u64 = 256 << 10;
+
+/// Zeros are written in pieces of this size, so that the writer waits for one piece at most.
+const ZERO_PIECE: usize = 128 << 10;
+
+static ZEROS: [u8; ZERO_PIECE] = [0; ZERO_PIECE];
+
+impl Journal {
+    /// Starts writing zeros ahead of the active end if little is left of them.
+    pub(super) fn zero_ahead(self: &Arc<Self>, segment: &Arc<Segment>) {
+        // It grows with the segment, so that many small partitions do not write gigabytes of zeros.
+        let step = self
+            .cfg
+            .zero_step_bytes
+            .min(segment.len().max(FIRST_ZERO_STEP));
+        let segment_bytes = self.roll_settings().segment_bytes;
+        {
+            let mut extent = segment.extent.lock();
+            let left = extent.zeroed_end.saturating_sub(extent.frontier);
+            let busy = extent.zeroing || extent.closed;
+            // What little room there is goes to data.
+            let short = self.io.space.level() != SpaceLevel::Enough;
+            let complete = extent.zeroed_end.max(extent.frontier) >= segment_bytes;
+            if step == 0 || busy || short || left > step / 2 || complete {
+                return;
+            }
+            extent.zeroing = true;
+        }
+        let (journal, segment) = (Arc::clone(self), Arc::clone(segment));
+        self.io
+            .offload
+            .run(Box::new(move || journal.write_zeros(&segment, step)));
+    }
+
+    fn write_zeros(self: &Arc<Self>, segment: &Segment, step: u64) {
+        let from = {
+            let extent = segment.extent.lock();
+            extent.zeroed_end.max(extent.frontier)
+        };
+        let to = (from + step).min(self.roll_settings().segment_bytes.max(from));
+        // A handle of its own: the system tells each handle once of a failed write, and the data's must hear of it too.
+        let Ok(file) = self.io.disk.open(&segment.path(), OpenMode::Write) else {
+            // Trimmed or dropped meanwhile.
+            segment.extent.lock().stop_zeros();
+            return;
+        };
+        match zero_range(file.as_ref(), segment, from, to) {
+            Ok(()) => {
+                let mut extent = segment.extent.lock();
+                extent.zeroing = false;
+                extent.zeroed_end = extent.zeroed_end.max(to);
+            }
+            Err(error) => {
+                segment.extent.lock().stop_zeros();
+                if is_no_space(&error) {
+                    tracing::warn!(%error, "no disk space to preallocate the active segment");
+                } else {
+                    self.fail(&error.to_string(), Vec::new());
+                }
+            }
+        }
+    }
+}
+
+/// Writes zeros into a range, but never where the writer has claimed space.
+fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io::Result<()> {
+    let mut at = from;
+    while at < to {
+        let extent = segment.extent.lock();
+        if extent.closed {
+            return Ok(());
+        }
+        at = at.max(extent.frontier);
+        let len = ZERO_PIECE.min(usize::try_from(to.saturating_sub(at)).unwrap_or(ZERO_PIECE));
+        file.write_all_at(&[&ZEROS[..len]], at)?;
+        at += len as u64;
+    }
+    file.sync_data()
+}

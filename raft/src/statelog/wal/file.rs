@@ -1,0 +1,173 @@
+//! One file of the write-ahead log; `docs/on-disk.md` has the format.
+//!
+//! The file is preallocated and reused, so that a sync changes no metadata. A checkpoint gives it a new random salt, which seeds the
+//! checksums: that invalidates the old frames, and no payload in them can pose as a new one.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::{Buf, BufMut, Bytes};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::Write;
+use crate::disk::{self, DiskFile, Io, OpenMode, is_no_space};
+
+const MAGIC: [u8; 8] = *b"IMwal\0\0\x01";
+/// The header has a block to itself, which appends never rewrite.
+const FIRST_FRAME: u64 = 4096;
+pub(super) const MIN_BYTES: u64 = 2 * FIRST_FRAME;
+/// Checksum and length.
+const FRAME_HEADER: usize = 12;
+
+/// The writes that share one sync.
+pub(super) struct Frame(Vec<u8>);
+
+impl Frame {
+    pub fn new() -> Self {
+        let mut bytes = Vec::with_capacity(16 << 10);
+        bytes.resize(FRAME_HEADER, 0);
+        Self(bytes)
+    }
+
+    pub fn len(&self) -> u64 {
+        self.0.len() as u64
+    }
+
+    /// `None` if the write's file is not in `data`.
+    pub fn push(&mut self, data: &Path, write: &Write) -> Option<()> {
+        let path = write.path.strip_prefix(data).ok()?.to_str()?;
+        self.0.put_u64_le(write.pos);
+        self.0.put_u32_le(path.len() as u32);
+        self.0.put_slice(path.as_bytes());
+        self.0
+            .put_u32_le(write.parts.iter().map(|part| part.len() as u32).sum());
+        write.parts.iter().for_each(|part| self.0.put_slice(part));
+        Some(())
+    }
+
+    fn seal(&mut self, salt: u64) -> &[u8] {
+        let (mut header, body) = self.0.split_at_mut(FRAME_HEADER);
+        header.put_u64_le(xxh3_64_with_seed(body, salt));
+        header.put_u32_le(body.len() as u32);
+        &self.0
+    }
+}
+
+/// Gives `each` the path, position and bytes of every write before the first invalid frame.
+pub(super) fn decode(mut file: Bytes, mut each: impl FnMut(&str, u64, Bytes)) -> Option<()> {
+    fn sized(from: &mut Bytes) -> Option<Bytes> {
+        let len = from.try_get_u32_le().ok()? as usize;
+        (len <= from.len()).then(|| from.split_to(len))
+    }
+    let salt = file.strip_prefix(&MAGIC)?.try_get_u64_le().ok()?;
+    file.advance(file.len().min(FIRST_FRAME as usize));
+    loop {
+        let checksum = file.try_get_u64_le().ok()?;
+        let mut body = sized(&mut file).filter(|body| xxh3_64_with_seed(body, salt) == checksum)?;
+        while let Ok(pos) = body.try_get_u64_le() {
+            let path = sized(&mut body)?;
+            each(str::from_utf8(&path).ok()?, pos, sized(&mut body)?);
+        }
+    }
+}
+
+pub(super) struct WalFile {
+    path: PathBuf,
+    /// `None` until the first checkpoint creates it.
+    file: Option<Arc<dyn DiskFile>>,
+    salt: u64,
+    free: std::ops::Range<u64>,
+    /// The groups and files of its writes.
+    unsynced: BTreeSet<(u64, OsString)>,
+    /// Takes no append until a checkpoint succeeds.
+    pub is_retired: bool,
+    /// Final: a sync that is repeated after a failure proves nothing.
+    pub has_failed: bool,
+}
+
+impl WalFile {
+    pub fn new(path: PathBuf) -> Self {
+        Self {
+            path,
+            file: None,
+            salt: 0,
+            free: 0..0,
+            unsynced: BTreeSet::new(),
+            is_retired: false,
+            has_failed: false,
+        }
+    }
+
+    pub fn has(&self, group: u64) -> bool {
+        let first = self.unsynced.range((group, OsString::new())..).next();
+        first.is_some_and(|(of, _)| *of == group)
+    }
+
+    /// Writes and syncs a frame; false if there is no room.
+    pub fn append(&mut self, frame: &mut Frame, writes: &[Write]) -> io::Result<bool> {
+        let end = self.free.start + frame.len();
+        let Some(file) = self.file.as_ref().filter(|_| end <= self.free.end) else {
+            return Ok(false);
+        };
+        self.unsynced.extend(
+            writes
+                .iter()
+                .map(|write| (write.group, write.path.clone().into())),
+        );
+        match file.write_all_at(&[frame.seal(self.salt)], self.free.start) {
+            Err(error) if is_no_space(&error) => return Ok(false),
+            written => written?,
+        }
+        self.free.start = end;
+        if !crate::planted::Bug::AckBeforeSync.is_planted() {
+            file.sync_data()?;
+        }
+        Ok(true)
+    }
+
+    /// Syncs the files that its writes went to, then empties it. Without disk space for that it is removed until the next start.
+    pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
+        let disk = io.disk.as_ref();
+        for (_, path) in &self.unsynced {
+            // A handle of its own, so that the writer's handle also hears of a failure.
+            match disk.open(path.as_ref(), OpenMode::Write) {
+                // Trimmed or dropped.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => file?.sync_data()?,
+            }
+        }
+        if self.has_failed || io.has_failed() {
+            return Err(io::Error::other("the disk has failed"));
+        }
+        match self.reset(io, bytes, salt) {
+            Err(error) if is_no_space(&error) => {
+                tracing::warn!(%error, "no disk space for the write-ahead log");
+                (self.file, self.is_retired) = (None, true);
+                disk::remove_if_there(disk, &self.path)?;
+                disk.sync_dir(disk::parent(&self.path)?)?;
+            }
+            reset => reset?,
+        }
+        self.unsynced.clear();
+        Ok(())
+    }
+
+    fn reset(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
+        let file = match &self.file {
+            Some(file) => file,
+            None => {
+                let file = io.disk.open(&self.path, OpenMode::Truncate)?;
+                disk::extend_with_zeros(file.as_ref(), bytes)?;
+                io.disk.sync_dir(disk::parent(&self.path)?)?;
+                self.file.insert(file)
+            }
+        };
+        file.write_all_at(&[&MAGIC, &salt.to_le_bytes()], 0)?;
+        file.sync_data()?;
+        (self.salt, self.free, self.is_retired) = (salt, FIRST_FRAME..bytes, false);
+        Ok(())
+    }
+}

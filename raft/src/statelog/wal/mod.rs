@@ -1,0 +1,224 @@
+//! The write-ahead log (WAL): one sync for the small appends of many Raft groups.
+//!
+//! A batch is always written to its segment. While several groups wait for syncs, the segment's sync is replaced by a copy of the
+//! write in the WAL. A checkpoint syncs the segments and empties the WAL; a start repeats its writes before any recovery. Two files
+//! take turns, so that a checkpoint delays no append.
+//!
+//! Invariant: **every write in the WAL may be repeated at any time.** Whoever truncates or recreates a segment calls
+//! [`Wal::release`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. Recovery
+//! detects the loss by the synced offset.
+
+mod file;
+pub(crate) mod replay;
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+
+use crate::disk::{Io, SpaceLevel};
+use crate::seams::Entropy;
+use file::{Frame, WalFile};
+
+/// The files' names in the state log's directory.
+pub(crate) const FILES: [&str; 2] = ["a.wal", "b.wal"];
+
+/// Sharing starts when this many groups wait for syncs of their own.
+const CONTENDERS: usize = 3;
+/// It ends after this many syncs in a row that served only one group.
+const LONE_SYNCS: u32 = 64;
+/// A frame takes no further write from this size on.
+const FRAME_BYTES: u64 = 1 << 20;
+
+/// A write that is in its file, but not synced.
+pub(crate) struct Write {
+    pub group: u64,
+    pub path: PathBuf,
+    pub pos: u64,
+    pub parts: Vec<Bytes>,
+    pub done: Box<dyn FnOnce(Outcome) + Send>,
+}
+
+/// What became of a [`Write`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Outcome {
+    Durable,
+    /// The WAL has no room: the file has to be synced.
+    Declined,
+    /// The disk has failed, and [`Io::fatal`] was called.
+    Failed,
+}
+
+/// Runs on the WAL's job just before a sync, so that it writes all that its group has by then.
+pub(crate) type Writer = Box<dyn FnOnce() -> Option<Write> + Send>;
+
+/// Held while a group syncs small writes by itself.
+pub(crate) type Contender = Arc<()>;
+
+/// See the module's text.
+pub(crate) struct Wal {
+    io: Io,
+    data: PathBuf,
+    enabled: OnceLock<Enabled>,
+    contenders: Contender,
+    queue: Mutex<Queue>,
+    /// Locked during an append or a checkpoint.
+    files: [Mutex<WalFile>; 2],
+}
+
+struct Enabled {
+    file_bytes: u64,
+    entropy: Arc<dyn Entropy>,
+}
+
+#[derive(Default)]
+struct Queue {
+    /// At most one for each group.
+    writers: VecDeque<Writer>,
+    running: bool,
+    lone_syncs_left: u32,
+    current_file: usize,
+}
+
+impl Wal {
+    /// Disabled, and without files. `dir` is directly in the data directory.
+    pub(super) fn new(io: Io, dir: &Path) -> Arc<Self> {
+        Arc::new(Self {
+            io,
+            data: dir.parent().unwrap_or(dir).to_owned(),
+            enabled: OnceLock::new(),
+            contenders: Arc::default(),
+            queue: Mutex::default(),
+            files: FILES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
+        })
+    }
+
+    pub(super) fn enable(&self, bytes: u64, entropy: Arc<dyn Entropy>) {
+        let file_bytes = bytes / FILES.len() as u64;
+        if file_bytes >= file::MIN_BYTES {
+            self.enabled.get_or_init(|| Enabled {
+                file_bytes,
+                entropy,
+            });
+        }
+    }
+
+    pub fn contend(&self) -> Contender {
+        let contender = Arc::clone(&self.contenders);
+        if Arc::strong_count(&contender) > CONTENDERS && self.enabled.get().is_some() {
+            self.queue.lock().lone_syncs_left = LONE_SYNCS;
+        }
+        contender
+    }
+
+    /// Whether small writes should go to [`Wal::submit`].
+    pub fn is_in_use(&self) -> bool {
+        self.io.space.level() == SpaceLevel::Enough && self.queue.lock().lone_syncs_left > 0
+    }
+
+    /// Called without locks.
+    pub fn submit(self: &Arc<Self>, writer: Writer) {
+        let mut queue = self.queue.lock();
+        queue.writers.push_back(writer);
+        if !std::mem::replace(&mut queue.running, true) {
+            drop(queue);
+            let wal = Arc::clone(self);
+            self.io.offload.run(Box::new(move || wal.work()));
+        }
+    }
+
+    /// Returns when the WAL has no write of this group, which must have none in flight. Blocks.
+    pub fn release(&self, group: u64) -> io::Result<()> {
+        self.files.iter().try_for_each(|file| {
+            let file = file.lock();
+            match file.has(group) {
+                true => self.checkpoint(file),
+                false => Ok(()),
+            }
+        })
+    }
+
+    fn settings(&self) -> &Enabled {
+        self.enabled.get().expect("only an enabled WAL is used")
+    }
+
+    fn work(self: Arc<Self>) {
+        let limit = FRAME_BYTES.min(self.settings().file_bytes / 4);
+        let next = || self.queue.lock().writers.pop_front();
+        loop {
+            let (mut frame, mut writes) = (Frame::new(), Vec::new());
+            while frame.len() < limit
+                && let Some(writer) = next()
+            {
+                let Some(write) = writer() else { continue };
+                match frame.push(&self.data, &write) {
+                    Some(()) => writes.push(write),
+                    None => (write.done)(Outcome::Declined),
+                }
+            }
+            let served = writes.len();
+            if served > 0 {
+                let outcome = self.append(&mut frame, &writes);
+                writes.into_iter().for_each(|write| (write.done)(outcome));
+            }
+            let mut queue = self.queue.lock();
+            queue.lone_syncs_left = match served {
+                0 | 1 => queue.lone_syncs_left.saturating_sub(1),
+                _ => LONE_SYNCS,
+            };
+            if queue.writers.is_empty() {
+                queue.running = false;
+                return;
+            }
+        }
+    }
+
+    fn append(self: &Arc<Self>, frame: &mut Frame, writes: &[Write]) -> Outcome {
+        let current = self.queue.lock().current_file;
+        for index in [current, 1 - current] {
+            let Some(mut file) = self.files[index].try_lock().filter(|file| !file.is_retired)
+            else {
+                continue;
+            };
+            match file.append(frame, writes) {
+                Ok(true) => {
+                    self.queue.lock().current_file = index;
+                    return Outcome::Durable;
+                }
+                Ok(false) => {
+                    file.is_retired = true;
+                    drop(file);
+                    let wal = Arc::clone(self);
+                    // A failure is reported to `Io::fatal`.
+                    let job = move || drop(wal.checkpoint(wal.files[index].lock()));
+                    self.io.offload.run(Box::new(job));
+                }
+                Err(error) => {
+                    self.fail(file, &error);
+                    return Outcome::Failed;
+                }
+            }
+        }
+        Outcome::Declined
+    }
+
+    fn checkpoint(&self, mut file: MutexGuard<'_, WalFile>) -> io::Result<()> {
+        let Enabled {
+            file_bytes,
+            entropy,
+        } = self.settings();
+        let done = file.checkpoint(&self.io, *file_bytes, entropy.next_u64());
+        done.inspect_err(|error| self.fail(file, error))
+    }
+
+    fn fail(&self, mut file: MutexGuard<'_, WalFile>, error: &io::Error) {
+        (file.is_retired, file.has_failed) = (true, true);
+        drop(file);
+        if !self.io.has_failed() {
+            self.io.fatal(None, &format!("write-ahead log: {error}"));
+        }
+    }
+}

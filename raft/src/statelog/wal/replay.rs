@@ -1,0 +1,77 @@
+//! Repeats the writes in the write-ahead log that a crash left.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Component, Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::{FILES, file};
+use crate::disk::{self, Disk, Io, OpenMode};
+
+/// Positions and bytes, by file.
+type Writes = BTreeMap<PathBuf, Vec<(u64, Bytes)>>;
+
+/// The writes to files that still exist. `dir` is the state log's directory.
+fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Writes> {
+    let (data, mut writes) = (disk::parent(dir)?, Writes::new());
+    for name in FILES {
+        let bytes = disk::read_if_file(disk, &dir.join(name))?.unwrap_or_default();
+        file::decode(bytes, |path, pos, bytes| {
+            if Path::new(path)
+                .components()
+                .all(|part| matches!(part, Component::Normal(_)))
+            {
+                writes
+                    .entry(data.join(path))
+                    .or_default()
+                    .push((pos, bytes));
+            }
+        });
+    }
+    // An error shows when the file is opened.
+    writes.retain(|path, _| disk.is_file(path).unwrap_or(true));
+    Ok(writes)
+}
+
+/// Makes the writes durable in their files, then removes the log. Blocks.
+pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
+    let disk = io.disk.as_ref();
+    let writes = read(disk, dir)?;
+    for (path, writes) in &writes {
+        let file = disk.open(path, OpenMode::Write)?;
+        // Also where the bytes are equal: after a failed sync the page cache may have what the disk lacks.
+        for (pos, bytes) in writes {
+            io.space
+                .with_reserve(disk, || file.write_all_at(&[bytes], *pos))?;
+        }
+        file.sync_data()?;
+    }
+    if !writes.is_empty() {
+        tracing::info!(segments = writes.len(), "replayed the write-ahead log");
+    }
+    for path in FILES.map(|name| dir.join(name)) {
+        // Emptied first: a removal that a kill left unsynced could be undone by a power loss, after a truncation.
+        if disk.is_file(&path)? {
+            disk.open(&path, OpenMode::Truncate)?.sync_all()?;
+            disk.remove_file(&path)?;
+        }
+    }
+    Ok(())
+}
+
+/// The files that a replay would change. Writes nothing.
+pub(crate) fn incomplete_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut incomplete = Vec::new();
+    for (path, writes) in read(disk, dir)? {
+        let file = disk.open(&path, OpenMode::Read)?;
+        let has = |(pos, bytes): &(u64, Bytes)| {
+            file.read_to_vec(bytes.len(), *pos)
+                .is_ok_and(|found| found == *bytes)
+        };
+        if !writes.iter().all(has) {
+            incomplete.push(path);
+        }
+    }
+    Ok(incomplete)
+}

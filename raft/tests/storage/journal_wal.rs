@@ -1,0 +1,359 @@
+//! Journals that share syncs through the write-ahead log.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use futures_util::FutureExt;
+use imprint_raft::disk::sim::{Call, Loss};
+use imprint_raft::disk::{Disk, Offload, SimDisk, replace_file};
+use imprint_raft::journal::{
+    Journal, JournalConfig, NewEntry, OpenError, StateLog, StoredEntry, group_dir,
+};
+use imprint_raft::offline::check::{self, Options, Verdict};
+use imprint_raft::seams::Entropy;
+
+use crate::journal_support::{
+    ManualOffload, admit_for, append, blank, data, io_on, read_all, small,
+};
+
+const GROUPS: u64 = 4;
+const ROOMY: u64 = 256 << 10;
+/// A file is full after a few frames.
+const TIGHT: u64 = 20 << 10;
+
+#[derive(Debug, Default)]
+struct Counter(AtomicU64);
+
+impl Entropy for Counter {
+    fn fill(&self, bytes: &mut [u8]) {
+        bytes.copy_from_slice(&self.0.fetch_add(1, Ordering::Relaxed).to_le_bytes());
+    }
+}
+
+struct Jobs(ManualOffload);
+
+impl Offload for Jobs {
+    fn run(&self, job: Box<dyn FnOnce() + Send>) {
+        self.0.run(job);
+    }
+
+    fn before_blocking(&self) {
+        self.0.run_all();
+    }
+}
+
+struct Node {
+    jobs: ManualOffload,
+    state: Arc<StateLog>,
+    journals: Vec<Arc<Journal>>,
+    /// By group, what has to survive a crash.
+    acknowledged: Vec<Vec<StoredEntry>>,
+}
+
+fn config() -> JournalConfig {
+    JournalConfig {
+        segment_bytes: 6_000,
+        ..small()
+    }
+}
+
+impl Node {
+    fn open(disk: &SimDisk) -> Result<Self, OpenError> {
+        let jobs = ManualOffload::default();
+        let io = io_on(Arc::new(disk.clone()), Arc::new(Jobs(jobs.clone())));
+        let state = StateLog::open(io.clone(), &data().join("state")).unwrap();
+        let open = |group| {
+            Journal::open(
+                io.clone(),
+                group_dir(&data(), group),
+                Arc::clone(&state),
+                group,
+                config(),
+            )
+        };
+        let journals = (0..GROUPS).map(open).collect::<Result<Vec<_>, _>>()?;
+        let acknowledged = journals.iter().map(|journal| read_all(journal)).collect();
+        Ok(Self {
+            jobs,
+            state,
+            journals,
+            acknowledged,
+        })
+    }
+
+    /// A new node whose log files exist.
+    fn sharing(disk: &SimDisk, wal_bytes: u64) -> Self {
+        let mut node = Self::open(disk).unwrap();
+        node.state
+            .share_syncs(wal_bytes, Arc::new(Counter::default()));
+        node.begin_term(1).unwrap();
+        node.produce(1, 2).unwrap();
+        node
+    }
+
+    /// Appends one entry to every journal at the same time; `None` unless all are acknowledged.
+    fn append_all(&mut self, entry: impl Fn(u64, u64) -> NewEntry) -> Option<()> {
+        let start = |journal: &Arc<Journal>| {
+            let index = journal.last().map_or(0, |last| last.index + 1);
+            let outcome = append(journal, vec![entry(journal.group(), index)]).ok()?;
+            Some((outcome, journal.read_cached(index, index + 1, u64::MAX)?))
+        };
+        let started: Vec<_> = self.journals.iter().map(start).collect::<Option<_>>()?;
+        self.jobs.run_all();
+        let mut all = Some(());
+        for ((outcome, entries), acknowledged) in started.into_iter().zip(&mut self.acknowledged) {
+            match outcome.lock().take().expect("every append is answered") {
+                Ok(()) => acknowledged.extend(entries),
+                Err(_) => all = None,
+            }
+        }
+        all
+    }
+
+    fn begin_term(&mut self, term: u64) -> Option<()> {
+        self.append_all(|_, index| blank(term, index))
+    }
+
+    /// All batches have one size, so a stale one would fit into its successor's place.
+    fn produce(&mut self, term: u64, rounds: u64) -> Option<()> {
+        (0..rounds).try_for_each(|_| {
+            self.append_all(|group, index| admit_for(group, term, index, 3 * term))
+        })
+    }
+
+    fn wait(&self, call: impl Future<Output = io::Result<()>>) -> Option<()> {
+        let mut call = std::pin::pin!(call);
+        let early = call.as_mut().now_or_never();
+        self.jobs.run_all();
+        early
+            .or_else(|| call.now_or_never())
+            .expect("all jobs have run")
+            .ok()
+    }
+
+    fn truncate(&mut self, group: usize, entries: usize) -> Option<()> {
+        let kept = self.acknowledged[group].len() - entries;
+        self.acknowledged[group].truncate(kept);
+        self.wait(self.journals[group].truncate_after(Some(kept as u64 - 1)))
+    }
+
+    fn flush_marks(&self) {
+        self.state.flush_lazy();
+        self.jobs.run_all();
+    }
+
+    fn assert_survives(&self, disk: &SimDisk) {
+        disk.crash(0, Loss::DropAll);
+        assert_eq!(Self::open(disk).unwrap().acknowledged, self.acknowledged);
+    }
+}
+
+fn has_extension(path: &Path, extension: &str) -> bool {
+    path.extension().is_some_and(|found| found == extension)
+}
+
+fn files(disk: &SimDisk, extension: &str) -> Vec<PathBuf> {
+    let all = disk.files().into_iter();
+    all.filter(|path| has_extension(path, extension)).collect()
+}
+
+fn syncs(disk: &SimDisk) -> [u64; 2] {
+    ["wal", "seg"].map(|kind| files(disk, kind).iter().map(|path| disk.syncs(path)).sum())
+}
+
+fn fail(disk: &SimDisk, failing: Call, extension: &'static str, error: io::ErrorKind) {
+    disk.set_fault(Some(Box::new(move |call, path| {
+        (call == failing && has_extension(path, extension)).then(|| error.into())
+    })));
+}
+
+/// The last five batches of each group are only in the write-ahead log.
+fn after_power_loss(disk: &SimDisk) -> Node {
+    let mut node = Node::sharing(disk, 32 << 10);
+    node.produce(1, 5).unwrap();
+    node.flush_marks();
+    disk.crash(0, Loss::DropAll);
+    node
+}
+
+#[test]
+fn concurrent_appends_of_four_groups_take_one_sync() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    let [wal, segments] = syncs(&disk);
+    node.produce(1, 10).unwrap();
+    assert_eq!(syncs(&disk), [wal + 10, segments]);
+    node.assert_survives(&disk);
+    assert!(files(&disk, "wal").is_empty());
+}
+
+#[test]
+fn a_size_of_zero_creates_no_log() {
+    let disk = SimDisk::new();
+    Node::sharing(&disk, 0).produce(1, 3).unwrap();
+    assert!(files(&disk, "wal").is_empty());
+}
+
+#[test]
+fn a_group_that_writes_alone_returns_to_its_own_syncs() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.journals.truncate(1);
+    node.produce(1, 70).unwrap();
+    let [wal, _] = syncs(&disk);
+    node.produce(1, 3).unwrap();
+    assert_eq!(syncs(&disk)[0], wal);
+    node.assert_survives(&disk);
+}
+
+#[test]
+fn truncated_batches_do_not_come_back() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 5).unwrap();
+    node.truncate(1, 3).unwrap();
+    node.assert_survives(&disk);
+}
+
+#[test]
+fn a_replica_that_is_created_again_gets_no_batch_of_its_predecessor() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 5).unwrap();
+    let old = Arc::clone(&node.journals[0]);
+    node.wait(old.drop_group()).unwrap();
+    let new = Journal::open(
+        old.io().clone(),
+        old.dir().into(),
+        Arc::clone(&node.state),
+        0,
+        config(),
+    );
+    node.journals = vec![new.unwrap()];
+    node.acknowledged[0].clear();
+    node.begin_term(1).unwrap();
+    node.produce(1, 2).unwrap();
+    node.assert_survives(&disk);
+}
+
+#[test]
+fn a_power_loss_at_any_change_keeps_every_acknowledged_batch() {
+    let history = |node: &mut Node| {
+        for term in 2..5 {
+            node.begin_term(term)?;
+            node.produce(term, 7)?;
+            node.flush_marks();
+            node.truncate(term as usize - 1, 2)?;
+        }
+        Some(())
+    };
+    for change in 0.. {
+        let loss = [Loss::DropAll, Loss::Tear, Loss::KeepSome][change as usize % 3];
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, TIGHT);
+        disk.power_off_at(disk.changes() + change / 3);
+        let finished = history(&mut node);
+        disk.crash(change, loss);
+        // Another one during the replay.
+        disk.power_off_at(disk.changes() + change % 29);
+        drop(StateLog::open(
+            crate::journal_support::sim_io(&disk),
+            &data().join("state"),
+        ));
+        disk.crash(change, loss);
+        let found = Node::open(&disk).unwrap_or_else(|error| panic!("change {change}: {error}"));
+        for (found, acknowledged) in found.acknowledged.iter().zip(&node.acknowledged) {
+            assert!(found.starts_with(acknowledged), "change {change}");
+        }
+        if finished.is_some() {
+            return assert_eq!(found.acknowledged, node.acknowledged);
+        }
+    }
+}
+
+#[test]
+fn a_failed_sync_is_final_and_loses_nothing() {
+    for extension in ["wal", "seg"] {
+        let disk = SimDisk::new();
+        let mut node = Node::sharing(&disk, TIGHT);
+        fail(&disk, Call::Sync, extension, io::ErrorKind::Other);
+        assert_eq!(node.produce(1, 10), None);
+        assert!(node.journals[0].io().has_failed());
+        disk.set_fault(None);
+        disk.crash(0, Loss::DropAll);
+        let found = Node::open(&disk).unwrap().acknowledged;
+        assert!(
+            found
+                .iter()
+                .zip(&node.acknowledged)
+                .all(|(found, acknowledged)| found.starts_with(acknowledged))
+        );
+    }
+}
+
+#[test]
+fn without_disk_space_for_the_log_segments_are_synced() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 3).unwrap();
+    fail(&disk, Call::Write, "wal", io::ErrorKind::StorageFull);
+    node.produce(1, 3).unwrap();
+    assert!(files(&disk, "wal").is_empty());
+    node.assert_survives(&disk);
+}
+
+#[test]
+fn a_clean_stop_leaves_complete_segments() {
+    let disk = SimDisk::new();
+    let mut node = Node::sharing(&disk, ROOMY);
+    node.produce(1, 3).unwrap();
+    for journal in &node.journals {
+        node.wait(journal.close()).unwrap();
+    }
+    for path in files(&disk, "seg") {
+        assert!(disk.durable_contents(&path).unwrap() == disk.contents(&path).unwrap());
+    }
+}
+
+#[test]
+fn the_offline_check_expects_the_replay() {
+    let disk = SimDisk::new();
+    after_power_loss(&disk);
+    let options = Options {
+        quick: false,
+        formation: &|_| Ok(String::new()),
+        meta: &|_| None,
+        progress: &|_| {},
+    };
+    let report = check::check(&disk, &check::locate(&disk, &data()).unwrap(), &options).unwrap();
+    let of_groups = report.items.iter().filter(|item| item.group.is_some());
+    let verdicts: Vec<_> = of_groups.map(|item| item.verdict).collect();
+    assert_eq!(verdicts, [Verdict::Mends; GROUPS as usize]);
+    assert!(
+        !report
+            .items
+            .iter()
+            .any(|item| has_extension(&item.path, "wal"))
+    );
+}
+
+/// `UPDATE_CORPUS=1` writes the fixture if it is missing.
+#[test]
+fn a_log_of_logical_version_3_is_replayed() {
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/wal-v3");
+    let is_new = std::env::var_os("UPDATE_CORPUS").is_some() && !fixture.exists();
+    let (today, stored) = (SimDisk::new(), SimDisk::new());
+    let expected = after_power_loss(&today).acknowledged;
+    for path in today.files() {
+        let file = fixture.join(path.strip_prefix(data()).unwrap());
+        if is_new {
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(&file, today.contents(&path).unwrap()).unwrap();
+        }
+        stored.create_dir_all(path.parent().unwrap()).unwrap();
+        replace_file(&stored, &path, &[&std::fs::read(file).unwrap()]).unwrap();
+    }
+    assert_eq!(Node::open(&stored).unwrap().acknowledged, expected);
+}

@@ -164,6 +164,8 @@ impl Health {
             .collect();
         let state = self.node.controller();
         problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
+        let unfinished = state.sections.restore.check_finished().err();
+        problems.extend(unfinished.map(|failure| failure.message));
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {

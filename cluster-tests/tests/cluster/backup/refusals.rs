@@ -116,6 +116,11 @@ async fn clients_and_retention_wait_for_a_restore_which_can_be_abandoned() {
         assert_eq!(error.reason(), Some("RESTORE_IN_PROGRESS"), "{error}");
     }
     assert_eq!(range().await, (0, 4));
+    assert!(
+        shell
+            .expect(&cluster, "cluster health", 4, "")
+            .contains("is being restored")
+    );
     shell.run(&cluster, "restore vault");
     eventually("retention goes on", async || range().await.0 > 0).await;
     shell.expect(&cluster, "restore vault", 1, "already restored");

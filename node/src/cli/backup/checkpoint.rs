@@ -17,6 +17,8 @@ const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// A manifest without chunks, and its server time in microseconds.
 pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
     let backups = client.backups();
+    // Offsets that a transaction has committed are pending until its marker.
+    wait_for_markers(client).await?;
     let groups = backups.export_offsets().await?;
     wait_for_markers(client).await?;
     let mut checkpoint = backups.checkpoint().await?;

@@ -47,7 +47,9 @@ impl Store {
     pub fn open(location: &str, args: &StoreArgs, mode: Mode) -> Result<Self, CliError> {
         let objects = match location.split_once("://") {
             Some(("s3", rest)) => bucket(rest, args)?,
-            None if args.s3_endpoint.is_none() && !args.s3_role => directory(location, mode)?,
+            None if !location.is_empty() && args.s3_endpoint.is_none() && !args.s3_role => {
+                directory(location, mode)?
+            }
             _ => {
                 return Err(CliError::Usage(format!(
                     "{location:?}: expected s3://BUCKET/PREFIX, or a directory and no --s3 flag"

@@ -1,7 +1,6 @@
 //! An S3 server on loopback: SeaweedFS, whose `weed` must be on the PATH.
 
-use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
@@ -45,8 +44,8 @@ impl Seaweed {
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
         let [.., [filer, _], [s3, _]] = ports;
         let is_ready = async || {
-            !request(s3, "GET /status").is_empty()
-                && request(filer, "POST /buckets/backups/").contains("backups")
+            request("GET", s3, "/status").is_some()
+                && request("POST", filer, "/buckets/backups/").is_some()
         };
         let process = Running(Some(child.expect("`weed` is on the PATH")));
         Self {
@@ -67,7 +66,12 @@ impl Seaweed {
     }
 
     pub fn has_chunk(&self, prefix: &str) -> bool {
-        request(self.ports[2][0], &format!("GET /buckets/backups/{prefix}/")).contains(".batches")
+        request(
+            "GET",
+            self.ports[2][0],
+            &format!("/buckets/backups/{prefix}/"),
+        )
+        .is_some_and(|listing| listing.contains(".batches"))
     }
 }
 
@@ -80,15 +84,25 @@ impl Drop for Seaweed {
     }
 }
 
-/// The response, or nothing.
-fn request(port: u16, line: &str) -> String {
-    let mut response = String::new();
-    let _ = TcpStream::connect(("127.0.0.1", port)).and_then(|mut stream| {
-        write!(
-            stream,
-            "{line} HTTP/1.0\r\nAccept: application/json\r\nContent-Length: 0\r\n\r\n"
-        )?;
-        stream.read_to_string(&mut response)
-    });
-    response
+/// The body of a successful response.
+fn request(method: &str, port: u16, path: &str) -> Option<String> {
+    let output = Command::new("curl")
+        .args([
+            "-sf",
+            "--noproxy",
+            "127.0.0.1",
+            "-m",
+            "10",
+            "-X",
+            method,
+            "-H",
+            "Accept: application/json",
+        ])
+        .arg(format!("http://127.0.0.1:{port}{path}"))
+        .output()
+        .expect("`curl` is on the PATH");
+    output
+        .status
+        .success()
+        .then(|| String::from_utf8_lossy(&output.stdout).into_owned())
 }

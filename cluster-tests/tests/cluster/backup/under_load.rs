@@ -60,7 +60,7 @@ async fn survive(shell: &Shell, place: &str, has_chunk: &dyn Fn(&str) -> bool) -
     let first = shell.json(&cluster, &format!("backup {place}"));
 
     add_megabytes(&cluster, "bulk", BULK_MEGABYTES).await;
-    let backup = shell.start(&cluster, &format!("backup {place} --max-rate 4MB"));
+    let backup = shell.start(&cluster, &format!("backup {place} --max-rate 3MB"));
     drop(
         backup
             .until("a chunk is stored", async || {
@@ -164,10 +164,7 @@ async fn restore_with_faults(shell: &Shell, place: &str) -> Cluster {
 
     let before = restored().await;
     let leader = cluster.leader_of("bulk").await;
-    let restore = shell.start(
-        &cluster,
-        &format!("restore {place} --max-rate 10MB -o json"),
-    );
+    let restore = shell.start(&cluster, &format!("restore {place} --max-rate 6MB -o json"));
     let restore = restore
         .until("it continues", async || restored().await > before)
         .await;

@@ -21,6 +21,7 @@ export function launch() {
       "--host-resolver-rules=MAP *.test 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
       "--no-proxy-server",
       "--disable-gpu",
+      "--disable-lcd-text",
     ],
   });
 }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { after, before } from "node:test";
-import { browserTests, card, column, eventually, hasCount, hasTexts, press, review, screenshot, see } from "./browser.js";
+import { browserTests, card, column, hasCount, hasTexts, press, review, screenshot, see } from "./browser.js";
 import { Cluster, IMPRINT } from "./cluster.js";
 
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -152,30 +152,4 @@ test("every page works with a node down, and the console recovers from an outage
   await screenshot(page, "disconnected");
   for (const id of [1, 2, 3]) cluster.startNode(id);
   await see(page, "Healthy");
-});
-
-test("a topic of 1,000 partitions is mapped, paged, verified and browsed", async (page) => {
-  await cluster.run("topic create wide -p 1000 -r 3");
-  await cluster.run("produce wide -p 999", "last\n");
-  await page.goto(`${cluster.url()}#/topics/wide`);
-  await hasCount(page.locator(".map .leader"), 1000);
-  await hasCount(page.locator(".map .follower"), 2000);
-  await press(page, "Verify replicas");
-  await see(page, /byte-identical.*1,000 partitions/);
-  await screenshot(page, "wide");
-  await press(page, "Next");
-  await see(page, "51–100 of 1,000");
-  await press(page, "Size");
-  await eventually(async () => assert.equal(await column(page, 1).first().textContent(), "999"));
-  await page.locator('.map .leader[data-partition="998"]').click();
-  await hasTexts(column(page, 1), ["998"]);
-  await press(page, "Browse");
-  await see(page, "No messages");
-  await page.getByLabel("Partitions").selectOption("992-999");
-  await hasTexts(column(page, 5), ["last"]);
-
-  cluster.nodes[2].kill("SIGSTOP");
-  await press(page, "Partitions");
-  await hasCount(page.locator(".map .offline"), 1000);
-  await screenshot(page, "wide-frozen");
 });

@@ -183,6 +183,10 @@ pub trait Replica: Send + Sync {
     /// Batches from the one that holds `offset`, below `below`, at least one if there is one.
     async fn read(&self, offset: u64, below: u64, max_bytes: u64)
     -> Result<ReadBatches, ReadError>;
+    /// As [`Replica::read`], if that needs no waiting.
+    fn try_read(&self, _offset: u64, _below: u64, _max_bytes: u64) -> Option<ReadBatches> {
+        None
+    }
     /// The bytes of the batch that holds `offset`, if they can be told without reading it.
     async fn batch_length(&self, _offset: u64) -> Option<u64> {
         None

@@ -63,6 +63,19 @@ impl RaftReplica {
     }
 }
 
+fn in_pieces(read: journal::StampedRead) -> ReadBatches {
+    let mut pieces = Vec::with_capacity(read.batches.len() * 2);
+    for batch in &read.batches {
+        let (header, blob) = batch.parts();
+        pieces.extend([header.clone(), blob.clone()]);
+    }
+    ReadBatches {
+        pieces,
+        next_offset: read.next_offset,
+        epochs: read.epochs,
+    }
+}
+
 fn damaged_range(bad: BadRange) -> DamagedRange {
     DamagedRange {
         from_offset: bad.from_offset,
@@ -260,24 +273,16 @@ impl Replica for RaftReplica {
         max_bytes: u64,
     ) -> Result<ReadBatches, ReadError> {
         // What is in memory needs no thread that may block.
-        let cached = self.journal().try_read_stamped(offset, below, max_bytes);
-        let read = match cached {
-            Some(read) => read,
-            None => {
-                self.off_runtime(move |journal| journal.read_stamped(offset, below, max_bytes))
-                    .await?
-            }
-        };
-        let mut pieces = Vec::with_capacity(read.batches.len() * 2);
-        for batch in &read.batches {
-            let (header, blob) = batch.parts();
-            pieces.extend([header.clone(), blob.clone()]);
+        if let Some(read) = self.try_read(offset, below, max_bytes) {
+            return Ok(read);
         }
-        Ok(ReadBatches {
-            pieces,
-            next_offset: read.next_offset,
-            epochs: read.epochs,
-        })
+        let read = self.off_runtime(move |journal| journal.read_stamped(offset, below, max_bytes));
+        read.await.map(in_pieces)
+    }
+
+    fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<ReadBatches> {
+        let read = self.journal().try_read_stamped(offset, below, max_bytes);
+        read.map(in_pieces)
     }
 
     async fn batch_length(&self, offset: u64) -> Option<u64> {

@@ -470,9 +470,7 @@ impl Fetch {
             if below > offset && below > read.next_offset {
                 // What was too little is read again, with what came.
                 drop((read, held));
-                held = self.read_share(replica, offset, want).await?;
-                read = read_below(replica, offset, below, want.max_bytes).await?;
-                held.settle(byte_count(&read));
+                (read, held) = self.read_in_budget(replica, offset, below, want).await?;
             }
             let bytes = byte_count(&read);
             let full = read.next_offset < below;
@@ -493,23 +491,29 @@ impl Fetch {
         }
     }
 
-    /// Reserves the most that a read can return: its first batch comes whole, however little was asked for.
-    async fn read_share(
+    /// Reads once the budget allows it. The first batch comes whole, however little was asked for.
+    async fn read_in_budget(
         &self,
         replica: &dyn Replica,
         offset: u64,
+        below: u64,
         want: &Wanted,
-    ) -> Result<Permit, Failure> {
+    ) -> Result<(ReadBatches, Permit), Failure> {
         let budget = &self.read_budget;
-        let largest = self.node.limits().max_batch_bytes;
-        // While most of the budget is free, assuming the largest batch delays nobody and saves a lookup.
-        let first_batch = if budget.used() + largest <= budget.limit() / 4 {
-            largest
-        } else {
-            replica.batch_length(offset).await.unwrap_or(0)
-        };
+        // A read that does not block can be counted afterwards, or dropped: a thread runs only one at a time.
+        if budget.used() + want.max_bytes <= budget.limit()
+            && let Some(read) = replica.try_read(offset, below, want.max_bytes)
+            && let Some(held) = budget.take(byte_count(&read))
+        {
+            return Ok((read, held));
+        }
+        let first_batch = replica.batch_length(offset).await.unwrap_or(0);
         let free = budget.take_when_free(want.max_bytes.max(first_batch));
-        want.wait_for_budget(free).await
+        let mut held = want.wait_for_budget(free).await?;
+        let read = replica.read(offset, below, want.max_bytes).await;
+        let read = read.map_err(|error| failed_read(error, replica))?;
+        held.settle(byte_count(&read));
+        Ok((read, held))
     }
 
     fn closed_meanwhile(&self, found: &Found) -> Failure {
@@ -541,16 +545,6 @@ impl Wanted {
         let in_time = tokio::time::timeout_at(self.latest, free).await;
         in_time.map_err(|_| Failure::new(Reason::OverloadedBytes, message))
     }
-}
-
-async fn read_below(
-    replica: &dyn Replica,
-    offset: u64,
-    below: u64,
-    max_bytes: u64,
-) -> Result<ReadBatches, Failure> {
-    let read = replica.read(offset, below, max_bytes).await;
-    read.map_err(|error| failed_read(error, replica))
 }
 
 pub(super) fn failed_read(error: ReadError, replica: &dyn Replica) -> Failure {

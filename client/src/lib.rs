@@ -57,6 +57,7 @@ mod admin;
 mod ambient;
 mod backups;
 mod client;
+mod coalesce;
 mod consumer;
 mod details;
 mod dial;

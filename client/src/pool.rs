@@ -3,6 +3,7 @@
 //! The pool knows nothing of topics or leaders; `routes` decides which address a call goes to.
 
 use crate::activity::Activity;
+use crate::coalesce::Coalesced;
 use crate::dial::Dial;
 use crate::options::ClientOptions;
 use crate::security::Credentials;
@@ -125,7 +126,7 @@ impl Pool {
             async move {
                 dialling
                     .await
-                    .map(|stream| TokioIo::new(activity.observe(stream)))
+                    .map(|stream| TokioIo::new(Coalesced::new(activity.observe(stream))))
             }
         });
         Ok(Channel {

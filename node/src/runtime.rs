@@ -13,8 +13,12 @@ pub(crate) fn default_workers() -> usize {
 /// A node's runtime, with [`default_workers`] if `workers` is 0.
 pub(crate) fn for_node(workers: u64) -> io::Result<Runtime> {
     match NonZero::new(workers as usize).map_or_else(default_workers, NonZero::get) {
-        // It runs tasks first in, first out, so more of them share each socket write.
-        1 => Builder::new_current_thread().enable_all().build(),
+        // It runs tasks first in, first out, so more of them share each socket write. Tasks that a finished sync wakes come
+        // from the global queue, and should not wait for a whole round of the others.
+        1 => Builder::new_current_thread()
+            .global_queue_interval(2)
+            .enable_all()
+            .build(),
         workers => Builder::new_multi_thread()
             .worker_threads(workers)
             .enable_all()

@@ -128,10 +128,6 @@ struct Run {
     finished: Vec<Finished>,
 }
 
-/// Zeros are only written ahead for groups smaller than this: large ones carry their metadata cheaply, and writing twice
-/// would cost more than it saves.
-const ZERO_BELOW_GROUP_BYTES: u64 = 256 << 10;
-
 impl Inner {
     fn next_step(&mut self, max_bytes: u64) -> Option<Step> {
         if let Some(step) = self.queue.parked.take() {
@@ -429,8 +425,7 @@ impl Journal {
         };
         let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
         self.complete(run, synced);
-        let is_small = self.inner.lock().queue.group_bytes < ZERO_BELOW_GROUP_BYTES;
-        if let Some(segment) = segment.filter(|_| is_small) {
+        if let Some(segment) = segment {
             self.zero_ahead(&segment);
         }
     }

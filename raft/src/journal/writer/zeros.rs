@@ -6,8 +6,13 @@ use std::sync::Arc;
 use super::{Journal, Segment};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
 
-/// Bytes zeroed ahead of a small segment.
-const FIRST_ZERO_STEP: u64 = 256 << 10;
+/// Zeros are only written ahead for groups smaller than this: large ones carry their metadata cheaply, and writing twice
+/// would cost more than it saves.
+const ZERO_BELOW_GROUP_BYTES: u64 = 256 << 10;
+
+/// A step covers this many recent sync groups, in whole units. An append may wait for its sync, so it is kept small.
+const GROUPS_AHEAD: u64 = 32;
+const ZERO_UNIT: u64 = 64 << 10;
 
 /// Zeros are written in pieces of this size, so that the writer waits for one piece at most.
 const ZERO_PIECE: usize = 128 << 10;
@@ -17,11 +22,13 @@ static ZEROS: [u8; ZERO_PIECE] = [0; ZERO_PIECE];
 impl Journal {
     /// Starts writing zeros ahead of the active end if little is left of them.
     pub(super) fn zero_ahead(self: &Arc<Self>, segment: &Arc<Segment>) {
-        // It grows with the segment, so that many small partitions do not write gigabytes of zeros.
-        let step = self
-            .cfg
-            .zero_step_bytes
-            .min(segment.len().max(FIRST_ZERO_STEP));
+        let group_bytes = self.inner.lock().queue.group_bytes;
+        if group_bytes >= ZERO_BELOW_GROUP_BYTES {
+            return;
+        }
+        let step = (group_bytes * GROUPS_AHEAD)
+            .next_multiple_of(ZERO_UNIT)
+            .min(self.cfg.zero_step_bytes);
         let segment_bytes = self.roll_settings().segment_bytes;
         {
             let mut extent = segment.extent.lock();

@@ -53,6 +53,6 @@ impl Journal {
         if sealed {
             self.keep_warm(&run.segment);
         }
-        self.cut_run(&run, run.below, &first, bytes.into()).ok()
+        self.cut_run(&run, run.below, &first, bytes).ok()
     }
 }

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
+use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch, peek_length};
 
 use super::config::ReadError;
 use super::lookup::{Located, corrupt};
@@ -498,7 +498,7 @@ impl Journal {
         let bytes = self
             .readable(&run.segment)?
             .read_to_vec(wanted, first.pos)?;
-        self.cut_run(run, below.min(run.below), first, bytes.into())
+        self.cut_run(run, below.min(run.below), first, bytes)
     }
 
     /// Checks the whole batches in bytes that were read from a located one on.
@@ -507,8 +507,9 @@ impl Journal {
         run: &Run,
         below: u64,
         first: &Located,
-        mut rest: Bytes,
+        bytes: Vec<u8>,
     ) -> Result<Vec<StampedBatch>, ReadError> {
+        let mut rest = without_partial_batch(bytes);
         let segment = &run.segment;
         let mut batches = Vec::new();
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
@@ -528,6 +529,18 @@ impl Journal {
         }
         Ok(batches)
     }
+}
+
+/// Frees what follows the whole batches, which would keep it alive outside any budget. A header stays, since it may be corrupt.
+fn without_partial_batch(mut bytes: Vec<u8>) -> Bytes {
+    let mut end = 0;
+    while let Ok(len) = peek_length(&bytes[end..])
+        && len <= (bytes.len() - end) as u64
+    {
+        end += len as usize;
+    }
+    bytes.truncate(end + HEADER_LEN);
+    bytes.into_boxed_slice().into()
 }
 
 /// Takes the next batch off the front, fully checked; `None` if only a part of it is there.

@@ -226,7 +226,9 @@ fn is_rotten(
     if has_length && is_own && !is_whole {
         let blob = bytes.get(HEADER_LEN..).unwrap_or_default();
         if whole_frames(blob, header.message_count).is_some() {
-            return Ok(true);
+            // Unless the header's first sector is missing: its zeros pass for group 0 and for offset 0.
+            let in_first_sector = HEADER_FIELDS.min(SECTOR - pos % SECTOR) as usize;
+            return Ok(bytes[..in_first_sector].iter().any(|byte| *byte != 0));
         }
         if header.batch_length > file_len - pos {
             return Ok(false);

@@ -39,6 +39,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::kafka_group::check(&cluster).await;
             moved::check(&cluster).await;
             fixture::placement::check(&cluster).await;
+            fixture::restored::check(&cluster).await;
         }
         if version >= 2 {
             clients::check(&cluster).await;

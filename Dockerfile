@@ -39,5 +39,7 @@ HEALTHCHECK --interval=5s --timeout=4s --start-period=30s --retries=3 \
   CMD ["imprint", "cluster", "wait-ready", "--local", "--server", "127.0.0.1:7460", "--timeout", "3s"]
 ENTRYPOINT ["imprint"]
 CMD ["serve"]
+# For backups to S3.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY LICENSE /usr/share/doc/imprint/
 COPY --from=build /src/target/release/imprint /usr/local/bin/imprint

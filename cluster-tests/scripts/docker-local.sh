@@ -55,7 +55,8 @@ images() {
   say "making $RUST_IMAGE"
   quietly cargo vendor --locked "$scratch/context/cargo/vendor"
   printf '[source]\ncrates-io.replace-with = "vendored"\nvendored.directory = "/cargo/vendor"\n' >"$scratch/context/cargo/config.toml"
-  printf 'FROM %s\nCOPY cargo /cargo\nENV CARGO_HOME=/cargo CARGO_NET_OFFLINE=true\n' "$toolchain" >"$scratch/context/Dockerfile"
+  cp /etc/ssl/certs/ca-certificates.crt "$scratch/context"
+  printf 'FROM %s\nCOPY cargo /cargo\nCOPY *.crt /etc/ssl/certs/\nENV CARGO_HOME=/cargo CARGO_NET_OFFLINE=true\n' "$toolchain" >"$scratch/context/Dockerfile"
   DOCKER_BUILDKIT=0 quietly docker build --label "inputs=$inputs" -t "$RUST_IMAGE" "$scratch/context"
 }
 

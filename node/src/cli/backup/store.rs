@@ -286,6 +286,7 @@ fn bucket(rest: &str, args: &StoreArgs) -> Result<Arc<dyn ObjectStore>, CliError
         builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), "120s");
     }
     // It fails only if there is one already.
+    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let bucket = builder.build().map_err(|error| usage(&error))?;
     Ok(Arc::new(PrefixStore::new(bucket, prefix)))

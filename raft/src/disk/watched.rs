@@ -243,6 +243,7 @@ impl Disk for WatchedDisk {
         Ok(Arc::new(WatchedFile {
             inner,
             path: path.into(),
+            sync_failed: Mutex::new(false),
             watch: Arc::clone(&self.watch),
         }))
     }
@@ -307,6 +308,8 @@ impl Disk for WatchedDisk {
 struct WatchedFile {
     inner: Arc<dyn DiskFile>,
     path: Arc<Path>,
+    /// The system reports a failure once per handle, and a journal shares its handle with checkpoints.
+    sync_failed: Mutex<bool>,
     watch: Arc<DiskWatch>,
 }
 
@@ -323,7 +326,13 @@ impl WatchedFile {
     }
 
     fn sync(&self, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.named("sync", self.watch.sync(&self.path, act))
+        let mut failed = self.sync_failed.lock();
+        let synced = match *failed {
+            true => Err(io::Error::other("an earlier sync failed")),
+            false => self.watch.sync(&self.path, act),
+        };
+        *failed = synced.is_err();
+        self.named("sync", synced)
     }
 }
 
@@ -510,5 +519,7 @@ mod tests {
         let sync = file.sync_data().expect_err("no space");
         assert!(!is_no_space(&sync) && sync.to_string().contains("/d/f"));
         assert_eq!(disk.watch().counts().failures, 2);
+        sim.set_fault(None);
+        file.sync_data().expect_err("a failed sync is final");
     }
 }

@@ -61,6 +61,7 @@ impl Journal {
         Some(Write {
             group: self.group,
             path: run.segment.path(),
+            file: Arc::downgrade(&file),
             pos: run.pos,
             parts: parts.cloned().collect(),
             done: Box::new(move |outcome| {

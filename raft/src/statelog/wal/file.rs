@@ -3,11 +3,11 @@
 //! The file is preallocated and reused, so that a sync changes no metadata. A checkpoint gives it a new random salt, which seeds the
 //! checksums: that invalidates the old frames, and no payload in them can pose as a new one.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -81,7 +81,7 @@ pub(super) struct WalFile {
     salt: u64,
     free: std::ops::Range<u64>,
     /// The groups and files of its writes.
-    unsynced: BTreeSet<(u64, OsString)>,
+    unsynced: BTreeMap<(u64, OsString), Weak<dyn DiskFile>>,
     /// Takes no append until a checkpoint succeeds.
     pub is_retired: bool,
     /// Final: a sync that is repeated after a failure proves nothing.
@@ -95,7 +95,7 @@ impl WalFile {
             file: None,
             salt: 0,
             free: 0..0,
-            unsynced: BTreeSet::new(),
+            unsynced: BTreeMap::new(),
             is_retired: false,
             has_failed: false,
         }
@@ -103,7 +103,7 @@ impl WalFile {
 
     pub fn has(&self, group: u64) -> bool {
         let first = self.unsynced.range((group, OsString::new())..).next();
-        first.is_some_and(|(of, _)| *of == group)
+        first.is_some_and(|((of, _), _)| *of == group)
     }
 
     /// Writes and syncs a frame; false if there is no room.
@@ -115,7 +115,7 @@ impl WalFile {
         self.unsynced.extend(
             writes
                 .iter()
-                .map(|write| (write.group, write.path.clone().into())),
+                .map(|write| ((write.group, write.path.clone().into()), write.file.clone())),
         );
         match file.write_all_at(&[frame.seal(self.salt)], self.free.start) {
             Err(error) if is_no_space(&error) => return Ok(false),
@@ -131,9 +131,10 @@ impl WalFile {
     /// Syncs the files that its writes went to, then empties it. Without disk space for that it is removed until the next start.
     pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let disk = io.disk.as_ref();
-        for (_, path) in &self.unsynced {
-            // A handle of its own, so that the writer's handle also hears of a failure.
-            match disk.open(path.as_ref(), OpenMode::Write) {
+        for ((_, path), written) in &self.unsynced {
+            // The writer's handle remembers a failed sync, and follows a file that was moved.
+            let reopen = || disk.open(path.as_ref(), OpenMode::Write);
+            match written.upgrade().map_or_else(reopen, Ok) {
                 // Trimmed or dropped.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => file?.sync_data()?,

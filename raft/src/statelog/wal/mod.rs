@@ -14,12 +14,12 @@ pub(crate) mod replay;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::disk::{Io, SpaceLevel};
+use crate::disk::{DiskFile, Io, SpaceLevel};
 use crate::seams::Entropy;
 use file::{Frame, WalFile};
 
@@ -37,6 +37,7 @@ const FRAME_BYTES: u64 = 1 << 20;
 pub(crate) struct Write {
     pub group: u64,
     pub path: PathBuf,
+    pub file: Weak<dyn DiskFile>,
     pub pos: u64,
     pub parts: Vec<Bytes>,
     pub done: Box<dyn FnOnce(Outcome) + Send>,

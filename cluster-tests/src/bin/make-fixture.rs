@@ -134,7 +134,8 @@ fn slim(data_dir: &Path) {
             fs::remove_dir_all(dir).expect("a copy of ours");
         }
     }
-    for name in ["lock", "reserve"] {
+    // Without a power loss the segments have all that is in the write-ahead log, which has a fixture of its own.
+    for name in ["lock", "reserve", "state/a.wal", "state/b.wal"] {
         let _ = fs::remove_file(data_dir.join(name));
     }
     for entry in fs::read_dir(data_dir.join("groups")).expect("a data directory") {

@@ -254,9 +254,10 @@ impl Metrics {
             self.slow_readers.clone(),
         );
         registry.register(
-"commit_seconds",
-"Latency of produced batches on their leader, from proposal to commit, in all protocols",
-self.commits.clone(),);
+            "commit_seconds",
+            "Latency of produced batches on their leader, from proposal to commit, in all protocols",
+            self.commits.clone(),
+        );
         registry.register(
             "sync_seconds",
             "Latency of file and directory syncs",

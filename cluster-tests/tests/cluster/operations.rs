@@ -203,12 +203,13 @@ async fn leaders_follow_transfers_the_balance_switch_and_drains() {
     cluster.kill_all();
     cluster.start_all().await;
     wait_leaders(&cluster, "t", [3, 0, 3]).await;
-    refused(
-        &cluster,
-        "leader transfer t -p 0 --to 2",
-        1,
-        "it is drained",
-    );
+    // Node 2 may still win an election of the restart, and lead until it has transferred the partition.
+    eventually("a transfer to the drained node is refused", async || {
+        let output = cluster.imprint(&["leader", "transfer", "t", "-p", "0", "--to", "2"]);
+        let text = [output.stdout, output.stderr].concat();
+        output.status.code() == Some(1) && String::from_utf8_lossy(&text).contains("it is drained")
+    })
+    .await;
     assert_eq!(metric(&cluster, &[1, 2, 3], "imprint_drained"), 1.0);
     run(&cluster, "member undrain 2");
     wait_leaders(&cluster, "t", [2, 2, 2]).await;

@@ -305,6 +305,17 @@ fn without_disk_space_for_the_log_segments_are_synced() {
 }
 
 #[test]
+fn a_replay_without_disk_space_refuses_the_start_and_loses_nothing() {
+    let disk = SimDisk::new();
+    let node = after_power_loss(&disk);
+    fail(&disk, Call::Write, "seg", io::ErrorKind::StorageFull);
+    let io = crate::journal_support::sim_io(&disk);
+    StateLog::open(io, &data().join("state")).unwrap_err();
+    disk.set_fault(None);
+    node.assert_survives(&disk);
+}
+
+#[test]
 fn a_clean_stop_leaves_complete_segments() {
     let disk = SimDisk::new();
     let mut node = Node::sharing(&disk, ROOMY);

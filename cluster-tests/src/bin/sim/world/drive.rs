@@ -38,6 +38,8 @@ struct State {
     submitted: u64,
     extra_latency: Millis,
     full: bool,
+    /// From reading the write-ahead log until it is emptied.
+    replaying: bool,
     /// The changes that still succeed, and what happens in place of the next.
     fuse: Option<(u64, Job)>,
     halted: bool,
@@ -45,6 +47,10 @@ struct State {
 
 impl State {
     fn fault(&mut self, call: Call, path: &Path) -> Option<io::Error> {
+        if path.extension().is_some_and(|kind| kind == "wal") {
+            self.replaying = matches!(call, Call::Open | Call::Stat | Call::Read)
+                && (self.replaying || call == Call::Read);
+        }
         if matches!(call, Call::Open | Call::Stat | Call::Read) {
             return None;
         }
@@ -58,8 +64,10 @@ impl State {
         if self.halted {
             return Some(io::Error::other("the node has crashed"));
         }
-        // The state log and the small files live on the space that data leaves free.
+        // The state log and the small files live on the space that data leaves free. A replay is assumed to fit into the reserve:
+        // otherwise the node refuses to start, which the storage tests cover.
         let refused = self.full
+            && !self.replaying
             && call == Call::Write
             && path.starts_with(Path::new(DATA_DIR).join("groups"));
         refused.then(|| io::ErrorKind::StorageFull.into())

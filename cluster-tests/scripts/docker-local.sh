@@ -32,7 +32,7 @@ base_images() {
   say "making $RUNTIME_IMAGE and $1"
   install_packages debootstrap
   # shellcheck disable=SC2016 # apt's placeholder
-  mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' "Codename: $RELEASE" 'Component: main' | sed -n 1p)
+  mirror=$(flock /var/lib/apt apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' "Codename: $RELEASE" 'Component: main' | sed -n 1p)
   [[ -n $mirror ]] || die "apt has no source for $RELEASE; set PULL_IMAGES=1 to use the public base images"
   quietly debootstrap --variant=minbase "$RELEASE" "$scratch/root" "$mirror"
   import "$RUNTIME_IMAGE"

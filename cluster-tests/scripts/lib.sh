@@ -30,7 +30,13 @@ now_ms() { local t=${EPOCHREALTIME/[.,]/}; echo $((t / 1000)); }
 install_packages() {
   ((EUID == 0)) || die "needs root to install $*"
   say "installing $*"
-  quietly apt-get update && DEBIAN_FRONTEND=noninteractive quietly apt-get install -y --no-install-recommends "$@"
+  apt_get update && apt_get install -y --no-install-recommends "$@"
+}
+
+# Stages and tests run side by side, and apt-get fails when another holds its locks, so they take turns. The timeout is for the
+# system's own updates.
+apt_get() {
+  DEBIAN_FRONTEND=noninteractive quietly flock --close /var/lib/apt apt-get -o DPkg::Lock::Timeout=600 "$@"
 }
 
 # Runs a command and shows its output only if it fails.

@@ -11,11 +11,11 @@ exec 9>"$tools.lock"
 flock 9
 if [[ ! -d $tools ]]; then
   rm -rf "$tools.partial" && mkdir "$tools.partial" && cd "$tools.partial"
-  ((EUID != 0)) || quietly apt-get update
+  ((EUID != 0)) || apt_get update
   # Newer releases have promtool in a package of its own.
   for package in prometheus promtool; do
     [[ -x usr/bin/$package ]] && continue
-    quietly apt-get download "$package"
+    apt_get download "$package"
     dpkg-deb --extract "$package"_*.deb .
   done
   mv usr/bin "$tools"

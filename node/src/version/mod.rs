@@ -85,6 +85,8 @@ pub(crate) const MEMBERSHIP: &str = "membership";
 pub(crate) const ACCESS_CONTROL: &str = "access-control";
 /// The controller's restore commands, and Raft logs that begin above offset 0.
 pub(crate) const RESTORE: &str = "restore";
+/// Larger limits on producers, transactional ids and consumer groups, each set by an entry in the log that it applies to.
+pub(crate) const CAPACITY: &str = "capacity";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -159,6 +161,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "an empty cluster can be filled from a backup",
+    },
+    Feature {
+        name: CAPACITY,
+        since: 4,
+        always: true,
+        about: "larger, configurable limits on producers, transactional ids and consumer groups",
     },
 ];
 

@@ -249,6 +249,11 @@ pub trait Replica: Send + Sync {
     fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
         Vec::new()
     }
+    /// Whether the log remembers a producer.
+    fn knows_producer(&self, producer_id: u64) -> bool {
+        let states = self.producer_states();
+        states.iter().any(|state| state.producer_id == producer_id)
+    }
     /// How far the Raft log is committed and replicated.
     fn replication_progress(&self) -> ReplicationProgress {
         ReplicationProgress::default()

@@ -27,6 +27,10 @@ pub enum Bug {
     UnverifiedTransaction,
     /// The last stable offset ignores open transactions.
     ServeAboveStable,
+    /// A sequence before a producer's remembered batches is reported as stored, without proof.
+    OldSequenceIsDuplicate,
+    /// An evicted Kafka producer's batch is accepted at any sequence, and the lower ones are then reported as stored.
+    ForgottenProducerStartsAnywhere,
 }
 
 #[cfg(debug_assertions)]

@@ -187,6 +187,10 @@ impl Replica for RaftReplica {
         self.journal().producers() as u64
     }
 
+    fn knows_producer(&self, producer_id: u64) -> bool {
+        self.journal().knows_producer(producer_id)
+    }
+
     fn has_judged(&self, batch: &AdmittedBatch) -> bool {
         self.journal().judge_early(batch).is_some()
     }

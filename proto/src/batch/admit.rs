@@ -134,6 +134,7 @@ pub struct AdmittedBatch {
     producer: Option<Flagged>,
     ticket: Option<Ticket>,
     matches_by_sequence: bool,
+    may_start_anywhere: bool,
 }
 
 impl AdmittedBatch {
@@ -177,6 +178,7 @@ impl AdmittedBatch {
                     producer,
                     ticket: None,
                     matches_by_sequence: false,
+                    may_start_anywhere: false,
                 })
             }
             Err(error) => Err((error, bytes)),
@@ -198,6 +200,7 @@ impl AdmittedBatch {
             producer: None,
             ticket: None,
             matches_by_sequence: false,
+            may_start_anywhere: false,
         })
     }
 
@@ -221,13 +224,26 @@ impl AdmittedBatch {
             producer,
             ticket: None,
             matches_by_sequence: true,
+            may_start_anywhere: false,
         })
     }
 
-    /// Whether a stored batch with the same sequence range counts as this one, whatever its bytes. True for Kafka producers,
+    /// Whether a recent batch with the same sequence range counts as this one, whatever its bytes. True for Kafka producers,
     /// some of which give a retry new timestamps.
     pub fn matches_by_sequence(&self) -> bool {
         self.matches_by_sequence
+    }
+
+    /// Notes that the producer has no earlier batch to retry, so a log that does not know it may accept this sequence first.
+    #[must_use]
+    pub fn starting_anywhere(mut self) -> Self {
+        self.may_start_anywhere = true;
+        self
+    }
+
+    /// See [`AdmittedBatch::starting_anywhere`].
+    pub fn may_start_anywhere(&self) -> bool {
+        self.may_start_anywhere
     }
 
     /// The header as the producer sent it, but for the partition. Its checksum is the producer's.

@@ -464,6 +464,9 @@ pub(super) fn proposed(
             Ok(VoidOutcome::OffsetMismatch { expected, next }) => {
                 ProposeError::OffsetMismatch { expected, next }
             }
+            Ok(VoidOutcome::TOO_OLD_TO_TELL) => ProposeError::Unknown(
+                "the batch is older than all that the partition remembers of its producer".into(),
+            ),
             Ok(VoidOutcome::Other { kind }) => {
                 ProposeError::Refused(match TransactionRefusal::of_kind(kind) {
                     Some(refusal) => refusal.to_string(),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use imprint_proto::ids::Offset;
 
-use super::producers::{Judgement, ProducerTable};
+use super::producers::ProducerTable;
 use super::segment::{Segment, SegmentName, Spot};
 use super::shape::Shape;
 use super::writer::Work;
@@ -137,11 +137,8 @@ impl Cursor<'_> {
                 .producers
                 .place_marker(marker, &batch, term, self.next_offset);
         }
-        match self.producers.judge(stamp, &batch) {
-            Judgement::New => self.producers.check_transaction(stamp, &batch, term)?,
-            Judgement::Repeat(stored) => return Err(VoidOutcome::Repeat(stored)),
-            Judgement::Refused(why) => return Err(VoidOutcome::Producer(why)),
-        }
+        self.producers.check_sequence(stamp, &batch)?;
+        self.producers.check_transaction(stamp, &batch, term)?;
         Ok(batch)
     }
 

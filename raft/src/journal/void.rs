@@ -32,7 +32,7 @@ pub enum VoidOutcome {
     Repeat(StoredBefore),
     /// Its producer may not store it.
     Producer(ProducerRefusal),
-    /// A [`super::TransactionRefusal`], or a newer version's reason.
+    /// A [`super::TransactionRefusal`], or another reason that has no variant.
     Other {
         /// The number of the reason.
         kind: u32,
@@ -50,6 +50,9 @@ imprint_proto::envelope! {
 }
 
 impl VoidOutcome {
+    /// The batch precedes all that is remembered of its producer, and may or may not have been stored.
+    pub(crate) const TOO_OLD_TO_TELL: Self = Self::Other { kind: 32 };
+
     /// Whether the batch is in the log all the same, since earlier.
     pub fn is_stored(&self) -> bool {
         matches!(

@@ -3,6 +3,7 @@
 mod admission;
 pub(super) mod pipeline;
 mod producers;
+mod retries;
 mod stream;
 mod text;
 mod unary;

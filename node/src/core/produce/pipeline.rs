@@ -3,11 +3,14 @@
 //! A partition has a [`Lane`] while the connection has batches in flight to it, so none is stored after one that failed. Unlike a
 //! `SendStream`, the pipeline survives a failure: the next batch starts a new lane.
 
-use super::Produce;
+use super::{
+    Produce,
+    retries::{PartitionKey, Retries},
+};
 use crate::{
     backend::{Lane, Proposed, Replica},
     core::routing::lookup::Found,
-    failure::{Failure, Reason},
+    failure::Failure,
     permits::{AppendPermit, Wanted},
     request::CallContext,
 };
@@ -26,14 +29,13 @@ use std::{
     },
 };
 use tokio::{task::JoinHandle, time::Instant};
-use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 type Appended = Result<Proposed, Failure>;
 
 pub(crate) struct Pipeline {
     produce: Arc<Produce>,
     lanes: HashMap<GroupId, Weak<SharedLane>>,
-    retries: Arc<Mutex<DueRetries>>,
+    retries: Arc<Mutex<Retries>>,
 }
 
 /// Kept alive by the batches in flight.
@@ -77,7 +79,7 @@ impl Pipeline {
     pub async fn submit(
         &mut self,
         found: &Found,
-        batch: AdmittedBatch,
+        mut batch: AdmittedBatch,
         mut permit: AppendPermit,
         context: &CallContext,
     ) -> BoxFuture<'static, Appended> {
@@ -86,11 +88,18 @@ impl Pipeline {
             PartitionKey::of(&found.topic.name, found.index),
             batch.producer(),
         );
+        if stamp.is_some_and(|stamp| self.retries.lock().arrive(key, stamp)) {
+            batch = batch.starting_anywhere();
+        }
         let proposed = self.propose(found, batch, permit, context).await;
-        self.outcome(key, stamp, proposed)
+        let (produce, group) = (Arc::clone(&self.produce), found.group());
+        self.outcome(key, stamp, proposed, move |producer_id| {
+            let replica = produce.node.replica(group);
+            replica.is_some_and(|replica| replica.knows_producer(producer_id))
+        })
     }
 
-    /// The outcome of a batch that failed temporarily before it was submitted. Await it in order with those of [`Pipeline::submit`].
+    /// The outcome of a batch that failed before it was submitted. Await it in order with those of [`Pipeline::submit`].
     pub fn refuse(
         &self,
         topic: &str,
@@ -98,7 +107,11 @@ impl Pipeline {
         stamp: Option<ProducerStamp>,
         failure: Failure,
     ) -> BoxFuture<'static, Appended> {
-        self.outcome(PartitionKey::of(topic, partition), stamp, Err(failure))
+        let key = PartitionKey::of(topic, partition);
+        if let Some(stamp) = stamp {
+            self.retries.lock().arrive(key, stamp);
+        }
+        self.outcome(key, stamp, Err(failure), |_| true)
     }
 
     fn outcome(
@@ -106,12 +119,13 @@ impl Pipeline {
         key: PartitionKey,
         stamp: Option<ProducerStamp>,
         proposed: Result<JoinHandle<Appended>, Failure>,
+        is_known: impl FnOnce(u64) -> bool + Send + 'static,
     ) -> BoxFuture<'static, Appended> {
         let retries = Arc::clone(&self.retries);
         Box::pin(async move {
             let outcome = async { proposed?.await.map_err(Failure::outcome_unknown)? }.await;
             match stamp {
-                Some(stamp) => retries.lock().review(key, stamp, outcome),
+                Some(stamp) => retries.lock().review(key, stamp, outcome, is_known),
                 None => outcome,
             }
         })
@@ -176,74 +190,5 @@ impl Pipeline {
         }
         self.lanes.insert(group, Arc::downgrade(&shared));
         Ok(shared)
-    }
-}
-
-/// A hash of a partition's name, since a failed lookup gives no id and the name may be long.
-#[derive(Clone, Copy, PartialEq, Eq, Hash)]
-struct PartitionKey(u64);
-
-impl PartitionKey {
-    fn of(topic: &str, partition: u32) -> Self {
-        Self(xxh3_64_with_seed(
-            &partition.to_le_bytes(),
-            xxh3_64(topic.as_bytes()),
-        ))
-    }
-}
-
-/// Per connection, about half a mebibyte: a client can name any number of partitions that do not exist.
-const MAX_DUE_RETRIES: usize = 10_000;
-
-/// Per partition, the first batch that failed temporarily and that its producer will send again.
-///
-/// The batches after it have a sequence gap until then. Told so, a client would renumber them or give up.
-#[derive(Default)]
-struct DueRetries(HashMap<PartitionKey, ProducerStamp>);
-
-impl DueRetries {
-    fn review(&mut self, key: PartitionKey, stamp: ProducerStamp, outcome: Appended) -> Appended {
-        let follows_due = self.0.get(&key).is_some_and(|due| {
-            (due.producer_id, due.epoch) == (stamp.producer_id, stamp.epoch) && *due != stamp
-        });
-        match outcome.as_ref().map_err(|failure| failure.reason) {
-            Err(Reason::SequenceGap) if follows_due => {
-                return Err(Failure::new(
-                    Reason::NotReady,
-                    "an earlier batch must be retried first",
-                ));
-            }
-            Ok(_)
-            | Err(Reason::SequenceGap | Reason::SequenceReused | Reason::DuplicateSequence) => {
-                _ = self.0.remove(&key)
-            }
-            Err(_) if follows_due || self.0.len() >= MAX_DUE_RETRIES => {}
-            Err(_) => _ = self.0.insert(key, stamp),
-        }
-        outcome
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_gap_is_temporary_only_while_an_earlier_batch_is_due() {
-        let mut retries = DueRetries::default();
-        let mut review = |first_sequence, reason| {
-            let stamp = ProducerStamp {
-                producer_id: 1,
-                epoch: 0,
-                first_sequence,
-            };
-            let outcome = retries.review(PartitionKey(1), stamp, Err(Failure::new(reason, "")));
-            outcome.expect_err("a failure").reason
-        };
-        assert_eq!(review(5, Reason::NotLeader), Reason::NotLeader);
-        assert_eq!(review(6, Reason::NotLeader), Reason::NotLeader);
-        assert_eq!(review(7, Reason::SequenceGap), Reason::NotReady);
-        assert_eq!(review(5, Reason::SequenceGap), Reason::SequenceGap);
-        assert_eq!(review(6, Reason::SequenceGap), Reason::SequenceGap);
     }
 }

@@ -67,8 +67,6 @@ pub(super) fn error(failure: &Failure) -> Kafka {
     if let Some(error) = unauthorized(failure) {
         return error;
     }
-    let expects_zero =
-        |(name, value): &(String, String)| name == "expected-sequence" && value == "0";
     match failure.subreason() {
         Some(Subreason::InvalidTransactionState) => return Kafka::InvalidTxnState,
         Some(Subreason::TransactionalIdNotFound) => return Kafka::InvalidProducerIdMapping,
@@ -104,8 +102,8 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | Reason::OverloadedCalls
         | Reason::SlowConsumer => Kafka::RequestTimedOut,
         Reason::DiskLow | Reason::DiskLowHere | Reason::Corrupt => Kafka::KafkaStorageError,
-        Reason::SequenceGap if failure.facts.iter().any(expects_zero) => Kafka::UnknownProducerId,
         Reason::SequenceGap | Reason::SequenceReused => Kafka::OutOfOrderSequenceNumber,
+        // Clients take this code for success. The producer table never gives that reason for a Kafka batch.
         Reason::DuplicateSequence => Kafka::DuplicateSequenceNumber,
         Reason::ProducerFenced => Kafka::InvalidProducerEpoch,
         Reason::GroupNotFound => Kafka::GroupIdNotFound,

@@ -8,11 +8,13 @@ use crate::{
     backend::Proposed,
     core::{Found, Pipeline, access::Direction},
     failure::Failure,
+    permits::AppendPermit,
     request::CallContext,
 };
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use imprint_proto::{
+    batch::AdmittedBatch,
     ids::GroupId,
     kafka::{ImportOptions, MAX_REPORTED_RECORDS, RecordBatch},
     v1,
@@ -126,17 +128,29 @@ async fn propose(
     };
     let options = import_options(pipeline, &found);
     let records = RecordBatch::parse(&records).map_err(|error| errors::of_records(&error))?;
-    let bytes = records.reservation(&options.limits);
-    let permit = match pipeline.reserve(&found, bytes, context).await {
-        Ok(permit) => permit,
-        Err(failure) => {
-            return Ok(InFlight {
-                group: Some(found.group()),
-                log_append_time: options.log_append_time,
-                outcome: pipeline.refuse(named.topic, found.index, records.producer(), failure),
-            });
-        }
+    let (stamp, log_append_time) = (records.producer(), options.log_append_time);
+    let outcome = match admit(call, pipeline, &found, records, options, context).await {
+        Ok((batch, permit)) => pipeline.submit(&found, batch, permit, context).await,
+        Err(failure) => pipeline.refuse(named.topic, found.index, stamp, failure),
     };
+    Ok(InFlight {
+        group: Some(found.group()),
+        log_append_time,
+        outcome,
+    })
+}
+
+/// Converts the records to a batch, within the byte budgets.
+async fn admit(
+    call: &Call,
+    pipeline: &mut Pipeline,
+    found: &Found,
+    records: RecordBatch,
+    options: ImportOptions,
+    context: &CallContext,
+) -> Result<(AdmittedBatch, AppendPermit), Failure> {
+    let bytes = records.reservation(&options.limits);
+    let permit = pipeline.reserve(found, bytes, context).await?;
     let admitted = if records.is_compressed() {
         let admitted = offloaded(&call.server().io, move || records.admit(&options)).await;
         admitted.map_err(Failure::internal)?
@@ -148,11 +162,7 @@ async fn propose(
         .node
         .access
         .charge(context, Direction::Write, batch.batch_length());
-    Ok(InFlight {
-        group: Some(found.group()),
-        log_append_time: options.log_append_time,
-        outcome: pipeline.submit(&found, batch, permit, context).await,
-    })
+    Ok((batch, permit))
 }
 
 fn import_options(pipeline: &Pipeline, found: &Found) -> ImportOptions {
@@ -211,7 +221,6 @@ impl Partition {
             }
             Err(failure) => fail(call, &mut response, &failure),
         }
-        // Also after a failure: without it, Java retries UNKNOWN_PRODUCER_ID forever.
         let replica = in_flight
             .group
             .and_then(|group| call.core.node.replica(group));

@@ -9,7 +9,7 @@ use kafka_protocol::messages::{
     list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic},
 };
 
-async fn with_topic(partitions: u32) -> (Broker, Wire) {
+pub async fn with_topic(partitions: u32) -> (Broker, Wire) {
     let broker = Broker::start().await;
     broker.create_topic("t", partitions).await;
     let mut wire = broker.connect().await;
@@ -137,7 +137,7 @@ async fn a_retry_is_recognized_by_its_sequence() {
         )
         .await;
     let steps = [
-        (0, 5, (59, -1)),
+        (0, 5, (6, -1)),
         (0, 0, (0, 0)),
         (0, 2, (0, 2)),
         (0, 0, (0, 0)),

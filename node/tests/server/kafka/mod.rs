@@ -5,6 +5,7 @@ mod bad_input;
 mod cluster;
 mod groups;
 mod log;
+mod producers;
 mod transactions;
 
 use bytes::{Buf, Bytes};

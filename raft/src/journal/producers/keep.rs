@@ -108,6 +108,11 @@ impl Journal {
         self.inner.lock().producers.len()
     }
 
+    /// Whether the producer is known at the log's end.
+    pub fn knows_producer(&self, producer_id: u64) -> bool {
+        self.inner.lock().producers.knows(producer_id)
+    }
+
     /// Whether a batch of a producer can't be judged here, because what came before it lies in a hole of the log. Stays so
     /// until the journal is opened again.
     pub fn lacks_producers(&self) -> bool {

@@ -4,25 +4,28 @@
 //! what follows from the committed entries, which nothing takes back, and the batches after them, which a truncation may take.
 //! A leader judges a batch by both together.
 //!
-//! # What is a batch judged to be?
+//! # The sequence check
 //!
-//! In this order, by its producer's last epoch and the batches that are remembered of it:
+//! The first row that matches decides:
 //!
 //! | the batch | is |
 //! |---|---|
-//! | of a producer that never wrote here | new if it begins at sequence 0, else refused: a sequence gap |
-//! | of a producer that may have been forgotten | new, whatever its sequence |
-//! | of the same epoch, with exactly the sequences of a remembered one | that one sent again if its bytes are the same, else refused |
+//! | of an unknown producer | new at sequence 0, or if it may start anywhere; else refused: a sequence gap |
 //! | of a lower epoch | refused: the producer is fenced |
-//! | of a higher epoch | new if it begins at sequence 0, else refused |
-//! | right after the last one | new |
-//! | further on | refused: a sequence gap |
-//! | before all that is remembered | a repeat of which the offsets are not known any more |
-//! | across what is remembered | refused: its sequences were used for other messages |
+//! | of a higher epoch | new at sequence 0, else refused: a sequence gap |
+//! | of the sequence range of a remembered one | a duplicate if its checksum is equal, else refused |
+//! | next in sequence | new |
+//! | further ahead | refused: a sequence gap |
+//! | before all remembered ones | a duplicate without offsets if the table can prove that, else of unknown outcome |
+//! | across remembered ones | refused: its sequences were used for other messages |
 //!
-//! Why must a new producer begin at 0? Its first batches may overtake each other on the way. Were a later one taken first, those
-//! before it would pass for repeats, and be lost. Who was forgotten is told by the id: ids rise, so one above all that were
-//! forgotten is new. Where a table was lost together with the log's beginning, everybody may have been.
+//! Kafka's clients restart their sequences without a new epoch, and rely on the broker's refusal. So a Kafka batch before all
+//! remembered ones is refused. Some also give a retry new timestamps, so among the last five batches an equal range is enough.
+//!
+//! Why can't an unknown producer start anywhere? With several batches in flight, the first may fail and the second arrive. Were
+//! that accepted, the first could never be stored. A native producer waits for its first acknowledgement, so it may start
+//! anywhere if it may have been evicted: its id is not above all evicted ones, or the table was lost with the log's beginning. For
+//! a Kafka producer the listener decides, with [`AdmittedBatch::starting_anywhere`].
 //!
 //! # What bounds it?
 //!
@@ -51,7 +54,8 @@ pub(super) use keep::Keeping;
 pub use keep::SpareTables;
 pub use table::{ProducerRefusal, StoredBefore};
 
-use super::LogPos;
+use super::{LogPos, VoidOutcome};
+use crate::planted::Bug;
 use table::{Committed, Producer, Sent};
 
 /// What a batch is; see the module's text.
@@ -167,17 +171,67 @@ impl ProducerTable {
         self.rest = rest;
     }
 
-    /// What a producer's batch is at the log's end.
-    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Judgement {
-        let ahead = self.ahead.get(&stamp.producer_id);
-        let known = ahead.map(|ahead| &ahead.producer);
-        let known = known.or_else(|| self.committed.get(stamp.producer_id));
-        match known {
-            Some(known) => known.judge(stamp, batch),
-            None if stamp.first_sequence == 0 => Judgement::New,
-            None if stamp.producer_id < self.committed.forgotten_below => Judgement::New,
-            None => Judgement::Refused(ProducerRefusal::Gap { expected: 0 }),
+    /// What a producer's batch is at the log's end; `None` if it is too old to tell whether it was stored.
+    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Option<Judgement> {
+        if let Some(known) = self.latest(stamp.producer_id) {
+            return self.judge_known(known, stamp, batch, 0);
         }
+        let is_native =
+            !batch.matches_by_sequence() || Bug::ForgottenProducerStartsAnywhere.is_planted();
+        let may_start = stamp.first_sequence == 0
+            || batch.may_start_anywhere()
+            || is_native && self.may_have_forgotten(stamp.producer_id);
+        Some(match may_start {
+            true => Judgement::New,
+            false => Judgement::Refused(ProducerRefusal::Gap { expected: 0 }),
+        })
+    }
+
+    /// [`ProducerTable::judge`] for the append: a batch that is not new gets the outcome of its void entry.
+    pub(in crate::journal) fn check_sequence(
+        &self,
+        stamp: ProducerStamp,
+        batch: &AdmittedBatch,
+    ) -> Result<(), VoidOutcome> {
+        match self.judge(stamp, batch) {
+            Some(Judgement::New) => Ok(()),
+            Some(Judgement::Repeat(stored)) => Err(VoidOutcome::Repeat(stored)),
+            Some(Judgement::Refused(why)) => Err(VoidOutcome::Producer(why)),
+            None => Err(VoidOutcome::TOO_OLD_TO_TELL),
+        }
+    }
+
+    fn judge_known(
+        &self,
+        known: &Producer,
+        stamp: ProducerStamp,
+        batch: &AdmittedBatch,
+        unseen: usize,
+    ) -> Option<Judgement> {
+        let judgement = known.judge(stamp, batch, unseen);
+        let was_evicted = self.may_have_forgotten(stamp.producer_id);
+        if judgement != Judgement::Refused(ProducerRefusal::Forgotten)
+            || Bug::OldSequenceIsDuplicate.is_planted()
+            || Bug::ForgottenProducerStartsAnywhere.is_planted() && was_evicted
+        {
+            return Some(judgement);
+        }
+        if batch.matches_by_sequence() {
+            return Some(Judgement::Refused(ProducerRefusal::Reused));
+        }
+        // Clients take this refusal for success. A native producer that was never evicted began at 0 and left no gap, so every
+        // sequence below the remembered ones is stored.
+        let oldest = known.batches.front()?.first_sequence;
+        (!was_evicted && stamp.first_sequence < oldest).then_some(judgement)
+    }
+
+    fn may_have_forgotten(&self, producer_id: u64) -> bool {
+        producer_id < self.committed.forgotten_below
+    }
+
+    /// Whether the producer is known at the log's end.
+    pub fn knows(&self, producer_id: u64) -> bool {
+        self.latest(producer_id).is_some()
     }
 
     /// Anybody may have written here without being known.
@@ -193,7 +247,8 @@ impl ProducerTable {
         batch: &AdmittedBatch,
     ) -> Option<Judgement> {
         let known = self.committed.get(stamp.producer_id)?;
-        match known.judge(stamp, batch) {
+        let ahead = self.ahead.get(&stamp.producer_id);
+        match self.judge_known(known, stamp, batch, ahead.map_or(0, |ahead| ahead.waiting))? {
             // What is missing may be on its way.
             Judgement::New | Judgement::Refused(ProducerRefusal::Gap { .. }) => None,
             certain => Some(certain),

@@ -15,6 +15,9 @@ use crate::journal::LogPos;
 /// Time passes by this much at most from one batch to the next.
 pub(super) const MAX_STEP_US: u64 = 3600 * 1_000_000;
 
+/// A Kafka broker takes a batch for a retry if one of the producer's last five has its sequence range.
+const KAFKA_RETRY_WINDOW: usize = 5;
+
 /// Where a batch was stored when it came first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredBefore {
@@ -75,8 +78,9 @@ impl Remembered {
         sequence_after(self.first_sequence, self.messages)
     }
 
-    fn is(&self, batch: &AdmittedBatch) -> bool {
-        batch.matches_by_sequence()
+    /// Whether `batch`, which has this sequence range, is a retry of this one. `later` counts the producer's batches after it.
+    fn is(&self, batch: &AdmittedBatch, later: usize) -> bool {
+        batch.matches_by_sequence() && later < KAFKA_RETRY_WINDOW
             || batch.checksum_at(self.base_offset, self.stamp_us) == self.checksum
     }
 }
@@ -177,7 +181,10 @@ impl Producer {
         !self.batches.is_empty() || self.transactions.last_marker.is_some()
     }
 
-    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Judgement {
+    /// The sequence check. `unseen` counts the producer's batches in the log that this state does not have yet.
+    ///
+    /// `Forgotten` says only that the batch precedes all that is remembered; the table decides whether that proves it stored.
+    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch, unseen: usize) -> Judgement {
         let (first, messages) = (stamp.first_sequence, batch.message_count());
         let ends = self.batches.front().zip(self.batches.back());
         let Some((oldest, last)) = ends.filter(|_| stamp.epoch == self.epoch) else {
@@ -187,10 +194,11 @@ impl Producer {
                 (false, _) => Judgement::Refused(ProducerRefusal::Fenced { epoch: self.epoch }),
             };
         };
-        let same_range =
-            |kept: &&Remembered| (kept.first_sequence, kept.messages) == (first, messages);
-        if let Some(kept) = self.batches.iter().find(same_range) {
-            return match kept.is(batch) {
+        let mut newest_first = self.batches.iter().rev().zip(unseen..);
+        let same_range = newest_first
+            .find(|(kept, _)| (kept.first_sequence, kept.messages) == (first, messages));
+        if let Some((kept, later)) = same_range {
+            return match kept.is(batch, later) {
                 true => Judgement::Repeat(StoredBefore {
                     base_offset: kept.base_offset,
                     stamp_us: kept.stamp_us,

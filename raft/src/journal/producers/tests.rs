@@ -15,6 +15,7 @@ use super::table::MAX_STEP_US;
 use super::*;
 
 const GROUP: u64 = 7;
+const TOO_OLD: Judgement = Judgement::Refused(ProducerRefusal::Forgotten);
 
 fn batch(stamp: ProducerStamp, messages: u32, tag: u8) -> AdmittedBatch {
     let mut builder = BatchBuilder::for_producer(BatchLimits::default());
@@ -83,7 +84,12 @@ impl Model {
         last.map_or(0, |(batch, offset)| offset + u64::from(batch.messages))
     }
 
-    fn judge(&self, sent: &Plain) -> Judgement {
+    /// Any producer of the model may have been evicted, so nothing proves that an old batch is stored.
+    fn judge(&self, sent: &Plain) -> Option<Judgement> {
+        Some(self.compare(sent)).filter(|found| *found != TOO_OLD)
+    }
+
+    fn compare(&self, sent: &Plain) -> Judgement {
         let own = self.log.iter().filter(|(b, _)| b.producer == sent.producer);
         let own: Vec<_> = own.collect();
         let Some((last, _)) = own.last() else {
@@ -187,9 +193,12 @@ impl Run {
             Some(Judgement::Repeat(stored)) => {
                 assert!(self.model.log.contains(&(sent, stored.base_offset)));
             }
-            Some(_) => assert!(matches!(judged, Judgement::Refused(_)), "{sent:?}"),
+            Some(_) => assert!(
+                matches!(judged, None | Some(Judgement::Refused(_))),
+                "{sent:?}"
+            ),
         }
-        if judged == Judgement::New {
+        if judged == Some(Judgement::New) {
             let offset = self.model.end_offset();
             let stored = batch.stamp(offset, stamp_of(offset)).expect("no overflow");
             self.table.record(self.model.log.len() as u64, &stored);
@@ -316,7 +325,7 @@ fn store(table: &mut ProducerTable, index: u64, stamp: ProducerStamp, stamp_us: 
 
 fn knows(table: &ProducerTable, producer: u64) -> bool {
     let first = stamp(producer, 0, 0);
-    table.judge(first, &batch(first, 1, 0)) != Judgement::New
+    table.judge(first, &batch(first, 1, 0)) != Some(Judgement::New)
 }
 
 #[test]
@@ -346,7 +355,8 @@ fn a_new_producer_begins_at_0_and_one_that_may_be_forgotten_where_it_is() {
     let mut table = ProducerTable::default();
     let judge = |table: &ProducerTable, producer, first_sequence| {
         let stamp = stamp(producer, 0, first_sequence);
-        table.judge(stamp, &batch(stamp, 1, 0))
+        let judged = table.judge(stamp, &batch(stamp, 1, 0));
+        judged.expect("the producer is unknown")
     };
     let missing = Judgement::Refused(ProducerRefusal::Gap { expected: 0 });
     assert_eq!(judge(&table, 5, 3), missing, "it overtook the first ones");
@@ -371,6 +381,24 @@ fn a_new_producer_begins_at_0_and_one_that_may_be_forgotten_where_it_is() {
         assert_eq!(judge(table, 5, 1), Judgement::New, "it was forgotten");
         assert_eq!(judge(table, 6, 1), missing, "nobody like it was");
     }
+}
+
+#[test]
+fn an_old_batch_is_reported_as_stored_only_if_its_producer_was_never_evicted() {
+    let judge = |table: &ProducerTable, sequence| {
+        let old = stamp(1, 0, sequence);
+        table.judge(old, &batch(old, 1, 0))
+    };
+    let mut table = ProducerTable::default();
+    for sequence in 0..40 {
+        store(&mut table, sequence.into(), stamp(1, 0, sequence), 0);
+    }
+    assert_eq!(judge(&table, 3), Some(TOO_OLD));
+    assert_eq!(judge(&table, MAX_SEQUENCE - 3), None, "it never got there");
+
+    let mut table = begun_anywhere();
+    store(&mut table, 0, stamp(1, 0, 10), 0);
+    assert_eq!(judge(&table, 3), None);
 }
 
 #[test]

@@ -91,7 +91,7 @@ pub struct ProducerState {
 
 impl ProducerTable {
     /// A producer as of the log's end.
-    fn latest(&self, producer_id: u64) -> Option<&Producer> {
+    pub(super) fn latest(&self, producer_id: u64) -> Option<&Producer> {
         let ahead = self.ahead.get(&producer_id).map(|ahead| &ahead.producer);
         ahead.or_else(|| self.committed.get(producer_id))
     }

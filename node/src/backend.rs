@@ -249,6 +249,18 @@ pub trait Replica: Send + Sync {
     fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
         Vec::new()
     }
+    /// Producers that the log evicted before they expired, since this replica was opened.
+    fn producers_evicted(&self) -> u64 {
+        0
+    }
+    /// Sets how many producers the log remembers, through an entry in it.
+    async fn limit_producers(
+        &self,
+        _max: std::num::NonZeroU32,
+        _deadline: Instant,
+    ) -> Result<(), ProposeError> {
+        Ok(())
+    }
     /// Whether the log remembers a producer.
     fn knows_producer(&self, producer_id: u64) -> bool {
         let states = self.producer_states();

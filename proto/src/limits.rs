@@ -52,8 +52,8 @@ pub const MAX_PARTITIONS_PER_TOPIC: u32 = 1000;
 /// than any client has in flight at a time.
 pub const REMEMBERED_BATCHES: usize = 32;
 
-/// Bytes that a partition's memory of producers takes, on each replica: some 900 busy ones, or 4,000 that wrote a batch each.
-/// Those that wrote last longest ago are forgotten first.
+/// Bytes of a partition's producer table until an entry in its log raises the limit, from logical version 4: some 900 busy
+/// producers, or 3,600 that wrote a batch each. The longest idle are evicted first.
 pub const MAX_PRODUCER_TABLE_BYTES: usize = 1 << 20;
 
 /// Microseconds after its last batch in a partition that a producer is forgotten there: longer than anybody retries.

@@ -352,6 +352,7 @@ fn producer_table() -> Bytes {
         transactions: Default::default(),
         markers_end: 0,
         aborts_end: 0,
+        max_producers: 0,
     })
 }
 

@@ -20,8 +20,12 @@ func main() {
 		produce(seeds, topic)
 		return
 	}
-	count, err := strconv.Atoi(os.Args[5])
+	count, err := strconv.Atoi(os.Args[len(os.Args)-1])
 	check(err)
+	if os.Args[1] == "purge" {
+		produceAroundPurge(seeds, topic, count)
+		return
+	}
 	consume(seeds, topic, os.Args[4], count)
 }
 

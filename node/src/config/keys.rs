@@ -419,6 +419,15 @@ pub const KEYS: &[Key] = &[
         "Client connections on all listeners; more are closed at once. Lowered at start-up if the open-file limit is too small.",
     ),
     key(
+        "limits.max_producers",
+        Kind::Integer {
+            min: 2,
+            max: 170_000,
+        },
+        "100000",
+        "Idempotent producers that a partition remembers, in at most 48 MiB; beyond that the longest idle are evicted. A leader writes its value to the partition's log, so use the same on every node.",
+    ),
+    key(
         "limits.max_streams",
         Kind::Integer {
             min: 1,

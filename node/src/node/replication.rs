@@ -187,6 +187,19 @@ impl Replica for RaftReplica {
         self.journal().producers() as u64
     }
 
+    fn producers_evicted(&self) -> u64 {
+        self.journal().producers_evicted()
+    }
+
+    async fn limit_producers(
+        &self,
+        max: std::num::NonZeroU32,
+        deadline: Instant,
+    ) -> Result<(), ProposeError> {
+        let limited = self.group.limit_producers(max, deadline).await;
+        limited.map_err(|error| propose_error(error, deadline))
+    }
+
     fn knows_producer(&self, producer_id: u64) -> bool {
         self.journal().knows_producer(producer_id)
     }

@@ -364,6 +364,20 @@ impl Group {
             .map(drop)
     }
 
+    /// Has all replicas remember up to `max` producers. Appends an entry only once that makes a difference. Every node must
+    /// support logical version 4.
+    pub async fn limit_producers(
+        &self,
+        max: std::num::NonZeroU32,
+        deadline: Instant,
+    ) -> Result<(), ProposeError> {
+        if let Some(entry) = self.journal.producer_limit_entry(max) {
+            self.write(|| AppRecord::Void(entry.clone()), deadline)
+                .await?;
+        }
+        Ok(())
+    }
+
     /// The settings that the next batch is appended under here.
     pub fn roll_settings(&self) -> RollSettings {
         self.journal.roll_settings()

@@ -73,7 +73,10 @@ impl Cursor<'_> {
         };
         self.last = Some(pos);
         match &staged {
-            Staged::Control { .. } => self.term = pos.term,
+            Staged::Control { kind, .. } => {
+                self.term = pos.term;
+                self.producers.record_control(pos.index, kind);
+            }
             Staged::Data { batch, .. } => {
                 self.next_offset = batch.next_offset();
                 self.stamp = batch.base_timestamp();

@@ -49,6 +49,9 @@ imprint_proto::envelope! {
     }
 }
 
+/// The kind of a void entry that rejects no batch, but sets the producer table's limit to its first number.
+pub(super) const PRODUCER_LIMIT_KIND: u32 = 33;
+
 impl VoidOutcome {
     /// The batch precedes all that is remembered of its producer, and may or may not have been stored.
     pub(crate) const TOO_OLD_TO_TELL: Self = Self::Other { kind: 32 };

@@ -1,6 +1,7 @@
 //! Real Kafka clients and tools against a cluster. `scripts/kafka-clients.sh` installs them.
 
 mod failover;
+mod idempotence;
 mod round_trip;
 mod secured;
 pub mod support;

@@ -15,7 +15,7 @@ use crate::{
     },
     failure::{Failure, Reason},
     request::CallContext,
-    version::IDEMPOTENT_PRODUCERS,
+    version::{CAPACITY, IDEMPOTENT_PRODUCERS},
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -103,6 +103,12 @@ impl Produce {
                 stamp.producer_id
             );
             return Err(Failure::new(Reason::ProducerFenced, message));
+        }
+        if state.versions.is_on(CAPACITY) {
+            // After a failure the old limit holds, and the next batch tries again.
+            _ = replica
+                .limit_producers(self.max_producers, context.deadline)
+                .await;
         }
         match state.producers.successor(stamp.producer_id, stamp.epoch) {
             Some(epoch) if !replica.has_judged(batch) => {

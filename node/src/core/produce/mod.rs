@@ -15,6 +15,7 @@ use super::{
 use crate::permits::AppendBudgets;
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
+use std::num::NonZeroU32;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
@@ -36,6 +37,8 @@ pub(crate) struct Produce {
     /// When a misplaced producer header was last logged.
     header_warned: Mutex<Option<Instant>>,
     producer_ids: producers::ProducerIds,
+    /// The setting `limits.max_producers`.
+    max_producers: NonZeroU32,
     /// Starts as [`CoreParts::ids_may_repeat`], and is cleared once those ids were skipped.
     pub(super) ids_may_repeat: AtomicBool,
 }
@@ -60,6 +63,10 @@ impl Produce {
             streams: StreamLimit::new(node, parts.limits.send_streams),
             header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),
+            max_producers: u32::try_from(node.settings.integer("limits.max_producers"))
+                .ok()
+                .and_then(NonZeroU32::new)
+                .unwrap_or(NonZeroU32::MAX),
             ids_may_repeat: parts.ids_may_repeat.load(Ordering::Acquire).into(),
         })
     }

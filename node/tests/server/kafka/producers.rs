@@ -96,3 +96,25 @@ async fn a_batch_does_not_overtake_a_refused_one_of_an_unknown_producer() {
         assert_eq!(producer.send(&mut wire, sequence, b"v").await, expected);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retry_is_stored_once_after_thousands_of_short_lived_producers() {
+    let (_broker, mut wire) = with_topic(1).await;
+    let producer = Producer::new(&mut wire).await;
+    assert_eq!(producer.send(&mut wire, 0, b"v").await, (0, 0));
+    for _ in 0..4_000 / 25 {
+        let mut others = Vec::new();
+        for _ in 0..25 {
+            others.push(Producer::new(&mut wire).await);
+        }
+        for other in &others {
+            wire.send(9, &produce_request("t", 0, other.batch(0, 0, b"v")))
+                .await;
+        }
+        for _ in &others {
+            assert_eq!(wire.acknowledgement(9).await.0, 0);
+        }
+    }
+    assert_eq!(producer.send(&mut wire, 0, b"v").await, (0, 0));
+    assert_eq!(producer.send(&mut wire, 1, b"v").await, (0, 4_001));
+}

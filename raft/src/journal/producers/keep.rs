@@ -8,6 +8,7 @@
 //! caught up, so entries that the table already covers are skipped when they arrive.
 
 use std::io;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -106,6 +107,16 @@ impl Journal {
     /// How many producers are known here.
     pub fn producers(&self) -> usize {
         self.inner.lock().producers.len()
+    }
+
+    /// How many producers were evicted before they expired, since the journal was opened.
+    pub fn producers_evicted(&self) -> u64 {
+        self.inner.lock().producers.evicted
+    }
+
+    /// The content of the void entry that sets the producer table's limit, if one is due.
+    pub(crate) fn producer_limit_entry(&self, wanted: NonZeroU32) -> Option<Bytes> {
+        self.inner.lock().producers.limit_entry(wanted)
     }
 
     /// Whether the producer is known at the log's end.
@@ -339,8 +350,11 @@ impl Journal {
             from = last.index.saturating_add(1);
             let mut inner = self.inner.lock();
             for entry in &entries {
-                if let StoredEntry::Data { pos, batch } = entry {
-                    inner.producers.record(pos.index, batch);
+                match entry {
+                    StoredEntry::Data { pos, batch } => inner.producers.record(pos.index, batch),
+                    StoredEntry::Control { pos, kind } => {
+                        inner.producers.record_control(pos.index, kind);
+                    }
                 }
             }
             if let Some(committed) = inner.shape.pointers.committed() {

@@ -29,8 +29,8 @@
 //!
 //! # What bounds it?
 //!
-//! Each producer is remembered with its last [`REMEMBERED_BATCHES`]. One that wrote nothing for [`PRODUCER_EXPIRY_US`] is
-//! forgotten, and beyond [`MAX_PRODUCER_TABLE_BYTES`] those that wrote last longest ago are. Time is that of the stamps, and
+//! Each producer is remembered with its last [`REMEMBERED_BATCHES`]. One that wrote nothing for [`PRODUCER_EXPIRY_US`]
+//! expires, and above the `limit` those that have been idle longest are evicted early. Time is that of the stamps, and
 //! passes by an hour at most from one batch to the next: a clock that jumps by years makes nobody forgotten.
 //!
 //! A producer with an open transaction is never forgotten; `transactions` has the further rules.
@@ -38,6 +38,7 @@
 //! This module's table does no I/O; `keep` saves it and finds it again. It must not know openraft.
 
 mod keep;
+mod limit;
 pub(crate) mod record;
 mod table;
 pub(crate) mod transactions;
@@ -46,7 +47,9 @@ pub(crate) mod transactions;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
+use std::num::NonZeroU32;
 
+use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, ProducerStamp, StampedBatch};
 
 pub(crate) use keep::FILE_NAME;
@@ -54,8 +57,9 @@ pub(super) use keep::Keeping;
 pub use keep::SpareTables;
 pub use table::{ProducerRefusal, StoredBefore};
 
-use super::{LogPos, VoidOutcome};
+use super::{ControlKind, LogPos, VoidOutcome};
 use crate::planted::Bug;
+use limit::Limit;
 use table::{Committed, Producer, Sent};
 
 /// What a batch is; see the module's text.
@@ -77,6 +81,10 @@ pub struct ProducerTable {
     rest: VecDeque<(u64, Sent)>,
     /// The producers of those, as they are after the last one.
     ahead: BTreeMap<u64, Ahead>,
+    /// The limit entries that are not committed, with their indexes.
+    limits: VecDeque<(u64, Limit)>,
+    /// Producers evicted before they expired, since the journal was opened.
+    evicted: u64,
 }
 
 #[derive(Debug)]
@@ -109,6 +117,20 @@ impl ProducerTable {
         }
     }
 
+    /// Notes a control entry that was appended, if it is a limit entry.
+    pub fn record_control(&mut self, index: u64, kind: &ControlKind) {
+        if let Some(limit) = Limit::of_entry(kind).filter(|_| !self.committed.covers(index)) {
+            self.limits.push_back((index, limit));
+        }
+    }
+
+    /// The content of the limit entry to append before the next batch, if one is due.
+    fn limit_entry(&self, wanted: NonZeroU32) -> Option<Bytes> {
+        let newest = self.limits.back().map(|(_, limit)| *limit);
+        let limit = newest.unwrap_or(self.committed.limit());
+        limit.entry_for(wanted, self.len() + self.ahead.len())
+    }
+
     fn push(&mut self, index: u64, sent: Sent) {
         // Known from a table that was ahead of this log.
         if self.committed.covers(index) {
@@ -131,8 +153,17 @@ impl ProducerTable {
 
     /// Everything up to an entry is committed.
     pub fn commit(&mut self, upto: LogPos) {
-        while let Some((_, sent)) = self.rest.pop_front_if(|(index, _)| *index <= upto.index) {
-            self.committed.apply(&sent);
+        while let Some((at, limit)) = self.limits.pop_front_if(|(at, _)| *at <= upto.index) {
+            self.commit_batches(at);
+            self.evicted += self.committed.set_limit(limit);
+        }
+        self.commit_batches(upto.index);
+        self.committed.reach(upto);
+    }
+
+    fn commit_batches(&mut self, upto: u64) {
+        while let Some((_, sent)) = self.rest.pop_front_if(|(index, _)| *index <= upto) {
+            self.evicted += self.committed.apply(&sent);
             if let Some(ahead) = self.ahead.get_mut(&sent.producer_id) {
                 ahead.waiting -= 1;
                 if ahead.waiting == 0 {
@@ -140,11 +171,11 @@ impl ProducerTable {
                 }
             }
         }
-        self.committed.reach(upto);
     }
 
     /// The entries from an index on are gone.
     pub fn truncate(&mut self, from_index: u64) {
+        self.limits.retain(|(index, _)| *index < from_index);
         let kept = self.rest.partition_point(|(index, _)| *index < from_index);
         if kept < self.rest.len() {
             self.rest.truncate(kept);
@@ -161,6 +192,8 @@ impl ProducerTable {
         let covered = |(index, _): &(u64, Sent)| self.committed.covers(*index);
         let known = self.rest.partition_point(covered);
         self.rest.drain(..known);
+        self.limits
+            .retain(|(index, _)| !self.committed.covers(*index));
         self.find_ahead();
     }
 

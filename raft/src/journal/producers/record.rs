@@ -5,7 +5,9 @@ use bytes::Bytes;
 use imprint_proto::batch::MAX_PRODUCER_EPOCH;
 use imprint_proto::envelope::{self, EnvelopeError};
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 
+use super::limit::Limit;
 use super::table::{Committed, Producer, Remembered};
 use super::transactions::TransactionRow;
 use crate::journal::LogPos;
@@ -13,7 +15,7 @@ use crate::journal::LogPos;
 imprint_proto::envelope! {
     /// What follows from a group's committed entries up to one.
     #[derive(Debug, Clone, PartialEq, Eq)]
-    pub(crate) struct ProducerTableRecord: version 3, compat 0 {
+    pub(crate) struct ProducerTableRecord: version 4, compat 0 {
         group: u64,
         /// Term and index of the last entry that is in it.
         term: u64,
@@ -36,6 +38,9 @@ imprint_proto::envelope! {
         /// The same for abort markers that have data here. 0: none, as in an old node's log.
         #[since(3)]
         aborts_end: u64 = 0,
+        /// From the last limit entry. 0: none, as in every log until the feature `capacity` is active.
+        #[since(4)]
+        max_producers: u32 = 0,
     }
 }
 
@@ -115,6 +120,7 @@ pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Byt
             .collect(),
         markers_end: table.markers_end,
         aborts_end: table.aborts_end,
+        max_producers: table.limit().0.map_or(0, NonZeroU32::get),
     })
 }
 
@@ -160,8 +166,15 @@ pub(super) fn decode(
         index: record.index,
     };
     let passed = (record.age_us, record.stamp_us);
-    let table = Committed::with(upto, passed, record.forgotten_below, producers.collect())
-        .filter(|_| sound);
+    let limit = Limit(NonZeroU32::new(record.max_producers));
+    let table = Committed::with(
+        upto,
+        passed,
+        record.forgotten_below,
+        limit,
+        producers.collect(),
+    )
+    .filter(|_| sound);
     let mut table = table.ok_or(TableError::Contradiction)?;
     (table.markers_end, table.aborts_end) = (record.markers_end, record.aborts_end);
     Ok(table)

@@ -6,9 +6,10 @@ use imprint_proto::batch::{
     AdmittedBatch, MAX_SEQUENCE, Marker, ProducerStamp, StampedBatch, sequence_after,
     sequence_distance,
 };
-use imprint_proto::limits::{MAX_PRODUCER_TABLE_BYTES, PRODUCER_EXPIRY_US, REMEMBERED_BATCHES};
+use imprint_proto::limits::{PRODUCER_EXPIRY_US, REMEMBERED_BATCHES};
 
 use super::Judgement;
+use super::limit::Limit;
 use super::transactions::{MarkerRow, TransactionRow};
 use crate::journal::LogPos;
 
@@ -258,6 +259,7 @@ pub(super) struct Committed {
     pub stamp_us: u64,
     /// Producers with ids from here on never wrote here and were forgotten; 0 while nobody was.
     pub forgotten_below: u64,
+    limit: Limit,
 }
 
 impl Committed {
@@ -274,12 +276,14 @@ impl Committed {
         upto: LogPos,
         (age_us, stamp_us): (u64, u64),
         forgotten_below: u64,
+        limit: Limit,
         producers: Vec<(u64, Producer)>,
     ) -> Option<Self> {
         let mut table = Self {
             age_us,
             stamp_us,
             forgotten_below,
+            limit,
             ..Self::nobody(upto)
         };
         for (id, producer) in producers {
@@ -326,8 +330,18 @@ impl Committed {
         }
     }
 
-    /// Adds the next batch.
-    pub fn apply(&mut self, sent: &Sent) {
+    pub fn limit(&self) -> Limit {
+        self.limit
+    }
+
+    /// Applies a limit entry. Returns the number of early evictions.
+    pub fn set_limit(&mut self, limit: Limit) -> u64 {
+        self.limit = limit;
+        self.forget()
+    }
+
+    /// Adds the next batch. Returns the number of early evictions.
+    pub fn apply(&mut self, sent: &Sent) -> u64 {
         let stamp_us = sent.batch.stamp_us;
         let passed = stamp_us.saturating_sub(self.stamp_us).min(MAX_STEP_US);
         self.age_us = self.age_us.saturating_add(passed);
@@ -342,7 +356,7 @@ impl Committed {
         producer.take(sent);
         producer.written_at_us = self.age_us;
         self.insert(sent.producer_id, producer);
-        self.forget();
+        self.forget()
     }
 
     /// False if the id or its offset was taken.
@@ -382,20 +396,20 @@ impl Committed {
                 .is_some_and(|oldest| *oldest > offset)
     }
 
-    fn forget(&mut self) {
-        while let Some(first) = self.order.first_entry() {
-            let Some(producer) = self.producers.get(first.get()) else {
-                return;
-            };
-            let expired = self.age_us - producer.written_at_us >= PRODUCER_EXPIRY_US;
-            let crowded = self.bytes > MAX_PRODUCER_TABLE_BYTES;
-            if !expired && !crowded {
-                return;
+    /// Removes the producers that have expired or exceed the limit. Returns the number of the latter.
+    fn forget(&mut self) -> u64 {
+        let mut evicted = 0;
+        while let Some(&id) = self.order.values().next() {
+            let idle_us = self.age_us - self.producers[&id].written_at_us;
+            if idle_us < PRODUCER_EXPIRY_US {
+                if !self.limit.is_exceeded(self.order.len(), self.bytes) {
+                    break;
+                }
+                evicted += 1;
             }
-            self.bytes -= producer.bytes();
-            let id = first.remove();
+            self.remove(id);
             self.forgotten_below = self.forgotten_below.max(id.saturating_add(1));
-            self.producers.remove(&id);
         }
+        evicted
     }
 }

@@ -420,6 +420,45 @@ fn memory_is_bounded_and_who_wrote_last_longest_ago_goes_first() {
     );
 }
 
+fn append_limit(table: &mut ProducerTable, index: u64, max: u32) {
+    let entry = table.limit_entry(NonZeroU32::new(max).expect("not 0"));
+    table.record_control(index, &ControlKind::Void(entry.expect("it is due")));
+}
+
+#[test]
+fn a_limit_applies_from_its_entry_on_and_survives_a_save() {
+    let mut table = ProducerTable::default();
+    let record = |table: &mut ProducerTable, index| {
+        let stored = batch(stamp(index, 0, 0), 1, 0).stamp(index, 0);
+        table.record(index, &stored.expect("no overflow"));
+    };
+    (0..4_000).for_each(|index| record(&mut table, index));
+    append_limit(&mut table, 4_000, 2);
+    table.truncate(4_000);
+    append_limit(&mut table, 4_000, 100_000);
+    assert_eq!(
+        table.limit_entry(NonZeroU32::new(100_000).expect("not 0")),
+        None
+    );
+    (4_001..8_000).for_each(|index| record(&mut table, index));
+    table.commit(at(7_999));
+    // The old rule holds 3,640 producers of one batch.
+    assert_eq!((table.len(), table.evicted), (3_640 + 3_999, 360));
+
+    for index in 8_000..101_000 {
+        store(&mut table, index, stamp(index, 0, 0), 0);
+    }
+    assert_eq!((table.len(), table.evicted), (100_000, 999));
+    let saved = encode(GROUP, ClusterMark::default(), table.committed());
+    let read = decode(GROUP, ClusterMark::default(), saved).expect("it was just written");
+    assert!(&read == table.committed());
+
+    append_limit(&mut table, 101_000, 2);
+    table.commit(at(101_000));
+    assert_eq!(table.len(), 2);
+    assert!(knows(&table, 100_998) && !knows(&table, 100_997));
+}
+
 #[test]
 fn a_table_of_another_group_or_with_nonsense_in_it_is_refused() {
     let mut table = ProducerTable::default();

@@ -93,6 +93,7 @@ impl Retries {
         Err(failure)
     }
 
+    /// The retriable error for an unknown producer.
     fn refuse_once(&mut self, key: PartitionKey, stamp: ProducerStamp) -> Failure {
         // Starting over costs each waiting producer one more retry.
         if self.refused_once.len() >= MAX_ENTRIES {

@@ -48,10 +48,16 @@ pub(crate) fn kind_name(kind: AclResource) -> &'static str {
     match kind {
         AclResource::Unspecified => "unknown",
         AclResource::Cluster => "cluster",
+        AclResource::ClusterOnly => "cluster-only",
         AclResource::Topic => "topic",
         AclResource::Group => "group",
         AclResource::TransactionalId => "transactional-id",
     }
+}
+
+/// Whether this kind of resource is the cluster, which has no name.
+pub(crate) fn is_cluster(kind: AclResource) -> bool {
+    matches!(kind, AclResource::Cluster | AclResource::ClusterOnly)
 }
 
 /// An ACL in words, such as `audit: read on topic prefix "orders."`.
@@ -59,6 +65,7 @@ pub(crate) fn describe(acl: &v1::Acl) -> String {
     let kind = kind_name(acl.resource());
     let resource = match (acl.resource(), acl.prefix) {
         (AclResource::Cluster, _) => "the cluster".to_owned(),
+        (AclResource::ClusterOnly, _) => "the cluster only".to_owned(),
         (_, true) if acl.name.is_empty() => format!("every {kind}"),
         (_, true) => format!("{kind} prefix {:?}", acl.name),
         (_, false) => format!("{kind} {:?}", acl.name),
@@ -68,7 +75,10 @@ pub(crate) fn describe(acl: &v1::Acl) -> String {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Resource<'a> {
+    /// The nodes, the users and the placement of replicas.
     Cluster,
+    /// The cluster with all of its data, as a backup reads it.
+    Everything,
     Topic(&'a str),
     Group(&'a str),
     TransactionalId(&'a str),
@@ -77,7 +87,7 @@ pub(crate) enum Resource<'a> {
 impl<'a> Resource<'a> {
     pub fn kind(self) -> AclResource {
         match self {
-            Self::Cluster => AclResource::Cluster,
+            Self::Cluster | Self::Everything => AclResource::Cluster,
             Self::Topic(_) => AclResource::Topic,
             Self::Group(_) => AclResource::Group,
             Self::TransactionalId(_) => AclResource::TransactionalId,
@@ -86,7 +96,7 @@ impl<'a> Resource<'a> {
 
     fn name(self) -> &'a str {
         match self {
-            Self::Cluster => "",
+            Self::Cluster | Self::Everything => "",
             Self::Topic(name) | Self::Group(name) | Self::TransactionalId(name) => name,
         }
     }
@@ -94,12 +104,15 @@ impl<'a> Resource<'a> {
 
 impl fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if *self == Self::Cluster {
-            return f.write_str("the cluster");
+        match self {
+            Self::Cluster => f.write_str("the cluster"),
+            Self::Everything => f.write_str("the cluster and everything in it"),
+            _ => {
+                // The name has not been validated yet.
+                let name: String = self.name().chars().take(MAX_NAME_BYTES).collect();
+                write!(f, "{} {name:?}", kind_name(self.kind()))
+            }
         }
-        // The name has not been validated yet.
-        let name: String = self.name().chars().take(MAX_NAME_BYTES).collect();
-        write!(f, "{} {name:?}", kind_name(self.kind()))
     }
 }
 
@@ -119,15 +132,19 @@ envelope! {
 impl AclRecord {
     pub fn allows(&self, right: Right, resource: Resource<'_>) -> bool {
         let implied = right == Right::Describe || self.right == AclRight::Admin as i32;
-        (implied || self.right == AclRight::from(right) as i32) && self.covers(resource)
+        (implied || self.right == AclRight::from(right) as i32) && self.covers(right, resource)
     }
 
-    fn covers(&self, resource: Resource<'_>) -> bool {
+    fn covers(&self, right: Right, resource: Resource<'_>) -> bool {
+        let cluster_only = self.resource == AclResource::ClusterOnly as i32;
         match resource {
             _ if self.resource == AclResource::Cluster as i32 => true,
-            _ if self.resource != resource.kind() as i32 => false,
             // Internal topics hold every user's groups and transactions.
             Resource::Topic(name) if name.starts_with('@') => false,
+            Resource::Topic(_) if cluster_only => right == Right::Create,
+            // The status and the metrics name topics, which the right to create one must not reveal.
+            Resource::Cluster if cluster_only => self.right != AclRight::Create as i32,
+            _ if self.resource != resource.kind() as i32 => false,
             _ if self.prefix => resource.name().starts_with(&self.name),
             _ => resource.name() == self.name,
         }
@@ -160,8 +177,8 @@ impl TryFrom<&v1::Acl> for AclRecord {
                 "name",
                 &format!("{} bytes, the limit is {MAX_NAME_BYTES}", name.len()),
             ),
-            AclResource::Cluster if named => invalid("name", "the cluster has no name"),
-            kind if kind != AclResource::Cluster && !named => invalid("name", "is empty"),
+            kind if is_cluster(kind) && named => invalid("name", "the cluster has no name"),
+            kind if !is_cluster(kind) && !named => invalid("name", "is empty"),
             AclResource::Topic if !name.bytes().all(in_topic_name) => invalid(
                 "name",
                 &format!(
@@ -193,7 +210,23 @@ mod tests {
 
     #[test]
     fn an_acl_allows_only_its_right_and_names() {
+        let cluster_only = |right| AclRecord {
+            resource: AclResource::ClusterOnly.into(),
+            ..acl(right, Cluster, false)
+        };
         for (acl, right, resource, allowed) in [
+            (cluster_only(Admin), Admin, Cluster, true),
+            (cluster_only(Admin), Admin, Everything, false),
+            (cluster_only(Admin), Create, Topic("a"), true),
+            (cluster_only(Admin), Create, Topic("@groups"), false),
+            (cluster_only(Admin), Describe, Topic("a"), false),
+            (cluster_only(Admin), Describe, Group("g"), false),
+            (cluster_only(Admin), Write, TransactionalId("t"), false),
+            (cluster_only(Read), Describe, Cluster, true),
+            (cluster_only(Read), Create, Topic("a"), false),
+            (cluster_only(Create), Create, Topic("a"), true),
+            (cluster_only(Create), Describe, Cluster, false),
+            (acl(Admin, Cluster, false), Admin, Everything, true),
             (acl(Read, Topic("a"), false), Read, Topic("a"), true),
             (acl(Read, Topic("a"), false), Describe, Topic("a"), true),
             (acl(Read, Topic("a"), false), Write, Topic("a"), false),

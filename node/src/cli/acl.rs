@@ -34,7 +34,7 @@ enum AclCommand {
 }
 
 #[derive(Debug, Args)]
-#[command(group(ArgGroup::new("resources").args(["topic", "group", "transactional_id", "cluster"]).required(true).multiple(true)))]
+#[command(group(ArgGroup::new("resources").args(["topic", "group", "transactional_id", "cluster", "cluster_only"]).required(true).multiple(true)))]
 struct Rights {
     /// User
     #[arg(value_name = "USER")]
@@ -54,6 +54,9 @@ struct Rights {
     /// The cluster and everything in it
     #[arg(long)]
     cluster: bool,
+    /// The cluster without its topics, groups and transactional ids, as in a Kafka ACL
+    #[arg(long)]
+    cluster_only: bool,
 }
 
 fn right(text: &str) -> Result<AclRight, String> {
@@ -64,10 +67,11 @@ fn right(text: &str) -> Result<AclRight, String> {
 
 impl Rights {
     fn acls(self) -> Vec<v1::Acl> {
-        let cluster = Vec::from_iter(self.cluster.then(String::new));
+        let unnamed = |wanted: bool| Vec::from_iter(wanted.then(String::new));
         let mut acls = Vec::new();
         for (resource, patterns) in [
-            (AclResource::Cluster, cluster),
+            (AclResource::Cluster, unnamed(self.cluster)),
+            (AclResource::ClusterOnly, unnamed(self.cluster_only)),
             (AclResource::Topic, self.topic),
             (AclResource::Group, self.group),
             (AclResource::TransactionalId, self.transactional_id),

@@ -2,7 +2,7 @@
 
 use crate::access::{
     Principal, Proof,
-    Resource::{self, Cluster, Group, Topic, TransactionalId},
+    Resource::{self, Cluster, Everything, Group, Topic, TransactionalId},
     Right::{self, Admin, Create, Describe, Read, Write},
     rights::describe,
     token,
@@ -55,6 +55,7 @@ macro_rules! rules {
 const ANY_USER: [Need<'static>; 0] = [];
 const OBSERVER: [Need<'static>; 1] = [(Describe, Cluster)];
 const OPERATOR: [Need<'static>; 1] = [(Admin, Cluster)];
+const OWNER: [Need<'static>; 1] = [(Admin, Everything)];
 
 rules! { r:
     SendRequest => [(Write, Topic(&r.topic))], writes r.batch.len();
@@ -76,7 +77,7 @@ rules! { r:
     TrimPartitionRequest => [(Admin, Topic(&r.topic))], audit whole(r);
     TrimTopicRequest => [(Admin, Topic(&r.topic))], audit whole(r);
     AddPartitionsRequest => [(Admin, Topic(&r.topic))], audit whole(r);
-    VerifyRequest => [(Admin, named(&r.topic).map_or(Cluster, Topic))], audit whole(r);
+    VerifyRequest => [(Admin, named(&r.topic).map_or(Everything, Topic))], audit whole(r);
 
     JoinGroupRequest => group_and_topics(Read, &r.group, r.topics.iter());
     GroupHeartbeatRequest => group_and_topics(Read, &r.group, r.owned.iter().map(|p| &p.topic));
@@ -109,12 +110,12 @@ rules! { r:
     SetFeatureRequest => OPERATOR, audit whole(r);
     ReplaceVolumeRequest => OPERATOR, audit whole(r);
 
-    GetCheckpointRequest => OPERATOR, audit whole(r);
-    ExportOffsetsRequest => OPERATOR;
-    BeginRestoreRequest => OPERATOR, audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)];
-    RestoreBatchesRequest => OPERATOR;
-    RestoreOffsetsRequest => OPERATOR;
-    FinishRestoreRequest => OPERATOR, audit whole(r);
+    GetCheckpointRequest => OWNER, audit whole(r);
+    ExportOffsetsRequest => OWNER;
+    BeginRestoreRequest => OWNER, audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)];
+    RestoreBatchesRequest => OWNER;
+    RestoreOffsetsRequest => OWNER;
+    FinishRestoreRequest => OWNER, audit whole(r);
 
     WhoAmIRequest => ANY_USER;
     ListUsersRequest => OPERATOR;

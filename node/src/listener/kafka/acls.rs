@@ -1,10 +1,12 @@
 //! DescribeAcls, CreateAcls and DeleteAcls, on the same ACLs as `imprint acl`.
 //!
 //! A binding that has no equivalent is refused, never widened: DENY, a host, and the operations that only `admin` includes.
+//! A cluster binding is stored as `ClusterOnly`. Native rights on the cluster and everything in it are listed, and deleted, as
+//! cluster bindings too, since Kafka has no other way to show them.
 
 use super::{Call, errors};
 use crate::{
-    access::{Resource, Right, users::MAX_ACLS_PER_USER},
+    access::{Resource, Right, rights::is_cluster, users::MAX_ACLS_PER_USER},
     failure::{Failure, Reason},
     request::CallContext,
 };
@@ -36,9 +38,11 @@ const WILDCARD: &str = "*";
 const CLUSTER_NAME: &str = "kafka-cluster";
 const USER: &str = "User:";
 
-const RESOURCES: [(i8, AclResource); 4] = [
+/// A new binding gets the first resource with its code.
+const RESOURCES: [(i8, AclResource); 5] = [
     (2, AclResource::Topic),
     (3, AclResource::Group),
+    (4, AclResource::ClusterOnly),
     (4, AclResource::Cluster),
     (5, AclResource::TransactionalId),
 ];
@@ -161,7 +165,7 @@ fn native(creation: &AclCreation) -> Result<v1::Acl, &'static str> {
         creation.resource_pattern_type,
         creation.resource_name.as_str(),
     ) {
-        (LITERAL, CLUSTER_NAME) if resource == AclResource::Cluster => ("", false),
+        (LITERAL, CLUSTER_NAME) if is_cluster(resource) => ("", false),
         (_, "") => return Err("the resource name is empty"),
         (LITERAL, WILDCARD) => ("", true),
         (LITERAL, name) => (name, false),

@@ -1,5 +1,6 @@
 //! Users, rights and quotas, on nodes that require authentication.
 
+mod cluster_acls;
 mod console;
 mod every_api;
 mod every_method;

@@ -39,14 +39,12 @@ pub(crate) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
         .iter()
         .map(|state| state.to_lowercase())
         .collect();
+    let may_describe = |resource: Resource<'_>| call.core.may(&context, Right::Describe, resource);
+    let sees_all = may_describe(Resource::Cluster);
     let visit = |name: &str, group: &Group| {
         let (state, protocol_type) = summary(group);
         let is_wanted = states.is_empty() || states.contains(&state.to_lowercase());
-        if is_wanted
-            && call
-                .core
-                .may(&context, Right::Describe, Resource::Group(name))
-        {
+        if is_wanted && (sees_all || may_describe(Resource::Group(name))) {
             let listed = ListedGroup::default().with_group_id(GroupId(text(name)));
             groups.push(
                 listed

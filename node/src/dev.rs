@@ -8,7 +8,8 @@ use crate::{
     config::{ConfigErrors, HostPort, LogConfig, LogFormat, NodeConfig, Settings},
     file_limit, logging,
     node::{Node, NodeError, RunningNode, Seams},
-    serve::{LAST_WAIT, StopSignals},
+    panic_exit::ExitOnPanic,
+    serve::{LAST_WAIT, StopSignals, say},
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
@@ -18,7 +19,7 @@ use imprint_raft::{
 };
 use secure::Secured;
 use std::{
-    io,
+    io::{self, Write},
     net::TcpListener,
     path::{Path, PathBuf},
     process::ExitCode,
@@ -193,10 +194,14 @@ pub fn run(args: DevArgs) -> ExitCode {
 }
 
 pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
-    logging::start(&LogConfig {
+    let log = LogConfig {
         format: LogFormat::Text,
         level: args.log_level.clone(),
-    });
+    };
+    let _log = match logging::start(&log) {
+        Ok(log) => log,
+        Err(error) => return complain(&format!("can't start logging: {error}")),
+    };
     if let Some(data) = &args.data {
         crate::config::warn_if_unexpanded(data);
     }
@@ -216,7 +221,9 @@ pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
         .build();
     match runtime {
         Ok(runtime) => {
+            let exit_on_panic = ExitOnPanic::install();
             let code = runtime.block_on(dev(&args, &data, secured.as_ref()));
+            drop(exit_on_panic);
             if let Some(secured) = secured.filter(|_| data.temporary) {
                 secured.remove_context();
             }
@@ -228,7 +235,7 @@ pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
 }
 
 fn complain(what: &str) -> ExitCode {
-    eprintln!("imprint dev: {what}");
+    say(format_args!("imprint dev: {what}"));
     ExitCode::FAILURE
 }
 
@@ -306,9 +313,9 @@ fn kafka_port(wanted: u16) -> u16 {
     match TcpListener::bind(("127.0.0.1", wanted)) {
         Ok(_) => wanted,
         Err(error) => {
-            eprintln!(
+            say(format_args!(
                 "warning: can't listen on port {wanted} for Kafka clients, using a free port instead: {error}"
-            );
+            ));
             0
         }
     }
@@ -316,30 +323,41 @@ fn kafka_port(wanted: u16) -> u16 {
 
 fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, started: Instant) {
     let servers = cluster.servers();
-    println!("{servers}");
+    // The cluster serves whether or not anybody reads this.
+    let _ = writeln!(io::stdout(), "{servers}");
     let kept = if data.temporary {
         "removed on exit"
     } else {
         "kept"
     };
-    eprintln!(
+    say(format_args!(
         "{} nodes ready after {:.2} s; data in {} ({kept})",
         cluster.nodes.len(),
         started.elapsed().as_secs_f64(),
         data.path.display(),
-    );
+    ));
     if let Some(node) = cluster.nodes.first() {
         let scheme = secured.map_or("http", |_| "https");
-        eprintln!("console: {scheme}://{}/", node.addresses().http);
-        eprintln!("metrics: {scheme}://{}/metrics", node.addresses().http);
+        say(format_args!(
+            "console: {scheme}://{}/",
+            node.addresses().http
+        ));
+        say(format_args!(
+            "metrics: {scheme}://{}/metrics",
+            node.addresses().http
+        ));
     }
-    eprintln!("kafka: {}", cluster.kafka_servers());
+    say(format_args!("kafka: {}", cluster.kafka_servers()));
     match secured {
         Some(secured) => {
-            eprintln!("CA certificate: {}", secured.ca().display());
-            eprintln!("try: imprint topic create hello --context dev");
+            say(format_args!("CA certificate: {}", secured.ca().display()));
+            say(format_args!(
+                "try: imprint topic create hello --context dev"
+            ));
         }
-        None => eprintln!("try: imprint topic create hello --server {servers}"),
+        None => say(format_args!(
+            "try: imprint topic create hello --server {servers}"
+        )),
     }
 }
 
@@ -374,10 +392,10 @@ impl Drop for DataDir {
         if self.temporary
             && let Err(error) = std::fs::remove_dir_all(&self.path)
         {
-            eprintln!(
+            say(format_args!(
                 "imprint dev: could not remove {}: {error}",
                 self.path.display()
-            );
+            ));
         }
     }
 }

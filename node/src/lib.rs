@@ -30,6 +30,7 @@ pub mod listener;
 mod logging;
 pub mod metrics;
 pub mod node;
+mod panic_exit;
 pub mod permits;
 mod private_file;
 pub mod request;

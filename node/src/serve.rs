@@ -9,6 +9,7 @@
 //! | 11 | a write or sync failed while running, or the file system went read-only; what was acknowledged is safe on a majority. A full disk is no such failure |
 //! | 12 | the cluster refuses this node |
 //! | 13 | a write or sync did not return for too long: the disk is stuck |
+//! | 14 | a task of the node panicked |
 //! | 130 | stopped at once by a second signal |
 
 pub use crate::config::ServeArgs;
@@ -18,6 +19,7 @@ use crate::{
     formation::FormationError,
     logging,
     node::{Node, NodeError, RunningNode, Seams, StorageError},
+    panic_exit::ExitOnPanic,
     tasks::disk_monitor::StuckWatch,
     tls::LoadError,
 };
@@ -27,7 +29,14 @@ use imprint_raft::{
     rpc::RpcConfig,
     seams::{SystemClock, SystemEntropy, TcpNet},
 };
-use std::{collections::BTreeMap, io, process::ExitCode, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    io::{self, Write},
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const EXIT_FAILED: u8 = 1;
@@ -50,20 +59,27 @@ pub fn run(args: ServeArgs) -> ExitCode {
     let (config, written) = match config::load(&args, &env) {
         Ok(loaded) => loaded,
         Err(errors) => {
-            eprintln!("{errors}");
+            say(errors);
             return ExitCode::from(EXIT_CONFIG);
         }
     };
-    logging::start(&config.log);
+    let _log = match logging::start(&config.log) {
+        Ok(log) => log,
+        Err(error) => {
+            say(format_args!("can't start logging: {error}"));
+            return ExitCode::from(EXIT_FAILED);
+        }
+    };
     config::warn_if_unexpanded(&config.data_dir);
     if args.print_config {
-        print!("{}", config::print(&config, &written));
-        return ExitCode::SUCCESS;
+        return print_config(&config::print(&config, &written));
     }
     let settings = config::Settings::of(&written);
     match crate::runtime::for_node(settings.integer("worker_threads")) {
         Ok(runtime) => {
+            let exit_on_panic = ExitOnPanic::install();
             let code = runtime.block_on(serve(config, settings));
+            drop(exit_on_panic);
             // All is closed and synced: a blocking thread that still reads must not hold the process.
             runtime.shutdown_timeout(LAST_WAIT);
             code
@@ -75,12 +91,27 @@ pub fn run(args: ServeArgs) -> ExitCode {
     }
 }
 
+/// `eprintln!` that does not panic when standard error is closed.
+pub(crate) fn say(line: impl fmt::Display) {
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+fn print_config(text: &str) -> ExitCode {
+    match io::stdout().write_all(text.as_bytes()) {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            tracing::error!(%error, "can't print the configuration");
+            ExitCode::from(EXIT_FAILED)
+        }
+        _ => ExitCode::SUCCESS,
+    }
+}
+
 /// The real world; a failed write or sync ends the process, since nothing more can be promised.
 fn seams() -> Seams {
     let offload = RealOffload::new(tokio::runtime::Handle::current());
     let io = Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock));
     Seams {
-        io: io.with_fatal_hook(Arc::new(|_| std::process::exit(EXIT_DISK))),
+        io: io.with_fatal_hook(Arc::new(|_| logging::exit(EXIT_DISK))),
         net: Arc::new(TcpNet),
         entropy: Arc::new(SystemEntropy),
         open_meta: crate::node::open_sled,
@@ -91,12 +122,15 @@ fn seams() -> Seams {
 /// may hold all of the runtime's.
 fn watch_for_stuck_disk(io: Io, limit: Duration) -> io::Result<()> {
     let mut stuck = StuckWatch::new(io, limit);
+    let runtime = tokio::runtime::Handle::current();
     let watch = move || {
+        // Makes a panic here end the process, like one in a task.
+        let _needed = runtime.enter();
         loop {
             std::thread::sleep(StuckWatch::EVERY);
             if let Some(reason) = stuck.look() {
                 tracing::error!(%reason, "the node is exiting");
-                std::process::exit(EXIT_STUCK);
+                logging::exit(EXIT_STUCK);
             }
         }
     };
@@ -105,7 +139,7 @@ fn watch_for_stuck_disk(io: Io, limit: Duration) -> io::Result<()> {
 }
 
 async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
-    let mut stop = match StopSignals::listen() {
+    let mut stop = match survive_hangups().and_then(|()| StopSignals::listen()) {
         Ok(stop) => stop,
         Err(error) => {
             tracing::error!(%error, "can't install signal handlers");
@@ -146,7 +180,7 @@ async fn serve(mut config: NodeConfig, settings: config::Settings) -> ExitCode {
     }
     tokio::spawn(async move {
         stop.asked().await;
-        std::process::exit(EXIT_INTERRUPTED);
+        logging::exit(EXIT_INTERRUPTED);
     });
     node.shutdown().await;
     ExitCode::SUCCESS
@@ -178,6 +212,18 @@ fn failed(error: &NodeError) -> ExitCode {
         NodeError::Formation(_) | NodeError::Refused(_) => EXIT_REFUSED,
         NodeError::Listen { .. } | NodeError::Replication(_) => EXIT_FAILED,
     })
+}
+
+/// Service managers and log rotation send SIGHUP to ask for a reload. The TLS files are all that a node reloads, and it reads
+/// them every second anyway.
+fn survive_hangups() -> io::Result<()> {
+    let mut hangups = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            tracing::info!("SIGHUP: changed TLS files are reloaded; other settings need a restart");
+        }
+    });
+    Ok(())
 }
 
 /// SIGTERM and SIGINT.

@@ -12,6 +12,8 @@ pub mod journal;
 pub mod meta;
 pub mod offline;
 #[doc(hidden)]
+pub mod panics;
+#[doc(hidden)]
 pub mod planted;
 pub mod rpc;
 pub mod seams;

@@ -1,6 +1,7 @@
 //! `imprint dev --secure`: certificates in the data directory, and a context that logs in as the administrator.
 
 use crate::contexts::{Profile, Store};
+use crate::serve::say;
 use crate::tls::authority::{ADMIN, Authority, CA_LIFETIME, Pair};
 use imprint_proto::ids::NodeId;
 use std::{
@@ -72,7 +73,9 @@ impl Secured {
             && profile.tls_ca == Some(self.ca())
             && let Err(error) = self.store.remove(CONTEXT)
         {
-            eprintln!("imprint dev: could not remove the context: {error}");
+            say(format_args!(
+                "imprint dev: could not remove the context: {error}"
+            ));
         }
     }
 }

@@ -66,6 +66,7 @@ pub fn pages(core: Arc<Core>) -> Router {
         })
         .fallback(|| async { (StatusCode::NOT_FOUND, "no such page\n") })
         .layer(middleware::from_fn_with_state(Arc::clone(&core), guard))
+        .layer(middleware::from_fn(contain_panics))
         .with_state(core)
 }
 
@@ -86,6 +87,10 @@ pub(super) async fn log_in(
     let mut context = CallContext::new(DEFAULT_LISTENER, timeout);
     context.connection = Some(Budget::new(0).owned_by(client));
     Ok(context)
+}
+
+async fn contain_panics(request: Request, next: Next) -> Response {
+    imprint_raft::panics::contain(next.run(request)).await
 }
 
 async fn guard(State(core): State<Arc<Core>>, request: Request, next: Next) -> Response {

@@ -1,10 +1,11 @@
-//! Prometheus metrics. Each node has its own registry, so several can share a process; only memory, open files and
-//! rejected envelopes are process-wide.
+//! Prometheus metrics. Each node has its own registry, so several can share a process; only memory, open files, lost
+//! log lines and rejected envelopes are process-wide.
 //!
 //! Counters are updated where the event happens. Gauges that mirror state are read at scrape time by `tasks::collect`.
 
 mod envelopes;
 pub(crate) mod latency;
+mod lost_lines;
 #[cfg(target_os = "linux")]
 mod process;
 mod rpc;
@@ -274,6 +275,7 @@ impl Metrics {
             self.connections.clone(),
         );
         registry.register_collector(Box::new(envelopes::RefusedEnvelopes));
+        registry.register_collector(Box::new(lost_lines::LostLines));
     }
 
     /// Adds gauges that are read when the page is asked for.

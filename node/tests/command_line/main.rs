@@ -6,6 +6,7 @@ mod groups;
 mod live;
 mod local;
 mod log_tools;
+mod serve;
 #[path = "../../../client/tests/support/mod.rs"]
 #[allow(dead_code)]
 mod support;

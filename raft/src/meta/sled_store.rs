@@ -22,7 +22,7 @@
 use std::fs;
 use std::io;
 use std::ops::Bound;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -34,6 +34,7 @@ use super::{MetaError, MetaStore, Pair, scan_start, unwrap_value, wrap};
 use crate::datadir::quarantine::Quarantine;
 use crate::datadir::{META, meta_number};
 use crate::disk::RealDisk;
+use crate::panics;
 use crate::seams::{Clock, SystemClock};
 
 /// How much sled may cache, in bytes.
@@ -110,7 +111,7 @@ impl SledMeta {
         let db = self.db.read();
         let closed = || MetaError::Unusable("it is closed".to_owned());
         let db = db.as_ref().ok_or_else(closed)?;
-        catch_unwind(AssertUnwindSafe(|| call(db)))
+        panics::catch(AssertUnwindSafe(|| call(db)))
             .unwrap_or_else(|_| Err(MetaError::Unusable("panicked during a call".to_owned())))
     }
 
@@ -174,7 +175,7 @@ fn open_within(dir: &Path, opener: Opener, limit: Duration) -> Result<sled::Db, 
     let (tell, told) = mpsc::sync_channel(1);
     let path = dir.to_owned();
     let work = move || {
-        let opened = catch_unwind(|| {
+        let opened = panics::catch(|| {
             remove_half_written(&path)?;
             opener(&path)
         });

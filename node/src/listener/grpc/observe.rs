@@ -12,6 +12,7 @@ use crate::{
     failure::{Failure, Reason},
     metrics::Metrics,
 };
+use imprint_raft::panics;
 use std::{
     future::Future,
     pin::Pin,
@@ -127,7 +128,7 @@ where
             .starts_with(STANDARD)
             .then(|| self.observe.stopping.clone());
         Box::pin(async move {
-            let mut answer = with_reason(answer.await?, batch_limit);
+            let mut answer = with_reason(panics::contain(answer).await?, batch_limit);
             if let Some(stopping) = stopping {
                 answer = answer.map(|body| until_stop(body, stopping));
             }

@@ -32,7 +32,7 @@ pub(crate) use call::{Call, Connection};
 use super::accept;
 use crate::{config::HostPort, core::Core};
 use futures_util::StreamExt;
-use imprint_raft::{disk::Io, seams::Listener};
+use imprint_raft::{disk::Io, panics, seams::Listener};
 use parking_lot::Mutex;
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -122,7 +122,7 @@ impl Server {
                 Some(_) = open.join_next() => {}
                 Some(Ok(stream)) = accepted.next() => {
                     let connection = Connection::new(&self, &stream, &advertised, &stopping);
-                    open.spawn(connection::serve(connection, stream));
+                    open.spawn(panics::contain(connection::serve(connection, stream)));
                 }
             }
         }

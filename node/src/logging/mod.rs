@@ -1,13 +1,44 @@
-//! Log lines on standard error, as text or as JSON.
+//! Log lines on standard error, as text or as JSON. Logging never blocks and never fails: see [`queue`].
+
+mod queue;
 
 use crate::config::{LogConfig, LogFormat, LogLevel};
 use crate::escape;
+pub(crate) use queue::Lost;
+use queue::Queue;
 use std::fmt;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal};
+use std::time::Duration;
 use tracing::field::Field;
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
+
+/// How long an exit waits for standard error to take the queued lines.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One for the process, like standard error and the subscriber.
+static QUEUE: Queue = Queue::new();
+
+/// Writes the queued lines when it is dropped.
+#[must_use]
+pub(crate) struct FlushOnDrop(());
+
+impl Drop for FlushOnDrop {
+    fn drop(&mut self) {
+        QUEUE.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// Writes the queued lines and ends the process.
+pub(crate) fn exit(code: i32) -> ! {
+    QUEUE.flush(FLUSH_TIMEOUT);
+    std::process::exit(code)
+}
+
+pub(crate) fn lost() -> Lost {
+    QUEUE.lost()
+}
 
 /// The consensus library warns of every peer that isn't there yet; what matters of that is said by
 /// our own lines. Naming it in the level brings it back, and so does asking for debug or trace.
@@ -30,7 +61,7 @@ fn with_audit(level: String) -> String {
 }
 
 /// Starts logging for this process. A second call in one process changes nothing.
-pub fn start(config: &LogConfig) {
+pub(crate) fn start(config: &LogConfig) -> io::Result<FlushOnDrop> {
     let level = LogLevel::parse(&config.level);
     // The level was checked with the configuration; should it not parse here, "info" is better
     // than silence.
@@ -38,21 +69,26 @@ pub fn start(config: &LogConfig) {
         .unwrap_or_else(|_| EnvFilter::new("info"));
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr);
+        .log_internal_errors(false)
+        .with_writer(&QUEUE);
     let started = match config.format {
         LogFormat::Json => lines.json().flatten_event(true).try_init(),
         LogFormat::Text => lines
-            .with_ansi(std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
+            .with_ansi(io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none())
             .fmt_fields(debug_fn(write_field).delimited(" "))
             .try_init(),
     };
-    // Only possible when some logging is there already, as in tests.
-    drop(started);
+    // It fails only if the process has a subscriber already, as in tests.
+    if started.is_ok() {
+        let thread = std::thread::Builder::new().name("log".into());
+        thread.spawn::<_, ()>(|| QUEUE.write_to(io::stderr()))?;
+    }
     if let Some(unknown) = level.unknown {
         tracing::warn!(
             "unknown log level {unknown:?}, using info; levels: error, warn, info, debug, trace"
         );
     }
+    Ok(FlushOnDrop(()))
 }
 
 /// Escapes every field, so that a client's text can neither start a new log line nor control the terminal.

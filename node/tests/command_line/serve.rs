@@ -1,0 +1,210 @@
+//! `imprint serve` as a process: its standard streams, its signals and its panics.
+
+use super::*;
+use imprint_node::{config::ServeArgs, dev};
+use rustix::process::{Pid, Signal, kill_process};
+use std::fs::{self, File};
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::Child;
+use std::time::{Duration, Instant};
+
+/// A cluster of one node, which is killed when this is dropped.
+pub struct Served {
+    child: Child,
+    ports: dev::Ports,
+    _data: TempDir,
+}
+
+impl Served {
+    /// Runs `command` with the node's settings in its environment, and waits until the node is ready.
+    pub fn start(command: &mut Command) -> Served {
+        let (data, ports) = (TempDir::new().unwrap(), dev::ports(1, true).unwrap()[0]);
+        let child = command
+            .env("IMPRINT_DATA_DIR", data.path())
+            .env("IMPRINT_LISTEN_CLIENT", loopback(ports.client))
+            .env("IMPRINT_LISTEN_PEER", loopback(ports.peer))
+            .env("IMPRINT_LISTEN_HTTP", loopback(ports.http))
+            .spawn()
+            .unwrap();
+        let served = Served {
+            child,
+            ports,
+            _data: data,
+        };
+        until("the node is ready", || served.is_ready());
+        served
+    }
+
+    pub fn run(&self, line: &str) -> Output {
+        imprint(&line.split(' ').collect::<Vec<_>>())
+            .args(["--server", &loopback(self.ports.client)])
+            .output()
+            .unwrap()
+    }
+
+    /// The response with its head; empty if the node does not answer.
+    fn get(&self, path: &str) -> String {
+        let mut page = String::new();
+        let _ = TcpStream::connect(loopback(self.ports.http)).and_then(|mut stream| {
+            stream.set_read_timeout(Some(PATIENCE))?;
+            write!(stream, "GET {path} HTTP/1.0\r\n\r\n")?;
+            stream.read_to_string(&mut page)
+        });
+        page
+    }
+
+    fn is_ready(&self) -> bool {
+        self.get("/readyz").starts_with("HTTP/1.0 200")
+    }
+
+    fn has_lost_lines(&self) -> bool {
+        let page = self.get("/metrics");
+        let series = "imprint_log_lines_lost_total{log=\"other\"} ";
+        page.lines()
+            .find_map(|line| line.strip_prefix(series))
+            .unwrap()
+            != "0"
+    }
+
+    fn signal(&self, signal: Signal) {
+        kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    fn exit_code(&mut self) -> Option<i32> {
+        until("the node exits", || {
+            self.child.try_wait().unwrap().is_some()
+        });
+        self.child.wait().unwrap().code()
+    }
+
+    fn assert_works_and_stops(mut self) {
+        let created = self.run("topic create t --timeout 60s");
+        assert_eq!(status(&created), 0, "{}", stderr(&created));
+        self.signal(Signal::TERM);
+        assert_eq!(self.exit_code(), Some(0));
+    }
+}
+
+impl Drop for Served {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+pub fn loopback(port: u16) -> String {
+    format!("127.0.0.1:{port}")
+}
+
+pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let deadline = Instant::now() + PATIENCE;
+    while !holds() {
+        assert!(Instant::now() < deadline, "timed out: {what}");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn until_logged(log: &Path, text: &str) {
+    until(text, || fs::read_to_string(log).unwrap().contains(text));
+}
+
+fn closed_pipe() -> Stdio {
+    std::io::pipe().unwrap().1.into()
+}
+
+#[test]
+fn a_node_whose_log_fails_loses_only_log_lines() {
+    let mut logs = vec![closed_pipe()];
+    if cfg!(target_os = "linux") {
+        logs.push(
+            File::options()
+                .write(true)
+                .open("/dev/full")
+                .unwrap()
+                .into(),
+        );
+    }
+    for log in logs {
+        let node = Served::start(imprint(&["serve"]).stderr(log));
+        until("lost lines are counted", || node.has_lost_lines());
+        node.assert_works_and_stops();
+    }
+}
+
+#[test]
+fn a_node_whose_log_is_not_read_serves_and_stops() {
+    let (log, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while (&log).write(&[b'\n'; 1024]).is_ok() {}
+    log.set_nonblocking(false).unwrap();
+    let log = std::os::fd::OwnedFd::from(log);
+    Served::start(imprint(&["serve"]).stderr(log)).assert_works_and_stops();
+}
+
+#[test]
+fn a_node_continues_after_sighup() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let node = Served::start(imprint(&["serve"]).stderr(log.reopen().unwrap()));
+    node.signal(Signal::HUP);
+    until_logged(log.path(), "SIGHUP");
+    node.assert_works_and_stops();
+}
+
+#[test]
+fn closed_pipes_do_not_change_the_exit_code() {
+    for (setting, code) in [("node_id=1", 0), ("node_id=none", 2)] {
+        let mut print = imprint(&["serve", "--print-config", "--set", setting]);
+        let ended = print.stdout(closed_pipe()).stderr(closed_pipe()).status();
+        assert_eq!(ended.unwrap().code(), Some(code));
+    }
+}
+
+/// No request is known to panic a node, so this test starts itself as one, with a task that panics for each line of its input.
+#[test]
+fn a_panic_ends_the_process_unless_it_is_contained() {
+    const AS_NODE: &str = "TEST_AS_NODE";
+    if std::env::var_os(AS_NODE).is_some() {
+        std::thread::spawn(panic_on_request);
+        imprint_node::serve::run(ServeArgs::default());
+        return;
+    }
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let mut node = Served::start(
+        Command::new(std::env::current_exe().unwrap())
+            .args(["a_panic_ends_the_process", "--nocapture"])
+            .env(AS_NODE, "1")
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(log.reopen().unwrap()),
+    );
+    let mut requests = node.child.stdin.take().unwrap();
+    for place in ["a request", "a library"] {
+        writeln!(requests, "{place}").unwrap();
+        until_logged(log.path(), &format!("a bug in {place}"));
+        assert!(node.is_ready());
+    }
+    writeln!(requests, "a task").unwrap();
+    assert_eq!(node.exit_code(), Some(14));
+    until_logged(log.path(), "a bug in a task");
+}
+
+fn panic_on_request() {
+    use imprint_raft::panics::{catch, contain};
+    fn bug(place: &str) {
+        panic!("a bug in {place}");
+    }
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    for place in std::io::stdin().lines().map(Result::unwrap) {
+        runtime.spawn(async move {
+            match place.as_str() {
+                "a request" => contain(async { bug(&place) }).await,
+                "a library" => drop(catch(|| bug(&place))),
+                _ => bug(&place),
+            }
+        });
+    }
+}

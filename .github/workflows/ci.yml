@@ -4,6 +4,10 @@ on:
   push:
     branches: [main]
   pull_request:
+  # These two run the long stages.
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
@@ -11,11 +15,13 @@ permissions:
 jobs:
   ci:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: ${{ contains(fromJSON('["push", "pull_request"]'), github.event_name) && 90 || 360 }}
+    env:
+      STAGES: ${{ !contains(fromJSON('["push", "pull_request"]'), github.event_name) && 'long' || '' }}
     steps:
       - uses: actions/checkout@v4
         with:
-          # The compatibility checks read the last release from history.
+          # The compatibility checks read the releases from history.
           fetch-depth: 0
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/cache@v4
@@ -23,6 +29,6 @@ jobs:
           path: ~/.cache/imprint/target
           key: ${{ runner.os }}-${{ hashFiles('Cargo.lock', 'rust-toolchain.toml') }}
       - run: rustup toolchain install
-      - run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true PULL_IMAGES=1 .ci/run
+      - run: sudo env "PATH=$PATH" "HOME=$HOME" CI=true PULL_IMAGES=1 .ci/run ${STAGES:+"$STAGES"}
       - name: Make the cache readable
         run: sudo chown -R "$USER" ~/.cache/imprint

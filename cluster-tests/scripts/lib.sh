@@ -7,8 +7,8 @@ WORK=$TARGET/scripts
 # Tools and builds that outlive a clone.
 CACHE=${BUILD_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/imprint}
 IMAGE=imprint:dev
-# The last release, which programs and data must stay compatible with.
-RELEASED=48542ef
+# The releases that programs and data must stay compatible with, newest first.
+RELEASES=(a122153 48542ef)
 
 say() { printf '%s\n' "$*" >&2; }
 die() { say "error: $*"; exit 1; }
@@ -45,9 +45,9 @@ quietly() {
   output=$("$@" 2>&1 </dev/null) || { tail -n 40 <<<"$output" >&2; die "failed: $*"; }
 }
 
-# export_released DIR: the sources of the last release, from git history.
+# export_released DIR COMMIT: the sources of a release, from git history.
 export_released() {
-  rm -rf "$1" && mkdir -p "$1" && git -C "$ROOT" archive "$RELEASED" | tar -x -m -C "$1"
+  rm -rf "$1" && mkdir -p "$1" && git -C "$ROOT" archive "$2" | tar -x -m -C "$1"
 }
 
 # rust-toolchain.toml names an exact version. Where that very compiler is installed under another name (`stable`, say) and rustup

@@ -12,6 +12,7 @@ pub mod kafka_group;
 pub mod kafka_records;
 pub mod moved;
 pub mod placement;
+pub mod producers;
 pub mod restored;
 pub mod transactions;
 pub mod users;

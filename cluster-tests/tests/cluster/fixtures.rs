@@ -41,6 +41,9 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::placement::check(&cluster).await;
             fixture::restored::check(&cluster).await;
         }
+        if version >= 4 {
+            fixture::producers::check(&cluster).await;
+        }
         if version >= 2 {
             clients::check(&cluster).await;
         }

@@ -1,40 +1,93 @@
-//! Today's binary beside the last release, which `scripts/released-binary.sh` builds from git history.
+//! Today's binary beside the releases, which `scripts/released-binary.sh` builds from git history.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use imprint_cluster_tests::cluster::{Cluster, binary};
-use imprint_cluster_tests::fixture::clients;
+use imprint_cluster_tests::fixture::{
+    clients, kafka_group, kafka_records, producers, transactions,
+};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
 use imprint_node::version::LATEST;
 
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with};
 
+/// The variables that name the binaries of the last release, and of the release of logical version 2.
+pub const LAST: &str = "CLUSTER_TESTS_RELEASED_BIN";
+pub const VERSION_2: &str = "CLUSTER_TESTS_VERSION_2_BIN";
+
+pub fn binary_in(variable: &str) -> PathBuf {
+    let path = std::env::var_os(variable);
+    path.unwrap_or_else(|| panic!("{variable} is not set"))
+        .into()
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
-async fn a_rolling_upgrade_is_rolled_back_half_way_and_then_completes_under_load() {
-    let released = std::env::var_os("CLUSTER_TESTS_RELEASED_BIN");
-    let released = PathBuf::from(released.expect("CLUSTER_TESTS_RELEASED_BIN is set"));
+async fn a_rolling_upgrade_from_version_2_is_rolled_back_half_way_and_then_completes() {
+    let released = binary_in(VERSION_2);
     let mut cluster = Cluster::start_all_with(&released).await;
     clients::write(&cluster).await;
+    upgrade_under_load(&mut cluster, released).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn a_rolling_upgrade_from_the_last_release_keeps_kafka_groups_and_transactions() {
+    let released = binary_in(LAST);
+    let mut cluster = Cluster::prepare().await;
+    (1..=3).for_each(|id| cluster.use_binary(id, released.clone()));
+    cluster.enable_kafka();
+    cluster.start_all().await;
+    cluster.wait_version(3).await;
+    clients::write(&cluster).await;
+    kafka_group::write(&cluster).await;
+    kafka_records::write(&cluster).await;
+    transactions::write(&mut cluster).await;
+    upgrade_under_load(&mut cluster, released).await;
+    kafka_group::check(&cluster).await;
+    kafka_records::check(&cluster).await;
+    transactions::check(&cluster).await;
+}
+
+/// The old node would not follow a limit entry, so none may be written while it is there.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn the_limit_on_producers_waits_for_the_last_node() {
+    let mut cluster = Cluster::prepare().await;
+    cluster.use_binary(3, binary_in(LAST));
+    cluster.start_all().await;
+    cluster.wait_version(3).await;
+    cluster.set(&[producers::LIMIT]);
+    for id in [1, 2] {
+        assert_eq!(cluster.stop(id), Some(0));
+        cluster.start_node(id);
+        cluster.wait_ready().await;
+    }
+    cluster.imprint_ok(&["node", "drain", "3"]);
+    producers::write(&cluster).await;
+    assert!(producers::is_remembered(&cluster, producers::IDS.start).await);
+}
+
+async fn upgrade_under_load(cluster: &mut Cluster, released: PathBuf) {
     let settings = [("segment_bytes", "64KiB")];
     let topic = cluster.create_topic(TOPIC, &settings).await;
-    let load = Load::start(&cluster, TOPIC, 3);
+    let load = Load::start(cluster, TOPIC, 3);
     for (nodes, program) in [(2, binary()), (2, released.clone()), (3, binary())] {
         for id in 1..=nodes {
-            restart_with(&mut cluster, &load, id, program.clone()).await;
+            restart_with(cluster, &load, id, program.clone()).await;
             cluster.imprint_ok(&["cluster", "wait-ready", "--timeout", "60s"]);
         }
         for id in 1..=3 {
-            let refused = refused_envelopes(&cluster, id);
+            let refused = refused_envelopes(cluster, id);
             assert!(refused.is_empty(), "node {id} cannot read {refused:?}");
         }
     }
     cluster.wait_version(LATEST).await;
     let ledger = load.finish().await;
-    hold_audit(&cluster, &topic, &ledger).await;
-    clients::check(&cluster).await;
+    hold_audit(cluster, &topic, &ledger).await;
+    clients::check(cluster).await;
 
     // The released client reads the same, and understands today's errors.
     let run_released = |args: &[&str]| {

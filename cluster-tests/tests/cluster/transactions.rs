@@ -160,8 +160,7 @@ async fn a_file_goes_in_whole_or_not_at_all_and_an_operator_can_abort() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs the released binary"]
 async fn the_released_client_stops_before_a_transaction_and_works_elsewhere() {
-    let program =
-        std::env::var_os("CLUSTER_TESTS_RELEASED_BIN").expect("CLUSTER_TESTS_RELEASED_BIN is set");
+    let program = crate::released::binary_in(crate::released::VERSION_2);
     let cluster = Cluster::start().await;
     let released = |line: &str| {
         Command::new(&program)

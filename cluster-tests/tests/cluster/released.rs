@@ -65,7 +65,7 @@ async fn the_limit_on_producers_waits_for_the_last_node() {
         cluster.start_node(id);
         cluster.wait_ready().await;
     }
-    cluster.imprint_ok(&["node", "drain", "3"]);
+    cluster.imprint_ok(&["member", "drain", "3", "--wait"]);
     producers::write(&cluster).await;
     assert!(producers::is_remembered(&cluster, producers::IDS.start).await);
 }

@@ -156,6 +156,7 @@ impl Mutation for RecoverFrom {
         moves.active.clear();
         moves.moved = self.replicas.keys().copied().collect();
         moves.revision += 1;
+        state.restart_epochs(|partition| !self.replicas.contains_key(&partition));
         let all = state
             .partitions()
             .map(|(_, partition)| partition.partition_id)

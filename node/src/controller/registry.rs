@@ -64,6 +64,7 @@ macro_rules! sections {
 }
 
 sections! {
+    epochs: super::epochs::EpochBases,
     users: crate::access::users::Users,
     roster: super::roster::RosterRecord,
     moves: super::roster::MovesRecord,

@@ -176,6 +176,7 @@ impl ControllerState {
             });
         }
         let topic = self.place_topic(create, replication, settings);
+        self.begin_epochs(&topic);
         self.topics
             .insert(topic.name.clone(), Arc::new(topic.clone()));
         Answer::topic(topic)
@@ -232,6 +233,7 @@ impl ControllerState {
             Some(topic) => {
                 self.forget_moves(&topic.partitions);
                 self.forget_restored(&topic);
+                self.end_epochs(&topic);
                 Answer::topic(topic.as_ref().clone())
             }
             None => Answer::topic_not_found(name),

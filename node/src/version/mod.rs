@@ -83,6 +83,8 @@ pub(crate) const PLACEMENT: &str = "placement";
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// Users, tokens and ACLs in the controller.
 pub(crate) const ACCESS_CONTROL: &str = "access-control";
+/// The controller keeps a base for the Kafka leader epochs of each partition.
+pub(crate) const EPOCH_BASES: &str = "epoch-bases";
 /// The controller's restore commands, and Raft logs that begin above offset 0.
 pub(crate) const RESTORE: &str = "restore";
 /// Larger limits on producers, transactional ids and consumer groups, each set by an entry in the log that it applies to.
@@ -161,6 +163,12 @@ pub const FEATURES: &[Feature] = &[
         since: 3,
         always: true,
         about: "an empty cluster can be filled from a backup",
+    },
+    Feature {
+        name: EPOCH_BASES,
+        since: 4,
+        always: true,
+        about: "Kafka leader epochs keep rising when a topic is re-created",
     },
     Feature {
         name: CAPACITY,

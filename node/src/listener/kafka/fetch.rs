@@ -7,7 +7,7 @@ use super::{
     Call,
     call::millis,
     errors,
-    partitions::{Named, broker_id, epoch_at},
+    partitions::{Epochs, Named, broker_id},
     throttle,
 };
 use crate::{
@@ -36,9 +36,13 @@ const MAX_STALENESS: Duration = Duration::from_secs(10);
 /// For followers to say how far they are.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// Once a response is nearly full, how much may be read in vain to find a batch that still fits.
+const SEARCH_BYTES: u64 = 256 << 10;
+
 /// One partition of the request.
 struct Cursor {
     hosted: Hosted,
+    epochs: Epochs,
     commit: watch::Receiver<u64>,
     isolation: Isolation,
     /// First offset and producer id of the aborted transactions that were read.
@@ -111,6 +115,7 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
     let until = Instant::now() + millis(request.max_wait_ms).min(limits.max_wait);
     let max_bytes = byte_count(request.max_bytes).min(limits.max_poll_bytes as usize);
     let (mut total, mut held) = (0, budget.take_anyway(0));
+    let mut read_in_vain = 0;
     loop {
         let context = call.context();
         for slot in slots.iter_mut() {
@@ -124,8 +129,16 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
                 .min(max_bytes.saturating_sub(total));
             // Never wait for the budget while holding a part of it.
             let most = limits.max_batch_bytes.max(space as u64);
-            if total > 0 && (total >= max_bytes || budget.used() + most > budget.limit()) {
+            if total > 0 && budget.used() + most > budget.limit() {
                 return;
+            }
+            let may_waste = match max_bytes.saturating_sub(total) < cursor.max_bytes {
+                true => SEARCH_BYTES,
+                false => limits.max_poll_bytes,
+            };
+            if total > 0 && (space == 0 || read_in_vain > may_waste) && cursor.is_in_range() {
+                cursor.is_full = true;
+                continue;
             }
             let polled = call
                 .core
@@ -137,9 +150,10 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
                     &context,
                 )
                 .await;
+            let pieces = polled.iter().flat_map(|polled| &polled.batches);
+            let read: u64 = pieces.map(|piece| piece.len() as u64).sum();
             match polled.and_then(|polled| cursor.append(&polled, space, total)) {
-                // Its batch did not fit. Reading other partitions would likely be wasted too.
-                Ok(0) if cursor.is_full => return,
+                Ok(0) => read_in_vain += read,
                 Ok(bytes) => total += bytes,
                 Err(failure) if failure.reason == Reason::OverloadedBytes => return,
                 Err(failure) => *slot = Err(errors::read_error(&failure)),
@@ -151,6 +165,7 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
             .any(|slot| !matches!(slot, Ok(Cursor { redirect: None, .. })));
         let available: usize = slots.iter().flatten().map(Cursor::available).sum();
         if is_urgent
+            || total >= max_bytes.max(1)
             || available >= byte_count(request.min_bytes)
             || !wait(call, slots, until).await
         {
@@ -211,6 +226,7 @@ impl Cursor {
                 _ => Isolation::Committed,
             },
             aborted: BTreeSet::new(),
+            epochs: Epochs::of(&call.core, &hosted.found),
             hosted,
             offset,
             max_bytes: byte_count(wanted.partition_max_bytes),
@@ -231,6 +247,11 @@ impl Cursor {
                 .unwrap_or(u64::MAX);
         }
         self.seen_commit != self.offset && !self.is_full && self.redirect.is_none()
+    }
+
+    fn is_in_range(&self) -> bool {
+        let log = self.hosted.replica.offsets();
+        (log.start..=log.end).contains(&self.offset)
     }
 
     /// What the partition counts towards `min_bytes`.
@@ -254,7 +275,7 @@ impl Cursor {
             let before = self.records.len();
             render(
                 &batch,
-                epoch_at(&polled.head.epochs, batch.base_offset()),
+                self.epochs.at(&polled.head.epochs, batch.base_offset()),
                 &mut self.records,
             );
             if self.records.len() - start > space && response_bytes + before > 0 {

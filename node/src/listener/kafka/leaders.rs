@@ -21,6 +21,7 @@ const FRESH_WITH_REPLICA: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
     pub node: NodeId,
+    /// Its Raft term, plus the base of the partition's epochs.
     pub term: u64,
 }
 
@@ -51,6 +52,10 @@ impl Leaders {
             }
             seen = remote(core, found, context).await;
         }
+        let base = core
+            .controller()
+            .epoch_base(found.topic.topic_id, found.index);
+        let seen = seen.map(|(node, term)| (node, term.saturating_add(base.into())));
         let mut cached = cached.lock();
         cached.looked_up = Some(Instant::now());
         if let Some((node, term)) = seen

@@ -2,10 +2,12 @@
 
 use super::{
     Call, errors,
-    partitions::{Named, epoch},
+    partitions::{Epochs, Named},
     time_index::{Located, Search},
 };
-use crate::{access::Right, core::Hosted, failure::Failure, request::CallContext};
+use crate::{
+    access::Right, backend::Replica, core::Hosted, failure::Failure, request::CallContext,
+};
 use futures_util::{StreamExt, stream};
 use kafka_protocol::{
     ResponseError,
@@ -75,7 +77,10 @@ async fn locate(
         index: wanted.partition_index,
     };
     let hosted = confirmed_leader(call, named, wanted.current_leader_epoch, context).await?;
-    let (log, epoch) = (hosted.replica.offsets(), epoch(hosted.replica.epoch()));
+    let (log, epochs) = (
+        hosted.replica.offsets(),
+        Epochs::of(&call.core, &hosted.found),
+    );
     let end = match isolation_level {
         0 => log.commit,
         _ => hosted
@@ -83,16 +88,21 @@ async fn locate(
             .stable_offset(log.commit)
             .ok_or(ResponseError::OffsetNotAvailable)?,
     };
-    let bound = |offset| {
+    let bound = |offset, term| {
         Some(Located {
             offset,
             timestamp: -1,
-            epoch,
+            epoch: epochs.of_term(term),
         })
     };
     let search = match wanted.timestamp {
-        LATEST => return Ok(bound(end)),
-        EARLIEST => return Ok(bound(log.start)),
+        LATEST => return Ok(bound(end, hosted.replica.epoch())),
+        EARLIEST => {
+            return Ok(bound(
+                log.start,
+                term_at(hosted.replica.as_ref(), log.start),
+            ));
+        }
         MAX_TIMESTAMP => Search::Newest,
         time @ 0.. => Search::AtOrAfter(time),
         _ => return Err(ResponseError::UnsupportedVersion),
@@ -106,6 +116,19 @@ async fn locate(
         .map_err(|_| ResponseError::OffsetNotAvailable)?
         .map(|found| found.filter(|found| isolation_level == 0 || found.offset < end))
         .map_err(|failure| lookup_error(&failure))
+}
+
+/// The term in which an offset was written, or the current one for the end of the log.
+fn term_at(replica: &dyn Replica, offset: u64) -> u64 {
+    let (mut low, mut high) = (0, replica.epoch());
+    while low < high {
+        let middle = low.midpoint(high);
+        match replica.end_of_epoch(middle).1 > offset {
+            true => high = middle,
+            false => low = middle + 1,
+        }
+    }
+    low
 }
 
 /// A lookup that took too long, or was overtaken by a trim, should be retried.
@@ -166,19 +189,25 @@ async fn end_of_epoch(
         topic,
         index: wanted.partition,
     };
-    let replica = match confirmed_leader(call, named, wanted.current_leader_epoch, context).await {
-        Ok(hosted) => hosted.replica,
-        Err(error) => return response.with_error_code(error.code()),
-    };
-    let Some(term) = u64::try_from(wanted.leader_epoch)
-        .ok()
+    let (epochs, replica) =
+        match confirmed_leader(call, named, wanted.current_leader_epoch, context).await {
+            Ok(hosted) => (Epochs::of(&call.core, &hosted.found), hosted.replica),
+            Err(error) => return response.with_error_code(error.code()),
+        };
+    let Some(term) = epochs
+        .term(wanted.leader_epoch)
         .filter(|term| *term <= replica.epoch())
     else {
         return response;
     };
-    let (found, end) = replica.end_of_epoch(term);
-    // As in Kafka, an epoch before all known ones ends where the first of them starts.
+    let (_, end) = replica.end_of_epoch(term);
+    let start = replica.offsets().start;
+    // Kafka knows the current epoch and those with retained records. One before all of them ends at the start of the log.
+    let epoch = match term < replica.epoch() && end > start {
+        true => epochs.of_term(term_at(replica.as_ref(), end - 1)),
+        false => wanted.leader_epoch,
+    };
     response
-        .with_leader_epoch(epoch(if found == 0 { term } else { found }))
-        .with_end_offset(end as i64)
+        .with_leader_epoch(epoch)
+        .with_end_offset(end.max(start) as i64)
 }

@@ -51,7 +51,7 @@ impl Named<'_> {
             .await
             .and_then(|found| call.core.hosted(found));
         let hosted = hosted.map_err(|failure| errors::read_error(&failure))?;
-        match epoch(hosted.replica.epoch()) {
+        match Epochs::of(&call.core, &hosted.found).of_term(hosted.replica.epoch()) {
             current if known_epoch < 0 || known_epoch == current => Ok(hosted),
             current if known_epoch < current => Err(ResponseError::FencedLeaderEpoch),
             _ => Err(ResponseError::UnknownLeaderEpoch),
@@ -59,15 +59,39 @@ impl Named<'_> {
     }
 }
 
-/// A Raft term as a leader epoch.
+/// A Raft term in the range of Kafka's epochs.
 pub(super) fn epoch(term: u64) -> i32 {
     term.try_into().unwrap_or(i32::MAX)
 }
 
-/// The leader epoch in which a polled offset was written.
-pub(super) fn epoch_at(epochs: &[v1::EpochRange], offset: u64) -> i32 {
-    let range = epochs.iter().rfind(|range| range.start_offset <= offset);
-    range.map_or(-1, |range| epoch(range.epoch))
+/// Converts between a partition's Raft terms and its leader epochs. See [`crate::controller::epochs`].
+#[derive(Clone, Copy)]
+pub(super) struct Epochs {
+    base: u64,
+}
+
+impl Epochs {
+    pub fn of(core: &Core, found: &Found) -> Self {
+        let base = core
+            .controller()
+            .epoch_base(found.topic.topic_id, found.index);
+        Self { base: base.into() }
+    }
+
+    pub fn of_term(self, term: u64) -> i32 {
+        epoch(self.base.saturating_add(term))
+    }
+
+    /// `None` for a negative epoch, and term 0 for one of an earlier log.
+    pub fn term(self, epoch: i32) -> Option<u64> {
+        Some(u64::try_from(epoch).ok()?.saturating_sub(self.base))
+    }
+
+    /// The leader epoch in which a polled offset was written.
+    pub fn at(self, polled: &[v1::EpochRange], offset: u64) -> i32 {
+        let range = polled.iter().rfind(|range| range.start_offset <= offset);
+        range.map_or(-1, |range| self.of_term(range.epoch))
+    }
 }
 
 pub(super) fn broker_id(node: NodeId) -> BrokerId {

@@ -5,7 +5,7 @@
 //!
 //! It lives in memory and searches extend it as far as they need, so writes pay nothing. A search that is cancelled keeps its progress.
 
-use super::partitions::{PerPartition, epoch_at};
+use super::partitions::{Epochs, PerPartition};
 use crate::{
     core::{Core, Hosted},
     failure::{Failure, Reason},
@@ -167,7 +167,8 @@ impl Log<'_> {
                     found = Some(Located {
                         offset,
                         timestamp,
-                        epoch: epoch_at(&polled.head.epochs, offset),
+                        epoch: Epochs::of(self.core, &self.hosted.found)
+                            .at(&polled.head.epochs, offset),
                     });
                 }
             }

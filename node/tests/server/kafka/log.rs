@@ -266,6 +266,21 @@ async fn a_fetch_waits_for_min_bytes_and_exceeds_its_limit_only_to_advance() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_batch_over_its_partitions_limit_does_not_starve_later_partitions() {
+    let (_broker, mut wire) = with_topic(4).await;
+    for (index, bytes) in [(0, 2_000_000), (1, 2_000_000), (2, 2_000_000), (3, 10)] {
+        let records = batch(&[record(0, &vec![7; bytes])]);
+        assert_eq!(wire.produce("t", index, records).await, (0, 0));
+    }
+    for (order, expected) in [([0, 1, 2, 3], [1, 0, 0, 1]), ([3, 0, 1, 2], [1, 0, 0, 0])] {
+        let response = wire.call(12, &fetch_request("t", &order, 0)).await;
+        let partitions = response.responses[0].partitions.iter();
+        let counts: Vec<_> = partitions.map(|one| records_in(one).len()).collect();
+        assert_eq!(counts, expected, "{order:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn offsets_are_found_by_record_time_in_any_order_and_after_a_trim() {
     let (broker, mut wire) = with_topic(1).await;
     assert_eq!(offset_at(&mut wire, 7, -3).await, (-1, -1));

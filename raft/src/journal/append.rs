@@ -18,16 +18,16 @@ use super::{
 };
 use crate::statelog::{Control, Record};
 
-/// An entry with its final content.
+/// A validated entry, ready to be added to the log.
 enum Staged {
     Control { pos: LogPos, kind: ControlKind },
     Data { pos: LogPos, batch: StampedBatch },
 }
 
-/// An admitted batch in its place, or why it has none.
+/// The batch with its offset and timestamp assigned, or the reason for rejecting it.
 type Placed = Result<StampedBatch, VoidOutcome>;
 
-/// The moving end of the log while entries are staged.
+/// The end of the log as it will be after the entries staged so far.
 struct Cursor<'a> {
     last: Option<LogPos>,
     term: u64,
@@ -104,7 +104,8 @@ impl Cursor<'_> {
         Ok(Staged::Data { pos, batch })
     }
 
-    /// Gives an admitted batch its place, or says why it is left out; so is one whose predecessor in its row was.
+    /// Assigns a proposed batch its offset and timestamp, or rejects it. In a pipeline, one rejection rejects all later
+    /// batches.
     fn place(
         &self,
         pos: LogPos,
@@ -126,7 +127,7 @@ impl Cursor<'_> {
         Ok(placed)
     }
 
-    /// Applies the producer table's rules, and completes a marker.
+    /// Runs the sequence and transaction checks. For a transaction marker, fills in the offsets that are only known at append.
     fn check_producer(
         &self,
         batch: AdmittedBatch,
@@ -152,7 +153,7 @@ impl Cursor<'_> {
         expected_offset: Option<u64>,
         now_us: u64,
     ) -> Result<Placed, AppendError> {
-        // First of all: a repeat is answered as the first time, whatever came since.
+        // This check comes first, so that a retry gets its original offsets even though `expected_offset` is stale by now.
         let batch = match self.check_producer(batch, pos.term) {
             Ok(batch) => batch,
             Err(why) => return Ok(Err(why)),
@@ -198,10 +199,10 @@ impl Journal {
     /// Appends entries; they are readable when this returns. `done` is called, maybe before this returns, when all of them
     /// are synced. Never blocks on the disk unless the offload runs jobs inline.
     ///
-    /// The first entry of a log that holds nothing and was never purged may have any index: Raft begins at 0 or 1.
+    /// The first entry of an empty log that was never purged may have any index: Raft begins at 0 or 1.
     ///
     /// # Errors
-    /// Nothing was taken. `done` is called only if the journal failed before or is closed.
+    /// No entry was appended. `done` is then called only if the journal had already failed or is closed.
     pub fn append(self: &Arc<Self>, entries: Vec<NewEntry>, done: Done) -> Result<(), AppendError> {
         let now_us = self.io.clock.now_micros();
         let refused = {
@@ -244,8 +245,8 @@ impl Journal {
         }
     }
 
-    /// Saves the producer table once `pos` is committed. Called before a segment is closed: from then on recovery does not
-    /// search it for producers, unless the state log says so.
+    /// Schedules a save of the producer table for when `pos` is committed. Must run before a segment is sealed: recovery looks
+    /// for producers in sealed segments only if the state log records that there are any.
     fn checkpoint_producers(&self, inner: &mut Inner, pos: LogPos) {
         for work in self.note_producers(inner) {
             inner.queue.push(work);

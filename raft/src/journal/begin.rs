@@ -1,7 +1,7 @@
-//! The start of the log: chooses a snapshot's position (a [`Cut`]) and installs a leader's.
+//! Snapshots: chooses the snapshot point (a [`Cut`]), and installs a leader's snapshot.
 //!
-//! Everything up to a cut may be purged. In a partition a cut lies on a segment boundary or at a roll entry, so that a replica
-//! that starts from it creates the same segments as the others.
+//! All entries up to the snapshot point may be purged. In a partition it lies on a segment boundary or at a roll entry, so that
+//! a replica that starts from it creates the same segments as the others.
 //!
 //! Installing takes several steps and is idempotent. The snapshot's owner repeats it at the next start, which completes an
 //! installation that a crash interrupted.
@@ -18,25 +18,25 @@ use super::writer::Work;
 use super::{Journal, LogPos, RollSettings};
 use crate::statelog::{Control, ControlKind, PendingCut, Record};
 
-/// Where a log is cut, and what is known there.
+/// A snapshot point: the last entry that a snapshot covers, and the log's state at that entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cut {
-    /// The last entry that goes.
+    /// The last entry that the snapshot covers.
     pub upto: LogPos,
-    /// The first offset after it.
+    /// The offset of the first message after `upto`.
     pub next_offset: u64,
-    /// Stamp of the last batch before it, microseconds; at most the real one.
+    /// Timestamp of the last batch that the snapshot covers, or a lower bound if that is unknown.
     pub last_stamp_us: u64,
-    /// The membership in force there, and its place.
+    /// The last membership entry at or before `upto`.
     pub membership: Option<(LogPos, Bytes)>,
-    /// The last change of settings up to there, and its place.
+    /// The last settings entry at or before `upto`.
     pub settings: Option<(LogPos, RollSettings)>,
-    /// What producers wrote up to there at least, as [`Journal::producer_table`] gives it.
+    /// The producer table from [`Journal::producer_table`]. It covers the log at least up to `upto`.
     pub producers: Bytes,
 }
 
 impl Cut {
-    /// The control entries that have to stay, by index.
+    /// The membership and settings entries, which must outlive the purge, with their indexes.
     fn controls(&self) -> impl Iterator<Item = (u64, Control)> + '_ {
         let membership = self.membership.clone();
         let membership = membership.map(|(pos, bytes)| (pos, ControlKind::Membership(bytes)));
@@ -63,18 +63,18 @@ impl Cut {
     }
 }
 
-/// A cut without what has to be looked up.
+/// The part of a snapshot point that is known without reading a file.
 pub(super) struct CutPlace {
     upto: LogPos,
-    /// Known if it lies before a segment.
+    /// The first offset after `upto`; `None` if it has to be looked up.
     next_offset: Option<u64>,
-    /// The segment that ends there.
+    /// The segment that ends at the snapshot point.
     before: Option<Arc<Segment>>,
 }
 
 impl Shape {
-    /// The last place where the log may be cut: before the last segment that begins at or below the log start offset and
-    /// whose first batch was applied, or else where it was cut before. A log without messages is cut at its roll entry.
+    /// The latest possible snapshot point: just before the last segment that begins at or below the log start offset and whose
+    /// first batch is applied, or else the purged position. A fully trimmed log uses its roll entry.
     pub(super) fn cut_place(&self, applied: Option<LogPos>) -> Option<CutPlace> {
         let may_go = |segment: &Arc<Segment>| {
             let name = &segment.name;
@@ -110,7 +110,7 @@ impl Shape {
         })
     }
 
-    /// The first offset that the trims up to `committed` leave.
+    /// The log start offset that the trim entries up to `committed` ask for, capped at the log end offset.
     fn trimmed_upto(&self, committed: Option<LogPos>) -> u64 {
         let Some(committed) = committed else {
             return 0;
@@ -123,13 +123,13 @@ impl Shape {
         trims.max().unwrap_or(0).min(self.next_offset())
     }
 
-    /// Raises the log start offset to what the trims up to `committed` say. True if it rose.
+    /// Raises the log start offset to that of the trim entries up to `committed`. Returns whether it rose.
     pub(super) fn follow_trims(&mut self, committed: Option<LogPos>) -> bool {
         let upto = self.trimmed_upto(committed);
         self.pointers.trim(Offset(upto))
     }
 
-    /// The last entry of every term within `from..=to`, and `to` itself. Both ends are in the log.
+    /// The last entry of every term within `from..=to`, ending with `to`. Both must be in the log.
     pub fn term_ends(&self, from: LogPos, to: LogPos) -> Vec<LogPos> {
         let mut term = from.term;
         let mut ends = Vec::new();
@@ -147,8 +147,8 @@ impl Shape {
 }
 
 impl Journal {
-    /// Trims the log as far as it is committed that it is trimmed, also where that can't be applied yet because what stands
-    /// before it is damaged: those who wait for that read on after it.
+    /// Carries out committed trims without waiting for Raft to apply them. Damage before a trim entry blocks applying it;
+    /// readers that wait for that damage to be repaired can then continue after the trimmed range.
     pub async fn follow_trims(self: &Arc<Self>) -> io::Result<()> {
         let upto = {
             let inner = self.inner.lock();
@@ -163,13 +163,13 @@ impl Journal {
         Ok(())
     }
 
-    /// Where a snapshot of a log of data would cut it now; `applied` is the last entry whose effect is known to last.
+    /// The last entry that a snapshot of a data partition would cover now. `applied` is the last entry whose effect is durable.
     pub fn cut_pos(&self, applied: Option<LogPos>) -> Option<LogPos> {
         let place = self.inner.lock().shape.cut_place(applied);
         place.map(|place| place.upto)
     }
 
-    /// The cut at [`Journal::cut_pos`], with all that is known there. Blocks if something has to be looked up in a file.
+    /// The full snapshot point at [`Journal::cut_pos`]. May block to read a segment.
     pub fn cut(&self, applied: Option<LogPos>) -> io::Result<Option<Cut>> {
         let place = self.inner.lock().shape.cut_place(applied);
         let Some(place) = place else {
@@ -181,7 +181,7 @@ impl Journal {
                 .offset_after(place.upto.index)?
                 .unwrap_or_else(|| self.start_offset()),
         };
-        // What is about to go need not be readable any more.
+        // A read error is ignored: this segment is about to be deleted and may be damaged.
         let stamp = place
             .before
             .and_then(|segment| self.end_of_batch(&segment, next_offset).ok())
@@ -203,7 +203,7 @@ impl Journal {
         }))
     }
 
-    /// Whether an entry is in this log, or was and is purged.
+    /// Whether the entry at `pos` is in this log, or at or before its purged position.
     pub fn holds(&self, pos: LogPos) -> bool {
         let inner = self.inner.lock();
         inner
@@ -219,7 +219,7 @@ impl Journal {
         self.inner.lock().shape.term_ends(from, to)
     }
 
-    /// The place of an entry that is a batch. Reads no file.
+    /// The term and index of the entry at `index`, if it is a batch and is not purged. Reads no file.
     pub fn data_pos(&self, index: u64) -> Option<LogPos> {
         let inner = self.inner.lock();
         let shape = &inner.shape;
@@ -230,20 +230,20 @@ impl Journal {
         Some(LogPos { term, index })
     }
 
-    /// Later stamps are not below this one: for a log that begins after a snapshot and holds no batch yet.
+    /// Sets a lower bound for future batch timestamps. Needed when the log starts from a snapshot and has no batch yet.
     pub fn note_stamp(&self, stamp_us: u64) {
         let mut inner = self.inner.lock();
         inner.shape.last_stamp = inner.shape.last_stamp.max(stamp_us);
         inner.shape.purged_stamp = inner.shape.purged_stamp.max(stamp_us);
     }
 
-    /// Stamp of the last batch, microseconds; 0 if there never was one.
+    /// Timestamp of the last batch in microseconds; 0 if there never was one.
     pub(crate) fn last_stamp(&self) -> u64 {
         self.inner.lock().shape.last_stamp
     }
 
-    /// Makes this log begin after a snapshot's cut. A log that holds the cut's entry already is only purged; any other is
-    /// emptied. Done again, it does what is missing.
+    /// Installs a snapshot point. If the log has the entry `cut.upto`, it is purged up to there; otherwise it is emptied.
+    /// Calling this again completes an interrupted installation.
     pub async fn install_cut(self: &Arc<Self>, cut: Cut) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
             Ok(journal.plan_install(&cut))
@@ -304,7 +304,8 @@ impl Journal {
         ]
     }
 
-    /// A crash right after the cut may have taken the control entries that belong to it. Nothing was appended since.
+    /// Restores the snapshot's membership and settings entries if a crash lost them right after the log was emptied. Applies
+    /// only while nothing has been appended since.
     fn plan_complete(&self, cut: &Cut) -> Vec<Work> {
         let mut inner = self.inner.lock();
         let shape = &mut inner.shape;

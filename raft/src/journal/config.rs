@@ -22,7 +22,7 @@ pub struct JournalConfig {
     pub max_unsynced_bytes: u64,
     /// Bytes written between two syncs at most, unless one batch is larger. Default 8 MiB.
     pub sync_group_bytes: u64,
-    /// Space zeroed ahead of the active end at a time, in bytes at most; 0 switches it off. Default 4 MiB.
+    /// The most bytes of zeros that are preallocated at a time in the active segment; 0 turns preallocation off. Default 4 MiB.
     pub zero_step_bytes: u64,
 }
 
@@ -52,8 +52,8 @@ impl Default for JournalConfig {
 /// Why a journal can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Something that was synced is not there or is not what it was. The group stays down until the range is fetched from a
-    /// peer; nothing was changed.
+    /// Synced data is missing or corrupt. No file was changed, and the replica stays offline until the range is fetched from a
+    /// peer.
     #[error(
         "{}: corrupt from byte {}: offsets {}..{} were synced; {}",
         .0.path.display(), .0.from_byte, .0.from_offset, .0.to_offset, .0.found
@@ -67,57 +67,56 @@ pub enum OpenError {
         /// The contradiction.
         found: String,
     },
-    /// The disk.
+    /// An I/O error.
     #[error("{}", path.display())]
     Io {
-        /// The directory.
+        /// The replica's directory.
         path: PathBuf,
-        /// What failed.
         source: io::Error,
     },
 }
 
 impl OpenError {
-    /// Whether it was for want of disk space, and may work when there is some.
+    /// Whether the disk was full, so that opening may succeed once space is freed.
     pub fn is_no_space(&self) -> bool {
         matches!(self, Self::Io { source, .. } if crate::disk::is_no_space(source))
     }
 }
 
-/// Why an append was refused. Nothing of it was taken.
+/// Why an append was refused. None of its entries was appended.
 #[derive(Debug, thiserror::Error)]
 pub enum AppendError {
-    /// The entries don't follow on. A bug or a broken peer: deterministic, stops the replica.
+    /// An entry's index is not the next one, or its term is lower than the last. Means a bug or a broken peer, and stops the
+    /// replica.
     #[error("entry {found} does not follow {last:?}")]
     NotNext {
         /// The log's last entry.
         last: Option<LogPos>,
-        /// The entry.
+        /// The refused entry.
         found: LogPos,
     },
-    /// A data entry of a term that no control entry began. Deterministic, stops the replica.
-    #[error("data entry {found} in term {term}")]
+    /// A batch has a term that no control entry has started. A retry would fail again, so this stops the replica.
+    #[error("data entry {found} is not of the log's current term {term}")]
     TermNotBegun {
-        /// The term of the log's end.
+        /// The log's current term.
         term: u64,
-        /// The entry.
+        /// The refused entry.
         found: LogPos,
     },
-    /// A stamped batch does not follow on. Deterministic, stops the replica.
+    /// A replicated batch's offset or timestamp does not continue the log. A retry would fail again, so this stops the replica.
     #[error("batch of entry {pos}")]
     Batch {
-        /// The entry.
+        /// The refused entry.
         pos: LogPos,
-        /// What is wrong with it.
         source: BatchError,
     },
-    /// A producer's batch, and what producers wrote before is not known: see [`super::Journal::lacks_producers`].
+    /// The batch needs a sequence check, but the producer table is incomplete: see [`super::Journal::lacks_producers`].
     #[error("the producer state can't be rebuilt: the log is damaged")]
     ProducersUnknown,
-    /// A write or sync failed before: final.
+    /// An earlier write or sync failed. The journal accepts no more appends.
     #[error("the journal has failed: {0}")]
     Failed(String),
-    /// It was closed.
+    /// The journal was closed or dropped.
     #[error("the journal is closed")]
     Closed,
 }
@@ -125,32 +124,32 @@ pub enum AppendError {
 /// Why a client's read can't be served.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// Trimmed away.
+    /// The offset is below the log start offset.
     #[error("offset {offset} is below the log, which has {start}..{end}")]
     BelowStart {
-        /// What was asked for.
+        /// The requested offset.
         offset: u64,
         /// Log start offset.
         start: u64,
-        /// First unwritten offset.
+        /// Log end offset.
         end: u64,
     },
-    /// Not there yet.
+    /// The offset is above the log end offset.
     #[error("offset {offset} is above the log, which has {start}..{end}")]
     AboveEnd {
-        /// What was asked for.
+        /// The requested offset.
         offset: u64,
         /// Log start offset.
         start: u64,
-        /// First unwritten offset.
+        /// Log end offset.
         end: u64,
     },
-    /// What is on the disk is not what was written. Never sent; the range is served from a peer.
+    /// The bytes on disk are not those that were written. They are never returned; the range must come from another replica.
     #[error(
         "{}: corrupt from byte {}, offset {}: {}", .0.path.display(), .0.from_byte, .0.from_offset, .0.found
     )]
     Corrupt(BadRange),
-    /// The disk, or a segment that was trimmed away meanwhile.
+    /// An I/O error, which a concurrent trim of the segment can also cause.
     #[error("reading the journal")]
     Io(#[from] io::Error),
 }

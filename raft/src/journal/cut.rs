@@ -32,8 +32,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Removes all entries behind `last`, or all that are not purged. Returns when nothing of them can come back. The caller
-    /// appends nothing meanwhile.
+    /// Removes all entries after index `last`, or with `None` all that are not purged. Returns when the truncation is durable.
+    /// The caller must not append meanwhile.
     pub async fn truncate_after(self: &Arc<Self>, last: Option<u64>) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
             journal.plan_truncate(last)
@@ -41,8 +41,8 @@ impl Journal {
         .await
     }
 
-    /// Records that Raft needs nothing up to `upto` any more. Deletes no segment by itself: those that a trim has passed too
-    /// go. `upto` may be beyond the log's end, which then moves there.
+    /// Records that Raft no longer needs the entries up to `upto`. A segment is deleted only once it is both purged and
+    /// trimmed. If `upto` is after the last entry, the end of the log moves there.
     pub async fn purge(self: &Arc<Self>, upto: LogPos) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
             Ok(journal.plan_purge(upto))
@@ -50,8 +50,8 @@ impl Journal {
         .await
     }
 
-    /// Moves the log start offset up to `upto`, and deletes the whole segments below that are purged too; the active one
-    /// stays until a roll entry closes it. Returns when the new start is durable.
+    /// Raises the log start offset to `upto`, and deletes the segments below it that are also purged. The active segment stays
+    /// until a roll entry closes it. Returns when the new start offset is durable.
     pub async fn trim(self: &Arc<Self>, upto: u64) -> io::Result<()> {
         self.perform(vec![Work::Plan(Box::new(move |journal| {
             Ok(journal.plan_trim(upto))
@@ -59,8 +59,7 @@ impl Journal {
         .await
     }
 
-    /// Removes what lies beside segments that are trimmed as a whole, and only wait for Raft to let them go. That is little, but where
-    /// somebody has taken the last byte of the disk it lets Raft note that it does. Blocks.
+    /// Deletes the sidecars of fully trimmed segments. On a full disk that can free enough to record their purge. Blocks.
     pub(crate) fn forget_beside_trimmed(&self) -> io::Result<()> {
         let trimmed: Vec<Arc<Segment>> = {
             let inner = self.inner.lock();
@@ -75,13 +74,13 @@ impl Journal {
             .try_for_each(|segment| self.forget_beside(segment))
     }
 
-    /// Returns when all that was appended before is synced.
+    /// Waits until all earlier appends are synced.
     pub async fn drain(self: &Arc<Self>) -> io::Result<()> {
         self.perform(Vec::new()).await
     }
 
-    /// Refuses further appends, waits for those before, and records a clean shutdown, so that the next start need not check
-    /// everything.
+    /// Refuses further appends, waits for earlier ones, and records a clean shutdown, which lets the next start skip verifying
+    /// the active segment's checksums.
     pub async fn close(self: &Arc<Self>) -> io::Result<()> {
         self.inner.lock().closed = true;
         let plan = Work::Plan(Box::new(|journal| {
@@ -91,8 +90,8 @@ impl Journal {
         self.perform(vec![Self::naming(), plan]).await
     }
 
-    /// Forgets the group: its state first, then its directory. A crash between the two leaves a directory that no state
-    /// knows.
+    /// Deletes the replica: first its state in the state log, then its directory. After a crash between the two, the next start
+    /// quarantines the directory.
     pub async fn drop_group(self: &Arc<Self>) -> io::Result<()> {
         {
             let mut inner = self.inner.lock();
@@ -109,7 +108,7 @@ impl Journal {
             let work = vec![Work::State(records), Work::Disk(Box::new(remove))];
             return self.perform(work).await;
         }
-        // Its writer has given up and does nothing any more.
+        // A failed journal's writer runs no more work, so bypass its queue.
         self.state.append_synced(records).await?;
         let (tell, told) = tokio::sync::oneshot::channel();
         let journal = Arc::clone(self);
@@ -198,7 +197,7 @@ impl Journal {
         ])
     }
 
-    /// Removes segments, the last first, and makes `kept` the active one, cut to `len`.
+    /// Deletes the segments in `gone`, newest first. Then truncates `kept` to `len` bytes and makes it the active segment.
     pub(super) fn cut_files(
         &self,
         gone: &[Arc<Segment>],
@@ -209,7 +208,7 @@ impl Journal {
         for segment in gone.iter().rev() {
             segment.extent.lock().closed = true;
             self.forget_beside(segment)?;
-            // One that was appended to and not written yet may have no file.
+            // A segment whose first batch is still queued may have no file yet.
             remove_if_there(self.io.disk.as_ref(), &segment.path())?;
         }
         if !gone.is_empty() {
@@ -222,7 +221,7 @@ impl Journal {
             body.sealed = false;
             body.file = Some(Arc::clone(&file));
         });
-        // Zeros on their way are done first, then cut with the rest.
+        // The lock waits for a preallocation write in flight, so that its zeros are truncated too.
         let mut extent = segment.extent.lock();
         file.set_len(len)?;
         (extent.frontier, extent.zeroed_end, extent.closed) = (len, len, false);
@@ -241,7 +240,7 @@ impl Journal {
             {
                 return Vec::new();
             }
-            // What Raft needs no more is committed.
+            // Raft purges only committed entries.
             inner.producers.commit(upto);
             if inner.shape.purge(upto) {
                 inner.tail.clear();
@@ -271,7 +270,8 @@ impl Journal {
         work
     }
 
-    /// Forgets segments that both trim and purge have passed, then the control entries that only they needed.
+    /// Removes the segments that are both trimmed and purged, and the control entries that only they needed. Returns the disk
+    /// work.
     pub(super) fn drop_expired(&self) -> Vec<Work> {
         let (gone, below) = {
             let mut inner = self.inner.lock();

@@ -10,7 +10,7 @@ use super::segment::Segment;
 use super::{Inner, Journal};
 use crate::disk::{DiskFile, OpenMode};
 
-/// Up to which offset a segment's batches are on the disk, and of which state of the log that is said.
+/// The offset up to which a segment can be read from disk. `cuts` reveals a truncation since this was computed.
 struct ReadableEnd {
     offset: u64,
     sealed: bool,
@@ -31,7 +31,7 @@ impl Inner {
         }
     }
 
-    /// Gives the data batches of a segment their indexes: control entries have the ones between.
+    /// The first index at or after `from` that is not a control entry's, which is the next batch's index.
     fn index_of(&self, from: u64) -> u64 {
         let mut index = from;
         while self.shape.controls.contains_key(&index) {
@@ -42,7 +42,7 @@ impl Inner {
 }
 
 impl Journal {
-    /// The file of a segment, opened if need be.
+    /// Returns the segment's file, opening it if necessary.
     pub(super) fn readable(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
         let (sealed, file) = segment.with(|body| (body.sealed, body.file.clone()));
         let file = match file {
@@ -64,14 +64,14 @@ impl Journal {
         Ok(file)
     }
 
-    /// Notes that a sealed segment was just used: it stays open, of all in the node the one unused for longest is closed.
-    /// Called after its file or index was set, so that nothing is open that the list doesn't know.
+    /// Records a use of a sealed segment in the node's LRU of open files, which may close another. Call this after setting the
+    /// segment's file or index, so that the LRU knows of everything that is open.
     pub(super) fn keep_warm(&self, segment: &Arc<Segment>) {
         let bytes = segment.with(|body| body.index_bytes());
         self.io.warm.touch(segment, bytes);
     }
 
-    /// Walks a segment's headers and keeps its index.
+    /// Builds a segment's sparse index by scanning its batch headers.
     pub(super) fn load(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
         let file = self.readable(segment)?;
         let index_of = |from, _: &_| Ok(self.inner.lock().index_of(from));
@@ -88,10 +88,10 @@ impl Journal {
         )?;
         let ends_well = match end.sealed {
             true => walked.bad.is_none() && walked.next_offset == end.offset,
-            // Behind that the writer may be at work.
+            // Past this offset the writer may be appending, so invalid bytes there are no damage.
             false => walked.next_offset >= end.offset,
         };
-        // Up to damage that is known the index serves as it is; after it reads begin where the marks say.
+        // Known damage is no error: the index covers the batches before it, and later reads start from the damage marks.
         let marks = self.damage.of_segment(segment.name.base_offset);
         let known = |range: &BadRange| range.from_offset <= walked.next_offset;
         if !ends_well && !marks.iter().any(known) {
@@ -105,7 +105,7 @@ impl Journal {
         let inner = self.inner.lock();
         if inner.shape.cuts == end.cuts {
             segment.with(|body| {
-                // What was appended meanwhile is behind.
+                // Keep an index that was set meanwhile: it may include later appends.
                 body.index.get_or_insert(walked.index);
                 body.first_stamp = body.first_stamp.or(walked.first_stamp);
             });

@@ -18,40 +18,36 @@ use crate::disk::Window;
 /// XXH3-64 over one segment's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentDigest {
-    /// First offset.
     pub base_offset: u64,
-    /// Offset after the last one hashed.
+    /// The offset after the last hashed message.
     pub end_offset: u64,
-    /// The hash.
     pub xxh3: u64,
 }
 
-/// XXH3-64 over a log's bytes from its first kept segment on.
+/// XXH3-64 over a log's bytes, starting at the segment that holds the log start offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupDigest {
-    /// First offset.
     pub base_offset: u64,
-    /// Offset after the last one hashed.
+    /// The offset after the last hashed message.
     pub end_offset: u64,
-    /// Over everything.
+    /// The hash of all segments together.
     pub xxh3: u64,
-    /// By segment.
+    /// The hash of each segment.
     pub segments: Vec<SegmentDigest>,
-    /// Bytes hashed of each segment.
+    /// The number of bytes hashed in each of `segments`.
     pub segment_bytes: Vec<u64>,
 }
 
 /// A batch found in a file.
 pub(super) struct Located {
-    /// First byte.
+    /// Byte position in the segment file.
     pub pos: u64,
-    /// Its header.
     pub header: BatchHeader,
 }
 
 impl Journal {
-    /// The first offset after applying the entry `index`; `None` if that is not known any more or not yet. Blocks if it has
-    /// to be looked up in a file.
+    /// The log end offset just after the entry at `index`; `None` if that entry is before the purged position or not appended
+    /// yet. May block to read a segment.
     pub fn offset_after(&self, index: u64) -> io::Result<Option<u64>> {
         let (segment, cuts) = {
             let inner = self.inner.lock();
@@ -79,26 +75,28 @@ impl Journal {
         Ok(Some(located.header.base_offset))
     }
 
-    /// The last epoch (term) at or below the given one, and the first offset after it: that of a later epoch, or the log's
-    /// end. Epoch 0 if none is known so far back.
+    /// The largest leader epoch (term) at or below `epoch` (0 if none is known), and its end offset: the start of the next
+    /// epoch, or the log end offset.
     pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
         self.inner.lock().shape.end_of_epoch(epoch)
     }
 
-    /// The bytes of the batch that holds `offset`, from its header on disk. `None` if that fails; a read says why. Blocks.
+    /// The size of the batch that holds `offset`, from its header on disk. `None` on any error, which a normal read will
+    /// report. Blocks.
     pub fn stored_batch_length(&self, offset: u64) -> Option<u64> {
         let segment = self.inner.lock().shape.segment_by_offset(offset)?;
         let located = self.locate_offset(&segment, offset).ok()?;
         Some(located.header.batch_length)
     }
 
-    /// The offset of the first batch stamped at or after `stamp_us`, or the log's end. Blocks if it has to be looked up.
+    /// The offset of the first batch with a timestamp at or after `stamp_us`, or the log end offset. May block to read
+    /// segments.
     pub fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
         let (start, segments, cuts) = {
             let inner = self.inner.lock();
             if let Some(found) = inner.tail.offset_for_time(stamp_us) {
                 let found = found.unwrap_or(inner.shape.next_offset());
-                // The tail may hold more than what a trim has left.
+                // The tail cache may still hold trimmed batches.
                 return Ok(found.max(inner.shape.start_offset()));
             }
             (
@@ -159,7 +157,7 @@ impl Journal {
         Ok(end)
     }
 
-    /// Hashes the bytes of all kept segments up to an offset, which has to be synced. Blocks; reads everything.
+    /// Hashes the retained segments up to `upto_offset`, which must be synced. Blocks; reads all of them.
     pub fn digest(self: &Arc<Self>, upto_offset: u64) -> Result<GroupDigest, ReadError> {
         loop {
             let begin = self.first_index_kept();
@@ -171,7 +169,8 @@ impl Journal {
         }
     }
 
-    /// What is trimmed may be there for a while: it is nobody's business whether it can be read.
+    /// Hashes the segments from `first_index` on. Earlier ones are trimmed and await deletion, so damage in them does not
+    /// matter.
     fn digest_from(
         self: &Arc<Self>,
         first_index: u64,
@@ -234,7 +233,7 @@ impl Journal {
         })
     }
 
-    /// A sealed segment that is not what it was when it was last checked, or never was, is checked now, so that it is marked
+    /// Checks a sealed segment in full if `found` differs from its digest file or there is none, so that any damage is marked
     /// and repaired.
     fn hold_against_kept(&self, found: &SegmentDigest) -> Result<(), ReadError> {
         if self.known_digest(found.base_offset).as_ref() == Some(found) {
@@ -246,7 +245,7 @@ impl Journal {
                 None => Ok(()),
             },
             Err(CheckError::Io(error)) => Err(error.into()),
-            // Trimmed meanwhile, or the log was cut.
+            // The segment was trimmed or truncated meanwhile.
             Err(_) => Ok(()),
         }
     }
@@ -273,7 +272,7 @@ impl Journal {
             pos: 0,
             stamp: 0,
         };
-        // Another reader may drop the index again before it was looked at.
+        // The LRU may evict the index between loading and using it, so retry.
         for _ in 0..16 {
             match segment.spot_before(at) {
                 Ok(spot) => return Ok(spot.unwrap_or(start)),
@@ -315,7 +314,7 @@ impl Journal {
         })
     }
 
-    /// Position after the batch that ends at `offset`, and its stamp.
+    /// The byte position after the batch that ends at `offset`, and that batch's timestamp.
     pub(super) fn end_of_batch(
         &self,
         segment: &Arc<Segment>,
@@ -348,7 +347,7 @@ impl Journal {
     }
 }
 
-/// Something in a segment that is not what was written.
+/// The error for a corrupt batch at this byte and offset.
 pub(super) fn corrupt(
     segment: &Segment,
     from_byte: u64,

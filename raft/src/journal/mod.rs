@@ -86,45 +86,37 @@ use shape::Shape;
 use tail::TailCache;
 use writer::Queue;
 
-/// An entry on its way into the log.
+/// An entry to append.
 #[derive(Debug, Clone)]
 pub enum NewEntry {
-    /// Not data.
-    Control {
-        /// Its place.
-        pos: LogPos,
-        /// What it says.
-        kind: ControlKind,
-    },
-    /// A batch that a leader stamped: checked to follow on, kept unchanged.
+    /// A control entry. It is stored in the state log, not in a segment.
+    Control { pos: LogPos, kind: ControlKind },
+    /// A batch replicated from the leader. Its offset and timestamp must continue the log; its bytes are stored unchanged.
     Data {
-        /// Its place.
         pos: LogPos,
-        /// The batch; its checksums were verified.
+        /// The caller has verified its checksums.
         batch: StampedBatch,
     },
-    /// A batch that this leader admitted: stamped here, or made a void entry.
+    /// A batch proposed on this leader. The append assigns its offset and timestamp, or rejects it and stores a void entry.
     Admit {
-        /// Its place.
         pos: LogPos,
-        /// The batch.
         batch: AdmittedBatch,
-        /// The offset that the proposer wants for it.
+        /// If set, the batch is rejected unless it would get this base offset.
         expected_offset: Option<u64>,
-        /// Its turn, if it is one of a row.
+        /// Position in a pipeline. The batch is rejected unless all earlier ones are in the log.
         turn: Option<Turn>,
     },
 }
 
 impl NewEntry {
-    /// Its place.
+    /// The entry's term and index.
     pub fn pos(&self) -> LogPos {
         match self {
             Self::Control { pos, .. } | Self::Data { pos, .. } | Self::Admit { pos, .. } => *pos,
         }
     }
 
-    /// Whether it is a batch that has to be judged by those that its producer sent before.
+    /// Whether this is a proposed batch of an idempotent producer, which needs the sequence check.
     fn names_producer(&self) -> bool {
         matches!(self, Self::Admit { batch, .. } if batch.producer().is_some())
     }
@@ -133,24 +125,14 @@ impl NewEntry {
 /// An entry in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoredEntry {
-    /// Not data.
-    Control {
-        /// Its place.
-        pos: LogPos,
-        /// What it says.
-        kind: ControlKind,
-    },
-    /// A batch with its final bytes.
-    Data {
-        /// Its place.
-        pos: LogPos,
-        /// The batch.
-        batch: StampedBatch,
-    },
+    /// A control entry, from the state log.
+    Control { pos: LogPos, kind: ControlKind },
+    /// A batch of messages.
+    Data { pos: LogPos, batch: StampedBatch },
 }
 
 impl StoredEntry {
-    /// Its place.
+    /// The entry's term and index.
     pub fn pos(&self) -> LogPos {
         match self {
             Self::Control { pos, .. } | Self::Data { pos, .. } => *pos,
@@ -158,22 +140,20 @@ impl StoredEntry {
     }
 }
 
-/// One segment, for describe calls and checkers.
+/// A segment's offsets, size and path, for describe requests and checks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SegmentInfo {
-    /// First offset.
     pub base_offset: u64,
-    /// Offset after the last.
+    /// The offset after the last message.
     pub end_offset: u64,
-    /// Bytes of batches.
+    /// Total size of the batches, without preallocated zeros.
     pub bytes: u64,
-    /// No longer written.
+    /// Whether the segment is closed to writes.
     pub sealed: bool,
-    /// Its file.
     pub path: PathBuf,
 }
 
-/// See the module's text.
+/// One replica's Raft log: batches in segment files, and votes and control entries in the node's [`StateLog`].
 pub struct Journal {
     io: Io,
     dir: Arc<Path>,
@@ -197,11 +177,11 @@ struct Inner {
 
     failed: Option<Arc<str>>,
     closed: bool,
-    /// Its files go, or are gone: that they can't be read is no damage.
+    /// The replica is being deleted, so a failed read is not marked as damage.
     dropped: bool,
-    /// What finds no space fails instead of waiting.
+    /// On a full disk, writes fail instead of waiting for space.
     stop_waiting: bool,
-    /// Offsets whose batches nobody has read since a clean shutdown.
+    /// Offsets in the active segment whose checksums recovery did not verify, because the shutdown was clean.
     unread: Option<Range<u64>>,
 }
 
@@ -215,12 +195,12 @@ impl Journal {
         self.inner.lock().shape.pointers.last()
     }
 
-    /// The last position that Raft asked to forget.
+    /// The last entry that Raft has purged.
     pub fn purged(&self) -> Option<LogPos> {
         self.inner.lock().shape.pointers.purged()
     }
 
-    /// The last entry whose data and controls are synced.
+    /// The last entry that is durable on this node, along with all entries before it.
     pub fn synced(&self) -> Option<LogPos> {
         self.inner.lock().shape.pointers.synced()
     }
@@ -235,7 +215,7 @@ impl Journal {
         self.inner.lock().shape.pointers.committed()
     }
 
-    /// Notes what is committed. Becomes durable without anybody waiting.
+    /// Advances the commit position. It is saved in the background, with a later sync of the state log.
     pub fn note_committed(self: &Arc<Self>, pos: LogPos) {
         let save = {
             let mut inner = self.inner.lock();
@@ -250,28 +230,27 @@ impl Journal {
         }
     }
 
-    /// The last membership at or before `upto`, with its place. Survives purging.
+    /// The last membership entry at or before index `upto`, even if it is purged.
     pub fn last_membership(&self, upto: u64) -> Option<(LogPos, Bytes)> {
         self.inner.lock().shape.last_membership(upto)
     }
 
-    /// The settings that the next batch is appended under.
+    /// The segment size and age limits that apply to the next batch.
     pub fn roll_settings(&self) -> RollSettings {
         self.inner.lock().shape.roll
     }
 
-    /// The last change of settings at or before `upto`, with its place; `None` while the initial ones are in force.
-    /// Survives purging.
+    /// The last settings entry at or before index `upto`, even if it is purged. `None` while the initial settings apply.
     pub fn last_settings(&self, upto: u64) -> Option<(LogPos, RollSettings)> {
         self.inner.lock().shape.last_settings(upto)
     }
 
-    /// Term of an entry, or of the purged position; `None` elsewhere.
+    /// The term of the entry at `index`. `None` after the last entry and before the purged position.
     pub fn term_at(&self, index: u64) -> Option<u64> {
         self.inner.lock().shape.term_at(index)
     }
 
-    /// First unwritten offset.
+    /// The log end offset.
     pub fn next_offset(&self) -> u64 {
         self.inner.lock().shape.next_offset()
     }
@@ -281,17 +260,17 @@ impl Journal {
         self.inner.lock().shape.start_offset()
     }
 
-    /// All data below is synced here.
+    /// All messages below this offset are durable on this node.
     pub fn synced_offset(&self) -> u64 {
         self.inner.lock().shape.pointers.synced_offset().get()
     }
 
-    /// Appended bytes that wait for their sync.
+    /// Bytes of batches that are appended but not yet synced.
     pub fn unsynced_bytes(&self) -> u64 {
         self.inner.lock().queue.unsynced_bytes
     }
 
-    /// Waits until less than the configured bytes wait for their sync. Called before an append.
+    /// Backpressure for appends: waits until fewer than `max_unsynced_bytes` are unsynced, or the journal has failed.
     pub async fn wait_for_room(&self) {
         loop {
             let freed = self.room.notified();
@@ -307,12 +286,13 @@ impl Journal {
         }
     }
 
-    /// The offsets of the active segment that were taken over from a clean shutdown without a look at their bytes; given once.
+    /// The offsets in the active segment that recovery did not verify after a clean shutdown. Later calls return `None`.
     pub(crate) fn take_unread(&self) -> Option<Range<u64>> {
         self.inner.lock().unread.take()
     }
 
-    /// The first of these places, which are in order, at which another entry is committed here.
+    /// The first of `places` that conflicts with a committed entry here: same index, different term. `places` must be
+    /// ascending.
     pub(crate) fn committed_otherwise(
         &self,
         places: impl Iterator<Item = LogPos>,
@@ -347,7 +327,7 @@ impl Journal {
         active.map(|segment| segment.name.base_offset)
     }
 
-    /// Bytes of all batches kept.
+    /// Total size of the batches in all segments.
     pub fn total_bytes(&self) -> u64 {
         self.inner
             .lock()
@@ -358,17 +338,17 @@ impl Journal {
             .sum()
     }
 
-    /// The group it belongs to.
+    /// The Raft group id.
     pub fn group(&self) -> u64 {
         self.group
     }
 
-    /// The seams that it works through.
+    /// The disk, clock and job runner that the journal uses.
     pub fn io(&self) -> &Io {
         &self.io
     }
 
-    /// The directory of its segments.
+    /// The directory that holds the segments.
     pub fn dir(&self) -> &Path {
         &self.dir
     }

@@ -13,24 +13,25 @@ use super::writer::Work;
 use super::{CheckError, Journal};
 use crate::disk::{DiskFile, OpenMode, is_no_space};
 
-/// Bytes copied at a time, each synced: one sync of a large file would look like a disk that hangs.
+/// Bytes copied between syncs. A single sync of a large file could be mistaken for a hung disk.
 const PIECE: usize = 8 << 20;
 
 /// The active segment, and its open file.
 type Written = (Arc<Segment>, Arc<dyn DiskFile>);
 
 impl Journal {
-    /// Whether the active segment's file has lost its name. Blocks for a moment.
+    /// Whether the active segment's open file was removed, moved or replaced. Blocks briefly.
     pub fn writes_without_name(&self) -> io::Result<bool> {
         Ok(self.nameless()?.is_some())
     }
 
-    /// Gives the active segment's file its name back, in turn with the writes. Where there is no disk space for that, nothing changes.
+    /// Rewrites the active segment from its open file if that was removed, moved or replaced. Runs in order with the appends.
+    /// On a full disk it logs an error and changes nothing.
     pub async fn name_again(self: &Arc<Self>) -> io::Result<()> {
         self.perform(vec![Self::naming()]).await
     }
 
-    /// As [`Journal::name_again`], for a queue.
+    /// The writer's work item for [`Journal::name_again`].
     pub(super) fn naming() -> Work {
         Work::Disk(Box::new(|journal| {
             let Some((segment, file)) = journal.nameless()? else {
@@ -49,8 +50,8 @@ impl Journal {
         }))
     }
 
-    /// Marks the sealed segments whose files are gone or have given way to others; gives how many there are. Blocks; looks at names and
-    /// lengths alone, and reads what differs there.
+    /// Marks sealed segments whose files were removed or replaced as damaged, and returns how many it marked. Only a file that
+    /// is missing or has the wrong length is checked in full. Blocks.
     pub fn mark_vanished(&self) -> io::Result<usize> {
         let sealed = self.segments().into_iter().filter(|s| s.sealed);
         let disk = self.io.disk.as_ref();
@@ -72,7 +73,7 @@ impl Journal {
         Ok(found)
     }
 
-    /// `None` before the first append, and while the next segment is made.
+    /// The active segment and its open file. `None` before the first append and during a roll.
     pub(super) fn written(&self) -> Option<Written> {
         let inner = self.inner.lock();
         let segments = inner.shape.segments.iter().rev();
@@ -82,7 +83,7 @@ impl Journal {
         })
     }
 
-    /// The active segment, if its file is not the one of that name.
+    /// The active segment, if its path no longer leads to its open file.
     fn nameless(&self) -> io::Result<Option<Written>> {
         let Some((segment, file)) = self.written() else {
             return Ok(None);
@@ -93,12 +94,12 @@ impl Journal {
 
     fn write_again(&self, segment: &Segment, file: &dyn DiskFile) -> io::Result<()> {
         let (disk, path) = (self.io.disk.as_ref(), segment.path());
-        // Zeros on their way go into a file that nobody reads any more.
+        // Stop preallocating: the zeros would go to the file that is being replaced.
         segment.extent.lock().closed = true;
         disk.create_dir_all(&self.dir)?;
         let aside = Companion::Mend.path(&path);
         if let Err(error) = copy(file, disk.open(&aside, OpenMode::Truncate)?.as_ref()) {
-            // What can't be removed now the next start removes.
+            // If this fails too, the next start removes the file.
             drop(disk.remove_file(&aside));
             return Err(error);
         }

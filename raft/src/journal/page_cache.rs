@@ -1,4 +1,4 @@
-//! Reads from the page cache, which need no thread that may block. Anything unusual is left to the blocking read.
+//! Non-blocking reads from the page cache. Anything unusual falls back to the blocking read.
 
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 
@@ -7,7 +7,7 @@ use super::lookup::Located;
 use super::read::{Budget, Run};
 use super::segment::{INDEX_STEP, Seek};
 
-/// Copying and verifying more would hold up other tasks for over a millisecond.
+/// The largest non-blocking read. Copying and verifying more would hold up other tasks for over a millisecond.
 pub(super) const MAX_BYTES: u64 = 4 << 20;
 
 impl Journal {

@@ -10,12 +10,12 @@ use super::shape::TermStart;
 use crate::journal::segment::SegmentName;
 use crate::statelog::{Control, GroupState};
 
-/// See the module's text.
+/// The control entries and term changes from which a batch's index and term are derived.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Places {
     /// Control entries by index.
     pub controls: BTreeMap<u64, Control>,
-    /// Rising in every field.
+    /// In ascending order of term, index and offset.
     pub terms: Vec<TermStart>,
 }
 
@@ -48,7 +48,7 @@ impl Places {
         Self { controls, terms }
     }
 
-    /// The place of the data batch at `offset`, from the first index that it may have.
+    /// The term and index of the batch at `offset`, whose index is at least `from`. See [`index_of`].
     pub fn of(&self, from: u64, offset: u64) -> Result<LogPos, String> {
         let index = index_of(&self.controls, from, offset)?;
         Ok(LogPos {
@@ -57,12 +57,12 @@ impl Places {
         })
     }
 
-    /// Whether anything says which term an index has.
+    /// Whether `index` is at or after the first known term change.
     pub fn knows_term(&self, index: u64) -> bool {
         self.terms.first().is_some_and(|first| first.index <= index)
     }
 
-    /// The term of an index.
+    /// The term at `index`; 0 before the first known term change.
     pub fn term_of(&self, index: u64) -> u64 {
         let known = self.terms.partition_point(|start| start.index <= index);
         known
@@ -72,8 +72,8 @@ impl Places {
     }
 }
 
-/// The index of the data batch at `offset`, from the first index that it may have: control entries come before it. Says what
-/// contradicts it.
+/// The index of the batch at `offset`: `from`, plus the control entries that directly precede the batch. The error describes a
+/// control entry whose offset contradicts that.
 pub(crate) fn index_of(
     controls: &BTreeMap<u64, Control>,
     from: u64,

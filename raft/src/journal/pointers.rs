@@ -14,7 +14,7 @@ use imprint_proto::ids::{LogIndex, Offset};
 
 use crate::statelog::{GroupState, LogPos};
 
-/// See the module's text.
+/// Where the log starts and ends, and how much of it is synced and committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Pointers {
     purged: Option<LogPos>,

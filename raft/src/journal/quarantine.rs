@@ -8,22 +8,22 @@ use std::path::{Path, PathBuf};
 
 use crate::disk::{self, Disk, DiskFile, OpenMode, Window};
 
-/// Why bytes were set aside; part of the name.
+/// Why bytes were quarantined. It becomes part of the file name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// After the good end of a log whose last write was never acknowledged.
+    /// An unfinished write at the end of the log, which was never acknowledged.
     TornTail,
-    /// Not what was synced; the good bytes came from a peer.
+    /// Corrupt bytes that a repair replaced.
     Damaged,
-    /// Whole batches, but of another time or another log.
+    /// A file that does not belong here, such as an older copy or another log's segment.
     Foreign,
-    /// Behind an interrupted truncation.
+    /// Data after the point of an interrupted truncation.
     CutBegun,
-    /// A leader's word took the tail back.
+    /// A tail that was truncated on the leader's authority.
     CutByLeader,
-    /// Every peer begins after it.
+    /// Segments dropped for a snapshot, because all peers have trimmed the missing range.
     BelowStart,
-    /// An operator's word: no replica has the good bytes any more.
+    /// Data that an operator gave up, because no replica has an intact copy.
     GivenUp,
 }
 
@@ -41,7 +41,7 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The place where one group's bytes are set aside.
+/// Writes one Raft group's files into the `quarantine/` directory.
 pub(crate) struct Quarantine<'a> {
     disk: &'a dyn Disk,
     dir: PathBuf,
@@ -52,13 +52,13 @@ pub(crate) struct Quarantine<'a> {
 const COPY: usize = 256 << 10;
 
 impl<'a> Quarantine<'a> {
-    /// Of the data directory that holds `groups/<id>`, which is `group_dir`.
+    /// The quarantine of the data directory that contains `group_dir`, which is `groups/<id>`.
     pub fn of(disk: &'a dyn Disk, group_dir: &Path, group: u64) -> io::Result<Self> {
         let dir = disk::parent(disk::parent(group_dir)?)?.join("quarantine");
         Ok(Self { disk, dir, group })
     }
 
-    /// A name that is not taken yet.
+    /// An unused path, numbered after the highest existing one.
     fn next_path(&self, reason: Reason, segment: &Path, from: u64) -> io::Result<PathBuf> {
         self.disk.create_dir_all(&self.dir)?;
         let taken = self.disk.list(&self.dir)?;
@@ -72,7 +72,7 @@ impl<'a> Quarantine<'a> {
         )))
     }
 
-    /// Copies a range of a segment's file. What the medium does not give back any more is left as zeros.
+    /// Copies a byte range of a segment. Unreadable parts are skipped, and leave holes in the copy.
     pub fn copy(
         &self,
         reason: Reason,
@@ -98,7 +98,7 @@ impl<'a> Quarantine<'a> {
         self.disk.sync_dir(&self.dir)
     }
 
-    /// Moves a whole segment file here. The caller syncs the directory that it came from.
+    /// Moves a whole file into the quarantine. The caller syncs the directory that it came from.
     pub fn take(&self, reason: Reason, segment: &Path) -> io::Result<()> {
         let path = self.next_path(reason, segment, 0)?;
         self.disk.rename(segment, &path)?;

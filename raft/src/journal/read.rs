@@ -15,14 +15,14 @@ use super::segment::{Segment, Spot};
 use super::shape::Shape;
 use super::{Inner, Journal, LogPos, StoredEntry};
 
-/// Whole batches of a client's read, as views of the log.
+/// The result of a client's read: whole batches that share memory with the log.
 #[derive(Debug, Clone, Default)]
 pub struct StampedRead {
-    /// From the one that holds the asked offset, without gaps.
+    /// Consecutive batches, starting with the one that holds the requested offset.
     pub batches: Vec<StampedBatch>,
-    /// Offset after the last of them; the asked one if there are none.
+    /// The offset after the last batch, or the requested offset if there are none.
     pub next_offset: u64,
-    /// Epochs of what is returned, each with its first offset as far as this log knows.
+    /// The leader epochs of these batches, each with its first known offset.
     pub epochs: Vec<(u64, u64)>,
 }
 
@@ -38,14 +38,14 @@ impl StampedRead {
     }
 }
 
-/// Whole batches of a client's read, each in one piece.
+/// The result of a client's read: whole batches, each in one contiguous buffer.
 #[derive(Debug, Clone, Default)]
 pub struct ReadBatches {
-    /// From the one that holds the asked offset, without gaps.
+    /// Consecutive batches, starting with the one that holds the requested offset.
     pub batches: Vec<Bytes>,
-    /// Offset after the last of them; the asked one if there are none.
+    /// The offset after the last batch, or the requested offset if there are none.
     pub next_offset: u64,
-    /// Epochs of what is returned, each with its first offset as far as this log knows.
+    /// The leader epochs of these batches, each with its first known offset.
     pub epochs: Vec<(u64, u64)>,
 }
 
@@ -59,10 +59,10 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Without what `budget` would discard; `None` if that is the first batch.
+    /// Shrinks the run to avoid reading a partial batch that would be discarded. `None` if `first` does not fit in `budget`.
     pub fn within(&self, first: &Located, budget: &Budget) -> Option<Self> {
         let length = first.header.batch_length;
-        // Neighbouring batches tend to have one size.
+        // Neighbouring batches tend to be the same size, so read a multiple of the first one's.
         let max_bytes = self.max_bytes.min(READ_BYTES);
         budget.allows(length).then(|| Self {
             segment: Arc::clone(&self.segment),
@@ -71,7 +71,7 @@ impl Run {
         })
     }
 
-    /// How much one read takes.
+    /// The number of bytes to read, starting at `first`. Covers at least that batch, but never passes the segment's end.
     pub fn bytes_from(&self, first: &Located) -> u64 {
         let there = self.segment.len().saturating_sub(first.pos);
         self.max_bytes
@@ -88,7 +88,7 @@ enum Source {
     PageCache,
 }
 
-/// Counts bytes; the first thing is always granted.
+/// A read's byte limit. The first entry always fits, however large.
 pub(super) struct Budget {
     pub left: u64,
     used: bool,
@@ -116,7 +116,7 @@ impl Budget {
     }
 }
 
-/// What a control entry counts for in a reader's budget, in bytes, beside its content.
+/// The bytes that a control entry counts for in a read's budget, whatever its content.
 const CONTROL_COST: u64 = 64;
 
 fn cost(entry: &StoredEntry) -> u64 {
@@ -126,14 +126,14 @@ fn cost(entry: &StoredEntry) -> u64 {
     }
 }
 
-/// What to do next to read entries.
+/// The next step of a read by Raft index.
 enum Next {
     Finished,
     Disk { run: Run, first: LogPos },
 }
 
 impl Inner {
-    /// Takes what is in memory; says what has to come from the disk.
+    /// Adds entries that are in memory to `out` and advances `at`. Returns the next run to read from disk, if any.
     fn plan_entries(
         &self,
         at: &mut u64,
@@ -216,7 +216,7 @@ impl Inner {
         self.shape.end_of(segment).min(unwritten)
     }
 
-    /// Batches between a known spot and an index.
+    /// The number of batches from `spot` up to, but not including, the Raft index `index`.
     pub(super) fn batches_between(&self, spot: Spot, index: u64) -> u64 {
         let controls = self
             .shape
@@ -258,8 +258,8 @@ impl Inner {
 }
 
 impl Journal {
-    /// Entries `from..to`, at least one if there is one, as many as `max_bytes` allow. What was purged is left out: the
-    /// entries say where they stand. Blocks if they are not in memory.
+    /// Reads the entries with indexes `from..to`: up to `max_bytes`, but at least one if there is one. Purged entries are
+    /// skipped, so the first one may be after `from`. Blocks if they are not in memory.
     pub fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<StoredEntry>> {
         let mut out = Vec::new();
         let mut budget = Budget::new(max_bytes);
@@ -323,7 +323,7 @@ impl Journal {
         matches!(next, Ok(Next::Finished)).then_some(out)
     }
 
-    /// Whether an entry lies so near to the end that reading it costs the disk nothing.
+    /// Whether the entry was appended so recently that it is probably still in the page cache.
     pub fn is_near_end(&self, index: u64) -> bool {
         self.inner.lock().tail.is_near(index)
     }
@@ -339,11 +339,12 @@ impl Journal {
         self.read_within(run, below, &located, budget)
     }
 
-    /// Whole batches from the one that holds `offset`, those that end at or before `below`: at least one if there is one,
-    /// as many as `max_bytes` allow. Blocks if they are not in memory.
+    /// Reads whole batches, from the one that holds `offset` to the last that ends at or before `below`: up to `max_bytes`, but
+    /// at least one if there is one. Blocks if they are not in memory.
     ///
     /// # Errors
-    /// An offset outside of the log; its end is inside.
+    /// The offset is outside the log or in a damaged range, or the disk fails. Reading at the log end offset returns no
+    /// batches.
     pub fn read_stamped(
         &self,
         offset: u64,
@@ -411,7 +412,7 @@ impl Journal {
             let more = match read {
                 Err(_) if self.inner.lock().shape.cuts != cuts => continue,
                 result => match self.judged(&run.segment, cuts, result) {
-                    // What is before the damage is good; whoever goes on from its end is told.
+                    // Return the valid batches before the damage. The next read gets the error.
                     Err(ReadError::Corrupt(_)) if !batches.is_empty() => break,
                     Err(ReadError::Corrupt(range)) if !range.holds(at) && tries < 3 => {
                         tries += 1;
@@ -459,7 +460,7 @@ impl Journal {
             .map_or(Ok(Vec::new()), |run| self.read_run(&run, below, first))
     }
 
-    /// Where the next marked range behind an offset begins; an error inside of one.
+    /// The start of the next damaged range after `offset`, or `u64::MAX`. An error if `offset` is inside one.
     pub(super) fn undamaged_from(&self, offset: u64) -> Result<u64, ReadError> {
         match self.damage.at(offset) {
             Some(range) => Err(ReadError::Corrupt(range)),
@@ -467,7 +468,8 @@ impl Journal {
         }
     }
 
-    /// As [`Journal::read_stamped`], each batch in one piece: no copy if it came from the disk, one if it came from memory.
+    /// As [`Journal::read_stamped`], with each batch in one contiguous buffer. Copies only batches that were stamped on this
+    /// node and are still cached.
     pub fn read_bytes(
         &self,
         offset: u64,
@@ -487,7 +489,7 @@ impl Journal {
         })
     }
 
-    /// Reads and checks whole batches from a located one on.
+    /// Reads and verifies whole batches, starting at `first`.
     pub(super) fn read_run(
         &self,
         run: &Run,
@@ -501,7 +503,7 @@ impl Journal {
         self.cut_run(run, below.min(run.below), first, bytes)
     }
 
-    /// Checks the whole batches in bytes that were read from a located one on.
+    /// Splits `bytes`, which were read starting at `first`, into whole batches and verifies them.
     pub(super) fn cut_run(
         &self,
         run: &Run,
@@ -531,7 +533,8 @@ impl Journal {
     }
 }
 
-/// Frees what follows the whole batches, which would keep it alive outside any budget. A header stays, since it may be corrupt.
+/// Frees a trailing partial batch, which the whole ones would keep in memory outside any budget. Its header stays, so that
+/// corruption there is still reported.
 fn without_partial_batch(mut bytes: Vec<u8>) -> Bytes {
     let mut end = 0;
     while let Ok(len) = peek_length(&bytes[end..])
@@ -543,7 +546,7 @@ fn without_partial_batch(mut bytes: Vec<u8>) -> Bytes {
     bytes.into_boxed_slice().into()
 }
 
-/// Takes the next batch off the front, fully checked; `None` if only a part of it is there.
+/// Splits the next batch off `rest` and verifies it; `None` if it is incomplete.
 fn cut_batch(
     rest: &mut Bytes,
     group: u64,

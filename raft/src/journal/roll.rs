@@ -68,10 +68,10 @@ impl Shape {
 }
 
 impl Journal {
-    /// The work that deletes `gone`, which were all the segments of `shape`.
+    /// Plans the deletion of `gone`, which were all the segments of `shape`.
     ///
-    /// It is recorded as a pending cut, which recovery finishes after a crash. Later appends wait in the writer's queue
-    /// until the cut is done, so recovery never takes a new segment for one of these.
+    /// It is recorded as a pending truncation, which recovery finishes after a crash. Later appends wait in the writer's queue
+    /// until it is done, so recovery never deletes a new segment along with these.
     pub(super) fn plan_emptying(&self, shape: &mut Shape, gone: Vec<Arc<Segment>>) -> Vec<Work> {
         assert_eq!(shape.start_offset(), shape.next_offset(), "all is trimmed");
         shape.cuts += 1;

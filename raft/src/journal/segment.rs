@@ -1,14 +1,14 @@
-//! One segment file and what is known of it in memory.
+//! A segment file and its metadata in memory.
 //!
-//! A segment holds batches back to back. Its name says with which offset, index and term it begins. Only the last segment of
-//! a log is written; it may have zeros ahead of its end, which sealing cuts off. The index is sparse: an entry for the first
-//! batch and for each that begins at least [`INDEX_STEP`] after the last entry. A sealed segment's file and index are
-//! loaded when it is read and may be dropped again.
+//! A segment holds batches back to back. Its name gives the offset, index and term of the first batch. Only the last segment of
+//! a log is written; it may end in preallocated zeros, which sealing removes. The index is sparse: an entry for the first batch
+//! and for each that begins at least [`INDEX_STEP`] after the last entry. A sealed segment's file and index are loaded when it
+//! is read, and may be evicted again.
 //!
 //! # What does a cold segment cost?
 //!
-//! A log may have tens of thousands of them, so one keeps neither its path nor a file, an index or anything else on the
-//! heap: some 200 bytes in all, its place in the log's list included. A test holds that figure.
+//! A log may have tens of thousands of segments, so one that is not in use keeps no path, file, index or other heap data. It
+//! takes at most 200 bytes, including its slot in the log's list. A test checks that figure.
 
 use std::mem::size_of;
 use std::path::{Path, PathBuf};
@@ -19,13 +19,13 @@ use parking_lot::Mutex;
 
 use crate::disk::{Cooling, Disk, DiskFile};
 
-/// Bytes between two entries of the index, at least. A lookup walks that far and one batch more.
+/// The minimum distance in bytes between entries of the sparse index. A lookup scans at most this far, plus one batch.
 pub const INDEX_STEP: u64 = 64 << 10;
-/// A batch whose Raft index is this far after the last entry's gets an entry too, however few bytes lie between: so the
-/// control entries that a lookup has to count are few.
+/// A batch this many Raft indexes after the last index entry also gets an entry, however few bytes lie between. This bounds the
+/// control entries that a lookup has to count.
 pub const INDEX_STEP_ENTRIES: u64 = 4_096;
 
-/// Where a segment begins: its file name.
+/// A segment's file name, parsed: the offset, index and term of its first batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName {
     /// Offset of the first message.
@@ -37,7 +37,7 @@ pub struct SegmentName {
 }
 
 impl SegmentName {
-    /// The file name.
+    /// `OFFSET-INDEX-TERM.seg`, each number in 20 digits.
     pub fn file_name(&self) -> String {
         format!(
             "{:020}-{:020}-{:020}.seg",
@@ -53,7 +53,7 @@ impl SegmentName {
         Ok(names)
     }
 
-    /// From a file name; `None` if it is not a segment's.
+    /// Parses a file name; `None` if it is not a segment's.
     pub fn parse(name: &str) -> Option<Self> {
         let mut numbers = name.strip_suffix(".seg")?.split('-');
         let mut next = || numbers.next().filter(|n| n.len() == 20)?.parse().ok();
@@ -66,72 +66,71 @@ impl SegmentName {
     }
 }
 
-/// Where a batch lies.
+/// An entry of the sparse index: the location of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Spot {
     /// Raft index.
     pub index: u64,
     /// Offset of the first message.
     pub offset: u64,
-    /// Byte in the file.
+    /// Byte position in the segment file.
     pub pos: u64,
-    /// Server time in microseconds.
+    /// The batch's append timestamp, in microseconds.
     pub stamp: u64,
 }
 
-/// A segment. Shared by the writer and by readers that hold on to it.
+/// A segment file, shared by the writer and readers.
 #[derive(Debug)]
 pub struct Segment {
-    /// Where it begins.
     pub name: SegmentName,
     dir: Arc<Path>,
     body: Mutex<Body>,
-    /// Held while bytes are written that may meet the zeros written ahead.
+    /// Keeps the preallocation job from writing zeros over appended batches.
     pub(super) extent: Mutex<Extent>,
     place: AtomicU64,
-    /// Held while the files beside the segment are written or removed; counts changes of the segment's file other than
+    /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
     /// appends. Taken before any other lock.
     pub(super) beside: Mutex<u32>,
 }
 
-/// What is known of a segment's contents.
+/// A segment's mutable state.
 #[derive(Debug, Clone, Default)]
 pub struct Body {
-    /// Bytes of batches, those included that are still to be written.
+    /// Total size of the batches, including those still queued for writing.
     pub len: u64,
-    /// Stamp of the first batch, if known.
+    /// Timestamp of the first batch, if known.
     pub first_stamp: Option<u64>,
 
-    /// Entries in order; `None` until loaded.
+    /// The sparse index; `None` while it is not loaded.
     pub index: Option<Vec<Spot>>,
-    /// Open while the segment is active or warm.
+    /// Open while the segment is active or in the LRU of open files.
     pub file: Option<Arc<dyn DiskFile>>,
-    /// No longer written.
+    /// Whether the segment is closed to writes.
     pub sealed: bool,
 }
 
-/// Who may write where in the active file.
+/// Divides the active segment's file between the writer and the job that preallocates zeros.
 #[derive(Debug, Default)]
 pub(super) struct Extent {
-    /// End of what the writer has claimed: zeros are only written behind.
+    /// End of the bytes that the writer has claimed. Zeros are written only after it.
     pub frontier: u64,
     /// End of the synced zeros.
     pub zeroed_end: u64,
-    /// A zeroing job is on its way.
+    /// A preallocation job is queued or running.
     pub zeroing: bool,
-    /// No more zeros: sealed, cut or failed.
+    /// Preallocation has stopped: the segment was sealed, deleted or replaced, or writing zeros failed.
     pub closed: bool,
 }
 
 impl Extent {
-    /// The zeroing job ends, and no other begins.
+    /// Ends the current preallocation job and prevents further ones.
     pub fn stop_zeros(&mut self) {
         (self.zeroing, self.closed) = (false, true);
     }
 }
 
 impl Segment {
-    /// A segment of which nothing is known but its name.
+    /// A segment with no metadata loaded. Does no I/O.
     pub fn new(dir: &Arc<Path>, name: SegmentName) -> Self {
         Self {
             name,
@@ -143,36 +142,36 @@ impl Segment {
         }
     }
 
-    /// Its file.
     pub fn path(&self) -> PathBuf {
         self.dir.join(self.name.file_name())
     }
 
-    /// Reads or changes what is known. Short; nothing else is locked inside.
+    /// Runs `act` under the segment's lock. `act` must be short and take no other lock.
     pub fn with<T>(&self, act: impl FnOnce(&mut Body) -> T) -> T {
         act(&mut self.body.lock())
     }
 
-    /// Bytes of batches.
+    /// Total size of the batches, including those still queued for writing.
     pub fn len(&self) -> u64 {
         self.body.lock().len
     }
 
-    /// The last indexed batch that begins at or before `at`, by index or by offset; `Err` if the index is not loaded.
+    /// The index entry from which to scan for `at`: the last one at or before an index or offset, or the last one before a
+    /// time.
     pub fn spot_before(&self, at: Seek) -> Result<Option<Spot>, NotLoaded> {
         let body = self.body.lock();
         let index = body.index.as_ref().ok_or(NotLoaded)?;
         let behind = match at {
             Seek::Index(wanted) => index.partition_point(|spot| spot.index <= wanted),
             Seek::Offset(wanted) => index.partition_point(|spot| spot.offset <= wanted),
-            // The first batch at or after a time may begin before the first entry at or after it.
+            // Strictly before: batches can share a timestamp, so the first match may precede an entry with that timestamp.
             Seek::Stamp(wanted) => index.partition_point(|spot| spot.stamp < wanted),
         };
         Ok(behind.checked_sub(1).and_then(|at| index.get(at)).copied())
     }
 }
 
-/// Only a sealed segment cools down: an active one is open for its writer.
+/// Eviction from the LRU closes only a sealed segment. The active one stays open for the writer.
 impl Cooling for Segment {
     fn place(&self) -> &AtomicU64 {
         &self.place
@@ -188,14 +187,13 @@ impl Cooling for Segment {
     }
 }
 
-/// What a lookup goes by.
+/// The key of a lookup in the sparse index.
 #[derive(Debug, Clone, Copy)]
 pub enum Seek {
     /// Raft index.
     Index(u64),
-    /// Offset.
     Offset(u64),
-    /// Server time in microseconds.
+    /// Append timestamp in microseconds.
     Stamp(u64),
 }
 
@@ -221,7 +219,7 @@ impl Body {
         }
     }
 
-    /// Forgets everything from `len` on.
+    /// Drops the batches at and after byte `len` from the length and the index.
     pub fn cut(&mut self, len: u64) {
         self.len = len;
         if let Some(index) = self.index.as_mut() {

@@ -1,4 +1,4 @@
-//! The log as it is known in memory: what stands where, decided without any I/O.
+//! The log's metadata in memory: segments, control entries and term changes. Does no I/O.
 //!
 //! Invariants:
 //! * Control entries are in index order and so in offset order. An index above `purged` is a control entry's or a data
@@ -15,41 +15,40 @@ use super::pointers::Pointers;
 use super::segment::Segment;
 use crate::statelog::{Control, ControlKind, LogPos, RollSettings};
 
-/// Where a term begins, as far as this log still knows.
+/// The first entry of a term that this log still knows of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TermStart {
-    /// The term.
     pub term: u64,
-    /// Its first index here.
     pub index: u64,
-    /// The offset of its first data here.
+    /// The log end offset before that entry, which is where the term's messages begin.
     pub offset: u64,
 }
 
-/// See the module's text.
+/// A log's segments, control entries, term changes and pointers.
 #[derive(Debug, Clone)]
 pub struct Shape {
-    /// In force before any settings entry.
+    /// The roll settings that apply before the first settings entry.
     pub initial_roll: RollSettings,
-    /// In force at the log's end: the last settings entry, or the initial ones.
+    /// The roll settings that apply to the next batch.
     pub roll: RollSettings,
     /// Control entries by index.
     pub controls: BTreeMap<u64, Control>,
-    /// Rising in every field.
+    /// In ascending order of term, index and offset.
     pub terms: Vec<TermStart>,
-    /// In order.
+    /// In offset order.
     pub segments: VecDeque<Arc<Segment>>,
     /// Where the log starts and ends, and how much of it is synced and committed.
     pub pointers: Pointers,
-    /// Stamp of the last batch, microseconds.
+    /// Timestamp of the last batch, in microseconds.
     pub last_stamp: u64,
-    /// Stamp of a committed batch that is no longer stored: no truncation lowers `last_stamp` below it.
+    /// Timestamp of a committed batch that is no longer stored. No truncation lowers `last_stamp` below it.
     pub purged_stamp: u64,
 
-    /// A purge passed the log's end and took it to this index: a segment that begins at or before it takes no batch behind
-    /// it, because indexes within a segment follow on.
+    /// The index to which a purge moved the end of the log, skipping entries. The next batch must open a new segment if the
+    /// active one begins at or before it, because a segment's indexes have no gaps.
     pub jump: Option<u64>,
-    /// How often the log was cut: a reader that finds garbage looks whether that happened meanwhile.
+    /// Counts truncations and other replacements of segment files. A reader whose read fails compares it, to tell a concurrent
+    /// change from corruption.
     pub cuts: u64,
 }
 
@@ -71,7 +70,7 @@ impl Shape {
         }
     }
 
-    /// Settles which settings are in force, after control entries came or went other than by appending.
+    /// Recomputes `roll`. Call this after changing `controls` other than by an append.
     pub fn find_roll(&mut self) {
         self.roll = self
             .last_settings(u64::MAX)
@@ -91,12 +90,12 @@ impl Shape {
         control.into_iter().chain(data).min().unwrap_or(0)
     }
 
-    /// The log start offset, as batches and segment names carry it.
+    /// The log start offset, as a plain number.
     pub fn start_offset(&self) -> u64 {
         self.pointers.start_offset().get()
     }
 
-    /// The log end offset, as batches and segment names carry it.
+    /// The log end offset, as a plain number.
     pub fn next_offset(&self) -> u64 {
         self.pointers.next_offset().get()
     }
@@ -134,7 +133,7 @@ impl Shape {
             .map_or(0, |start| start.term)
     }
 
-    /// Notes that an entry stands at `pos`, if it begins a term.
+    /// Records a term change if the entry at `pos` is the first of its term.
     pub fn note_term(&mut self, pos: LogPos, offset: u64) {
         if self.terms.last().is_none_or(|last| last.term < pos.term) {
             self.terms.push(TermStart {
@@ -228,8 +227,8 @@ impl Shape {
             .map_or(self.next_offset(), |next| next.name.base_offset)
     }
 
-    /// The last epoch that is not above the given one, and the first offset after it: that of a later epoch, or the log's
-    /// end. Epoch 0 if none is known so far back.
+    /// The largest leader epoch at or below `epoch` (0 if none is known), and its end offset: the start of the next epoch, or
+    /// the log end offset.
     pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
         let later = self.terms.partition_point(|start| start.term <= epoch);
         let found = later.checked_sub(1).and_then(|n| self.terms.get(n));
@@ -240,7 +239,7 @@ impl Shape {
         )
     }
 
-    /// The epochs of the offsets `from..to`, each with the first offset known of it.
+    /// The leader epochs that cover the offsets `from..to`, each with its first known offset.
     pub fn epochs(&self, from: u64, to: u64) -> Vec<(u64, u64)> {
         // Of several terms that begin at the same offset only the last has data there.
         let first = self
@@ -255,7 +254,7 @@ impl Shape {
         within.map(|start| (start.term, start.offset)).collect()
     }
 
-    /// Segments at the front that trim and purge have both passed. The last one only after a roll entry.
+    /// How many segments at the front are both trimmed and purged. The last segment counts only after a roll entry.
     pub fn expired(&self) -> usize {
         if self.emptied_at(self.pointers.purged()).is_some() {
             return self.segments.len();
@@ -269,7 +268,7 @@ impl Shape {
         followers.take_while(gone).count()
     }
 
-    /// Control entries below this index are of no more use, but for a last membership.
+    /// Control entries below this index are no longer needed, except the last membership and settings entries.
     pub fn useless_controls_below(&self) -> u64 {
         let first_index = self.first_index();
         self.segments.front().map_or(first_index, |segment| {
@@ -277,7 +276,7 @@ impl Shape {
         })
     }
 
-    /// Moves the purged position. Says whether the log's end moved with it.
+    /// Advances the purged position. Returns whether it passed the last entry, which moves the end of the log too.
     pub fn purge(&mut self, upto: LogPos) -> bool {
         let passes_end = self.pointers.purge(upto);
         if passes_end {
@@ -287,7 +286,7 @@ impl Shape {
         passes_end
     }
 
-    /// Cuts the log after `keep`: memory only. The segments that go are returned, in order.
+    /// Truncates the log after `keep`, in memory only. Returns the removed segments, in order.
     pub fn cut_after(&mut self, keep: Option<LogPos>, end: u64, stamp: u64) -> Vec<Arc<Segment>> {
         let from_index = keep.map_or(0, |pos| pos.index + 1);
         self.controls.split_off(&from_index);

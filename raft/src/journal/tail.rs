@@ -1,9 +1,9 @@
-//! The newest entries, kept in memory.
+//! The tail cache: the newest entries, kept in memory.
 //!
-//! Everything that is not synced yet is here and nowhere else; above that it keeps what fits its bound, so that followers
-//! and readers at the tail are served without the disk. Entries are in index order without gaps.
+//! It holds every entry that is not synced yet. It also keeps synced ones up to its size limit, so that followers and consumers
+//! at the end of the log are served without disk reads. Entries are in index order without gaps.
 //!
-//! It also knows what was written just before, without keeping it: see [`TailCache::is_near`].
+//! It also tracks which evicted entries are probably still in the page cache: see [`TailCache::is_near`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,15 +13,15 @@ use imprint_proto::batch::StampedBatch;
 use super::{Journal, StoredEntry};
 use crate::disk::TailBudget;
 
-/// See the module's text.
+/// One log's newest entries, charged to the node's shared memory budget.
 #[derive(Debug)]
 pub struct TailCache {
     budget: Arc<TailBudget>,
     entries: VecDeque<TailEntry>,
     bytes: u64,
-    /// Bytes of all entries so far.
+    /// Total bytes ever pushed, including evicted entries.
     pushed: u64,
-    /// An index every [`MARK_BYTES`], with the bytes pushed before it.
+    /// One sample every [`MARK_BYTES`]: an entry's index, and the value of `pushed` before it.
     marks: VecDeque<(u64, u64)>,
 }
 
@@ -31,14 +31,15 @@ struct TailEntry {
     entry: StoredEntry,
 }
 
-/// How much more than what is kept counts as near.
+/// Entries within this multiple of the cache's size limit are assumed to be in the page cache.
 const NEAR_TIMES: u64 = 16;
-/// With the defaults, the bytes that producers may have in flight to a partition.
+/// Uncommitted entries may fill this multiple of the size limit. With the defaults, that is the bytes that producers may have
+/// in flight to a partition.
 const UNCOMMITTED_TIMES: u64 = 4;
-/// Distance of marks.
+/// Bytes between two samples in `marks`.
 const MARK_BYTES: u64 = 1 << 20;
 
-/// What a control entry is counted as, beside its content.
+/// The bytes charged for every entry, in addition to a batch's own length.
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
 
 fn cost(entry: &StoredEntry) -> u64 {
@@ -76,17 +77,18 @@ impl TailCache {
         }
     }
 
-    /// Index of the first entry kept.
+    /// Index of the oldest cached entry.
     pub fn first_index(&self) -> Option<u64> {
         self.entries.front().map(|kept| kept.entry.pos().index)
     }
 
-    /// The offset at which the first entry kept stands: all data below is on the disk.
+    /// The offset of the oldest cached entry. All data below it is on disk.
     pub fn first_offset(&self) -> Option<u64> {
         self.entries.front().map(|kept| kept.offset)
     }
 
-    /// The offset of the first batch stamped at or after a time, if the tail alone can tell; inside, `None` for no batch.
+    /// The offset of the first batch with a timestamp at or after `stamp_us`. `Some(None)` if there is no such batch; `None` if
+    /// it may be older than the cache.
     pub fn offset_for_time(&self, stamp_us: u64) -> Option<Option<u64>> {
         let mut batches = self.batches();
         batches
@@ -99,7 +101,7 @@ impl TailCache {
         )
     }
 
-    /// The batches kept, in order.
+    /// The cached batches, oldest first.
     pub fn batches(&self) -> impl DoubleEndedIterator<Item = &StampedBatch> {
         self.entries.iter().filter_map(|kept| match &kept.entry {
             StoredEntry::Data { batch, .. } => Some(batch),
@@ -107,7 +109,7 @@ impl TailCache {
         })
     }
 
-    /// Adds the log's next entry, which stands at `offset`.
+    /// Adds the log's next entry. `offset` is the log end offset before it.
     pub fn push(&mut self, offset: u64, entry: StoredEntry) {
         let last = self.marks.back();
         if last.is_none_or(|(_, pushed)| self.pushed - pushed >= MARK_BYTES) {
@@ -119,8 +121,8 @@ impl TailCache {
         self.entries.push_back(TailEntry { offset, entry });
     }
 
-    /// Drops old entries beyond the bound or the node's budget, but none above `synced_index`. Those after `committed_index` are
-    /// about to be replicated and applied, so they may take [`UNCOMMITTED_TIMES`] the bound.
+    /// Evicts old entries above `max_bytes` or the node's budget, but none after `synced_index`. Entries after
+    /// `committed_index` are about to be replicated and applied, so they may take [`UNCOMMITTED_TIMES`] times `max_bytes`.
     pub fn shrink(&mut self, max_bytes: u64, synced_index: u64, committed_index: u64) {
         let near = max_bytes.saturating_mul(NEAR_TIMES);
         let is_far = |mark: Option<&(u64, u64)>| mark.is_some_and(|m| self.pushed - m.1 > near);
@@ -150,7 +152,7 @@ impl TailCache {
         }
     }
 
-    /// Whether an entry was appended so recently that the system still has it in memory: within [`NEAR_TIMES`] the bound.
+    /// Whether the entry is probably in the page cache: within [`NEAR_TIMES`] times the size limit from the end of the log.
     pub fn is_near(&self, index: u64) -> bool {
         self.marks.front().is_some_and(|(first, _)| index >= *first)
     }
@@ -175,12 +177,11 @@ impl TailCache {
         self.budget.release(std::mem::take(&mut self.bytes));
     }
 
-    /// The entry of this index.
     pub fn get(&self, index: u64) -> Option<&StoredEntry> {
         self.entries_from(index).next()
     }
 
-    /// Entries from this index on; nothing if the index is not kept.
+    /// The entries from `index` on; empty if `index` is not cached.
     pub fn entries_from(&self, index: u64) -> impl Iterator<Item = &StoredEntry> {
         let skip = self
             .first_index()
@@ -191,9 +192,9 @@ impl TailCache {
         self.entries.iter().skip(skip).map(|kept| &kept.entry)
     }
 
-    /// Entries from the batch on that holds this offset, if that batch is kept.
+    /// The entries starting at the batch that holds `offset`; `None` if that batch is not cached.
     pub fn batches_from(&self, offset: u64) -> Option<impl Iterator<Item = &StoredEntry>> {
-        // Several entries may stand at one offset: the data batch is the last of them.
+        // Control entries share the offset of the batch after them, so the batch is the last entry with that offset.
         let behind = self.entries.partition_point(|kept| kept.offset <= offset);
         let at = behind.checked_sub(1)?;
         let holds = match &self.entries.get(at)?.entry {

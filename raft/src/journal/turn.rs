@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Gives out turns, in order.
+/// A sequencer: numbers the proposals of one pipeline.
 #[derive(Debug, Default)]
 pub struct Row {
     given: u64,
@@ -14,7 +14,7 @@ pub struct Row {
 }
 
 impl Row {
-    /// The turn of the next proposal.
+    /// Assigns the next proposal its sequence number.
     pub fn next_turn(&mut self) -> Turn {
         let number = self.given;
         self.given += 1;
@@ -25,7 +25,7 @@ impl Row {
     }
 }
 
-/// A proposal's place in its row.
+/// A proposal's sequence number in its pipeline, from a [`Row`].
 #[derive(Debug, Clone)]
 pub struct Turn {
     number: u64,
@@ -33,12 +33,12 @@ pub struct Turn {
 }
 
 impl Turn {
-    /// Whether everything before it was taken.
+    /// Whether all earlier proposals of the pipeline are in the log.
     pub(super) fn has_come(&self) -> bool {
         self.taken.load(Ordering::Relaxed) == self.number
     }
 
-    /// Notes that the proposal is in the log, now or since earlier.
+    /// Records that the proposal is in the log, either just appended or as a duplicate of a stored batch.
     pub(super) fn take(&self) {
         self.taken.store(self.number + 1, Ordering::Relaxed);
     }

@@ -16,7 +16,7 @@ pub fn group_dir(data: &Path, group: u64) -> PathBuf {
     data.join("groups").join(format!("{group:020}"))
 }
 
-/// Moves directories of unknown groups to `quarantine/`; says where they are now. Blocks.
+/// Moves the directories of unknown Raft groups to `quarantine/`, and returns their new paths. Blocks.
 pub fn set_aside_unknown_groups(
     io: &Io,
     data: &Path,
@@ -30,7 +30,7 @@ pub fn set_aside_unknown_groups(
     let known: BTreeSet<u64> = state.groups().into_iter().collect();
     let mut moved = Vec::new();
     let names = match disk.list(&groups) {
-        // Something else has the directory's name: what was in it is missing, and fetched.
+        // `groups` is not a directory. Once it is moved away, the replicas count as missing and are fetched from peers.
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             return Ok(vec![quarantine.set_aside(&groups, "unknown-groups")?]);
         }

@@ -9,32 +9,31 @@ use imprint_proto::envelope::{self, EnvelopeError};
 
 use super::producers::{ProducerRefusal, StoredBefore};
 
-/// Why the batch of a void entry was not taken.
+/// Why a proposed batch was not appended, as recorded in the void entry that took its index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VoidOutcome {
-    /// The proposer expected another offset.
+    /// The batch would not have got the offset that the proposer expected.
     OffsetMismatch {
-        /// What the proposer expected.
         expected: u64,
-        /// The log's next offset at that point.
+        /// The log end offset at the time.
         next: u64,
     },
-    /// The log's offsets are used up.
+    /// The batch's offsets would overflow `u64`.
     OffsetOverflow {
-        /// The log's next offset at that point.
+        /// The log end offset at the time.
         next: u64,
         /// Messages in the batch.
         message_count: u32,
     },
-    /// A batch before it in the same row was left out.
+    /// An earlier batch of the same pipeline was rejected.
     OutOfTurn,
-    /// The batch had been stored before. The entry is committed after it.
+    /// A duplicate of a stored batch. The void entry commits after the original, so the original is committed by then.
     Repeat(StoredBefore),
-    /// Its producer may not store it.
+    /// The batch failed the producer's sequence or epoch check.
     Producer(ProducerRefusal),
     /// A [`super::TransactionRefusal`], or another reason that has no variant.
     Other {
-        /// The number of the reason.
+        /// The reason's code, as stored.
         kind: u32,
     },
 }
@@ -53,10 +52,10 @@ imprint_proto::envelope! {
 pub(super) const PRODUCER_LIMIT_KIND: u32 = 33;
 
 impl VoidOutcome {
-    /// The batch precedes all that is remembered of its producer, and may or may not have been stored.
+    /// The batch is older than all that the table remembers of its producer, and may or may not have been stored.
     pub(crate) const TOO_OLD_TO_TELL: Self = Self::Other { kind: 32 };
 
-    /// Whether the batch is in the log all the same, since earlier.
+    /// Whether the batch is a duplicate, so that its messages are already in the log.
     pub fn is_stored(&self) -> bool {
         matches!(
             self,
@@ -64,7 +63,7 @@ impl VoidOutcome {
         )
     }
 
-    /// As the content of [`super::ControlKind::Void`].
+    /// Encodes the payload of a [`super::ControlKind::Void`].
     pub fn encode(self) -> Bytes {
         let (kind, first, second) = match self {
             Self::OffsetMismatch { expected, next } => (1, expected, next),
@@ -87,7 +86,7 @@ impl VoidOutcome {
         })
     }
 
-    /// From the content of [`super::ControlKind::Void`].
+    /// Decodes the payload of a [`super::ControlKind::Void`].
     pub fn decode(bytes: Bytes) -> Result<Self, EnvelopeError> {
         let VoidBody {
             kind,

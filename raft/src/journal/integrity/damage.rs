@@ -23,16 +23,16 @@ use crate::journal::config::ReadError;
 use crate::journal::scan::survey;
 use crate::journal::segment::{Segment, SegmentName};
 
-/// In which way a range is bad.
+/// How a range of a segment is damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DamageKind {
-    /// The bytes are not a valid batch in its place.
+    /// The bytes are not a valid batch, or not the batch expected at that position.
     Bytes,
     /// Valid batches, but not those that were sealed: an older copy, or another log's. Nothing of the segment is trusted.
     Foreign,
-    /// The file, or its end, is not there.
+    /// The file is missing, or ends early.
     Missing,
-    /// The disk does not give it back.
+    /// Reading the file fails.
     Unreadable,
 }
 
@@ -56,24 +56,23 @@ impl DamageKind {
     }
 }
 
-/// A range of a segment that is not what it was when it was synced. Kept in this form so that it can be asked of a peer.
+/// A range of a segment that was synced and is now corrupt or missing. Its offsets are what a repair requests from peers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BadRange {
     /// The segment's file; the group's directory if whole segments are missing.
     pub path: PathBuf,
-    /// First offset of the segment; of what is missing if there is none.
+    /// The segment's base offset, or the first missing offset if there is no segment.
     pub segment_base: u64,
     /// First bad byte.
     pub from_byte: u64,
-    /// First good byte behind, if there is one and it was found.
+    /// The byte where valid batches resume, if known.
     pub to_byte: Option<u64>,
     /// First offset that is not readable.
     pub from_offset: u64,
-    /// First offset after that need not be fetched: at least up to here everything was synced.
+    /// End of the offsets to fetch, exclusive. Everything below it had been synced.
     pub to_offset: u64,
-    /// In which way it is bad.
     pub kind: DamageKind,
-    /// What was found there.
+    /// A description of the fault.
     pub found: String,
 }
 
@@ -97,14 +96,14 @@ impl BadRange {
         }
     }
 
-    /// Whether an offset lies in it.
+    /// Whether `offset` is in the range.
     pub fn holds(&self, offset: u64) -> bool {
         (self.from_offset..self.to_offset).contains(&offset)
     }
 }
 
 imprint_proto::envelope! {
-    /// One range in a mark file.
+    /// One damaged range in a `.damaged` file.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct RangeRecord: version 1, compat 0 {
         from_byte: u64,
@@ -117,7 +116,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// A mark file.
+    /// The content of a `.damaged` file.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct DamageRecord: version 1, compat 0 {
         group: u64,
@@ -126,7 +125,6 @@ imprint_proto::envelope! {
 }
 
 impl RangeRecord {
-    /// In which way the range is bad.
     pub fn kind(&self) -> DamageKind {
         DamageKind::from_number(self.kind)
     }
@@ -143,23 +141,23 @@ impl fmt::Display for DamageKind {
     }
 }
 
-/// A file beside a segment that says something about it.
+/// The kinds of sidecar files, which are stored next to a segment and named after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Companion {
-    /// What the segment held when it was sealed.
+    /// The sealed segment's length and hash.
     Digest,
-    /// Its marks.
+    /// The segment's damaged ranges.
     Damaged,
-    /// Its index of aborted transactions.
+    /// The segment's index of aborted transactions.
     Aborted,
-    /// A segment that is being put together.
+    /// The replacement file that a repair is writing.
     Mend,
-    /// Anything of these that was being written.
+    /// The temporary `.new` file of any other sidecar.
     Unfinished,
 }
 
 impl Companion {
-    /// From a file name; `None` if it belongs to no segment.
+    /// Parses a sidecar's file name into its segment and kind; `None` for any other name.
     pub fn parse(name: &str) -> Option<(SegmentName, Self)> {
         let (name, unfinished) = match name.strip_suffix(".new") {
             Some(name) => (name, true),
@@ -177,7 +175,7 @@ impl Companion {
         Some((segment, if unfinished { Self::Unfinished } else { kind }))
     }
 
-    /// The file beside a segment's.
+    /// The path of this sidecar for the segment at `segment`.
     pub fn path(self, segment: &Path) -> PathBuf {
         let suffix = match self {
             Self::Digest => ".digest",
@@ -191,32 +189,33 @@ impl Companion {
         PathBuf::from(path)
     }
 
-    /// Removes it if it is there. The caller syncs the directory.
+    /// Deletes this sidecar if it exists. The caller syncs the directory.
     pub fn remove(self, disk: &dyn Disk, segment: &Path) -> io::Result<()> {
         disk::remove_if_there(disk, &self.path(segment)).map(drop)
     }
 
-    /// Removes what was computed from a segment whose content changes. The caller syncs the directory.
+    /// Deletes the digest and the aborted-transaction index, which a change to the segment invalidates. The caller syncs the
+    /// directory.
     pub fn remove_derived(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
         Self::Aborted.remove(disk, segment)?;
         Self::Digest.remove(disk, segment)
     }
 
-    /// Removes what says something about a segment that goes. The caller syncs the directory.
+    /// Deletes the derived sidecars and the damage marks of a segment that is being removed. The caller syncs the directory.
     pub fn remove_all(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
         Self::remove_derived(disk, segment)?;
         Self::Damaged.remove(disk, segment)
     }
 }
 
-/// All marks of a journal, by the base offset of their segment.
+/// A journal's damaged ranges, by the base offset of their segment.
 #[derive(Debug)]
 pub(crate) struct DamageBook {
     marks: Mutex<BTreeMap<u64, Vec<BadRange>>>,
-    /// Whether there are any: reads ask this first.
+    /// Whether `marks` is non-empty. Lets reads of a healthy log skip the lock.
     any: AtomicBool,
     changes: watch::Sender<u64>,
-    /// One mark file is written at a time.
+    /// Serializes writes of `.damaged` files.
     writing: Mutex<()>,
 }
 
@@ -262,7 +261,7 @@ impl DamageBook {
             .cloned()
     }
 
-    /// The offset at which the next range at or after `offset` begins.
+    /// The first offset of the next damaged range that ends after `offset`, or `u64::MAX`.
     pub fn next_from(&self, offset: u64) -> u64 {
         if !self.any.load(Ordering::Acquire) {
             return u64::MAX;
@@ -277,7 +276,7 @@ impl DamageBook {
             .unwrap_or(u64::MAX)
     }
 
-    /// The base of the next segment above `base_offset` that has marks; it may be missing.
+    /// The base offset of the next damaged or missing segment after `base_offset`, or `u64::MAX`.
     pub fn next_base(&self, base_offset: u64) -> u64 {
         if !self.any.load(Ordering::Acquire) {
             return u64::MAX;
@@ -291,7 +290,7 @@ impl DamageBook {
         next.map_or(u64::MAX, |(base, _)| *base)
     }
 
-    /// The last place in a segment at or before `offset` that follows on a range: offset and byte.
+    /// The offset and byte where valid batches resume after the segment's last damaged range before `offset`.
     pub fn resume_before(&self, base_offset: u64, offset: u64) -> Option<(u64, u64)> {
         let ranges = self.of_segment(base_offset);
         let mut resumed = ranges
@@ -301,7 +300,7 @@ impl DamageBook {
         resumed.next_back()
     }
 
-    /// Replaces the ranges of one segment. Says whether anything changed.
+    /// Replaces the ranges of one segment. Returns whether they changed.
     pub fn set(&self, base_offset: u64, ranges: Vec<BadRange>) -> bool {
         {
             let mut marks = self.marks.lock();
@@ -319,12 +318,13 @@ impl DamageBook {
         true
     }
 
-    /// Has those who wait for a repair look again.
+    /// Wakes the tasks that wait for a repair, although no mark has changed.
     pub fn note_change(&self) {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Forgets everything from an offset on, and what began before ends there.
+    /// Clips all ranges to end at `offset`, dropping those after it. Returns the base offsets of the segments whose ranges
+    /// changed.
     pub fn cut(&self, offset: u64) -> Vec<u64> {
         let bases: Vec<u64> = self.marks.lock().keys().copied().collect();
         let mut changed = Vec::new();
@@ -341,7 +341,7 @@ impl DamageBook {
         changed
     }
 
-    /// Forgets missing segments that would end at or before an offset: nobody misses them any more.
+    /// Drops the marks of missing segments that end at or before `offset`. They are trimmed, and need no repair.
     pub fn forget_missing_below(&self, offset: u64, is_there: impl Fn(u64) -> bool) {
         let bases: Vec<u64> = self.marks.lock().keys().copied().collect();
         for base in bases {
@@ -352,7 +352,7 @@ impl DamageBook {
         }
     }
 
-    /// Reads a mark file. One that can't be read marks the whole segment: a check tells what is true of it.
+    /// Reads a segment's `.damaged` file. If that is unreadable, the whole segment counts as damaged until it is checked.
     pub fn load(disk: &dyn Disk, segment: &Path, name: SegmentName, group: u64) -> Vec<BadRange> {
         let path = Companion::Damaged.path(segment);
         let range = |record: RangeRecord| BadRange {
@@ -380,13 +380,13 @@ impl DamageBook {
                     from_offset: name.base_offset,
                     to_offset: u64::MAX,
                     kind: DamageKind::Bytes.number(),
-                    found: format!("its damage mark can't be read: {error}"),
+                    found: format!("the segment's damage mark can't be read: {error}"),
                 })]
             }
         }
     }
 
-    /// Writes a segment's mark file as the book has it now, or removes it.
+    /// Writes a segment's current ranges to its `.damaged` file, or deletes the file if there are none.
     pub fn save(
         &self,
         disk: &dyn Disk,
@@ -419,7 +419,7 @@ impl DamageBook {
     }
 }
 
-/// What an error says about a segment's file.
+/// The damaged range for a whole segment whose file is missing or unreadable.
 pub(in crate::journal) fn lost_range(
     segment: &Segment,
     end_offset: u64,
@@ -444,24 +444,25 @@ impl Journal {
         self.damage.all()
     }
 
-    /// Whether any range is.
+    /// Whether any range is marked as damaged.
     pub fn is_damaged(&self) -> bool {
         self.damage.any.load(Ordering::Acquire)
     }
 
-    /// Changes with every change of [`Journal::damage`].
+    /// A counter that rises whenever [`Journal::damage`] changes.
     pub fn watch_damage(&self) -> watch::Receiver<u64> {
         self.damage.changes.subscribe()
     }
 
-    /// Where a segment ends: at the next one, also if that is known to be missing.
+    /// A segment's end offset: the base offset of the next segment, even if that one is missing.
     pub(in crate::journal) fn sealed_end(&self, segment: &Segment) -> u64 {
         let end = self.inner.lock().shape.end_of(segment);
         end.min(self.damage.next_base(segment.name.base_offset))
     }
 
-    /// What follows from a failed access to a segment: damage is marked, and the error names the mark. An error that a cut or
-    /// a trim explains is passed on as it is; `cuts` is the count from before the access.
+    /// Passes on the result of a segment read. If it shows damage, marks that and returns the marked range as the error. An
+    /// error that a concurrent truncation or trim explains is returned unchanged; `cuts` is the truncation count from before
+    /// the read.
     pub(in crate::journal) fn judged<T>(
         &self,
         segment: &Arc<Segment>,
@@ -489,8 +490,9 @@ impl Journal {
         Err(ReadError::Corrupt(self.mark(segment, end_offset, range)))
     }
 
-    /// Marks what a look at the whole segment finds; nothing if it is good by now. Returns the mark that covers the
-    /// range's begin; another one if what is damaged is something else that led astray, and the caller may try again.
+    /// Scans the whole segment after a failed read of `range`, and marks the damage that it finds, if any. Returns the mark
+    /// that covers the start of `range`. If damage elsewhere made the read fail, returns the first mark, and the caller may
+    /// retry.
     pub(in crate::journal) fn mark(
         &self,
         segment: &Arc<Segment>,
@@ -503,7 +505,7 @@ impl Journal {
                 .find(|known| known.holds(range.from_offset))
                 .cloned()
         };
-        // Found before, by somebody else or in another segment.
+        // Already marked, by another reader or under another segment.
         if let Some(known) = self.damage.at(range.from_offset) {
             return known;
         }
@@ -513,7 +515,8 @@ impl Journal {
             false => self.survey_bad(segment, end_offset),
         };
         if ranges.is_empty() {
-            // Read through a file that was replaced meanwhile, or a mood of the disk: the next access looks anew.
+            // The file was replaced during the read, or the error was transient. Evict the file and index, so that the next
+            // read reloads them.
             tracing::warn!(path = %range.path.display(), found = range.found, "a read failed, but its segment is intact");
             segment.cool_down();
             return range;
@@ -521,7 +524,7 @@ impl Journal {
         tracing::error!(
             group = self.group, path = %range.path.display(), from_offset = range.from_offset,
             to_offset = range.to_offset, from_byte = range.from_byte, found = range.found,
-            "damaged: the range is not served until it is repaired from a peer"
+            "a segment is damaged: the range is not served until it is repaired from a peer"
         );
         let covered = covering(&ranges).or_else(|| ranges.first().cloned());
         let covered = covered.unwrap_or(range);
@@ -531,7 +534,7 @@ impl Journal {
         covered
     }
 
-    /// Replaces a segment's marks, in memory and beside it. A mark that can't be written stays in memory.
+    /// Replaces a segment's damage marks, in memory and in its `.damaged` file. If the write fails, they stay in memory.
     pub(in crate::journal) fn set_marks(&self, segment: &Segment, ranges: Vec<BadRange>) {
         let base = segment.name.base_offset;
         if self.damage.set(base, ranges) {
@@ -539,7 +542,7 @@ impl Journal {
         }
     }
 
-    /// Writes a segment's mark file as the marks are now.
+    /// Writes a segment's current marks to its `.damaged` file. A failure is only logged.
     pub(in crate::journal) fn save_marks(&self, path: &Path, base: u64) {
         let disk = self.io.disk.as_ref();
         if let Err(error) = self.damage.save(disk, path, base, self.group) {
@@ -547,7 +550,7 @@ impl Journal {
         }
     }
 
-    /// What is bad of the active segment.
+    /// Scans the active segment up to `end_offset`, and returns its damaged ranges.
     pub(in crate::journal) fn survey_bad(
         &self,
         segment: &Arc<Segment>,

@@ -15,7 +15,7 @@ use crate::journal::integrity::damage::Companion;
 use crate::journal::lookup::SegmentDigest;
 
 imprint_proto::envelope! {
-    /// A digest file. The first two fields and the last one tell another segment's file that got this name.
+    /// The content of a digest file. `group`, `base_offset` and `cluster` reveal a file that was copied from another segment.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     pub(crate) struct SealedDigest: version 2, compat 0 {
         group: u64,
@@ -25,15 +25,15 @@ imprint_proto::envelope! {
         first_stamp_us: u64,
         last_stamp_us: u64,
         xxh3: u64,
-        /// A [`ClusterMark`], in files only. 0: an old node has written it; an old reader takes every cluster's.
+        /// A [`ClusterMark`], set only in the file. 0 if an older release wrote it; those releases accept any cluster's digest.
         #[since(2)]
         cluster: u64 = 0,
     }
 }
 
 impl SealedDigest {
-    /// The digest of a segment that ends at `end_offset`; `None` if there is none, it can't be read, or it is not of this
-    /// segment.
+    /// Reads a segment's digest. `of` is the expected Raft group, base offset and end offset. `None` if the file is missing,
+    /// corrupt, or another segment's.
     pub fn read(
         disk: &dyn Disk,
         cluster: ClusterMark,
@@ -44,7 +44,7 @@ impl SealedDigest {
         Ok(digest.filter(|d| (d.group, d.base_offset, d.end_offset) == of))
     }
 
-    /// Whatever the digest file says, if it is of this cluster.
+    /// As [`SealedDigest::read`], but checks only that the digest is from this cluster.
     pub fn read_any(
         disk: &dyn Disk,
         cluster: ClusterMark,
@@ -64,7 +64,7 @@ impl SealedDigest {
         Ok(own.map(Self::unmarked))
     }
 
-    /// What it says of the segment alone.
+    /// The digest without its cluster id, for comparing with a computed one.
     pub fn unmarked(self) -> Self {
         Self { cluster: 0, ..self }
     }
@@ -79,7 +79,7 @@ impl SealedDigest {
         disk::replace_file(disk, &path, &[&envelope::encode_checked(&marked)])
     }
 
-    /// As others name it.
+    /// The offsets and hash, which are what replicas compare.
     pub fn as_segment_digest(&self) -> SegmentDigest {
         SegmentDigest {
             base_offset: self.base_offset,

@@ -1,4 +1,4 @@
-//! Tracks unproved segments: sealed segments without a digest.
+//! Tracks unproved (unverified) segments: sealed segments without a digest.
 //!
 //! Valid checksums don't show that a segment belongs to this log. One that is found or repaired without a digest must first be
 //! compared with the other replicas. Until then it is read locally, but is not replicated and is no evidence against theirs.
@@ -13,11 +13,11 @@ use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
-/// The unproved segments by their first offset, with what a check found in them. Its lock is taken last of all.
+/// The sealed segments without a digest, by base offset, each with its computed digest once checked. Take this lock last.
 #[derive(Debug, Default)]
 pub(in crate::journal) struct Unproved(Mutex<BTreeMap<u64, Option<Found>>>);
 
-/// A digest, and the count of changes of the file that it is true of.
+/// A computed digest, and the segment's change count (`Segment::beside`) at the time.
 #[derive(Debug, Clone, Copy)]
 struct Found {
     digest: SealedDigest,
@@ -39,12 +39,12 @@ impl Unproved {
         self.0.lock().entry(base_offset).or_default();
     }
 
-    /// It will be written again, or is gone.
+    /// Stops tracking a segment that was verified, deleted, or is about to change.
     pub fn forget(&self, base_offset: u64) {
         self.0.lock().remove(&base_offset);
     }
 
-    /// What a check found in a segment that has no digest.
+    /// Records the digest that a check computed for a segment without a digest file.
     pub fn note(&self, digest: SealedDigest, version: u32) {
         let found = Found { digest, version };
         self.0.lock().insert(digest.base_offset, Some(found));
@@ -56,20 +56,20 @@ impl Unproved {
 }
 
 impl Journal {
-    /// The first offsets of the unproved segments that have no damage, in order.
+    /// The base offsets of the undamaged sealed segments without a digest, in order.
     pub(crate) fn unproved(&self) -> Vec<u64> {
         let bases: Vec<u64> = self.unproved.0.lock().keys().copied().collect();
         let is_whole = |base: &u64| self.damage.of_segment(*base).is_empty();
         bases.into_iter().filter(is_whole).collect()
     }
 
-    /// What a check found in an unproved segment, if there was one.
+    /// The computed digest of a segment without a digest file; `None` until it has been checked.
     pub(crate) fn found_digest(&self, base_offset: u64) -> Option<SegmentDigest> {
         let found = self.unproved.found(base_offset)?;
         Some(found.digest.as_segment_digest())
     }
 
-    /// The segment is what the other replicas have: what was found in it is its digest from now on. Blocks.
+    /// Saves the digest of a segment that matched the other replicas, unless its file has changed since. Blocks.
     pub fn set_proved(&self, base_offset: u64) -> io::Result<()> {
         let Some(found) = self.unproved.found(base_offset) else {
             return Ok(());
@@ -80,7 +80,7 @@ impl Journal {
             self.unproved.forget(base_offset);
             return Ok(());
         };
-        // Who changes the file holds this lock.
+        // Any change to the segment file takes this lock and increments the version.
         let version = segment.beside.lock();
         if *version == found.version {
             found
@@ -95,7 +95,8 @@ impl Journal {
         self.unproved.has(segment.name.base_offset)
     }
 
-    /// Up to which index other replicas may be given the entries from `from` on.
+    /// The first index of the next segment without a digest, starting at the one that holds `from`, or `u64::MAX`. Entries from
+    /// there on must not be replicated.
     pub(crate) fn proved_upto(&self, from: u64) -> u64 {
         if self.unproved.0.lock().is_empty() {
             return u64::MAX;

@@ -27,30 +27,30 @@ use imprint_proto::batch::AdmittedBatch;
 /// The file's name in a group's directory.
 pub(crate) const FILE_NAME: &str = "producers";
 
-/// A start after a crash reads at most about so much twice, and one file is written for so much data.
+/// Bytes appended between saves of the table. This roughly bounds the replay after a crash.
 const SAVE_EVERY_BYTES: u64 = 64 << 20;
 
-/// What is read at a time when the table is found again.
+/// Bytes read at a time when the table is rebuilt from the log.
 const READ_BYTES: u64 = 4 << 20;
 
-/// What is known of the table's file.
+/// Tracks when the producer table was saved, and when the next save is due.
 #[derive(Debug, Default)]
 pub(in crate::journal) struct Keeping {
-    /// The state log knows that producers wrote here.
+    /// The state log records that idempotent producers wrote to this log.
     noted: bool,
-    /// The file covers the log up to here.
+    /// The last entry that the saved file covers.
     saved: Option<LogPos>,
-    /// To be written once this entry is committed.
+    /// The next save is due when the entry at this index is committed.
     save_at: Option<u64>,
-    /// Appended since the last time.
+    /// Bytes appended since a save was last scheduled.
     grown_bytes: u64,
-    /// The log has a hole where the table has to be read from.
+    /// The table is incomplete, because entries that it must be rebuilt from are damaged.
     lacks: bool,
 }
 
 impl Keeping {
-    /// The record that has to be durable before the table's file counts, or before a segment with a producer's batch is
-    /// closed: `None` if it is, or if no producer wrote.
+    /// The state log record that says that idempotent producers wrote here; `None` if none did, or if it was already returned.
+    /// Recovery ignores the table's file and sealed segments without it, so it must be durable before a segment is sealed.
     pub fn note(&mut self, table: &ProducerTable, group: u64) -> Option<Record> {
         if self.noted || table.is_empty() {
             return None;
@@ -64,13 +64,13 @@ impl Keeping {
         self.lacks
     }
 
-    /// So many bytes were appended; says whether it is time to save the table.
+    /// Counts appended bytes. Returns whether a save is due.
     pub fn grew(&mut self, bytes: u64) -> bool {
         self.grown_bytes += bytes;
         self.grown_bytes >= SAVE_EVERY_BYTES
     }
 
-    /// The table is to be saved when this entry is committed.
+    /// Schedules a save for when the entry at `index` is committed.
     pub fn save_at(&mut self, index: u64) {
         self.grown_bytes = 0;
         self.save_at = Some(index).filter(|_| self.noted);
@@ -78,9 +78,9 @@ impl Keeping {
 }
 
 impl Inner {
-    /// Entries up to there are committed; says whether the table is to be saved.
+    /// Commits the producer table up to `upto`. Returns whether a save is due.
     pub(in crate::journal) fn commit_producers(&mut self, upto: LogPos) -> bool {
-        // A position that this log has not reached yet says nothing of the entries that are here.
+        // If this log does not have that entry yet, the entries that it does have may still be truncated.
         if self.shape.term_at(upto.index) != Some(upto.term) {
             return false;
         }
@@ -93,18 +93,19 @@ impl Inner {
     }
 }
 
-/// Tables that others have kept of the same log, such as snapshots: asked for only if the own file is of no use.
+/// Returns encoded producer tables of the same log, such as those in snapshots. Called only if the file `producers` is
+/// unusable.
 pub type SpareTables<'a> = &'a dyn Fn() -> Vec<Bytes>;
 
 impl Journal {
-    /// What is certain of a batch before it is appended: that it was stored, or that it never will be. Says nothing of new
-    /// ones, nor of those before which something is missing yet.
+    /// Checks a batch against the committed producer state, before it is proposed. Returns only final results: a duplicate or a
+    /// refusal. `None` for a new batch, or for a sequence gap, which batches in flight may still fill.
     pub fn judge_early(&self, batch: &AdmittedBatch) -> Option<Judgement> {
         let stamp = batch.producer().filter(|_| batch.marker().is_none())?;
         self.inner.lock().producers.judge_by_committed(stamp, batch)
     }
 
-    /// How many producers are known here.
+    /// The number of producers in the committed producer table.
     pub fn producers(&self) -> usize {
         self.inner.lock().producers.len()
     }
@@ -119,13 +120,13 @@ impl Journal {
         self.inner.lock().producers.limit_entry(wanted)
     }
 
-    /// Whether the producer is known at the log's end.
+    /// Whether the producer table has this producer, counting uncommitted batches.
     pub fn knows_producer(&self, producer_id: u64) -> bool {
         self.inner.lock().producers.knows(producer_id)
     }
 
-    /// Whether a batch of a producer can't be judged here, because what came before it lies in a hole of the log. Stays so
-    /// until the journal is opened again.
+    /// Whether the producer table is incomplete because the log is damaged. Idempotent producers' batches are then refused,
+    /// until the journal is reopened or installs a snapshot.
     pub fn lacks_producers(&self) -> bool {
         self.inner.lock().keeping.lacks
     }
@@ -140,7 +141,8 @@ impl Journal {
         }
     }
 
-    /// The table of a log that begins after a snapshot. Gives what has to be durable with it.
+    /// Loads the producer table from a snapshot. Returns the state log record, if any, that must be synced with the
+    /// installation.
     pub(in crate::journal) fn adopt_producers(
         &self,
         inner: &mut Inner,
@@ -150,20 +152,21 @@ impl Journal {
             true => Ok(Committed::nobody(cut.upto)),
             false => decode(self.group, self.io.cluster(), cut.producers.clone()),
         };
-        // Whoever received the snapshot has read it before.
+        // This can't fail: the table was validated when the snapshot was received.
         let table = table.unwrap_or_else(|_| Committed::nobody(cut.upto));
         inner.producers.adopt(table);
         inner.keeping.lacks = false;
         inner.keeping.note(&inner.producers, self.group)
     }
 
-    /// Has the table written, if there is one.
+    /// Queues a write of the producer table's file.
     pub(in crate::journal) fn save_producers(self: &Arc<Self>) {
         self.enqueue(vec![Work::Disk(Box::new(Self::write_producers))]);
     }
 
-    /// Tells the state log, once, that producers wrote here. The file is written first: a start that finds the record without
-    /// it takes the table for lost, and a trimmed log then accepts any first sequence.
+    /// Returns the work that records in the state log, once, that idempotent producers wrote here. The table's file is written
+    /// first: a start that finds the record without the file treats the table as lost, and a trimmed log then accepts any first
+    /// sequence.
     pub(in crate::journal) fn note_producers(&self, inner: &mut Inner) -> Vec<Work> {
         let Some(record) = inner.keeping.note(&inner.producers, self.group) else {
             return Vec::new();
@@ -172,7 +175,7 @@ impl Journal {
         vec![save, Work::State(vec![record])]
     }
 
-    /// What closing has to do about the table: nothing if the file has it all.
+    /// The work that saves the producer table at close; empty if the file is up to date.
     pub(in crate::journal) fn producers_at_close(&self, inner: &mut Inner) -> Vec<Work> {
         let mut work = self.note_producers(inner);
         if work.is_empty()
@@ -188,7 +191,8 @@ impl Journal {
         self.dir.join(FILE_NAME)
     }
 
-    /// Without room it is left for another time: the file before is as good, but older.
+    /// Writes the committed table to its file. On a full disk the save is skipped: the old file stays valid, with more to
+    /// replay.
     fn write_producers(&self) -> io::Result<()> {
         let (bytes, upto) = {
             let inner = self.inner.lock();
@@ -206,7 +210,7 @@ impl Journal {
             Ok(()) => self.inner.lock().keeping.saved = upto,
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(group = self.group, %error, "the producer table could not be saved");
-                // What was written of it takes room, too.
+                // Free the space that the partial file takes.
                 remove_if_there(disk, &path.with_extension("new"))?;
             }
             Err(error) => return Err(error),
@@ -214,8 +218,8 @@ impl Journal {
         Ok(())
     }
 
-    /// Finds the table when the journal opens. `named`: the walk over the active segment met a producer. Costs nothing where no
-    /// producer ever wrote.
+    /// Restores the producer table when the journal opens. `noted`: the state log records idempotent producers. `named`:
+    /// recovery saw one in the active segment. Does nothing if neither is set.
     pub(in crate::journal) fn find_producers(
         &self,
         noted: bool,
@@ -233,7 +237,7 @@ impl Journal {
             let mut inner = self.inner.lock();
             inner.keeping.noted = noted;
             let shape = &inner.shape;
-            // Before it was noted only the active segment can name one.
+            // Without the state log's record, only the active segment can have producers' batches.
             let active = shape
                 .segments
                 .back()
@@ -254,7 +258,7 @@ impl Journal {
         self.read_producers(from)
     }
 
-    /// The newest saved table that the log goes on from.
+    /// The saved table from which to replay the log: the file `producers` if it is usable, otherwise the newest usable spare.
     fn known_table(&self, spare: SpareTables<'_>) -> Result<Option<Committed>, OpenError> {
         let path = self.producers_path();
         let disk = self.io.disk.as_ref();
@@ -262,12 +266,12 @@ impl Journal {
             Ok(Some(bytes)) => {
                 decode(self.group, self.io.cluster(), bytes).map_err(|error| error.to_string())
             }
-            Ok(None) => Err("it is missing".to_owned()),
+            Ok(None) => Err("the file is missing".to_owned()),
             Err(error) => Err(error.to_string()),
         };
         let own = own.and_then(|table| match self.goes_on_from(&table) {
             true => Ok(table),
-            false => Err("the log does not continue from it".to_owned()),
+            false => Err("the log does not continue from the saved table".to_owned()),
         });
         let reason = match own {
             Ok(table) => {
@@ -292,7 +296,7 @@ impl Journal {
         table.ok().filter(|table| self.goes_on_from(table))
     }
 
-    /// Whether the log has every entry after a table, and the table is of this log.
+    /// Whether the table matches this log, and no entry after it has been purged.
     fn goes_on_from(&self, table: &Committed) -> bool {
         let Some(upto) = table.upto() else {
             return false;
@@ -307,7 +311,8 @@ impl Journal {
         reaches_back && (ahead || shape.term_at(upto.index) == Some(upto.term))
     }
 
-    /// The first index of the segment that the log begins in. Those before it wait for Raft to let them go.
+    /// The first index of the segment that holds the log start offset. Earlier segments are trimmed, and wait for Raft to purge
+    /// them.
     pub(crate) fn first_index_kept(&self) -> u64 {
         let inner = self.inner.lock();
         let shape = &inner.shape;
@@ -318,12 +323,13 @@ impl Journal {
         first.map_or(0, |segment| segment.name.first_index)
     }
 
-    /// Whether an entry was trimmed: nobody may have it any more.
+    /// Whether the entry at `index` is before the first retained segment, so that every replica may have deleted it.
     pub(crate) fn begins_behind(&self, index: u64) -> bool {
         self.first_index_kept() > index
     }
 
-    /// Reads the log from an entry on. What is damaged and trimmed is passed over: its producers are forgotten.
+    /// Replays the log into the table, starting at index `from`. Damaged entries that are also trimmed are skipped, and any
+    /// producer may then have been forgotten.
     fn read_producers(&self, from: u64) -> Result<(), OpenError> {
         let mut from = from;
         loop {

@@ -12,16 +12,17 @@ use imprint_proto::limits::{DEFAULT_MAX_FRAME_BYTES, MAX_PRODUCER_TABLE_BYTES};
 use crate::journal::ControlKind;
 use crate::journal::void::{PRODUCER_LIMIT_KIND, VoidBody};
 
-/// The table's size after a limit entry: room for 170,000 producers of up to four batches, or 42,000 of 32.
+/// The table's size limit after a limit entry: enough for 170,000 producers of up to four batches, or 42,000 of 32.
 const MAX_BYTES: usize = 48 << 20;
 
-/// A table this small is within [`MAX_PRODUCER_TABLE_BYTES`], with room for the batches in flight.
+/// Below this many producers no limit entry is needed: the table is within [`MAX_PRODUCER_TABLE_BYTES`], even with batches in
+/// flight.
 const FEW_PRODUCERS: usize = 256;
 
 // A snapshot travels in one frame, and a saved table is at most an eighth larger than the size that is counted.
 const _: () = assert!(MAX_BYTES + MAX_BYTES / 8 < DEFAULT_MAX_FRAME_BYTES as usize);
 
-/// The most producers without an open transaction; `None` before the first limit entry.
+/// The maximum number of producers without an open transaction; `None` before the first limit entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Limit(pub Option<NonZeroU32>);
 

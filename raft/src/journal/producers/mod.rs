@@ -1,8 +1,8 @@
 //! The producer table, for idempotent produce: it lets the log store a batch once, however often it is sent.
 //!
 //! The table is a function of the log, so every replica has the same one and a new leader need not build it. It has two parts:
-//! what follows from the committed entries, which nothing takes back, and the batches after them, which a truncation may take.
-//! A leader judges a batch by both together.
+//! the state from committed entries, which is final, and the batches after them, which a truncation may remove. A leader checks
+//! a batch against both.
 //!
 //! # The sequence check
 //!
@@ -29,13 +29,13 @@
 //!
 //! # What bounds it?
 //!
-//! Each producer is remembered with its last [`REMEMBERED_BATCHES`]. One that wrote nothing for [`PRODUCER_EXPIRY_US`]
-//! expires, and above the `limit` those that have been idle longest are evicted early. Time is that of the stamps, and
-//! passes by an hour at most from one batch to the next: a clock that jumps by years makes nobody forgotten.
+//! Each producer is remembered with its last [`REMEMBERED_BATCHES`]. One that wrote nothing for [`PRODUCER_EXPIRY_US`] expires,
+//! and above the `limit` those that have been idle longest are evicted early. Time is measured by batch timestamps, and
+//! advances by at most an hour from one batch to the next, so a clock that jumps by years expires no producer.
 //!
 //! A producer with an open transaction is never forgotten; `transactions` has the further rules.
 //!
-//! This module's table does no I/O; `keep` saves it and finds it again. It must not know openraft.
+//! The table does no I/O; `keep` saves and restores it. It must not know openraft.
 
 mod keep;
 mod limit;
@@ -62,24 +62,24 @@ use crate::planted::Bug;
 use limit::Limit;
 use table::{Committed, Producer, Sent};
 
-/// What a batch is; see the module's text.
+/// The result of the sequence check on an idempotent producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Judgement {
-    /// To be appended.
+    /// The batch is next in sequence, and may be appended.
     New,
-    /// It was stored there.
+    /// The batch is a duplicate of one stored at this offset.
     Repeat(StoredBefore),
-    /// Not to be appended.
+    /// The batch must not be appended.
     Refused(ProducerRefusal),
 }
 
-/// See the module's text.
+/// One partition's producer state: each idempotent producer's epoch, recent batches and open transaction.
 #[derive(Debug, Default)]
 pub struct ProducerTable {
     committed: Committed,
-    /// The batches after it with their indexes, in order.
+    /// The producers' uncommitted batches with their Raft indexes, in order.
     rest: VecDeque<(u64, Sent)>,
-    /// The producers of those, as they are after the last one.
+    /// By producer id, the state after those uncommitted batches.
     ahead: BTreeMap<u64, Ahead>,
     /// The limit entries that are not committed, with their indexes.
     limits: VecDeque<(u64, Limit)>,
@@ -90,7 +90,7 @@ pub struct ProducerTable {
 #[derive(Debug)]
 struct Ahead {
     producer: Producer,
-    /// Its batches that are not committed.
+    /// The number of the producer's uncommitted batches.
     waiting: usize,
 }
 
@@ -100,17 +100,17 @@ impl ProducerTable {
         self.committed.is_empty() && self.rest.is_empty()
     }
 
-    /// The producers known, those aside whose first batch is not committed.
+    /// The number of producers with a committed batch.
     pub fn len(&self) -> usize {
         self.committed.len()
     }
 
-    /// What follows from the committed entries.
+    /// The state from committed entries only.
     fn committed(&self) -> &Committed {
         &self.committed
     }
 
-    /// Notes the batch of an entry that was appended, if it names a producer.
+    /// Records an appended batch, if it is from an idempotent producer.
     pub fn record(&mut self, index: u64, batch: &StampedBatch) {
         if let Some(sent) = Sent::of(batch) {
             self.push(index, sent);
@@ -132,7 +132,7 @@ impl ProducerTable {
     }
 
     fn push(&mut self, index: u64, sent: Sent) {
-        // Known from a table that was ahead of this log.
+        // The table was loaded from a file or snapshot that already covers this entry.
         if self.committed.covers(index) {
             return;
         }
@@ -151,7 +151,7 @@ impl ProducerTable {
         ahead.waiting += 1;
     }
 
-    /// Everything up to an entry is committed.
+    /// Applies the batches and limit entries up to `upto` to the committed state.
     pub fn commit(&mut self, upto: LogPos) {
         while let Some((at, limit)) = self.limits.pop_front_if(|(at, _)| *at <= upto.index) {
             self.commit_batches(at);
@@ -173,7 +173,7 @@ impl ProducerTable {
         }
     }
 
-    /// The entries from an index on are gone.
+    /// Drops the uncommitted batches and limit entries at and after `from_index`.
     pub fn truncate(&mut self, from_index: u64) {
         self.limits.retain(|(index, _)| *index < from_index);
         let kept = self.rest.partition_point(|(index, _)| *index < from_index);
@@ -183,7 +183,7 @@ impl ProducerTable {
         }
     }
 
-    /// Takes what follows from committed entries from elsewhere, unless this table knows as much.
+    /// Replaces the committed state with one from a file or snapshot, if that is newer.
     fn adopt(&mut self, committed: Committed) {
         if committed.upto() <= self.committed.upto() {
             return;
@@ -204,7 +204,7 @@ impl ProducerTable {
         self.rest = rest;
     }
 
-    /// What a producer's batch is at the log's end; `None` if it is too old to tell whether it was stored.
+    /// Runs the sequence check, counting uncommitted batches. `None` if the batch is too old to tell whether it was stored.
     pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Option<Judgement> {
         if let Some(known) = self.latest(stamp.producer_id) {
             return self.judge_known(known, stamp, batch, 0);
@@ -267,13 +267,13 @@ impl ProducerTable {
         self.latest(producer_id).is_some()
     }
 
-    /// Anybody may have written here without being known.
+    /// Records that entries were skipped, so that any unknown producer may have written here.
     fn forget_everybody(&mut self) {
         self.committed.forgotten_below = u64::MAX;
         self.committed.forget_open();
     }
 
-    /// What is certain of a producer's batch whatever else is appended: whether it was stored, or will never be.
+    /// Runs the sequence check against committed batches only. Returns a result only if no later append can change it.
     pub fn judge_by_committed(
         &self,
         stamp: ProducerStamp,
@@ -282,7 +282,7 @@ impl ProducerTable {
         let known = self.committed.get(stamp.producer_id)?;
         let ahead = self.ahead.get(&stamp.producer_id);
         match self.judge_known(known, stamp, batch, ahead.map_or(0, |ahead| ahead.waiting))? {
-            // What is missing may be on its way.
+            // The batches that fill a gap may be in flight.
             Judgement::New | Judgement::Refused(ProducerRefusal::Gap { .. }) => None,
             certain => Some(certain),
         }

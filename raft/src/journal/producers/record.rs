@@ -1,4 +1,4 @@
-//! The table as bytes: in the file `producers` of a group's directory, and in snapshots.
+//! Encodes the producer table, for the file `producers` in a replica's directory and for snapshots.
 
 use crate::disk::ClusterMark;
 use bytes::Bytes;
@@ -13,20 +13,20 @@ use super::transactions::TransactionRow;
 use crate::journal::LogPos;
 
 imprint_proto::envelope! {
-    /// What follows from a group's committed entries up to one.
+    /// A Raft group's producer table, as of one committed entry.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct ProducerTableRecord: version 4, compat 0 {
         group: u64,
-        /// Term and index of the last entry that is in it.
+        /// Term and index of the last entry that the table covers.
         term: u64,
         index: u64,
         age_us: u64,
         stamp_us: u64,
         producers: Vec<ProducerRow>,
-        /// Ids from here on never belonged to a producer that was forgotten. 0: nobody was.
+        /// No producer with this id or a higher one was ever expired or evicted. 0: none was.
         #[since(1)]
         forgotten_below: u64 = 0,
-        /// A [`ClusterMark`]. 0: an old node has written it; an old reader takes every cluster's.
+        /// A [`ClusterMark`]. 0 if an older release wrote it; those releases accept any cluster's table.
         #[since(2)]
         cluster: u64 = 0,
         /// By producer id. This and the next two are empty until the feature `transactions` is active, so old readers lose nothing.
@@ -35,7 +35,7 @@ imprint_proto::envelope! {
         /// The offset after the last marker. 0: none, as in an old node's log.
         #[since(3)]
         markers_end: u64 = 0,
-        /// The same for abort markers that have data here. 0: none, as in an old node's log.
+        /// The offset after the last marker that aborted messages in this partition. 0: none, as in an old node's log.
         #[since(3)]
         aborts_end: u64 = 0,
         /// From the last limit entry. 0: none, as in every log until the feature `capacity` is active.
@@ -50,7 +50,7 @@ imprint_proto::envelope! {
     pub(crate) struct ProducerRow: version 0, compat 0 {
         producer_id: u64,
         epoch: u16,
-        /// The table's age when it wrote last.
+        /// The table's `age_us` at the producer's last write.
         written_at_us: u64,
         /// The oldest first.
         batches: Vec<RememberedRow>,
@@ -58,7 +58,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// One of its batches.
+    /// One of a producer's recent batches.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct RememberedRow: version 0, compat 0 {
         first_sequence: u32,
@@ -69,24 +69,24 @@ imprint_proto::envelope! {
     }
 }
 
-/// Why saved bytes are no table.
+/// Why a saved producer table can't be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum TableError {
-    /// They don't check.
-    #[error("it is corrupt: {0}")]
+    /// The bytes fail their checksum or don't decode.
+    #[error("the producer table is corrupt: {0}")]
     Envelope(#[from] EnvelopeError),
-    /// No table says that.
-    #[error("it is inconsistent")]
+    /// The table decodes, but breaks its own invariants.
+    #[error("the producer table is inconsistent")]
     Contradiction,
-    /// It lies in the wrong directory.
-    #[error("it belongs to Raft group {0}")]
+    /// The table is another Raft group's.
+    #[error("the producer table belongs to Raft group {0}")]
     Foreign(u64),
-    /// As above.
-    #[error("it belongs to another cluster")]
+    /// The table is another cluster's.
+    #[error("the producer table belongs to another cluster")]
     OtherCluster,
 }
 
-/// Nothing if the table says nothing of any entry.
+/// Encodes the table; empty if it covers no entry yet.
 pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Bytes {
     let Some(upto) = table.upto() else {
         return Bytes::new();
@@ -124,7 +124,7 @@ pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Byt
     })
 }
 
-/// From what [`encode`] made.
+/// Decodes and validates the output of [`encode`].
 pub(super) fn decode(
     group: u64,
     cluster: ClusterMark,
@@ -180,7 +180,7 @@ pub(super) fn decode(
     Ok(table)
 }
 
-/// Whether bytes from a peer are a table, or nothing.
+/// Checks that `bytes` are empty or a valid table, of any Raft group and cluster.
 pub(crate) fn check(bytes: &Bytes) -> Result<(), TableError> {
     if bytes.is_empty() {
         return Ok(());

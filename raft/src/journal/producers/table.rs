@@ -13,13 +13,13 @@ use super::limit::Limit;
 use super::transactions::{MarkerRow, TransactionRow};
 use crate::journal::LogPos;
 
-/// Time passes by this much at most from one batch to the next.
+/// The most that one batch can advance the table's clock, so that a clock jump does not expire producers.
 pub(super) const MAX_STEP_US: u64 = 3600 * 1_000_000;
 
-/// A Kafka broker takes a batch for a retry if one of the producer's last five has its sequence range.
+/// A Kafka broker treats a batch as a retry if one of the producer's last five has the same sequence range.
 const KAFKA_RETRY_WINDOW: usize = 5;
 
-/// Where a batch was stored when it came first.
+/// Where the original of a duplicate batch is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredBefore {
     /// Offset of its first message.
@@ -28,32 +28,32 @@ pub struct StoredBefore {
     pub stamp_us: u64,
 }
 
-/// Why a producer's batch is not taken. Nothing was appended.
+/// Why an idempotent producer's batch was not appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerRefusal {
-    /// Its epoch is over.
+    /// The batch's producer epoch is lower than the current one.
     #[error(
         "the producer is fenced by epoch {epoch}: another instance took it over, or it restarted"
     )]
     Fenced {
-        /// The present one.
+        /// The producer's current epoch.
         epoch: u16,
     },
-    /// Something is missing before it.
+    /// The batch's first sequence is ahead of the expected one.
     #[error("the producer's next sequence here is {expected}{}", why_none(*expected))]
     Gap {
-        /// The sequence that follows on.
+        /// The next sequence that the partition accepts.
         expected: u32,
     },
-    /// Its sequences stand for other messages.
-    #[error("its sequence numbers were used for other messages")]
+    /// The batch's sequence numbers were already used for different messages.
+    #[error("the batch's sequence numbers were used for other messages")]
     Reused,
-    /// It was stored, too long ago to say where.
-    #[error("it is a duplicate, too old for its offsets to be known")]
+    /// The batch is a duplicate, but too old for its offsets to be remembered.
+    #[error("the batch is a duplicate, too old for its offsets to be known")]
     Forgotten,
 }
 
-/// What it may mean that a log has nothing of a producer that did write.
+/// A hint for the error message when the partition expects sequence 0.
 fn why_none(expected: u32) -> &'static str {
     match expected {
         0 => {
@@ -63,14 +63,14 @@ fn why_none(expected: u32) -> &'static str {
     }
 }
 
-/// A batch as it is remembered.
+/// The metadata that the table keeps of a stored batch, to recognize retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Remembered {
     pub first_sequence: u32,
     pub messages: u32,
     pub base_offset: u64,
     pub stamp_us: u64,
-    /// The stored batch's: no other batch has it at that place.
+    /// Tells a retry from a different batch with the same sequence numbers.
     pub checksum: u64,
 }
 
@@ -129,18 +129,18 @@ impl Sent {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Producer {
     pub epoch: u16,
-    /// The last ones of the epoch, each following on the one before.
+    /// The last batches of the current epoch, oldest first, with contiguous sequences.
     pub batches: VecDeque<Remembered>,
-    /// The table's age when the last one was committed.
+    /// The table's `age_us` when the producer's last batch was committed.
     pub written_at_us: u64,
     pub transactions: TransactionRow,
 }
 
-/// What a producer takes beside its batches: its places in two maps.
+/// The memory counted for a producer apart from its batches: its entries in two maps.
 const PRODUCER_BYTES: usize = 160;
 
 impl Producer {
-    /// Notes a batch that is in the log, and so was right.
+    /// Records a batch from the log. It passed the sequence check on the leader, so it is not checked again.
     pub fn take(&mut self, sent: &Sent) {
         match &sent.role {
             Role::Plain => {}
@@ -211,7 +211,7 @@ impl Producer {
         if first == expected {
             return Judgement::New;
         }
-        // Sequences go round: what is less than half the way ahead lies ahead.
+        // Sequences wrap around, so "ahead" means by less than half of their range.
         let is_ahead = |from: u32, to: u32| sequence_distance(from, to) <= MAX_SEQUENCE / 2;
         let end = sequence_after(first, messages);
         Judgement::Refused(if is_ahead(expected, first) {
@@ -223,7 +223,7 @@ impl Producer {
         })
     }
 
-    /// Of its last batch or marker.
+    /// The base offset of the producer's last batch or marker.
     pub fn last_offset(&self) -> u64 {
         let marker = self.transactions.last_marker.map_or(0, |last| last.offset);
         self.batches
@@ -232,38 +232,38 @@ impl Producer {
             .max(marker)
     }
 
-    /// The same on every replica, so not what the allocator says.
+    /// Estimated memory use. It decides evictions, so it must be equal on all replicas and can't depend on the allocator.
     fn bytes(&self) -> usize {
         let room = self.batches.len().next_power_of_two().max(4);
         PRODUCER_BYTES + room * size_of::<Remembered>()
     }
 }
 
-/// What follows from the committed entries.
+/// The producer state that results from the committed entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Committed {
     upto: Option<LogPos>,
     producers: BTreeMap<u64, Producer>,
-    /// The producers without an open transaction, by their last offset: the order of eviction.
+    /// Ids of the producers without an open transaction, keyed by their last offset. This is the eviction order.
     order: BTreeMap<u64, u64>,
-    /// The others, by their transaction's first offset.
+    /// Ids of the producers with an open transaction, keyed by its first offset.
     pub open: BTreeMap<u64, u64>,
     /// The offset after the last marker; 0 if there is none.
     pub markers_end: u64,
-    /// The same for abort markers that have data here.
+    /// The offset after the last marker that aborted messages in this partition; 0 if there is none.
     pub aborts_end: u64,
     bytes: usize,
-    /// How much time passed in all.
+    /// The clock for expiry: the sum of the time between batches, each step capped at [`MAX_STEP_US`].
     pub age_us: u64,
-    /// The last batch's.
+    /// The latest timestamp of an applied batch.
     pub stamp_us: u64,
-    /// Producers with ids from here on never wrote here and were forgotten; 0 while nobody was.
+    /// No producer with this id or a higher one was ever expired or evicted; 0 while none was.
     pub forgotten_below: u64,
     limit: Limit,
 }
 
 impl Committed {
-    /// Of a log in which no producer wrote up to an entry.
+    /// An empty table that covers the log up to `upto`.
     pub fn nobody(upto: LogPos) -> Self {
         Self {
             upto: Some(upto),
@@ -271,7 +271,7 @@ impl Committed {
         }
     }
 
-    /// From what was saved; `None` if that contradicts itself.
+    /// Rebuilds a saved table; `None` if it is inconsistent.
     pub fn with(
         upto: LogPos,
         (age_us, stamp_us): (u64, u64),
@@ -296,12 +296,12 @@ impl Committed {
         Some(table)
     }
 
-    /// The last entry that is in it.
+    /// The last entry that the table covers.
     pub fn upto(&self) -> Option<LogPos> {
         self.upto
     }
 
-    /// Whether it knows of an entry.
+    /// Whether the entry at `index` is already applied to the table.
     pub fn covers(&self, index: u64) -> bool {
         self.upto.is_some_and(|upto| index <= upto.index)
     }
@@ -318,12 +318,12 @@ impl Committed {
         self.producers.get(&producer_id)
     }
 
-    /// All of them, by id.
+    /// All producers, in id order.
     pub fn iter(&self) -> impl Iterator<Item = (&u64, &Producer)> {
         self.producers.iter()
     }
 
-    /// No producer wrote in the entries up to there but what was applied.
+    /// Records that the table covers the log up to `upto`. All producers' batches up to there must have been applied.
     pub fn reach(&mut self, upto: LogPos) {
         if !self.covers(upto.index) {
             self.upto = Some(upto);
@@ -359,7 +359,7 @@ impl Committed {
         self.forget()
     }
 
-    /// False if the id or its offset was taken.
+    /// Returns false if another producer already has this id or offset.
     fn insert(&mut self, id: u64, producer: Producer) -> bool {
         self.bytes += producer.bytes();
         let same_offset = match producer.transactions.open {
@@ -379,7 +379,8 @@ impl Committed {
         Some(producer)
     }
 
-    /// For when trimmed entries are skipped. A trim never passes an open transaction, so these have ended, perhaps in there.
+    /// Drops the producers with open transactions, after trimmed entries were skipped. A trim never passes an open transaction,
+    /// so these have ended, possibly in the skipped entries.
     pub fn forget_open(&mut self) {
         for id in std::mem::take(&mut self.open).into_values() {
             self.remove(id);
@@ -396,7 +397,7 @@ impl Committed {
                 .is_some_and(|oldest| *oldest > offset)
     }
 
-    /// Removes the producers that have expired or exceed the limit. Returns the number of the latter.
+    /// Removes expired producers, then evicts the longest idle ones while the limit is exceeded. Returns the number evicted.
     fn forget(&mut self) -> u64 {
         let mut evicted = 0;
         while let Some(&id) = self.order.values().next() {

@@ -16,16 +16,16 @@ pub(crate) struct Examined {
     pub segment: Arc<Segment>,
     pub walked: Walked,
     pub verdict: TailVerdict,
-    /// Only headers were read.
+    /// Only batch headers were read, so checksums were not verified.
     pub trusted: bool,
-    /// Why the file can't be read; it is then judged as if it were empty.
+    /// The error from reading the file, which was then judged as if it were empty.
     pub unreadable: Option<io::Error>,
     /// Everything below this offset was synced.
     pub synced: u64,
 }
 
 impl Examined {
-    /// What has to come from another replica.
+    /// The range to fetch from another replica, if the verdict is corrupt or foreign.
     pub fn damage(&self) -> Option<BadRange> {
         match self.verdict {
             TailVerdict::Intact | TailVerdict::Torn => None,
@@ -82,7 +82,8 @@ impl Opening<'_> {
         Ok(tail)
     }
 
-    /// Walks a segment. A node reads only the headers if they end where a clean shutdown recorded.
+    /// Scans a segment. A node reads only the batch headers if they end where its clean shutdown recorded; otherwise it
+    /// verifies everything.
     pub(crate) fn walk(&self, segment: &Segment) -> io::Result<(Walked, Check)> {
         let file = self.disk.open(&segment.path(), OpenMode::Read)?;
         let walk = |check| walk_log(file.as_ref(), self.group, segment.name, self.kept, check);
@@ -120,7 +121,7 @@ impl Opening<'_> {
             return self.disk.sync_dir(self.dir);
         }
         if !found.trusted {
-            // What a killed process wrote may still be in the page cache only.
+            // After a kill, the last writes may still be in the page cache only.
             file.sync_all()?;
             self.disk.sync_dir(self.dir)?;
         }
@@ -136,7 +137,7 @@ impl Opening<'_> {
         self.acquit(&segment)
     }
 
-    /// Row c.
+    /// Copies a torn tail to the quarantine, then truncates it (row c of the recovery table).
     fn cut_torn(&self, segment: &Segment, file: &dyn DiskFile, walked: &Walked) -> io::Result<()> {
         let end = Window::new(file).nonzero_end(walked.end, walked.file_len)?;
         let end = end.unwrap_or(walked.end);

@@ -1,4 +1,4 @@
-//! Finishes a truncation that a crash interrupted: row a of the table.
+//! Finishes a truncation that a crash interrupted (row a of the recovery table in [`super`]).
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::journal::segment::Segment;
 use crate::statelog::PendingCut;
 
 impl Opening<'_> {
-    /// Row a. Finds the cut by walking, since nothing is known of the segments yet.
+    /// Redoes the truncation. No index is loaded yet, so it scans batch headers for the byte to truncate at.
     pub(super) fn finish_cut(&self, cut: PendingCut) -> Result<(), OpenError> {
         let damage = self
             .truncate(&self.segments()?, cut)
@@ -18,7 +18,7 @@ impl Opening<'_> {
         damage.map_or(Ok(()), |range| Err(OpenError::Corrupt(range)))
     }
 
-    /// Returns the damage that hides the byte to truncate at, if there is any.
+    /// Deletes and truncates segment files. If damage prevents finding the byte to truncate at, returns that range.
     fn truncate(
         &self,
         segments: &[Arc<Segment>],
@@ -50,7 +50,8 @@ impl Opening<'_> {
         Ok(None)
     }
 
-    /// What is beside the segment that will be written again must not tell of what is cut off.
+    /// Prepares the sidecars of a segment that will be truncated at offset `end`: deletes the derived ones, and clips its
+    /// damage marks.
     fn uncover(&self, segment: &Segment, end: u64) -> std::io::Result<()> {
         Companion::remove_derived(self.disk, &segment.path())?;
         if self

@@ -1,11 +1,12 @@
-//! Finds the log's last entry: rows j, l and m of the table.
+//! Finds the log's last entry (rows j, l and m of the recovery table in [`super`]).
 
 use super::{OpenError, Opening};
 use crate::journal::LogPos;
 use crate::journal::shape::Shape;
 
 impl Opening<'_> {
-    /// Finds the last entry: rows j, l and m.
+    /// Finds the last entry, given the last batch's index and the log end offset. Control entries after that batch must be at
+    /// offset `end`, and have no gaps in their indexes except purged ones.
     pub(super) fn place_end(
         &self,
         shape: &mut Shape,

@@ -1,4 +1,4 @@
-//! Detects foreign files among the segments, such as renamed or copied ones: row am.
+//! Detects foreign files among the segments, such as renamed or copied ones (row am of the recovery table in [`super`]).
 //!
 //! A start does not read sealed segments, so it searches only if names and digests suggest such a file, or if the log does not
 //! open.
@@ -19,7 +19,7 @@ use crate::journal::scan::walk::{Check, is_foreign, walk_log};
 use crate::journal::segment::SegmentName;
 use crate::statelog::{CleanStop, GroupState};
 
-/// Whether each of these names may stand before the next.
+/// Whether the names are in a valid order: offsets and indexes rise, and terms never fall.
 pub(crate) fn follow(names: &[SegmentName]) -> bool {
     names.windows(2).all(|pair| {
         let [before, after] = [pair[0], pair[1]];
@@ -29,7 +29,8 @@ pub(crate) fn follow(names: &[SegmentName]) -> bool {
     })
 }
 
-/// The first segment whose name says a term that nothing before it begins: row ab.
+/// The first segment whose term is higher than that of the purged position and of the control entries before it (recovery row
+/// ab).
 pub(super) fn first_unbegun(names: &[SegmentName], kept: &GroupState) -> Option<SegmentName> {
     let mut begun = kept.purged.map_or(0, |purged| purged.term);
     for name in names {
@@ -43,7 +44,8 @@ pub(super) fn first_unbegun(names: &[SegmentName], kept: &GroupState) -> Option<
     None
 }
 
-/// The last segment, if it was not there when the log was closed: it had been cut off, and somebody has put it back.
+/// The last segment, if it begins after the active segment of the last clean shutdown. Someone must have put back a truncated
+/// file.
 fn behind_the_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<SegmentName> {
     let last = names.last()?;
     clean
@@ -51,7 +53,7 @@ fn behind_the_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<Seg
         .map(|_| *last)
 }
 
-/// Names that can't be right where the others are, whatever their files begin with. Without a state log, terms tell nothing.
+/// The segment names that contradict the other names, the digests or the state log. Terms are checked only if `kept` is given.
 pub(crate) fn misnamed(
     files: &Opening<'_>,
     names: &[SegmentName],
@@ -77,16 +79,19 @@ pub(crate) fn misnamed(
     }
 }
 
-/// Whether it shows without this segment that something is missing, if something is.
+/// Whether recovery would still notice missing data if this segment were removed: a later segment exists, or its base offset is
+/// below the recovery point.
 fn is_missed(name: SegmentName, names: &[SegmentName], kept: &GroupState) -> bool {
     let others = names.iter().filter(|other| **other != name);
     let mut behind = others.filter(|other| other.base_offset >= name.base_offset);
     behind.next().is_some() || name.base_offset < kept.must_have()
 }
 
-/// Of the first two names that don't follow on each other, the one without which more of all do. Of two that are as good, the one
-/// without a digest is the copy, or the one in a term that was not its entry's; else nobody can tell. Nor of the last one, unless
-/// another begins where it does: without it nothing would show that something is missing.
+/// Picks the wrong one of the first two names that are out of order: the one whose removal leaves fewer such pairs. A tie goes
+/// against the name without a digest, then against one whose term differs from the preceding control entry's.
+///
+/// `None` if they still tie. Also `None` if the second is the last segment and has the higher base offset: removing the last
+/// segment could hide a loss of data.
 fn odd_one(
     names: &[SegmentName],
     digests: &BTreeSet<SegmentName>,
@@ -117,19 +122,20 @@ fn odd_one(
     }
 }
 
-/// Where a file with a segment's name belongs.
+/// Which log a file with a segment's name belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Belongs {
-    /// As far as anybody can tell.
+    /// Nothing shows that the file is misplaced.
     Here,
-    /// To this log, under another name.
+    /// The file is a segment of this log, but its first offset is not the one in its name.
     Elsewhere,
-    /// To another log, or it is none: whatever was here under that name is missing, and its digest says so.
+    /// The file is another log's, or no regular file. The digest under that name is kept, to show that the real segment is
+    /// missing.
     ToNoLog,
 }
 
 impl Opening<'_> {
-    /// The segments by their names, in order, whatever they are, and those that a digest lies there for.
+    /// The sorted names of all segment files, unvalidated, and the segment names that have a digest file.
     fn names_there(&self) -> io::Result<(Vec<SegmentName>, BTreeSet<SegmentName>)> {
         let names = self.disk.list(self.dir)?;
         let mut segments: Vec<_> = names.iter().filter_map(|n| SegmentName::parse(n)).collect();
@@ -139,8 +145,8 @@ impl Opening<'_> {
         Ok((segments, digests.map(|(segment, _)| segment).collect()))
     }
 
-    /// Whether names and digests tell of a file that is not where it was: a digest has lost its segment, a segment that was never
-    /// checked begins inside of one that was, the last one is no file, or begins after the log's end.
+    /// A cheap test for foreign files. True if a digest has no segment, a segment without a digest begins inside one that has a
+    /// digest, or the last segment is not a regular file or begins after the end that a clean shutdown recorded.
     pub(super) fn suspects_strangers(&self) -> io::Result<bool> {
         let (segments, digests) = self.names_there()?;
         let has_lost = |digest| segments.binary_search(digest).is_err();
@@ -154,8 +160,9 @@ impl Opening<'_> {
         Ok(self.inside_another(&segments, &digests)?.is_some())
     }
 
-    /// Sets aside what is no file, every segment that begins with a good batch of another place than its name says, or of another
-    /// log, and every one whose name alone keeps the others from following on each other. Says whether there was one.
+    /// Quarantines foreign files: anything that is not a regular file, segments whose first batch has another partition or
+    /// offset than the name says, a last segment that lacks the last synced batch, and [`misnamed`] segments. Returns whether
+    /// there were any.
     pub(super) fn set_strangers_aside(&self) -> io::Result<bool> {
         let (segments, digests) = self.names_there()?;
         let mut any = false;
@@ -185,7 +192,7 @@ impl Opening<'_> {
         Ok(any)
     }
 
-    /// What lies beside a segment says nothing of the one that has the name.
+    /// Deletes the sidecars under a wrong name, so that they are not applied to a segment that gets this name later.
     fn forget_companions(&self, name: SegmentName) -> io::Result<()> {
         let path = self.dir.join(name.file_name());
         Companion::remove_all(self.disk, &path)
@@ -212,7 +219,8 @@ impl Opening<'_> {
             .and_then(|()| self.disk.sync_dir(self.dir))
     }
 
-    /// Where a file's first batch says that it belongs, if that is a good one. One that can't be read belongs where it is.
+    /// Compares a file's first batch with its name. If that batch is unreadable or invalid, the file counts as
+    /// [`Belongs::Here`].
     pub fn belongs_to(&self, name: SegmentName) -> io::Result<Belongs> {
         if self.is_no_file(name) {
             return Ok(Belongs::ToNoLog);
@@ -220,15 +228,15 @@ impl Opening<'_> {
         Ok(unless_lost(self.first_belongs_to(name))?.unwrap_or(Belongs::Here))
     }
 
-    /// The first segment without a digest that begins inside of what the digest before it covers. Never the last one: without
-    /// it nothing would show that something is missing.
+    /// The first segment without a digest that begins inside the offsets of the preceding digest. Never the last segment, whose
+    /// removal could hide a loss of data.
     fn inside_another(
         &self,
         segments: &[SegmentName],
         digests: &BTreeSet<SegmentName>,
     ) -> io::Result<Option<SegmentName>> {
         let but_last = &segments[..segments.len().saturating_sub(1)];
-        // Checks go through the log in order, so there are few of them.
+        // Few segments lack a digest, because background checks go through the log in order.
         for name in but_last.iter().filter(|name| !digests.contains(name)) {
             let Some(before) = digests.range(..name).next_back() else {
                 continue;
@@ -246,7 +254,7 @@ impl Opening<'_> {
         let file = self.disk.open(&path, OpenMode::Read)?;
         let mut front = [0; HEADER_LEN];
         let read = file.read_at(&mut front, 0)?;
-        // The header tells for nearly all of them; the batch itself is read only where it seems to be a foreign file.
+        // The header settles nearly every case. The whole batch is verified only if the header suggests a foreign file.
         let Ok(header) = BatchHeader::decode_checked(&front[..read]) else {
             return Ok(Belongs::Here);
         };
@@ -259,8 +267,8 @@ impl Opening<'_> {
         Ok(batch.map_or(Belongs::Here, |_| seems))
     }
 
-    /// Of two names that don't follow on each other, the one that doesn't go on where the segment before them ends. Not the last one if
-    /// nothing would show without it that something is missing.
+    /// Of two names that are out of order, the one that does not begin where the preceding segment ends. Never the last
+    /// segment, if its removal could hide a loss of data.
     fn unexpected(
         &self,
         names: &[SegmentName],
@@ -284,7 +292,7 @@ impl Opening<'_> {
         self.odd_first(names, kept)
     }
 
-    /// Of two names for the log's first segment, the one from which it doesn't go on with the next.
+    /// If the first two names have the same base offset, the one whose batches do not end where the third segment begins.
     fn odd_first(
         &self,
         names: &[SegmentName],
@@ -308,7 +316,8 @@ impl Opening<'_> {
         })
     }
 
-    /// Index and offset of the batch that follows on a segment, if its headers are good.
+    /// The index and offset that the batch after this segment must have; `None` if the segment is empty or has an invalid
+    /// header.
     fn place_behind(&self, name: SegmentName, kept: &GroupState) -> io::Result<Option<(u64, u64)>> {
         let path = self.dir.join(name.file_name());
         let Some(file) = unless_lost(self.disk.open(&path, OpenMode::Read))? else {

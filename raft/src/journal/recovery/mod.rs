@@ -2,59 +2,62 @@
 //!
 //! # Which recovery decision follows from what is found?
 //!
-//! Sealed segments were synced before the next one was made; they are checked when they are read. The active one is walked:
-//! by headers after a clean shutdown, else with the full check, to the end of its file. Let `E` be the offset after its good
-//! batches, `B` whatever comes after them unless that is zeros to the end, and `S` what must be there: the durable synced
-//! mark, or the offset of the last control entry, since a control entry is synced after its data.
+//! A sealed segment was synced before the next one was created, and is verified when it is read. The active segment is scanned
+//! to the end of its file: only the headers after a clean shutdown, otherwise in full. In the table:
+//!
+//! * `E` is the offset after the active segment's valid batches.
+//! * `B` means that bytes other than zeros follow them.
+//! * `S` is the recovery point, below which all data must exist. It is the recorded synced offset or, if higher, the offset of
+//!   the last control entry, since a control entry is synced after the data before it.
 //!
 //! | | found | decision |
 //! |---|---|---|
 //! | a | an interrupted truncation | finished first |
 //! | b | no `B`, `E >= S` | good |
-//! | c | `B`, `E >= S` | torn: the bytes go to `quarantine/`, the segment is cut at `E` |
-//! | d | `B`, `E < S` | corrupt: nothing is changed, the range is named |
+//! | c | `B`, `E >= S` | torn: the bytes go to `quarantine/`, and the segment is truncated at `E` |
+//! | d | `B`, `E < S` | corrupt: nothing is changed, and the error names the range |
 //! | e | no `B`, `E < S` | corrupt: synced data is missing |
-//! | f | the last segment holds no good batch, and `S` does not want one | it is removed (what it held is in quarantine); the one before is active, and must reach the removed one's base |
+//! | f | the last segment has no valid batch, and `S` requires none | it is removed, after any bytes are quarantined; the previous one becomes active, and must end at the removed one's base offset |
 //! | g | no segment, `S` at or below where a log without segments begins | good, empty |
 //! | h | no segment, `S` above that | corrupt: synced data is missing |
 //! | i | the first segment begins above the log start offset | corrupt: a segment is missing |
-//! | j | names out of order, or control entries where data stands | inconsistent: nothing is changed |
+//! | j | segment names out of order, or a control entry at a batch's index | inconsistent: nothing is changed |
 //! | k | clean shutdown recorded, but the active segment is not as recorded | as without a clean shutdown |
 //! | l | control entries above the last data, in order, at offset `E` | good: they are the log's end |
 //! | m | indexes missing after the last data, all of them purged | good: the next batch opens a segment |
-//! | n | the committed mark above the log's end | taken back to the end |
+//! | n | the recorded commit position is after the last entry | lowered to the last entry |
 //! | o | files that are not segments | left alone |
-//! | p | segments that trim and purge have passed | the deletion is finished |
-//! | r | a trim at or below the committed mark, above the log start offset | the log start offset rises to it, durably |
-//! | q | segments of a group that the state log knows nothing of | inconsistent: without votes and control entries they are no log |
+//! | p | segments that are both trimmed and purged | their deletion is finished |
+//! | r | a committed trim entry above the log start offset | the log start offset rises to it, durably |
+//! | q | segments of a Raft group that is not in the state log | inconsistent: they are unusable without votes and control entries |
 //! | r | zeros where the last batches were, `E >= S` | good: the log ends where they begin |
-//! | s | a hole, good batches after it up to `S` or beyond | corrupt, as d; a rescue fetches the hole and keeps the rest |
+//! | s | a corrupt range, then valid batches up to `S` or beyond | corrupt, as d; a rescue fetches that range and keeps the rest |
 //! | t | an older copy of the active segment | as e, because it ends below `S` |
-//! | u | a sealed segment is damaged | good: found and marked by the first who reads or checks it, served around, repaired while open |
-//! | v | a sealed segment's file is gone, its digest is there | good: marked as missing at once |
-//! | w | valid batches in a sealed segment that are not those that were sealed: an older copy, another log's | good: whoever looks for a place in it marks the whole segment where length or stamps differ, else the next check |
-//! | x | another partition's bytes | bad bytes like any others: by `S` in the active segment or as al, as u in a sealed one |
-//! | y | a digest that is missing, can't be read, or is another segment's | good: it is unproved, see [`super::integrity::proof`]: checked soon, and given its digest again once others hold the same |
-//! | z | a mark that is missing or can't be read | good: found again, or the whole segment counts as damaged until a check |
-//! | aa | the control log is ahead of the segments: its last entry stands at an offset above `E` | corrupt, as e: data is synced before a control entry |
-//! | ab | the control log is behind: a segment begins in a term that no control entry, purge or segment before it tells of | inconsistent: a term's first entry is synced before its data |
-//! | ac | a sealed file that the disk does not give back (an input error, no permission) | good without it: the range is marked, the end is where it was |
-//! | ad | the last file that the disk does not give back | an error; nothing is changed, and the log never ends before |
-//! | ae | a segment that was being put together, or a small file that was being written | removed: what they replace is still there |
-//! | af | a repaired segment with its mark, the power having gone between the two | good; the next check takes the mark away |
-//! | ag | a mark in the active segment | walked in full also after a clean shutdown; what is marked had been synced, so it counts for `S`; if all that is good, the mark goes |
-//! | ah | the file `producers` that ends before the log | good: what it lacks is read from the log |
-//! | ai | the file `producers` is missing, can't be read, is another group's, or ends before the first entry; producers wrote | good: the table comes from a snapshot, else from all of the log that is there |
-//! | aj | the file `producers` is ahead of the log | good: what it knows is committed, and passed over when it comes again |
-//! | ak | producers wrote, and what the table has to be read from is damaged | good, but no producer's batch is taken before the journal was opened anew: the replica waits for its repair |
-//! | al | `B`, `E >= S`, but `B` is a batch of this log that was written in full and changed since, or what no unfinished write leaves | as d: it may have been acknowledged before a mark told of it |
-//! | am | a segment's name on what is none of this log's: renamed, a copy, empty inside of another one, put back after the log's end, another log's, a directory, a link to nothing | set aside, if names or digests tell of it or the journal doesn't open with it; what is missing then is missing as in any other way |
-//! | an | the active segment ends well and lacks the very batch that was synced last: an older copy with other batches behind, another log's | set aside, as am; what it held is missing, and fetched |
+//! | u | a sealed segment is damaged | good: the first read or check marks the range; the rest is served, and it is repaired online |
+//! | v | a sealed segment's file is missing, but its digest exists | good: marked as missing at once |
+//! | w | a sealed segment has valid batches, but is an older copy or another log's | good: loading its index marks the whole segment if length or timestamps differ from the digest; otherwise the next check does |
+//! | x | another partition's batches | invalid bytes like any others: judged by `S` or as al in the active segment, as u in a sealed one |
+//! | y | a digest is missing, unreadable, or another segment's | good: the segment is checked soon, and gets a new digest once other replicas confirm it; see [`super::integrity::proof`] |
+//! | z | a damage mark is missing or unreadable | good: the damage is found again, or the whole segment counts as damaged until a check |
+//! | aa | the state log is ahead of the segments: its last control entry has an offset above `E` | corrupt, as e: data is synced before a control entry |
+//! | ab | the state log is behind: a segment begins in a term that no earlier control entry, purge or segment has | inconsistent: a term's first entry is synced before its data |
+//! | ac | a sealed segment is unreadable (an I/O or permission error) | good: its range is marked, and the log end offset is unchanged |
+//! | ad | the last segment is unreadable | an error; nothing is changed, and the log is never shortened |
+//! | ae | a temporary file of an unfinished repair or sidecar write | removed: the file that it would replace still exists |
+//! | af | a repaired segment still has its damage mark, after a power loss | good; the next check removes the mark |
+//! | ag | the active segment has a damage mark | verified in full even after a clean shutdown; the marked range was synced, so it raises `S`; if all is valid, the mark is removed |
+//! | ah | the file `producers` is behind the log | good: the later entries are replayed |
+//! | ai | idempotent producers wrote, and the file `producers` is missing, unreadable, another Raft group's, or ends before the first entry | good: the table comes from a snapshot, or else from the whole retained log |
+//! | aj | the file `producers` is ahead of the log | good: the entries that it covers are committed, and are skipped when they arrive again |
+//! | ak | idempotent producers wrote, and the entries to replay are damaged | good, but their batches are refused until the journal is repaired and reopened |
+//! | al | `B`, `E >= S`, but `B` was written in full and changed later, or can't result from an unfinished write | as d: it may have been acknowledged before the synced offset was recorded |
+//! | am | a foreign file has a segment's name: renamed, copied, empty inside another segment's range, put back after the log's end, another log's, a directory, a dangling link | quarantined, if names or digests reveal it or the journal doesn't open with it; the other rows then apply to any missing data |
+//! | an | the active segment is valid but has another batch in place of the last synced one: an older copy, or another log's | quarantined, as am; its offsets are then missing, and are fetched |
 //!
 //! [`verdict`] decides the rows about the active segment, for `log check` too.
 //!
-//! A test checks that every row has a test of its letter. Both orders of a crash between any two writes are tested by power
-//! cuts before each change of the disk, for appends, truncations, purges and trims, repairs and rescues.
+//! A test checks that every row has a test named after its letter. Other tests cut the power before each disk operation of
+//! appends, truncations, purges, trims, repairs and rescues.
 
 pub(crate) mod active;
 mod cut;
@@ -103,23 +106,24 @@ pub(crate) struct Opening<'a> {
     clean: Option<CleanStop>,
     damage: &'a DamageBook,
     cluster: ClusterMark,
-    /// How closely an offline tool reads; `None` in a node.
+    /// How thoroughly an offline tool scans segments; `None` in a running node.
     offline: Option<Check>,
 }
 
-/// What opening made of the files.
+/// The result of recovering a journal's files.
 struct Recovered {
     shape: Shape,
-    /// Whether a batch of the active segment names its producer, where its batches were read.
+    /// Whether the active segment has a batch of an idempotent producer. Always false if only headers were read.
     names_producer: bool,
-    /// Offsets of the active segment of which only headers were read.
+    /// The active segment's offsets, if only its headers were read.
     unread: Option<Range<u64>>,
-    /// First offsets of the sealed segments without a digest.
+    /// Base offsets of the sealed segments without a digest.
     unproved: BTreeSet<u64>,
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, or begins a new one. Blocks; see the module's table for what it decides.
+    /// Opens and recovers the journal in `dir`, or creates an empty one. Truncates a torn tail, and fails if synced data at the
+    /// start or end of the log is missing or corrupt. Blocks.
     pub fn open(
         io: Io,
         dir: PathBuf,
@@ -130,7 +134,7 @@ impl Journal {
         Self::open_with(io, dir, state, group, cfg, &Vec::new)
     }
 
-    /// As [`Journal::open`], with tables of producers that somebody else has kept of this log.
+    /// As [`Journal::open`]. `spare` supplies producer tables from snapshots, in case the journal's own file is unusable.
     pub fn open_with(
         io: Io,
         dir: PathBuf,
@@ -177,7 +181,8 @@ impl Journal {
             return Err(opening.inconsistent(&dir, found));
         }
         if kept.clean.is_some() {
-            // Closed earlier in this run: what was recorded then is no promise for the next run.
+            // The journal was closed earlier in this process. Cancel that clean shutdown record, or the next start would trust
+            // it.
             state.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
         if opening.suspects_strangers().map_err(wrap)? {
@@ -235,7 +240,7 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Row p. Only the files: the control entries go with the next trim or purge.
+    /// Finishes deleting the segments that are both trimmed and purged (recovery row p).
     fn finish_trim(&self) -> Result<(), OpenError> {
         let has_expired = self.inner.lock().shape.expired() > 0;
         if !has_expired {
@@ -292,7 +297,8 @@ impl<'a> Opening<'a> {
         }
     }
 
-    /// Rows b to p. No file changes until everything has been judged.
+    /// Applies the recovery table, once any interrupted truncation is finished. No file changes until everything has been
+    /// judged.
     fn recover(&self, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
         let wrap = |error| self.io(error);
         let segments = self.segments()?;
@@ -325,7 +331,8 @@ impl<'a> Opening<'a> {
         })
     }
 
-    /// The log that these segments and findings amount to, or why a start refuses them. Does no I/O.
+    /// Builds the log's metadata from its segments and the verdicts on its tail, or returns why it can't be opened. Does no
+    /// I/O.
     pub(crate) fn shape(
         &self,
         segments: &[Arc<Segment>],

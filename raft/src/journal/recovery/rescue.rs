@@ -25,23 +25,23 @@ use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{LogPos, RollSettings};
 use crate::statelog::{Control, ControlKind, GroupState, PendingCut, Record, StateLog};
 
-/// Why a rescue could not do what it was asked for.
+/// Why a [`Rescue`] could not read or change the log.
 #[derive(Debug, thiserror::Error)]
 pub enum RescueError {
-    /// The offset is not inside of what is certain here.
+    /// The offset is not among the batches that verify and whose Raft indexes are known.
     #[error("offset {offset} is outside the verified range {from}..{to}")]
     NotCertain {
-        /// What was asked for.
+        /// The requested offset.
         offset: u64,
-        /// First certain offset around it.
+        /// Start of the verified range in that segment.
         from: u64,
-        /// Offset after the last certain one.
+        /// End of that range, exclusive.
         to: u64,
     },
-    /// The cut would take back what Raft was told to be gone already.
+    /// The truncation would remove an entry that is purged, and so committed.
     #[error("truncating at offset {offset} would remove the purged entry {purged}")]
     Purged {
-        /// What was asked for.
+        /// The requested offset.
         offset: u64,
         /// The purged position.
         purged: LogPos,
@@ -49,43 +49,44 @@ pub enum RescueError {
     /// The files contradict each other.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The disk.
+    /// An I/O error.
     #[error("recovering a Raft group")]
     Io(#[from] io::Error),
 }
 
-/// Where a log begins anew, from a leader's snapshot.
+/// The point of a leader's snapshot, from which [`Rescue::move_start`] restarts the log.
 #[derive(Debug, Clone)]
 pub struct StartCut {
-    /// The last entry below.
+    /// The last entry that the snapshot covers.
     pub upto: LogPos,
-    /// The first offset after it.
+    /// The offset of the first message after `upto`.
     pub next_offset: u64,
-    /// The membership in force.
+    /// The last membership entry at or before `upto`.
     pub membership: Option<(LogPos, Bytes)>,
-    /// The roll settings in force, if an entry made them.
+    /// The last settings entry at or before `upto`.
     pub settings: Option<(LogPos, RollSettings)>,
 }
 
-/// A range that has to be there before the journal opens.
+/// A corrupt or missing range that keeps the journal from opening.
 struct Gap {
     name: Option<SegmentName>,
     ending: Ending,
     range: BadRange,
 }
 
-/// Where a read for a peer stands.
+/// How far a segment has been verified. Lets the next read for a peer resume there.
 #[derive(Clone, Copy)]
 struct Cursor {
     segment_base: u64,
     byte: u64,
     offset: u64,
-    /// The index that the batch here may have at least.
+    /// The lowest Raft index that the next batch can have.
     index: u64,
     stamp: u64,
 }
 
-/// See the module's text.
+/// Access to a log that does not open because synced data is corrupt or missing: lists the damage, serves the valid batches to
+/// peers, and repairs or truncates the log.
 pub struct Rescue {
     io: Io,
     dir: Arc<Path>,
@@ -109,7 +110,7 @@ impl std::fmt::Debug for Rescue {
 }
 
 impl Rescue {
-    /// Looks at a group whose journal did not open. Blocks.
+    /// Scans the files of a Raft group whose journal did not open. Blocks.
     pub fn open(io: Io, dir: PathBuf, state: Arc<StateLog>, group: u64) -> Result<Self, OpenError> {
         let kept = state.group(group).unwrap_or_default();
         let mut rescue = Self {
@@ -152,7 +153,7 @@ impl Rescue {
         }
     }
 
-    /// Collects what a start refuses.
+    /// Collects the ranges that keep the journal from opening.
     fn find_gaps(&self, segments: &[Arc<Segment>]) -> io::Result<Vec<Gap>> {
         let opening = self.opening();
         opening.load_marks(segments)?;
@@ -191,7 +192,7 @@ impl Rescue {
         Ok(gaps)
     }
 
-    /// What keeps the journal from opening, and what is marked besides.
+    /// The ranges that keep the journal from opening, and all other marked ranges, in offset order.
     pub fn damage(&self) -> Vec<BadRange> {
         let gaps = self.gaps.iter().map(|gap| gap.range.clone());
         let marked = self.marks.all();
@@ -209,12 +210,12 @@ impl Rescue {
         self.kept.start_offset
     }
 
-    /// Offset below which everything was synced here.
+    /// The recovery point: all data below this offset was synced here.
     pub fn end_offset(&self) -> u64 {
         self.kept.must_have()
     }
 
-    /// Begins a repair for each gap. Blocks; reads the damaged segments.
+    /// Starts a repair for each range that keeps the journal from opening. Blocks; reads the damaged segments.
     pub fn mends(&self) -> Result<Vec<Mend>, MendError> {
         self.gaps.iter().map(|gap| self.mend(gap)).collect()
     }
@@ -246,7 +247,7 @@ impl Rescue {
         Mend::begin(plan, None)
     }
 
-    /// The index of the first batch, if the log's very first entry is still known.
+    /// The lowest index that the first batch can have. Known only if the log starts at offset 0 and was never purged.
     fn first_index_of_log(&self, base: u64) -> Option<u64> {
         let first = self.kept.controls.iter().next();
         let known = base == 0 && self.kept.purged.is_none();
@@ -255,8 +256,8 @@ impl Rescue {
             .map(|(index, _)| *index)
     }
 
-    /// Whole batches from the one that holds `from_offset` on, for a peer: at least one if there is one, as many as
-    /// `max_bytes` allow. Only of pieces whose indexes are certain. Blocks.
+    /// Reads batches for a peer's repair, starting with the one that holds `from_offset`: up to `max_bytes`, but at least one.
+    /// Stops at damage, because the Raft indexes after it are unknown. Blocks.
     pub fn read(&self, from_offset: u64, max_bytes: u64) -> Result<Vec<RepairBatch>, RescueError> {
         let mut out: Vec<RepairBatch> = Vec::new();
         let (mut at, mut left) = (from_offset, max_bytes);
@@ -299,7 +300,7 @@ impl Rescue {
         }
     }
 
-    /// Walks with the full check from the last place known on, and takes what lies at or after `from`.
+    /// Verifies batches from the cursor, or from the segment's start, and adds those that end after offset `from` to `out`.
     fn read_segment(
         &self,
         segment: &Segment,
@@ -319,7 +320,7 @@ impl Rescue {
             SegmentReader::resume(&*file, self.group, cursor.byte, offsets, cursor.stamp)?;
         loop {
             *self.cursor.lock() = Some(cursor);
-            // Any other mark covers bytes that were repaired since, or the batch would not verify.
+            // Only a foreign mark stops the read. Under any other mark, a batch that verifies has been repaired since.
             let mark = self.marks.at(cursor.offset);
             let is_foreign = mark.is_some_and(|range| range.kind == DamageKind::Foreign);
             let place = self.places.of(cursor.index, cursor.offset);
@@ -345,8 +346,8 @@ impl Rescue {
         }
     }
 
-    /// Drops everything from an offset on, which has to be the end of a certain batch. Only when a leader's decision allows it:
-    /// what was acknowledged may be among it. The bytes are set aside. Blocks.
+    /// Truncates the log at `offset`, which must be the end of a verified batch, and quarantines the removed bytes. They may
+    /// include acknowledged messages, so call this only with the leader's permission. Blocks.
     pub fn cut_tail(self, offset: u64) -> Result<(), RescueError> {
         let first = self.segments.first();
         let mut index = first.map_or(0, |segment| segment.name.first_index);
@@ -355,7 +356,7 @@ impl Rescue {
             let end = self.certain_end(offset)?;
             (index, byte) = (end.index, end.byte);
         }
-        // Control entries that stand right at the cut stay: nothing of them is damaged.
+        // Keep the control entries at the truncation offset: they are in the state log, and not damaged.
         while self
             .kept
             .controls
@@ -386,7 +387,7 @@ impl Rescue {
         Ok(())
     }
 
-    /// The place right after the certain batch that ends at an offset.
+    /// The cursor just after the verified batch that ends at `offset`.
     fn certain_end(&self, offset: u64) -> Result<Cursor, RescueError> {
         let last = offset.saturating_sub(1);
         let nowhere = |from, to| RescueError::NotCertain { offset, from, to };
@@ -433,8 +434,8 @@ impl Rescue {
         Ok(())
     }
 
-    /// Begins after a leader's cut, when no peer has what is missing any more because all begin above it. What is here is
-    /// set aside. Blocks.
+    /// Quarantines all segments and restarts the log from a leader's snapshot point. For when all peers have trimmed the
+    /// missing range. Blocks.
     pub fn move_start(self, cut: StartCut) -> Result<(), RescueError> {
         let group = self.group;
         let whole = PendingCut {

@@ -11,7 +11,7 @@ use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::shape::Shape;
 
 impl Opening<'_> {
-    /// The segments by their names, in order.
+    /// Lists the segments in order. Fails if their names contradict each other.
     pub(super) fn segments(&self) -> Result<Vec<Arc<Segment>>, OpenError> {
         let found = SegmentName::list(self.disk, self.dir).map_err(|e| self.io(e))?;
         for pair in found.windows(2) {
@@ -26,14 +26,14 @@ impl Opening<'_> {
         Ok(self.named(&found))
     }
 
-    /// Segments of which only the names are known.
+    /// Creates a [`Segment`] for each name, without reading the files.
     pub(crate) fn named(&self, names: &[SegmentName]) -> Vec<Arc<Segment>> {
         let dir: Arc<Path> = self.dir.into();
         let segment = |name: &SegmentName| Arc::new(Segment::new(&dir, *name));
         names.iter().map(segment).collect()
     }
 
-    /// Compares the segments' names with the state log: rows j and ab.
+    /// Compares the segments' names with the state log (recovery rows j and ab).
     pub(crate) fn check_names(&self, segments: &[Arc<Segment>]) -> Result<(), OpenError> {
         let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
         names.iter().try_for_each(|name| self.check_name(name))?;
@@ -59,11 +59,12 @@ impl Opening<'_> {
         if fits_before && fits_behind {
             return Ok(());
         }
-        let found = "its name contradicts the control entries".to_owned();
+        let found = "the segment's name contradicts the control entries".to_owned();
         Err(self.inconsistent(&self.dir.join(name.file_name()), found))
     }
 
-    /// The offsets that should be in segments before the first one, or in any if there is none: rows h and i.
+    /// The offsets that are missing before the first segment, or all synced offsets if there is no segment (recovery rows h and
+    /// i).
     pub(crate) fn missing_front(&self, segments: &[Arc<Segment>], synced: u64) -> Option<BadRange> {
         let start = self.kept.start_offset;
         let end = match segments.first() {
@@ -78,7 +79,7 @@ impl Opening<'_> {
         ))
     }
 
-    /// Notes the length of each sealed segment. One that can't be read is marked: row ac.
+    /// Records each sealed segment's file length. An unreadable one is marked as damaged (recovery row ac).
     pub(super) fn measure_sealed(&self, shape: &Shape) -> std::io::Result<()> {
         for segment in shape.segments.iter().rev().skip(1) {
             let len = match self.disk.file_len(&segment.path()) {

@@ -21,7 +21,7 @@ impl Opening<'_> {
         Ok(found.collect())
     }
 
-    /// Loads the marks of all segments, also of those that are missing.
+    /// Loads the damage marks of all segments, and adds one for each segment that has a digest but no file.
     pub(crate) fn load_marks(&self, segments: &[Arc<Segment>]) -> io::Result<()> {
         let there: BTreeSet<SegmentName> = segments.iter().map(|segment| segment.name).collect();
         for (name, kind, _) in self.companions()? {
@@ -51,7 +51,7 @@ impl Opening<'_> {
         Ok(digest.filter(|d| (d.group, d.base_offset) == (self.group, name.base_offset)))
     }
 
-    /// A digest without its segment.
+    /// The missing range for a digest whose segment does not exist. Empty if the digest is unusable.
     fn gone(&self, name: SegmentName) -> io::Result<Vec<BadRange>> {
         let path = self.dir.join(name.file_name());
         let of_this = self.digest_of(name)?;
@@ -66,24 +66,23 @@ impl Opening<'_> {
         Ok(range.into_iter().collect())
     }
 
-    /// All data below this offset must be there: what the state log says, and what was found damaged in the last segment
-    /// after it was synced.
+    /// The recovery point, below which all data must exist: the state log's, raised to the end of any damage mark in the last
+    /// segment, since only synced data is marked.
     pub(crate) fn must_have(&self, segments: &[Arc<Segment>]) -> u64 {
         let last = segments.last();
         let marked = last.map(|last| self.damage.of_segment(last.name.base_offset));
         let ends = marked.iter().flatten().map(|range| range.to_offset);
-        // A mark that can't be read says nothing of offsets.
+        // An unreadable mark file is loaded as ending at `u64::MAX`, which is no real offset.
         let marked = ends.filter(|offset| *offset < u64::MAX).max();
         self.kept.must_have().max(marked.unwrap_or(0))
     }
 
-    /// The active segment was walked in full and all that has to be there is good. What was marked in it is so too then: the disk
-    /// had given back something else, or somebody has put it right. Nobody else would find out, since only sealed segments are
-    /// checked and repaired while the journal is open.
+    /// Clears the active segment's damage marks after it passed a full scan: the read error was transient, or someone restored
+    /// the file. Nothing else would clear them, since an open journal checks and repairs only sealed segments.
     pub(super) fn acquit(&self, active: &Segment) -> io::Result<()> {
         let (base, path) = (active.name.base_offset, active.path());
         let marked = self.damage.of_segment(base);
-        // Old or foreign content is good by itself.
+        // An older copy or another log's segment also passes the scan, so a foreign mark stays.
         let is_foreign = |range: &BadRange| range.kind == DamageKind::Foreign;
         if marked.is_empty() || marked.iter().any(is_foreign) {
             return Ok(());
@@ -94,8 +93,8 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Removes what belongs to no segment of this log, or was not finished, and takes marks back to the log. Gives the first
-    /// offsets of the sealed segments that have no digest.
+    /// Deletes orphaned and unfinished sidecars, and clips damage marks to the log end offset. Returns the base offsets of the
+    /// sealed segments without a digest.
     pub(super) fn tidy(&self, shape: &Shape) -> io::Result<BTreeSet<u64>> {
         let inside = shape.start_offset()..shape.next_offset();
         let there: BTreeSet<SegmentName> = shape.segments.iter().map(|s| s.name).collect();
@@ -127,7 +126,7 @@ impl Opening<'_> {
         for range in self.damage.all() {
             tracing::error!(
                 group = self.group, path = %range.path.display(), from_offset = range.from_offset,
-                to_offset = range.to_offset, found = range.found, "marked as damaged"
+                to_offset = range.to_offset, found = range.found, "a segment range is marked as damaged"
             );
         }
         self.damage.cut(shape.next_offset());

@@ -18,7 +18,7 @@ pub(crate) enum TailVerdict {
     Foreign,
 }
 
-/// Judges what a walk found, given that everything below `synced` is known to have been synced.
+/// Judges a scanned segment, given that all offsets below `synced` are known to have been synced.
 pub(crate) fn judge(found: &Walked, synced: u64) -> TailVerdict {
     let corrupt = |to_offset| TailVerdict::Corrupt { to_offset };
     let is_short = found.next_offset < synced;

@@ -12,19 +12,19 @@ use super::{Ending, MendError, OfferError, RepairBatch};
 use crate::journal::LogPos;
 use crate::journal::places::Places;
 
-/// A range of the log that is being filled, and how far that has got.
+/// Tracks the repair of an offset range, and checks that each offered batch is the next one.
 #[derive(Clone)]
 pub(crate) struct Acceptor {
     pub group: u64,
     /// The range's first offset.
     pub base: u64,
-    /// The offset that has to be reached.
+    /// The repair is complete at this offset.
     pub end: u64,
     pub ending: Ending,
     places: Arc<Places>,
     /// The next batch's offset.
     pub offset: u64,
-    /// The lowest index that the next batch may have; `None` if nothing here tells it.
+    /// The lowest Raft index that the next batch may have; `None` if the local log can't tell.
     next_index: Option<u64>,
     /// The previous batch's timestamp.
     pub stamp: u64,
@@ -50,7 +50,7 @@ impl Acceptor {
         }
     }
 
-    /// Whether this is exactly the next batch.
+    /// Checks that `offered` is valid and is exactly the next batch.
     pub fn check(&self, offered: &RepairBatch) -> Result<(), OfferError> {
         self.check_place(offered)?;
         self.check_segment(offered)?;
@@ -67,7 +67,7 @@ impl Acceptor {
         self.next_index = Some(pos.index + 1);
     }
 
-    /// The place of the next batch, if it is known.
+    /// The next batch's term and index; `None` if unknown, an error if the control entries contradict it.
     pub fn expected(&self) -> Option<Result<LogPos, String>> {
         let next = self.next_index?;
         Some(self.places.of(next, self.offset))
@@ -84,7 +84,7 @@ impl Acceptor {
             return Err(wrong(format!("offset {}", self.offset)));
         }
         let places = &self.places;
-        // Where nothing tells the index the offered one must at least not contradict anything that is known.
+        // If the index is unknown, accept the offered one as long as no control entry contradicts it.
         let expected = match self.expected() {
             Some(expected) => expected,
             None => places.of(found.index, offset),
@@ -118,7 +118,7 @@ impl Acceptor {
         })
     }
 
-    /// Indexes that were counted here have to meet those that follow.
+    /// Checks that the repaired range ends right before the next segment's first Raft index.
     pub fn check_junction(&self) -> Result<(), MendError> {
         let Ending::Segment {
             first_index: expected,

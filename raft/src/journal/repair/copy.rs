@@ -5,8 +5,8 @@ use crate::journal::scan::reader::SegmentReader;
 use crate::journal::scan::survey::GoodRun;
 
 impl Mend {
-    /// Copies the runs that follow on what is there. One that turns out not to follow on is left out: what it held is a hole
-    /// then.
+    /// Copies valid runs from the old file until the next hole. A run that overlaps what is already written is dropped, and its
+    /// remaining batches must be fetched.
     pub(super) fn copy_runs(&mut self) -> std::io::Result<()> {
         while let Some(run) = self.runs.front().copied() {
             let behind = self.range.offset >= self.range.end && self.range.ending != Ending::Log;
@@ -16,7 +16,7 @@ impl Mend {
             }
             if run.from_offset > self.range.offset {
                 if self.range.offset >= self.range.end {
-                    // Behind all that must be there, and after a hole: it goes with the torn tail.
+                    // This run is past the recovery point and after a hole, so it is part of the torn tail.
                     self.runs.clear();
                 }
                 return Ok(());

@@ -14,73 +14,73 @@ use crate::journal::scan::survey::{Order, survey};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
-/// What a repair did.
+/// The result of a repair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mended {
-    /// The segments that were put in place, as they are now.
+    /// Digests of the new segment files.
     pub segments: Vec<SegmentDigest>,
     /// Batches that came from peers.
     pub fetched_batches: u64,
-    /// Their bytes.
+    /// Total size of those batches.
     pub fetched_bytes: u64,
 }
 
-/// Why a segment was not repaired. What was there is as it was, unless the last step failed: then the new file is in place.
+/// Why a segment was not repaired. The old file is unchanged, unless the error came after the new file was renamed into place.
 #[derive(Debug, thiserror::Error)]
 pub enum MendError {
-    /// No segment begins there, and none is known to be missing there.
+    /// No segment, existing or marked as missing, begins at this offset.
     #[error("no segment begins at offset {0}")]
     NoSegment(u64),
-    /// The journal still writes it: it has to be closed for that.
+    /// The segment is the active one, which can be repaired only while the journal is closed.
     #[error("the segment at offset {0} is the active one")]
     Active(u64),
-    /// Batches are still wanted.
+    /// Batches from this offset on have not been fetched yet.
     #[error("offsets from {0} on are still missing")]
     NotWhole(u64),
-    /// The segment was cut or trimmed away meanwhile.
+    /// The segment was truncated or trimmed during the repair.
     #[error("the segment at offset {0} changed during the repair")]
     Changed(u64),
-    /// What was put together does not fit before what follows.
+    /// The rebuilt segment's Raft indexes do not lead up to the next segment's.
     #[error(
         "the repaired segment ends before entry {found:?}, the next one begins with {expected}"
     )]
     Junction {
         /// Index of the next segment's first batch.
         expected: u64,
-        /// Index that follows on what was put together.
+        /// The index after the rebuilt segment, if known.
         found: Option<u64>,
     },
-    /// The new file is not what was written.
+    /// The new file failed verification when it was read back.
     #[error("{}: does not read back as it was written", .0.display())]
     Recheck(PathBuf),
-    /// What was put together is not what was sealed here. Where parts of the old file are in it, those are no longer trusted,
-    /// and the next mend fetches all of it.
+    /// The rebuilt segment does not match its digest. If it reused batches of the old file, that file is now marked as foreign,
+    /// and the next repair fetches the whole segment.
     #[error(
         "the segment at offset {} would have the hash {:016x}, its digest has {sealed:016x}",
         .found.base_offset, .found.xxh3
     )]
     Unlike {
-        /// What was put together.
+        /// The rebuilt segment's digest.
         found: SegmentDigest,
-        /// XXH3-64 of what was sealed.
+        /// XXH3-64 from the digest file.
         sealed: u64,
     },
-    /// The disk.
+    /// An I/O error.
     #[error("repairing a segment")]
     Io(#[from] io::Error),
 }
 
-/// A new file that was proved.
+/// A new segment file that was synced, read back and verified.
 struct Proved {
     path: PathBuf,
     digest: SealedDigest,
     output: Output,
-    /// Whether the digest of its sealing is there and says the same.
+    /// Whether the segment has a digest file, and matches it.
     as_sealed: bool,
 }
 
 impl Mend {
-    /// Puts the new file in the place of the old one. Blocks.
+    /// Verifies the new file, quarantines the corrupt bytes, and renames the new file over the old one. Blocks.
     pub fn finish(self) -> Result<Mended, MendError> {
         if let Some(wanted) = self.wanted() {
             return Err(MendError::NotWhole(wanted.offset));
@@ -127,7 +127,7 @@ impl Mend {
         name.map_or_else(String::new, |name| name.file_name())
     }
 
-    /// Syncs the new files and reads them back from the medium.
+    /// Syncs the new files, then verifies them by reading past the page cache.
     fn prove(&mut self) -> Result<Vec<Proved>, MendError> {
         let outputs = std::mem::take(&mut self.outputs);
         let mut proved = Vec::with_capacity(outputs.len());
@@ -158,7 +158,8 @@ impl Mend {
         Ok(proved)
     }
 
-    /// Good parts of the old file may be an older or a foreign copy's, and so may what a peer gives.
+    /// Compares the new files with their digests. Valid batches, from the old file or from a peer, may still be those of an
+    /// older copy or another log.
     fn hold_against_sealed(&self, proved: &mut [Proved]) -> Result<(), MendError> {
         for one in proved {
             let found = one.digest;
@@ -169,7 +170,8 @@ impl Mend {
                 continue;
             };
             one.as_sealed = sealed == found;
-            // While the log is closed nobody could mark it. Without its digest it is proved once the log is open.
+            // A closed journal can't mark damage. `replace` deletes the digest instead, so that the segment is compared with
+            // the other replicas once the journal is open.
             let Some(journal) = self.journal.as_ref().filter(|_| !one.as_sealed) else {
                 continue;
             };
@@ -186,7 +188,7 @@ impl Mend {
         Ok(())
     }
 
-    /// Copies what the old file holds and the new one does not; from `kept_from` on they are the same.
+    /// Quarantines the bytes of the old file that the new one replaces. From byte `kept_from` on, the files are identical.
     fn set_aside(&self, kept_from: Option<u64>) -> io::Result<()> {
         let (Some(name), Some(source)) = (self.plan.name, &self.source) else {
             return Ok(());
@@ -195,7 +197,7 @@ impl Mend {
         let path = self.plan.dir.join(name.file_name());
         let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
         let file_len = source.len()?;
-        // The tail of a segment that was still written: what is after the last batch kept.
+        // Where the discarded tail of an active segment begins: after the last batch that was copied.
         let tail = match (kept_from, self.range.ending) {
             (Some(kept_from), _) => kept_from,
             (None, Ending::Segment { .. }) => file_len,
@@ -224,8 +226,8 @@ impl Mend {
         Ok(())
     }
 
-    /// Renames the new files over the old names: at the log's begin the last first, so that what is there is never a log
-    /// with a hole.
+    /// Renames the new files into place. Segments missing at the start of the log are renamed newest first, so that a crash
+    /// never leaves a gap between segments.
     fn replace(&self, proved: &[Proved]) -> io::Result<()> {
         let disk = self.plan.disk.as_ref();
         let at_begin = self.plan.may_begin_below || self.plan.name.is_none();
@@ -237,7 +239,7 @@ impl Mend {
         for one in order {
             let filled = Companion::Mend.path(&one.path);
             match disk.rename(&filled, &one.path) {
-                // Something that is no file has the segment's name.
+                // A directory has the segment's name.
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
                     let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
                     quarantine.take(Reason::Foreign, &one.path)?;
@@ -253,7 +255,7 @@ impl Mend {
             if written_on || !one.as_sealed {
                 Companion::remove_derived(disk, &one.path)?;
             }
-            // What is still wanted had been synced, and the mark says so.
+            // After a partial repair the damage mark stays: it records that the missing offsets had been synced.
             if self.wanted().is_none() {
                 Companion::Damaged.remove(disk, &one.path)?;
             }
@@ -261,8 +263,8 @@ impl Mend {
         disk.sync_dir(&self.plan.dir)
     }
 
-    /// As [`Mend::replace`], while a journal serves the log: nobody else changes the segment's files meanwhile, and the
-    /// journal knows the new ones at once. Who still reads the old file finishes with it.
+    /// As [`Mend::replace`], for an open journal. Locks out other changes to the segments' files, and switches the journal to
+    /// the new ones. Reads in flight finish on the old file.
     fn replace_in(&self, journal: &Arc<Journal>, proved: &[Proved]) -> Result<(), MendError> {
         let base = self.range.base;
         let known: Vec<Arc<Segment>> = {
@@ -304,7 +306,7 @@ impl Mend {
         };
         journal.put_segments(proved.iter().map(there).collect());
         for one in proved.iter().filter(|one| !one.as_sealed) {
-            // What was found in the old file says nothing of this one.
+            // Discard the hash of the old file: the new one has to be checked again.
             journal.unproved.forget(one.digest.base_offset);
             journal.unproved.add(one.digest.base_offset);
         }
@@ -316,7 +318,7 @@ impl Mend {
 }
 
 impl Drop for Mend {
-    /// What was not finished is not left lying about; what a crash leaves the next start removes.
+    /// Deletes the files of an unfinished repair. After a crash, the next start deletes them.
     fn drop(&mut self) {
         for path in &self.made {
             drop(self.plan.disk.remove_file(path));
@@ -324,7 +326,7 @@ impl Drop for Mend {
     }
 }
 
-/// End of the last byte at or after `from` that is not zero; what can't be read counts as zeros.
+/// The end of the last nonzero byte at or after `from`; `None` if there is none or the file is unreadable.
 pub(super) fn nonzero_end(
     file: &dyn crate::disk::DiskFile,
     from: u64,
@@ -334,7 +336,8 @@ pub(super) fn nonzero_end(
 }
 
 impl Journal {
-    /// Whether the sealed segments of a range are still those of before.
+    /// Whether the offsets `base..end` still consist of exactly the `known` segments, all sealed and followed by another
+    /// segment.
     fn still_there(&self, base: u64, end: u64, known: &[Arc<Segment>]) -> bool {
         let inner = self.inner.lock();
         let now: Vec<_> = inner
@@ -355,7 +358,7 @@ impl Journal {
         same && sealed && !trimmed && next.is_some()
     }
 
-    /// Puts repaired segments into the log's list. Counts as a cut, so that a reader of the old files looks again.
+    /// Adds repaired segments to the log's list. Increments `cuts`, so that a failed read of an old file is retried.
     fn put_segments(&self, mended: Vec<Arc<Segment>>) {
         let mut inner = self.inner.lock();
         let segments = &mut inner.shape.segments;

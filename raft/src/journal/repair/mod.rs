@@ -7,7 +7,8 @@
 //! 2. the new file is renamed over the old one, and the directory is synced;
 //! 3. the damage mark is removed.
 //!
-//! The result must match the segment's digest. Without one it is unproved: see [`super::integrity::proof`].
+//! The result must match the segment's digest. Without one, it is compared with other replicas: see
+//! [`super::integrity::proof`].
 //!
 //! # What does a crash leave?
 //!
@@ -39,80 +40,78 @@ use crate::journal::repair::accept::Acceptor;
 
 pub use finish::{MendError, Mended};
 
-/// A batch with its place, on its way from a replica that has it to one that lacks it.
+/// A batch sent from one replica to repair another, with the metadata that batches don't store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RepairBatch {
-    /// Its place in Raft's log.
+    /// The batch's Raft term and index.
     pub pos: LogPos,
-    /// First offset of the segment that holds it: the same on every replica.
+    /// Base offset of the segment that holds the batch. It is the same on every replica.
     pub segment_base: u64,
-    /// The batch.
     pub batch: StampedBatch,
 }
 
-/// What a repair needs next.
+/// The next range that a repair needs from a peer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Wanted {
-    /// The place of the batch; `None` if nothing here tells it, because everything before is missing too.
+    /// The first batch's term and index; `None` if unknown, because everything before it is missing too.
     pub from: Option<LogPos>,
-    /// Its first offset.
+    /// The first batch's base offset.
     pub offset: u64,
-    /// Offset up to which batches are wanted.
+    /// End of the range, exclusive.
     pub upto_offset: u64,
 }
 
-/// Why an offered batch was not taken. The mend stands where it stood.
+/// Why a repair refused an offered batch. It can continue from [`Mend::wanted`].
 #[derive(Debug, thiserror::Error)]
 pub enum OfferError {
-    /// All is there.
+    /// The repair is already complete.
     #[error("the repair needs no more batches")]
     NotWanted,
-    /// The peer's segment begins before what was asked for; the batches from there on are wanted now.
+    /// The peer's segment begins before the requested offset. The repair now needs batches from that segment's start.
     #[error("the segment begins earlier: batches are needed from offset {segment_base}")]
     BeginsEarlier {
-        /// Where it begins.
+        /// The segment's base offset.
         segment_base: u64,
     },
-    /// Another place than the control entries expect.
+    /// The batch's term, index or offset is not the expected one.
     #[error("batch of entry {found} at offset {offset}, expected {expected}")]
     WrongPlace {
-        /// What was expected.
+        /// A description of the expected position.
         expected: String,
-        /// What came.
+        /// The offered batch's term and index.
         found: LogPos,
-        /// Its offset.
+        /// The offered batch's base offset.
         offset: u64,
     },
-    /// It goes beyond the segment, or names a segment that it can't be in.
+    /// The batch extends past the repaired range, or begins before the segment that it claims to be in.
     #[error(
         "batch {from_offset}..{to_offset} of the segment at {segment_base} does not fit into {base}..{end}"
     )]
     WrongSegment {
         /// The batch's first offset.
         from_offset: u64,
-        /// The offset after it.
+        /// The offset after the batch.
         to_offset: u64,
-        /// The segment that it is said to be in.
+        /// The base offset of the segment that the peer named.
         segment_base: u64,
         /// Where the repaired range begins.
         base: u64,
-        /// Where it ends.
+        /// Where the repaired range ends.
         end: u64,
     },
-    /// The batch itself.
+    /// The batch fails verification, or its timestamp is before the previous batch's.
     #[error("batch of entry {pos}")]
     Batch {
-        /// Its place.
+        /// The batch's term and index.
         pos: LogPos,
-        /// What is wrong with it.
         source: BatchError,
     },
-    /// Writing it.
+    /// Writing the new file failed.
     #[error("writing a repaired segment: {0}")]
     Io(#[from] io::Error),
 }
 
-/// What is to be repaired: decided by whoever knows the log.
+/// Describes one repair. Built by an open journal or by a rescue.
 #[derive(Clone)]
 pub(crate) struct Plan {
     pub disk: Arc<dyn Disk>,
@@ -123,9 +122,9 @@ pub(crate) struct Plan {
     pub name: Option<SegmentName>,
     /// The range to fill.
     pub range: Acceptor,
-    /// Whether the segment may begin below `base`: only for what is missing at the log's begin.
+    /// Whether the first segment may begin below `range.base`. True only for segments missing at the start of the log.
     pub may_begin_below: bool,
-    /// Valid batches of the old file are used.
+    /// Whether valid batches of the old file may be reused.
     pub trusted: bool,
 }
 
@@ -134,9 +133,9 @@ pub(crate) struct Plan {
 pub(crate) enum Ending {
     /// Another segment, which begins with this index.
     Segment { first_index: u64 },
-    /// The end of the log: what follows on is kept, and the next opening judges what is after that.
+    /// The end of the log. Valid batches that continue the range are kept, and the next recovery judges the rest.
     Log,
-    /// A cut that was begun: what is behind goes.
+    /// The point of an interrupted truncation. Everything after it is discarded.
     Cut,
 }
 
@@ -147,32 +146,33 @@ impl Ending {
     }
 }
 
-/// A segment that is being written.
+/// A new segment file that the repair is writing.
 struct Output {
     name: SegmentName,
     file: Arc<dyn DiskFile>,
     len: u64,
 }
 
-/// See the module's text.
+/// A repair in progress: rebuilds a segment in a new file, from the old file's valid batches and those fetched from peers.
 pub struct Mend {
     plan: Plan,
     source: Option<Arc<dyn DiskFile>>,
-    /// Good runs that are not copied yet.
+    /// Valid runs of the old file that are not copied yet.
     runs: VecDeque<GoodRun>,
-    /// What is bad of the old file.
+    /// The old file's damaged ranges.
     bad: Vec<BadRange>,
     outputs: Vec<Output>,
-    /// Files that are removed again unless they are put in place.
+    /// Temporary files, deleted on drop unless the repair finished.
     made: Vec<PathBuf>,
     range: Acceptor,
     fetched_batches: u64,
     fetched_bytes: u64,
-    /// Byte of the old file after the last one copied.
+    /// The position in the old file after the last copied batch.
     copied_to: u64,
-    /// Whether the last offer was in its place, but older than what was copied before it.
+    /// Whether the last offered batch had the right position, but an earlier timestamp than the batch before it, after some
+    /// were copied from the old file.
     is_contradicted: bool,
-    /// Set for a journal that goes on meanwhile.
+    /// Set if the journal is open during the repair.
     journal: Option<Arc<Journal>>,
 }
 
@@ -188,7 +188,7 @@ impl std::fmt::Debug for Mend {
 }
 
 impl Mend {
-    /// Looks at what is there and begins. Blocks; reads the whole segment.
+    /// Scans the old file and copies its valid batches up to the first hole. Blocks; reads the whole segment.
     pub(crate) fn begin(plan: Plan, journal: Option<Arc<Journal>>) -> Result<Self, MendError> {
         let mut mend = Self {
             source: None,
@@ -209,30 +209,30 @@ impl Mend {
         Ok(mend)
     }
 
-    /// Whether the last offer was refused because what is here is younger than what should follow on it. One of the two is
-    /// another log's: if most replicas say so, it is the one here, and [`Mend::begin_anew`] does without it.
+    /// Whether the last offer was refused because its timestamp is before that of the preceding local batch. One of the two
+    /// belongs to another log. If most replicas' offers are refused like this, it is the local one: call [`Mend::begin_anew`].
     pub fn is_contradicted(&self) -> bool {
         self.is_contradicted
     }
 
-    /// Begins again, without anything of the old file. Blocks; reads it.
+    /// Restarts the repair without reusing any batch of the old file. Blocks; reads that file.
     pub fn begin_anew(self) -> Result<Self, MendError> {
         let plan = Plan {
             trusted: false,
             ..self.plan.clone()
         };
         let journal = self.journal.clone();
-        // It removes what it has written.
+        // Dropping deletes the temporary files, whose names the new repair reuses.
         drop(self);
         Self::begin(plan, journal)
     }
 
-    /// First offset of what is repaired.
+    /// The first offset of the range under repair.
     pub fn base_offset(&self) -> u64 {
         self.range.base
     }
 
-    /// Finds the good runs of the old file.
+    /// Scans the old file for valid and damaged ranges.
     fn look(&mut self) -> Result<(), MendError> {
         let Some(name) = self.plan.name else {
             return Ok(());
@@ -270,7 +270,7 @@ impl Mend {
         Ok(())
     }
 
-    /// What is needed next; `None` when nothing is, and [`Mend::finish`] can be called.
+    /// The next range to fetch; `None` once the repair is complete and [`Mend::finish`] can be called.
     pub fn wanted(&self) -> Option<Wanted> {
         if self.range.offset >= self.range.end {
             return None;
@@ -283,7 +283,7 @@ impl Mend {
         })
     }
 
-    /// Takes a batch if it is exactly the one that is wanted.
+    /// Writes a peer's batch if it is exactly the next one, then copies any valid local batches that follow it.
     pub fn offer(&mut self, offered: RepairBatch) -> Result<(), OfferError> {
         if self.wanted().is_none() {
             return Err(OfferError::NotWanted);
@@ -304,7 +304,7 @@ impl Mend {
             segment_base,
             batch,
         } = offered;
-        // While good runs follow in the same file no segment can end.
+        // Start a new file at the peer's segment boundary, unless valid runs of the old file are still to come.
         let begins = segment_base == batch.base_offset() && self.runs.is_empty();
         if begins && self.outputs.last().is_some_and(|out| out.len > 0) {
             self.begin_output(pos)?;
@@ -316,7 +316,8 @@ impl Mend {
         Ok(())
     }
 
-    /// A segment missing at the log's begin starts where the peer's does.
+    /// For a segment missing at the start of the log, moves the start of the range back to the base offset of the peer's
+    /// segment.
     fn find_begin(&mut self, offered: &RepairBatch) -> Result<(), OfferError> {
         let segment_base = offered.segment_base;
         let fresh = self.outputs.is_empty() && self.plan.may_begin_below;
@@ -343,7 +344,7 @@ impl Mend {
             .filter(|name| name.base_offset == self.range.offset);
         let name = named.unwrap_or(fresh);
         let path = Companion::Mend.path(&self.plan.dir.join(name.file_name()));
-        // Whoever took the files may have taken the directory too.
+        // The directory may have been deleted along with the segments.
         self.plan.disk.create_dir_all(&self.plan.dir)?;
         let file = self.plan.disk.open(&path, OpenMode::Truncate)?;
         self.made.push(path);
@@ -351,7 +352,7 @@ impl Mend {
         Ok(())
     }
 
-    /// Adds a checked batch in its place.
+    /// Appends an accepted batch to the new file.
     fn write(&mut self, pos: LogPos, batch: &StampedBatch) -> io::Result<()> {
         if self.outputs.is_empty() {
             self.begin_output(pos)?;

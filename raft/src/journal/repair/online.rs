@@ -16,8 +16,8 @@ use crate::journal::segment::{Seek, Segment, SegmentName};
 use crate::journal::{Inner, Journal, LogPos, StoredEntry};
 
 impl Journal {
-    /// Copies all after the entry `last`, or everything, into the quarantine: this may be the last copy of it. What was appended has to
-    /// be written before. Blocks.
+    /// Copies all batches after index `last`, or all batches, to the quarantine before a truncation: this may be their last
+    /// copy. All appends must have been written first. Blocks.
     pub(crate) fn set_aside_after(&self, last: Option<u64>) -> io::Result<()> {
         let end = match last {
             Some(index) => self.offset_after(index)?,
@@ -92,7 +92,7 @@ impl Journal {
         Mend::begin(plan, Some(Arc::clone(self)))
     }
 
-    /// A segment that is known to be missing between another one and the next that is there.
+    /// The first segment that is marked as missing between the one at `base_offset` and `next`.
     fn missing_before(&self, base_offset: u64, next: SegmentName) -> Option<SegmentName> {
         let missing = self.damage.next_base(base_offset);
         if missing >= next.base_offset {
@@ -105,12 +105,12 @@ impl Journal {
         })
     }
 
-    /// Whole batches with their places, from the one that holds `from_offset` on, for a replica that lacks them: at least
-    /// one if there is one, as many as `max_bytes` allow, never over a hole. Also what was trimmed, as long as its segment
-    /// is there. Nothing of a segment that is unproved. Blocks.
+    /// Reads batches for a peer's repair, starting with the one that holds `from_offset`: up to `max_bytes`, but at least one
+    /// if there is one. Includes trimmed batches whose segment still exists. Stops at damage, and at a sealed segment that has
+    /// no digest yet. Blocks.
     ///
     /// # Errors
-    /// An offset outside of the kept segments, or inside of damage.
+    /// The offset is outside the existing segments, or inside a damaged range.
     pub fn read_for_repair(
         &self,
         from_offset: u64,
@@ -119,7 +119,8 @@ impl Journal {
         self.read_pieces(from_offset, max_bytes, false)
     }
 
-    /// As [`Journal::read_for_repair`], also of segments that are unproved: for who compares what several replicas have.
+    /// As [`Journal::read_for_repair`], but also reads segments without a digest. For callers that compare several replicas'
+    /// answers.
     pub(crate) fn read_unproved(
         &self,
         from_offset: u64,
@@ -150,7 +151,7 @@ impl Journal {
                 let Some(segment) = inner.shape.segment_by_offset(at) else {
                     return Ok(out);
                 };
-                // What nothing proves may be anything.
+                // Without a digest, the segment could be an older copy or another log's.
                 if !unproved && self.is_unproved(&segment) {
                     return Ok(out);
                 }
@@ -180,7 +181,7 @@ impl Journal {
         }
     }
 
-    /// Batches of one segment with their places, which are counted from the last place in the index.
+    /// Reads batches of one segment, and derives their Raft indexes by counting from the nearest entry of the sparse index.
     fn read_placed(&self, run: &Run, offset: u64) -> Result<Vec<RepairBatch>, ReadError> {
         let below = self.undamaged_from(offset)?;
         let segment = &run.segment;
@@ -230,7 +231,7 @@ impl Journal {
 }
 
 impl Inner {
-    /// As for a client's read, but everything that is kept may be asked for.
+    /// Checks that `offset` is in the log. Unlike for a client's read, trimmed offsets count while their segment exists.
     fn check_kept(&self, offset: u64) -> Result<(), ReadError> {
         let (start, end) = (self.shape.start_offset(), self.shape.next_offset());
         let first = self.shape.segments.front();
@@ -244,7 +245,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes what is in memory; says whether the offset was there.
+    /// Adds batches from the tail cache to `out`. Returns whether the cache holds `offset`.
     fn take_placed(&self, offset: u64, budget: &mut Budget, out: &mut Vec<RepairBatch>) -> bool {
         let Some(entries) = self.tail.batches_from(offset) else {
             return false;

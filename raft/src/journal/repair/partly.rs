@@ -13,7 +13,8 @@ use super::{Ending, Mend, MendError, Output};
 use crate::disk::{in_parts, is_lost};
 
 impl Mend {
-    /// Keeps what was fetched though more is wanted. Says whether there was anything to keep; always of a log that is closed. Blocks.
+    /// Installs an incomplete repair of a closed journal's active segment, keeping the rest of the old file. Returns false, and
+    /// changes nothing, for any other repair or if no batch was fetched. Blocks.
     ///
     /// # Errors
     /// As [`Mend::finish`].
@@ -24,14 +25,14 @@ impl Mend {
         self.put_in_place().map(|_| true)
     }
 
-    /// Whether the old file's end stays.
+    /// Whether the old file's bytes after the repaired part are kept. True only for a closed journal's active segment.
     pub(super) fn keeps_rest(&self) -> bool {
         let is_old = self.plan.name.is_some() && self.source.is_some() && self.plan.trusted;
         let is_written = self.range.ending == Ending::Log && self.journal.is_none();
         is_old && is_written && self.outputs.len() <= 1
     }
 
-    /// Copies what the old file holds after the repaired part. What can't be read is left out: a hole like any other.
+    /// Copies the old file's bytes after the repaired part. Copying stops at a read error; recovery treats the rest as missing.
     pub(super) fn copy_rest(&self, out: &Output) -> io::Result<()> {
         let Some(source) = &self.source else {
             return Ok(());

@@ -16,8 +16,8 @@ use crate::journal::writer::Work;
 use crate::journal::{Inner, Journal};
 
 impl Journal {
-    /// Whether the disk has all that was synced of the active segment; `cuts` is the count from before. Blocks; reads
-    /// everything.
+    /// Verifies the synced part of the active segment on disk, and queues a rewrite from the tail cache if it is damaged.
+    /// `cuts` is the truncation count from before the call. Blocks; reads the whole segment.
     pub(in crate::journal) fn check_written(
         self: &Arc<Self>,
         segment: &Arc<Segment>,
@@ -34,7 +34,7 @@ impl Journal {
         let Some(bad) = self.survey_bad(segment, end).into_iter().next() else {
             return Ok(());
         };
-        // First, so that it is there when the rest is repaired.
+        // Queue the rewrite before marking damage, so that the cached batches are on disk when the repair of the rest begins.
         self.enqueue(vec![Self::writing_again()]);
         let is_lost_here = bad.from_offset < in_memory;
         let damaged = Err(ReadError::Corrupt(bad));
@@ -44,7 +44,7 @@ impl Journal {
         }
     }
 
-    /// Writes what is in memory of the active segment where the disk has something else.
+    /// The work item that rewrites the active segment's cached batches wherever the file differs from them.
     fn writing_again() -> Work {
         Work::Disk(Box::new(|journal| {
             let Some((segment, file)) = journal.written() else {
@@ -74,7 +74,7 @@ impl Journal {
 }
 
 impl Inner {
-    /// The synced batches of the active segment that are still in memory, each with its first byte in the file.
+    /// The active segment's synced batches in the tail cache, newest first, each with its byte position in the file.
     fn kept_of(&self, segment: &Segment) -> Vec<(u64, StampedBatch)> {
         let (mut pos, end) = (segment.len(), self.shape.end_of(segment));
         let own = self.tail.batches().rev();
@@ -90,7 +90,7 @@ impl Inner {
     }
 }
 
-/// Bytes that had to be written.
+/// Writes the batches that differ from the file's content, syncs, and returns the number of bytes written.
 fn write_missing(file: &dyn DiskFile, batches: &[(u64, StampedBatch)]) -> io::Result<u64> {
     let mut written = 0;
     for (pos, batch) in batches {

@@ -15,16 +15,15 @@ use crate::journal::SegmentName;
 /// A part of a segment file.
 #[derive(Debug, Clone)]
 pub enum Piece {
-    /// A batch in its place, all checksums good.
+    /// A valid batch that continues the previous one.
     Batch {
-        /// First byte.
+        /// Byte position in the file.
         pos: u64,
-        /// The batch.
         batch: StampedBatch,
     },
-    /// Bytes that are not what belongs there. Empty if batches are missing between two good ones.
+    /// Corrupt bytes. The byte range is empty if batches are missing between two valid ones.
     Damage(Damage),
-    /// Nothing but zeros to the end of the file: space written ahead of the log's end.
+    /// Preallocated zeros, up to the end of the file.
     Zeros {
         /// First byte.
         from: u64,
@@ -33,37 +32,37 @@ pub enum Piece {
     },
 }
 
-/// A range that is not good batches.
+/// A corrupt range of a segment file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Damage {
     /// First bad byte.
     pub from_byte: u64,
-    /// First byte after that is good again, or the end of what is not zero.
+    /// The byte where the next valid batch begins; if there is none, the end of the nonzero bytes.
     pub to_byte: u64,
     /// First offset that is not readable, if it is known.
     pub from_offset: Option<u64>,
-    /// First offset that is readable again, if a good batch follows.
+    /// The base offset of the next valid batch, if there is one.
     pub to_offset: Option<u64>,
-    /// Stamp of the last good batch before, microseconds.
+    /// Timestamp of the last valid batch before the range, in microseconds.
     pub stamp_before: u64,
-    /// What is wrong.
+    /// A description of the fault.
     pub found: String,
-    /// What the header at `from_byte` says, if it reads like one.
+    /// The batch header at `from_byte`, if it decodes.
     pub header: Option<BatchHeader>,
 }
 
-/// Where to begin.
+/// Where a [`SegmentReader`] starts reading.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
     /// At the file's first byte.
     Front,
-    /// At the first good batch at or after this byte, or at the byte if there is none.
+    /// At the first valid batch at or after this byte, or at the byte if there is none.
     Byte(u64),
-    /// At the batch that holds this offset, or what stands in its place.
+    /// At the batch that holds this offset, or at the first one after it if the offset is in a corrupt range.
     Offset(u64),
 }
 
-/// What the next batch has to satisfy. What is `None` is learned from the first valid batch.
+/// The conditions that the next batch must meet. A field that is `None` is learned from the first valid batch.
 #[derive(Debug, Clone, Copy)]
 struct Expected {
     group: Option<u64>,
@@ -103,7 +102,7 @@ impl Expected {
     }
 }
 
-/// What was read, or what is wrong with the bytes. The outer error is the disk's.
+/// The outer error is an I/O error. The inner one describes invalid bytes.
 pub(crate) type Scanned<T> = io::Result<Result<T, String>>;
 
 /// Reads a segment's pieces in order.

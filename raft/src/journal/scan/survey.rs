@@ -14,48 +14,48 @@ use crate::disk::{DiskFile, scan_len};
 use crate::journal::integrity::damage::{BadRange, DamageKind};
 use crate::journal::scan::reader::SegmentReader;
 
-/// Good batches, back to back.
+/// A run of consecutive valid batches in a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GoodRun {
     /// First byte.
     pub from_byte: u64,
-    /// First byte after it.
+    /// End of the run in bytes, exclusive.
     pub to_byte: u64,
     /// First offset.
     pub from_offset: u64,
-    /// First offset after it.
+    /// The offset after the run's last message.
     pub to_offset: u64,
-    /// Batches in it.
+    /// The number of batches.
     pub batches: u64,
-    /// Stamp of its first batch, microseconds.
+    /// Timestamp of the first batch, in microseconds.
     pub first_stamp_us: u64,
-    /// Stamp of its last batch, microseconds.
+    /// Timestamp of the last batch, in microseconds.
     pub last_stamp_us: u64,
 }
 
-/// A part of a segment.
+/// A valid or a damaged range of a segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece {
-    /// Good batches.
+    /// Consecutive valid batches.
     Good(GoodRun),
-    /// Something else.
+    /// Corrupt or missing data.
     Bad(BadRange),
 }
 
-/// Which file is surveyed, and what it should hold.
+/// The segment to survey, and the partition and offsets that it should hold.
 pub(crate) struct Order<'a> {
     pub path: &'a Path,
     pub group: u64,
     pub offsets: Range<u64>,
-    /// Nothing may follow on its batches.
+    /// If set, any bytes after the last batch are damage.
     pub sealed: bool,
 }
 
-/// What a survey found.
+/// A segment's valid and damaged ranges, in order.
 #[derive(Debug)]
 pub(crate) struct Surveyed {
     pub pieces: Vec<Piece>,
-    /// XXH3-64 of all good batches: of the whole file if nothing is bad.
+    /// XXH3-64 of all valid batches, which is the hash of the whole file if there are no other bytes.
     pub xxh3: u64,
     pub file_len: u64,
 }
@@ -76,10 +76,10 @@ impl Surveyed {
     }
 }
 
-/// Told how many bytes are about to be read; says whether to go on.
+/// A throttle for scans. It is called with the number of bytes about to be read, may sleep, and returns false to stop the scan.
 pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 
-/// Reads a whole segment. Blocks.
+/// Verifies a whole segment, and lists its valid and damaged ranges. Blocks.
 pub(crate) fn survey(file: &dyn DiskFile, order: &Order<'_>) -> io::Result<Surveyed> {
     survey_paced(file, order, |_| Ok(()))
 }

@@ -13,41 +13,40 @@ use crate::journal::scan::reader::SegmentReader;
 use crate::journal::segment::{Segment, SegmentName, Spot, index_push};
 use crate::statelog::{GroupState, Marks};
 
-/// How closely a walk looks.
+/// How thoroughly a scan verifies batches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Check {
-    /// Headers and their chain: for files that were synced, to find places in them.
+    /// Only headers, and that offsets and timestamps are continuous. Enough to index a file that was synced.
     Headers,
-    /// Everything, for what may be torn or rotten.
+    /// All checksums too, for data that may be torn or corrupt.
     Full,
 }
 
-/// What a walk over a whole segment found.
+/// A segment's valid prefix, and what follows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Walked {
-    /// End of the good batches.
+    /// The length of the valid prefix in bytes.
     pub end: u64,
-    /// Offset after them.
+    /// The offset after the last valid batch.
     pub next_offset: u64,
-    /// The last of them.
+    /// The last valid batch.
     pub last: Option<Spot>,
-    /// Sparse index of them.
+    /// The sparse index of the valid batches.
     pub index: Vec<Spot>,
-    /// Stamp of the first.
+    /// Timestamp of the first batch.
     pub first_stamp: Option<u64>,
-    /// What comes next, unless it is zeros to the end.
+    /// Why the bytes after the valid prefix are invalid; `None` if there are none, or only zeros.
     pub bad: Option<String>,
-    /// Whether that was written in full and changed afterwards; see [`is_rotten`]. Only a full check looks.
+    /// Whether the invalid batch was written in full and corrupted later; see [`is_rotten`]. Set only by [`Check::Full`].
     pub rotten: bool,
-    /// Whether one of them names its producer. Only a full check looks.
+    /// Whether any valid batch is from an idempotent producer. Set only by [`Check::Full`].
     pub names_producer: bool,
-    /// Whether another batch stands where the last synced one should be. Only [`walk_log`] looks.
+    /// Whether a different batch is in the place of the last synced one. Set only by [`walk_log`].
     pub foreign: bool,
     /// How many valid batches there are.
     pub batches: u64,
-    /// XXH3-64 of them. Only a full check computes it.
+    /// XXH3-64 of the valid batches. Computed only by [`Check::Full`].
     pub xxh3: u64,
-    /// The file's length.
     pub file_len: u64,
 }
 
@@ -71,8 +70,8 @@ impl Walked {
     }
 }
 
-/// Walks a segment up to the first invalid batch. `index_of` is given the lowest index that a batch may have and its header, and
-/// returns its index or what contradicts it.
+/// Scans a segment up to the first invalid batch. `index_of` gets each batch's lowest possible Raft index and its header, and
+/// returns the actual index, or an error that ends the scan.
 pub fn walk_segment(
     file: &dyn DiskFile,
     group: u64,
@@ -152,7 +151,7 @@ pub fn walk_below(
     })
 }
 
-/// [`Walked::foreign`], whatever the control entries say.
+/// Computes [`Walked::foreign`] from the hash of the last synced batch alone, ignoring control entries.
 pub fn is_foreign(
     file: &dyn DiskFile,
     group: u64,
@@ -182,27 +181,32 @@ fn push(walked: &mut Walked, index: u64, header: &BatchHeader) {
     walked.batches += 1;
 }
 
-/// What the state log keeps of the last synced batch: XXH3-64 over its header, which holds the checksums of all the rest.
+/// The hash by which the state log identifies the last synced batch. The header is enough, since its checksum covers the
+/// frames.
 pub fn hash_of_header(header: &[u8]) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&header[..HEADER_LEN.min(header.len())])
 }
 
-/// What a disk writes at once, in bytes. Larger ones are multiples of it.
+/// The smallest unit that a disk writes atomically, in bytes. Larger sector sizes are multiples of it.
 const SECTOR: u64 = 512;
 
-/// Bytes at a header's front that hold something. Those behind are zeros.
+/// The length of a batch header's fields. The rest of the header is zeros.
 const HEADER_FIELDS: u64 = 52;
 
-/// So many zeros at its end show an unfinished batch wherever they begin: not every file system keeps to sectors.
+/// A batch that ends in this many zeros counts as unfinished even if they fill no sector: not every file system tears writes at
+/// sector boundaries.
 const ZEROS_AT_END: usize = 16;
 
-/// Whether what stands after the good batches is one that was written in full and changed later. Then it may have been
-/// acknowledged, other than a write that was never finished.
+/// Whether the invalid bytes after the valid prefix are corruption, which may have hit an acknowledged batch, and not a torn
+/// write.
 ///
-/// How can one tell? The place of a batch holds zeros until it is written. A power cut leaves each sector as it was before or as
-/// it was written, a killed process leaves whole pages. So where every sector holds something, and the end too, all of it was there;
-/// and so it was where all messages are whole that the header counts, whatever length it says. What begins with neither zeros nor a
-/// batch of this log was changed, too. What has zeros in it anyway may be taken for unfinished, never the other way round.
+/// A batch's space holds zeros until it is written. A power loss leaves each sector either old or new, and a killed process
+/// leaves whole pages. So the bytes are corruption if:
+/// * every sector of the batch, and its end, has a nonzero byte; or
+/// * all the frames that the header counts are intact, whatever length it states; or
+/// * they begin with neither zeros nor a batch of this log.
+///
+/// A corrupt batch that contains runs of zeros may be mistaken for a torn write, but never the reverse.
 fn is_rotten(
     window: &mut Window<'_>,
     group: u64,
@@ -214,19 +218,20 @@ fn is_rotten(
     let Ok(header) = BatchHeader::decode(front) else {
         return Ok(false);
     };
-    // One of the two still tells that it was a batch of this log in this place.
+    // If either field matches, this was a batch of this log at this position.
     let is_own = header.partition_id == group || header.base_offset == walked.next_offset;
     let (len, has_length) = match BatchHeader::decode_checked(front) {
         Ok(header) => (header.batch_length.min(file_len - pos), true),
         Err(_) => (HEADER_FIELDS, false),
     };
     let bytes = window.get(pos, usize::try_from(len).map_err(io::Error::other)?, 0)?;
-    // Whole, but not in its place: an old one, or another partition's.
+    // An intact batch in the wrong place is an old one or another partition's, and does not count as corruption.
     let is_whole = StampedBatch::verify(Bytes::copy_from_slice(bytes), header.partition_id).is_ok();
     if has_length && is_own && !is_whole {
         let blob = bytes.get(HEADER_LEN..).unwrap_or_default();
         if whole_frames(blob, header.message_count).is_some() {
-            // Unless the header's first sector is missing: its zeros pass for group 0 and for offset 0.
+            // All frames are intact, so this is corruption unless the header's first sector was never written. Its zeros would
+            // pass `is_own` for group 0 or offset 0.
             let in_first_sector = HEADER_FIELDS.min(SECTOR - pos % SECTOR) as usize;
             return Ok(bytes[..in_first_sector].iter().any(|byte| *byte != 0));
         }

@@ -1,6 +1,6 @@
 //! Small writes that are synced together with those of other journals, by the node's write-ahead log.
 //!
-//! The log's job stands in for the journal's own for one run, so the queue's order holds.
+//! For one group of writes, the write-ahead log's job replaces the journal's own writer job, so the queue's order is kept.
 
 use std::io;
 use std::sync::Arc;
@@ -36,7 +36,8 @@ impl Inner {
 }
 
 impl Journal {
-    /// Hands the job over to the write-ahead log, if the next step suits it.
+    /// Hands the writer job to the write-ahead log if that is in use and the next step is a small write. Returns whether it
+    /// did.
     pub(super) fn share_sync(self: &Arc<Self>) -> bool {
         let shares = self.state.wal.is_in_use() && self.inner.lock().has_small_write_next();
         if shares {

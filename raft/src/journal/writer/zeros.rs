@@ -6,11 +6,12 @@ use std::sync::Arc;
 use super::{Journal, Segment};
 use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
 
-/// Zeros are only written ahead for groups smaller than this: large ones carry their metadata cheaply, and writing twice
-/// would cost more than it saves.
+/// Preallocate only while group commits average less than this. For larger ones the metadata sync is relatively cheap, and
+/// writing every byte twice would cost more than it saves.
 const ZERO_BELOW_GROUP_BYTES: u64 = 256 << 10;
 
-/// A step covers this many recent sync groups, in whole units. An append may wait for its sync, so it is kept small.
+/// One preallocation covers this many average group commits, rounded up to [`ZERO_UNIT`]. An append may have to wait for the
+/// zeros' sync, so it is kept small.
 const GROUPS_AHEAD: u64 = 32;
 const ZERO_UNIT: u64 = 64 << 10;
 
@@ -20,7 +21,7 @@ const ZERO_PIECE: usize = 128 << 10;
 static ZEROS: [u8; ZERO_PIECE] = [0; ZERO_PIECE];
 
 impl Journal {
-    /// Starts writing zeros ahead of the active end if little is left of them.
+    /// Starts a preallocation job if at most half a step of zeros is left after the last batch.
     pub(super) fn zero_ahead(self: &Arc<Self>, segment: &Arc<Segment>) {
         let group_bytes = self.inner.lock().queue.group_bytes;
         if group_bytes >= ZERO_BELOW_GROUP_BYTES {
@@ -34,7 +35,7 @@ impl Journal {
             let mut extent = segment.extent.lock();
             let left = extent.zeroed_end.saturating_sub(extent.frontier);
             let busy = extent.zeroing || extent.closed;
-            // What little room there is goes to data.
+            // When disk space is low, leave it for data.
             let short = self.io.space.level() != SpaceLevel::Enough;
             let complete = extent.zeroed_end.max(extent.frontier) >= segment_bytes;
             if step == 0 || busy || short || left > step / 2 || complete {
@@ -54,7 +55,7 @@ impl Journal {
             extent.zeroed_end.max(extent.frontier)
         };
         let to = (from + step).min(self.roll_settings().segment_bytes.max(from));
-        // A handle of its own: the system tells each handle once of a failed write, and the data's must hear of it too.
+        // Use a separate handle. The kernel reports a failed write once per handle, and the writer's sync must see it too.
         let Ok(file) = self.io.disk.open(&segment.path(), OpenMode::Write) else {
             // Trimmed or dropped meanwhile.
             segment.extent.lock().stop_zeros();

@@ -7,25 +7,25 @@ use bytes::Bytes;
 use super::record::{self, FRAME_OVERHEAD, MAGIC, Record};
 use crate::disk::{DiskFile, SCAN_BYTES, Window};
 
-/// A part of a state log.
+/// A valid record, or a range of other bytes, in a state log file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Frame {
-    /// A record with a good checksum.
+    /// A record with a valid checksum.
     Record {
-        /// First byte.
+        /// Byte position in the file.
         pos: u64,
-        /// Bytes, the frame's front included.
+        /// Length in bytes, including the frame header.
         len: u64,
-        /// What it says, or why this version does not understand it.
+        /// The decoded record, or why this release can't decode it.
         record: Result<Record, String>,
     },
-    /// Bytes that are no frame, up to the next that is one or to the end.
+    /// Corrupt bytes, up to the next valid frame or the end of the file.
     Bad {
         /// First byte.
         from: u64,
-        /// First byte after it.
+        /// End of the range, exclusive.
         to: u64,
-        /// What is wrong there.
+        /// A description of the fault.
         found: String,
     },
     /// Zeros to the end of the file.
@@ -37,7 +37,7 @@ pub enum Frame {
     },
 }
 
-/// Reads frames in order, past damage.
+/// Reads frames in order, and continues after corrupt bytes.
 #[derive(Debug)]
 pub struct FrameReader<'a> {
     window: Window<'a>,
@@ -46,7 +46,7 @@ pub struct FrameReader<'a> {
 }
 
 impl<'a> FrameReader<'a> {
-    /// A reader from the front of the file.
+    /// A reader that starts at byte 0.
     pub fn new(file: &'a dyn DiskFile) -> io::Result<Self> {
         Ok(Self {
             window: Window::new(file),
@@ -64,7 +64,7 @@ impl<'a> FrameReader<'a> {
         }
     }
 
-    /// Begins at this byte, or the first frame after it.
+    /// Moves to byte `pos`. If no frame begins there, the bytes up to the next one are reported as [`Frame::Bad`].
     pub fn start_at(&mut self, pos: u64) {
         self.pos = pos.min(self.file_len);
     }

@@ -1,20 +1,21 @@
 //! The state log: Raft's persistent state for all Raft groups of a node, in one append-only log kept as two copies.
 //!
-//! Votes, control entries, purge positions and marks are small, many, and due at the same moments in many groups, so they
-//! share one log and its syncs. `a.log` and `b.log` hold the same bytes.
+//! Votes, control entries, purge positions and checkpoints ([`Marks`]) are small, and many Raft groups write them at the same
+//! time, so they share one log and its syncs. `a.log` and `b.log` hold the same bytes.
 //!
 //! * A record is durable when its `done` is called with `Ok`: both copies were written and synced.
 //! * Appends that arrive while a sync is running share the next one. One sync at a time.
-//! * Marks ([`StateLog::note_synced`], [`StateLog::note_committed`]) only travel with the next sync, or with
-//!   [`StateLog::flush_lazy`]. Nobody waits for them, and one per group is kept at most.
-//! * When most of the file is obsolete it is compacted: aside, synced, renamed, directory synced, one copy after the other.
-//!   Copies of different generations can only mean a crash between the two renames; the later one is whole.
-//! * A failed write or sync is final: every pending and later append is answered with the error.
-//! * A write that finds no space is neither: the copy's write is left with the [`crate::disk::SpaceGate`] and done again when
-//!   there may be disk space; the flight lands when both copies have it. A rewriting that finds none is given up until the log has
-//!   doubled once more.
+//! * Checkpoints ([`StateLog::note_synced`], [`StateLog::note_committed`]) are written with the next sync, or by
+//!   [`StateLog::flush_lazy`]. Nobody waits for them, and only the latest of each Raft group is kept.
+//! * When most of the file is obsolete it is compacted. Both new copies are written under temporary names and synced, then
+//!   renamed one after the other. Copies of different generations can only mean a crash between the renames; the newer one is
+//!   complete.
+//! * A failed write or sync is final: every pending and later append gets the error.
+//! * A full disk is not a failure. The write waits at the [`crate::disk::SpaceGate`] and is retried when there may be space;
+//!   its records are durable once both copies have them. A compaction that finds the disk full is put off until the log has
+//!   doubled again.
 //!
-//! `scan` says how damage is told from a torn tail. It must not know segments or openraft.
+//! `scan` explains how corruption is told from a torn tail. The state log must not know segments or openraft.
 
 pub(crate) mod frames;
 pub(crate) mod open;
@@ -49,41 +50,41 @@ pub use types::{
 use crate::disk::{DiskFile, Io, is_no_space};
 use crate::seams::Entropy;
 
-/// Called once, with the outcome of what was asked for.
+/// A completion callback. It is called once: with `Ok` when the write is durable, or with the error.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// A log below this size is not worth rewriting.
+/// A log below this size is not worth compacting.
 const COMPACT_FLOOR_BYTES: u64 = 1 << 20;
 
-/// Room that is kept after the end of each copy, however full the disk is: what makes room, a trim or a topic's deletion, has to
-/// be written down first.
+/// Disk space reserved after the end of each copy. A trim or a topic's deletion must be recorded here before it can free any
+/// space.
 const KEPT_BYTES: u64 = 256 << 10;
 
-/// See the module's text. Shared by all groups of the node.
+/// The durable Raft state of all Raft groups on a node: votes, control entries and checkpoints, in a log kept as two copies.
 pub struct StateLog {
     io: Io,
     dir: PathBuf,
     inner: Mutex<Inner>,
-    /// What is durable. Only the flushing job changes it.
+    /// The state from all durable records. Only the flush job changes it.
     state: Mutex<NodeState>,
-    /// Clean stops of the run before, each taken once.
+    /// The clean shutdown records of the previous run, by Raft group. Each is removed when it is read.
     clean: Mutex<BTreeMap<u64, CleanStop>>,
     pub(crate) wal: Arc<wal::Wal>,
 }
 
 struct Inner {
     queue: Vec<(Vec<Record>, Done)>,
-    /// The latest marks noted of each group, whether durable or not.
+    /// Each Raft group's latest checkpoint, whether durable or not.
     marks: BTreeMap<u64, Marks>,
-    /// Groups whose marks are not durable.
+    /// Raft groups whose checkpoint has changed since the last flush.
     unflushed: BTreeSet<u64>,
-    /// Groups dropped in this run: late marks of theirs must not bring them back.
+    /// Raft groups dropped in this run. A late checkpoint must not recreate their state.
     dropped: BTreeSet<u64>,
     peers: peers::PeerStarts,
-    /// The next flush has to carry `peers`.
+    /// The next flush must write `peers`.
     peers_changed: bool,
     lazy_wanted: bool,
-    /// The copies are to be rewritten, however little there is to gain.
+    /// Forces a compaction after the next flush, to recreate a copy that was removed or replaced.
     rewrite_wanted: bool,
     running: bool,
     failed: Option<Arc<str>>,
@@ -96,11 +97,11 @@ struct Files {
     generation: u64,
     len: u64,
     compacted_len: u64,
-    /// Room on the disk is kept up to here.
+    /// Disk space is reserved up to this byte of each copy.
     kept_to: u64,
 }
 
-/// One group of records on its way to both copies.
+/// A group commit: the records that are written to both copies with one sync each.
 struct Flight {
     bytes: Bytes,
     pos: u64,
@@ -108,7 +109,7 @@ struct Flight {
     dones: Vec<Done>,
 }
 
-/// The two writes of a flight; who finishes last goes on.
+/// Joins the two parallel writes of a group commit. The one that finishes last completes it.
 struct Landing {
     left: AtomicUsize,
     error: Mutex<Option<io::Error>>,
@@ -119,13 +120,13 @@ struct Landing {
 enum Landed {
     /// The other copy's write is still in flight.
     First,
-    /// Both are done.
+    /// Both copies' writes have finished.
     Last,
-    /// It found no space and is done again when there may be some.
+    /// The disk is full. The write will be retried when there may be space.
     Waits,
 }
 
-/// Under which the state log waits for disk space; groups wait under their ids.
+/// The key under which the state log waits for disk space. Journals use their Raft group ids.
 const GATE_KEY: u64 = u64::MAX;
 
 fn failure(reason: &str) -> io::Error {
@@ -164,14 +165,14 @@ impl StateLog {
         }
     }
 
-    /// As [`StateLog::append`], for a task that waits.
+    /// As [`StateLog::append`], but waits until the records are durable.
     pub async fn append_synced(self: &Arc<Self>, records: Vec<Record>) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
         self.append(records, Box::new(move |result| drop(tell.send(result))));
         told.await.unwrap_or_else(|_| Err(failure("stopped")))
     }
 
-    /// As [`StateLog::append`], for a thread that may block.
+    /// As [`StateLog::append`], but blocks until the records are durable.
     pub fn append_blocking(self: &Arc<Self>, records: Vec<Record>) -> io::Result<()> {
         let (tell, told) = std::sync::mpsc::channel();
         self.append(records, Box::new(move |result| drop(tell.send(result))));
@@ -179,15 +180,15 @@ impl StateLog {
         told.recv().unwrap_or_else(|_| Err(failure("stopped")))
     }
 
-    /// Notes that a group's data is synced up to here, and the hash of the last batch's header, if it is known. Becomes durable
-    /// with the next sync.
+    /// Records a Raft group's synced offset, and the hash of the last synced batch's header if known. They become durable with
+    /// the next sync.
     pub fn note_synced(&self, group: u64, synced_offset: u64, last_header: Option<u64>) {
         self.note(group, |marks| {
             (marks.synced_offset, marks.last_header) = (synced_offset, last_header);
         });
     }
 
-    /// Notes what a group knows to be committed. Becomes durable with the next sync.
+    /// Records a Raft group's commit position. It becomes durable with the next sync.
     pub fn note_committed(&self, group: u64, committed: LogPos) {
         self.note(group, |marks| marks.committed = Some(committed));
     }
@@ -201,7 +202,7 @@ impl StateLog {
         inner.unflushed.insert(group);
     }
 
-    /// Makes the noted marks durable soon. Called every 100 ms; does nothing if there are none.
+    /// Starts a flush if any checkpoint is not durable yet. The node calls this every 100 ms.
     pub fn flush_lazy(self: &Arc<Self>) {
         {
             let mut inner = self.inner.lock();
@@ -213,14 +214,13 @@ impl StateLog {
         self.start();
     }
 
-    /// Sees to it that both copies have their names: if somebody removed, moved or replaced one they are rewritten soon.
-    /// Looks at the disk for a moment.
+    /// Checks whether a copy was removed, moved or replaced, and if so schedules a rewrite of both. Blocks briefly.
     pub fn keep_names(self: &Arc<Self>) {
         let files = self.inner.lock().files.clone();
         let disk = self.io.disk.as_ref();
         let named = |(name, file): (&&str, &Arc<dyn DiskFile>)| {
             let there = disk.file_id(&self.dir.join(name));
-            // A disk that can't say is no reason to write.
+            // If the check itself fails, assume that the file is in place.
             there.map_or(true, |there| file.id().map_or(true, |id| there == Some(id)))
         };
         if open::COPIES.iter().zip(&files.copies).all(named) {
@@ -228,7 +228,7 @@ impl StateLog {
         }
         {
             let mut inner = self.inner.lock();
-            // Rewritten just now: those were the old files.
+            // If a compaction finished meanwhile, the check compared the old files.
             if inner.files.generation != files.generation || inner.failed.is_some() {
                 return;
             }
@@ -241,17 +241,17 @@ impl StateLog {
         self.start();
     }
 
-    /// What is kept of a group, marks that are not durable yet left out.
+    /// A Raft group's durable state. Checkpoints that are not flushed yet are not included.
     pub fn group(&self, group: u64) -> Option<GroupState> {
         self.state.lock().groups.get(&group).cloned()
     }
 
-    /// All groups that something is kept of.
+    /// The ids of all Raft groups that have state here.
     pub fn groups(&self) -> Vec<u64> {
         self.state.lock().groups.keys().copied().collect()
     }
 
-    /// The replica whose data lies here, if its marker was written.
+    /// The id of this node's replica of the Raft group, if it was recorded.
     pub fn replica_marker(&self, group: u64) -> Option<u64> {
         self.state
             .lock()
@@ -260,13 +260,13 @@ impl StateLog {
             .and_then(|state| state.replica)
     }
 
-    /// Writes the marker of a replica.
+    /// Durably records the id of this node's replica of the Raft group.
     pub async fn set_replica_marker(self: &Arc<Self>, group: u64, replica: u64) -> io::Result<()> {
         self.append_synced(vec![Record::Replica { group, replica }])
             .await
     }
 
-    /// How the group was closed in the run before; answered once.
+    /// Where the Raft group's log ended, if the previous run closed it cleanly. Later calls return `None`.
     pub fn take_clean_stop(&self, group: u64) -> Option<CleanStop> {
         self.clean.lock().remove(&group)
     }
@@ -277,7 +277,7 @@ impl StateLog {
         self.wal.enable(wal_bytes, entropy);
     }
 
-    /// Bytes of one copy.
+    /// The size of one copy.
     pub fn len_bytes(&self) -> u64 {
         self.inner.lock().files.len
     }
@@ -316,7 +316,7 @@ impl StateLog {
         }
     }
 
-    /// Does a copy's write again.
+    /// Retries a copy's write after the disk was full.
     fn land_again(self: Arc<Self>, landing: Arc<Landing>, file: Arc<dyn DiskFile>) {
         let offload = Arc::clone(&self.io.offload);
         offload.run(Box::new(move || {
@@ -326,7 +326,7 @@ impl StateLog {
         }));
     }
 
-    /// Keeps room after the end for what is written next, if less than half of it is left.
+    /// Reserves [`KEPT_BYTES`] of disk space after the end of both copies, if at most half of that is left.
     fn keep_room(&self) {
         let files = self.inner.lock().files.clone();
         if files.len + KEPT_BYTES / 2 < files.kept_to {
@@ -336,7 +336,7 @@ impl StateLog {
             .copies
             .iter()
             .map(|copy| copy.keep_room(files.len, KEPT_BYTES));
-        // Where there is none, that is told by whoever has to write.
+        // A failure is ignored here: a later write reports the full disk.
         if kept.all(|kept| kept.is_ok()) {
             let mut inner = self.inner.lock();
             if inner.files.generation == files.generation {
@@ -345,7 +345,7 @@ impl StateLog {
         }
     }
 
-    /// The next group of records, or `None` with `running` cleared.
+    /// Encodes everything that is queued as the next group commit. If nothing is, clears `running` and returns `None`.
     fn take_off(&self) -> Option<(Flight, Files)> {
         let mut inner = self.inner.lock();
         if inner.queue.is_empty() && !inner.lazy_wanted {
@@ -385,7 +385,7 @@ impl StateLog {
         ))
     }
 
-    /// Writes one copy, and finishes the flight if the other one is done too.
+    /// Writes and syncs one copy. If the other copy is done too, completes the group commit.
     fn land(self: &Arc<Self>, landing: &Arc<Landing>, file: &Arc<dyn DiskFile>) -> Landed {
         let flown = landing
             .flight
@@ -417,7 +417,7 @@ impl StateLog {
         let flight = landing.flight.lock().take();
         let error = landing.error.lock().take();
         match (flight, error) {
-            // Another log's sync failed meanwhile: no vote is answered any more.
+            // Another log's sync failed meanwhile. The node is stopping, and must acknowledge no more votes.
             (Some(flight), None) if self.io.has_failed() => {
                 self.end("the disk has failed", flight.dones);
             }
@@ -466,7 +466,8 @@ impl StateLog {
         Ok(())
     }
 
-    /// A write that ends because nobody waits for disk space any more is no failure of the disk; anything else is.
+    /// Fails the state log after a write error. Only a full disk, which is no longer waited for at shutdown, is not fatal to
+    /// the process.
     fn failed_with(&self, error: &io::Error, dones: Vec<Done>) {
         let reason = format!("state log: {error}");
         if self.io.space.may_pass(error) {
@@ -485,7 +486,7 @@ impl StateLog {
         self.end(reason, dones);
     }
 
-    /// Answers everybody with the failure.
+    /// Marks the state log as failed, and passes the error to `dones` and to every queued append.
     fn end(&self, reason: &str, dones: Vec<Done>) {
         let queued = {
             let mut inner = self.inner.lock();

@@ -22,7 +22,7 @@ pub(crate) const COPIES: [&str; 2] = ["a.log", "b.log"];
 /// Why a state log can't be opened.
 #[derive(Debug, thiserror::Error)]
 pub enum StateLogError {
-    /// Both copies are damaged in what was synced, or can't be understood. Without them this node may not vote.
+    /// Synced records are corrupt in both copies, or can't be decoded. Without them this node must not vote.
     #[error(
         "{}: the state log, which holds this node's votes, is damaged; restore a.log or b.log, or start with an empty directory \
          after `imprint member replace`", dir.display()
@@ -30,10 +30,9 @@ pub enum StateLogError {
     Damaged {
         /// The directory of the copies.
         dir: PathBuf,
-        /// What was found.
         source: ScanError,
     },
-    /// The copies are those of two logs.
+    /// The two copies have different valid records, so one belongs to another node.
     #[error(
         "{}: a.log and b.log differ from byte {pos} on: one of them is another node's. Move that one away: it is rebuilt from the \
          other", dir.display()
@@ -44,7 +43,7 @@ pub enum StateLogError {
         /// The first byte where they differ.
         pos: u64,
     },
-    /// There is none, but the caller knows that there has been one.
+    /// Neither copy exists, although the caller passed [`Presence::MustExist`].
     #[error(
         "{}: the state log is missing, and with it this node's votes; restore a.log or b.log, or start with an empty \
          directory after `imprint member replace`", dir.display()
@@ -53,32 +52,31 @@ pub enum StateLogError {
         /// The directory of the copies.
         dir: PathBuf,
     },
-    /// The disk.
+    /// An I/O error.
     #[error("{}: state log", dir.display())]
     Io {
         /// The directory of the copies.
         dir: PathBuf,
-        /// What failed.
         source: io::Error,
     },
 }
 
-/// Whether there may be no state log yet.
+/// Whether a missing state log is an error.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// A new one is made if there is none.
+    /// A new state log is created if there is none.
     MayBeNew,
-    /// The node ran before: a missing one is damage.
+    /// The node has run before, so a missing state log means that its votes are lost.
     MustExist,
 }
 
 impl StateLog {
-    /// Opens the state log in `dir`, or makes one, and replays the write-ahead log. Blocks.
+    /// Opens or creates the state log in `dir`, and replays the write-ahead log. Blocks.
     pub fn open(io: Io, dir: &Path) -> Result<Arc<Self>, StateLogError> {
         Self::open_with(io, dir, Presence::MayBeNew)
     }
 
-    /// As [`StateLog::open`], with a say on whether it may be missing. Blocks.
+    /// As [`StateLog::open`]; `presence` says whether a missing state log is an error. Blocks.
     pub fn open_with(io: Io, dir: &Path, presence: Presence) -> Result<Arc<Self>, StateLogError> {
         let disk = Arc::clone(&io.disk);
         let wrap = |source| StateLogError::Io {
@@ -152,22 +150,22 @@ impl StateLog {
     }
 }
 
-/// The copies as they are and what a start would make of them. Nothing is changed.
+/// The content of both copies, and the result of scanning them.
 pub(crate) struct Examined {
-    /// `a.log` and `b.log`, where they are there.
+    /// The bytes of `a.log` and `b.log`; `None` for a missing file.
     pub copies: [Option<Bytes>; 2],
-    /// The records, or why there are none.
+    /// The valid records, or why a start would refuse the copies.
     pub scan: Result<Scan, ScanError>,
 }
 
-/// Looks at the state log in `dir`.
+/// Reads and scans the state log in `dir`, without changing it.
 pub(crate) fn examine(disk: &dyn Disk, dir: &Path) -> io::Result<Examined> {
     let copies = read_copies(disk, dir)?;
     let scan = scan::scan(&same_generation(&copies));
     Ok(Examined { copies, scan })
 }
 
-/// Makes both copies hold the good bytes, as a start would.
+/// Repairs both copies as a start would, for the offline tools.
 pub(crate) fn mend_copies(disk: &dyn Disk, dir: &Path) -> Result<(), StateLogError> {
     let wrap = |source| StateLogError::Io {
         dir: dir.to_owned(),
@@ -195,7 +193,7 @@ fn read_copies(disk: &dyn Disk, dir: &Path) -> io::Result<[Option<Bytes>; 2]> {
     Ok([read(COPIES[0])?, read(COPIES[1])?])
 }
 
-/// The copies to read: if they come from different rewritings, only the later one.
+/// The copies to scan. If their generations differ, the older one is replaced by an empty one.
 fn same_generation(copies: &[Option<Bytes>; 2]) -> [Bytes; 2] {
     let generations = copies
         .each_ref()
@@ -211,7 +209,8 @@ fn same_generation(copies: &[Option<Bytes>; 2]) -> [Bytes; 2] {
     used
 }
 
-/// Makes both copies hold exactly the good bytes. What differs is kept in `quarantine/` beside the directory.
+/// Rewrites each copy that differs from the valid bytes. Its old content goes to `quarantine/`, unless it is just an older
+/// generation.
 fn mend(
     disk: &dyn Disk,
     quarantine: &Quarantine<'_>,
@@ -264,8 +263,8 @@ fn open_files(
     })
 }
 
-/// Writes both copies anew. Both are written aside before the first takes its place: without room for both, nothing has
-/// changed and the old files are still the log. One whole copy exists at any time.
+/// Writes both copies from `state`, as a new generation. Both temporary files are synced before the first rename, so a full
+/// disk leaves the old files in use. One complete copy exists at all times.
 pub(super) fn write_copies(
     disk: &dyn Disk,
     dir: &Path,
@@ -288,14 +287,14 @@ pub(super) fn write_copies(
     });
     if let Err(error) = written {
         for name in COPIES {
-            // What is left there is written over by the next rewriting.
+            // If this fails too, the next compaction overwrites the file.
             let _ = disk.remove_file(&aside(dir, name));
         }
         return Err(error);
     }
     for name in COPIES {
         let renamed = disk.rename(&aside(dir, name), &dir.join(name));
-        // From here on there is no way back: this is no lack of room that may pass.
+        // Hide the error's kind: once renaming has begun, a full disk must not be treated as temporary.
         renamed.map_err(|error| io::Error::other(error.to_string()))?;
         disk.sync_dir(dir)?;
     }

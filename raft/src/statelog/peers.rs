@@ -1,4 +1,4 @@
-//! What this node knows of its peers' last starts: the guard against a peer that was restored from an old backup.
+//! The last known start of each peer, which detects a peer that was restored from an old backup.
 //!
 //! It can't be rebuilt, so it is kept here. After a change, the whole table is appended to the body of the next `Flush` record,
 //! and the last table in the log counts. Releases that don't know it skip the extra numbers, so no logical version is needed.
@@ -11,23 +11,23 @@ use imprint_proto::ids::NodeId;
 
 use super::StateLog;
 
-/// What is known of one peer's last start. The node gives the bytes their meaning.
+/// Identifies a peer's last start. The bytes are opaque here; the `node` crate defines them.
 pub type PeerStart = [u8; 40];
 
 /// By node id.
 pub(crate) type PeerStarts = BTreeMap<u64, PeerStart>;
 
-/// Numbers in a row: the node id, then the bytes.
+/// The `u64`s in one encoded row: the node id, then the [`PeerStart`].
 const ROW: usize = 1 + size_of::<PeerStart>() / 8;
 
 impl StateLog {
-    /// What was last noted of a peer.
+    /// The peer's last recorded start.
     pub fn peer_start(&self, node: NodeId) -> Option<PeerStart> {
         self.inner.lock().peers.get(&node.0).copied()
     }
 
-    /// Notes a peer's start. It is durable no later than any record that is appended afterwards. The caller notes only members,
-    /// which bounds the table.
+    /// Records a peer's start. It is durable no later than any record that is appended afterwards. The caller records only
+    /// cluster members, which bounds the table.
     pub fn note_peer_start(self: &Arc<Self>, node: NodeId, start: PeerStart) {
         {
             let mut inner = self.inner.lock();
@@ -50,7 +50,7 @@ impl StateLog {
     }
 }
 
-/// The row count, then the rows.
+/// Encodes the table as the row count, then the rows.
 pub(super) fn encode(peers: &PeerStarts) -> Vec<u64> {
     let mut numbers = vec![peers.len() as u64];
     for (node, start) in peers {
@@ -60,7 +60,7 @@ pub(super) fn encode(peers: &PeerStarts) -> Vec<u64> {
     numbers
 }
 
-/// `None` if the numbers hold no table.
+/// The inverse of [`encode`]; `None` if `numbers` is empty or too short.
 pub(super) fn decode(numbers: &[u64]) -> Option<PeerStarts> {
     let (count, rows) = numbers.split_first()?;
     let rows = rows

@@ -1,9 +1,11 @@
-//! Records of the state log and their bytes.
+//! The state log's records and their encoding.
 //!
-//! A record is an envelope [`StateRecord`]: kind, group and a body that is an envelope of its own. In the file each is framed
-//! by a magic number, a length and a checksum of everything behind: no flipped bit goes unseen, also not in an envelope's
-//! header, and a reader finds its way after a damaged spot. Applying the records of
-//! a log in order to an empty state gives the state; records are never changed and kinds never reused.
+//! A record is a [`StateRecord`] envelope: kind, Raft group, and a body that is itself an envelope. In the file, each is framed
+//! by a magic number, a length, and a checksum of the length and payload. The checksum detects corruption even in an envelope's
+//! header, and the magic number lets a reader resume after it.
+//!
+//! Applying a log's records in order to an empty state gives the current state. Records are never changed, and kind numbers
+//! never reused.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::envelope::{self, EnvelopeError};
@@ -14,12 +16,12 @@ use super::types::{
     VoteRecord,
 };
 
-/// One change of what a group keeps.
+/// One record of the state log. Most change the state of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Record {
-    /// Front of a file: which rewriting it comes from.
+    /// The first record of a file. `generation` rises with each compaction.
     Head { generation: u64 },
-    /// Front of each group of records: how long the log was when all before was synced in both copies.
+    /// The first record of each group commit. The log was synced up to `synced_len` in both copies before it was written.
     Flush { synced_len: u64 },
     /// A vote.
     Vote { group: u64, vote: VoteRecord },
@@ -29,25 +31,26 @@ pub enum Record {
         index: u64,
         control: Control,
     },
-    /// A cut begins: control entries from `from_index` on are gone, and data from `cut.offset` on is about to go. A cut of
-    /// the whole log says where the new one begins.
+    /// A truncation begins: control entries from `from_index` on are removed, and data from `cut.offset` on is about to be. If
+    /// the whole log is replaced, `purged` is the snapshot point at which it restarts.
     CutBegin {
         group: u64,
         from_index: u64,
         cut: PendingCut,
         purged: Option<LogPos>,
     },
-    /// The data is gone.
+    /// The pending truncation is complete in the segment files.
     CutDone { group: u64 },
-    /// Marks moved.
+    /// A new checkpoint: the synced offset and the commit position.
     Marks { group: u64, marks: Marks },
-    /// Entries up to here are gone for Raft.
+    /// Raft has purged the entries up to `pos`.
     Purged { group: u64, pos: LogPos },
-    /// The first offset to keep moved.
+    /// A new log start offset.
     Start { group: u64, start_offset: u64 },
-    /// Control entries below an index are forgotten, but for the last membership and the last settings among them.
+    /// Removes the control entries below index `below`, except the last membership and the last settings entry among them.
     ControlsDropped { group: u64, below: u64 },
-    /// The plain fields, written when the log is compacted.
+    /// Sets these fields of the [`GroupState`] directly. Written by a compaction, for example, or when a log's last segment is
+    /// deleted.
     Base {
         group: u64,
         purged: Option<LogPos>,
@@ -55,15 +58,15 @@ pub enum Record {
         empty_end: u64,
         cut: Option<PendingCut>,
     },
-    /// Which replica lives here.
+    /// The id of this node's replica of the Raft group.
     Replica { group: u64, replica: u64 },
     /// The log was closed cleanly.
     CleanStop { group: u64, at: CleanStop },
-    /// A new run began: clean stops from before it count no more.
+    /// Cancels all earlier clean shutdown records, because logs may be written again.
     Opened,
-    /// Nothing is kept of this group any more.
+    /// Removes all state of the Raft group.
     Dropped { group: u64 },
-    /// A batch of this group's log names its producer.
+    /// An idempotent producer has written to this Raft group's log.
     Producers { group: u64 },
 }
 
@@ -78,7 +81,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// A body of numbers: most records are that.
+    /// The body of every record but a control entry: a list of numbers whose meaning depends on the kind.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub struct Numbers: version 1, compat 0 {
         values: Vec<u64>,
@@ -98,16 +101,16 @@ imprint_proto::envelope! {
     }
 }
 
-/// Why a record with a good checksum is not understood.
+/// Why a record with a valid checksum can't be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// The envelope itself.
+    /// The record's envelope or its body does not decode.
     #[error("not a record of the state log")]
     Envelope(#[from] EnvelopeError),
-    /// Written by a version that knows more.
+    /// The record was written by a newer release.
     #[error("unknown record kind {0}")]
     UnknownKind(u8),
-    /// A known kind with fewer fields than it has.
+    /// The record has too few fields for its kind.
     #[error("record of kind {0} lacks fields")]
     Short(u8),
 }
@@ -129,11 +132,11 @@ const OPENED: u8 = 14;
 const DROPPED: u8 = 15;
 const PRODUCERS: u8 = 16;
 
-/// Front of every frame.
+/// The first bytes of every frame.
 pub(crate) const MAGIC: [u8; 4] = *b"IMsl";
-/// Magic, length and CRC32C, the latter over length and payload.
+/// The length of a frame header: magic, payload length, and a CRC-32C of that length and the payload.
 pub(crate) const FRAME_OVERHEAD: usize = 12;
-/// Longer frames are not looked at: no record comes near.
+/// A frame that claims a longer payload is invalid. No real record comes close.
 const MAX_PAYLOAD: usize = 64 << 20;
 
 /// Appends a record, framed, to `out`.
@@ -169,14 +172,14 @@ fn checksum(len: u32, payload: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&len.to_le_bytes()), payload)
 }
 
-/// Payload length that the front of a frame tells, if it looks like one.
+/// The payload length in a frame header; `None` if the magic is wrong or the length is too large.
 pub(crate) fn payload_len(front: &[u8]) -> Option<usize> {
     let (magic, rest) = front.split_first_chunk()?;
     let len = u32::from_le_bytes(*rest.first_chunk()?) as usize;
     (*magic == MAGIC && len <= MAX_PAYLOAD).then_some(len)
 }
 
-/// Whether a payload is what the front of its frame says.
+/// Whether `payload` matches the checksum in the frame header `front`.
 pub(crate) fn is_intact(front: &[u8], payload: &[u8]) -> bool {
     let stored = front.last_chunk().map(|stored| u32::from_le_bytes(*stored));
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
@@ -305,7 +308,7 @@ fn control_from(group: u64, body: Bytes) -> Result<Record, RecordError> {
         upto,
         data,
     } = envelope::decode(body)?;
-    // The data lies in the buffer of the whole file: copied, so that it does not keep all of it.
+    // Copy the data, so that this entry does not keep the larger buffer that it was decoded from alive.
     let data = Bytes::copy_from_slice(&data);
     let kind = match kind {
         0 => ControlKind::Blank,
@@ -372,7 +375,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
             marks: Marks {
                 synced_offset: at(0)?,
                 committed: optional(1)?,
-                // Earlier versions end before it.
+                // Records from earlier releases lack these two numbers.
                 last_header: (at(4).unwrap_or(0) != 0).then(|| at(5)).transpose()?,
             },
         },
@@ -423,7 +426,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
     })
 }
 
-/// The records that make `state` from nothing.
+/// The records that recreate `state` when applied to an empty one, for compaction.
 pub fn records_of(group: u64, state: &GroupState) -> Vec<Record> {
     let GroupState {
         vote,

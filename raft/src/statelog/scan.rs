@@ -1,17 +1,17 @@
-//! Reading the two copies of a state log back: which records are good, what is torn, what is damaged.
+//! Reads both copies of a state log, and tells valid records from a torn tail and from corruption.
 //!
 //! Both copies were written with the same bytes at the same positions, so they are read together, frame by frame:
 //!
-//! | at a position | means | what is done |
+//! | the frame at a position is | meaning | action |
 //! |---|---|---|
-//! | the frame is good in both | | taken |
-//! | good in both, and not the same | one copy is another log's | refused |
-//! | good in one, bad or absent in the other | rot, or a crash between the two writes | taken; the other copy is repaired |
-//! | bad in both, and a good frame after it in either copy says that the log had been synced beyond this position | damage to what was synced | refused |
-//! | good in neither, in one of them written by a newer version | | refused |
-//! | bad in both, nothing after it says so | a torn tail | cut, the bytes are kept aside |
+//! | valid and equal in both | | accepted |
+//! | valid in both, but different | one copy is another node's | the log is refused |
+//! | valid in one, invalid or absent in the other | corruption, or a crash between the two writes | accepted; the other copy is repaired |
+//! | invalid in both, and a later valid frame in either copy says that the log was synced past it | synced records are corrupt | the log is refused |
+//! | intact, but can't be decoded | a newer release wrote it | the log is refused |
+//! | invalid in both, and no later frame says that it was synced | a torn tail | truncated; the bytes are quarantined |
 //!
-//! Whether something had been synced is said by the `Flush` records: each carries the length that was synced before it.
+//! The `Flush` records tell what was synced: each carries the length that was synced before it.
 
 use bytes::Bytes;
 
@@ -20,16 +20,16 @@ use super::frames::{Frame, FrameReader};
 use super::peers::PeerStarts;
 use super::record::{self, FRAME_OVERHEAD, Record, RecordError};
 
-/// What was found.
+/// The valid content of a state log, merged from both copies.
 #[derive(Debug, Default)]
 pub struct Scan {
-    /// Rewriting that the file comes from.
+    /// The file's generation, which rises with each compaction.
     pub generation: u64,
-    /// The good records, in order, without the head.
+    /// The valid records in order, without [`Record::Head`].
     pub records: Vec<Record>,
-    /// The good bytes; what a copy holds beyond or in place of them is bad.
+    /// The bytes that both copies should hold. A copy that differs needs repair.
     pub good: Bytes,
-    /// The last table of peers.
+    /// The last table of peers' starts, if the log has one.
     pub peers: Option<PeerStarts>,
 }
 
@@ -48,18 +48,18 @@ pub enum ScanError {
     /// Damage to synced records in both copies.
     #[error("both copies are damaged at byte {pos}, synced up to byte {synced_len}")]
     Damaged { pos: u64, synced_len: u64 },
-    /// Two logs: one copy is another node's.
+    /// The copies have different valid records, so one belongs to another node.
     #[error("the copies hold different valid records at byte {pos}")]
     Contradiction { pos: u64 },
-    /// Good checksums around a record that is not understood: a newer version wrote it.
+    /// A record has a valid checksum but can't be decoded: a newer release wrote it.
     #[error("the record at byte {pos} is not understood")]
     NotUnderstood { pos: u64, source: RecordError },
-    /// The front of the file is bad.
+    /// The first frame is invalid in both copies.
     #[error("neither copy has a valid first record")]
     NoHead,
 }
 
-/// The generation that a copy's front names, if it is good.
+/// The generation in a copy's first record; `None` if that record is invalid.
 pub fn generation(copy: &Bytes) -> Option<u64> {
     match record::decode(FrameReader::in_memory(copy).frame_at(0).ok()?.ok()?) {
         Ok(Record::Head { generation }) => Some(generation),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::record::{Record, records_of};
 use super::types::{ControlKind, GroupState};
 
-/// The kept state of all groups of the node.
+/// The persistent state of all Raft groups on the node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NodeState {
     /// By group id.
@@ -17,7 +17,7 @@ impl NodeState {
         self.groups.entry(group).or_default()
     }
 
-    /// Adds one record.
+    /// Applies one record.
     pub fn apply(&mut self, record: &Record) {
         match record {
             Record::Head { .. } | Record::Flush { .. } => {}
@@ -81,7 +81,7 @@ impl NodeState {
         }
     }
 
-    /// All records that make this state from nothing.
+    /// The records that recreate this state when applied to an empty one, for compaction.
     pub fn records(&self) -> impl Iterator<Item = Record> {
         self.groups
             .iter()
@@ -89,8 +89,8 @@ impl NodeState {
     }
 }
 
-/// Forgets control entries below an index, but for the last membership and the last settings among them: they may be those
-/// in force.
+/// Removes the control entries below index `below`, except the last membership and the last settings entry among them, which
+/// may still apply.
 pub fn drop_controls<T>(
     controls: &mut BTreeMap<u64, T>,
     below: u64,

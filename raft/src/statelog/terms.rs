@@ -11,16 +11,16 @@ use std::sync::Arc;
 use crate::seams::Entropy;
 use crate::statelog::{Record, StateLog, VoteRecord};
 
-/// More elections than a group has between two nodes' copies.
+/// The minimum number of terms to skip: more elections than a Raft group can have between two nodes' backups.
 const TERMS_PASSED_OVER: u64 = 1_000;
 
-/// Has each replica that has ever voted go on in a term that is 1,000 to 1,999 later. Synced when it returns; blocks. The replicas
-/// are not open yet.
+/// Bumps the term of every replica that has ever voted, by 1,000 to 1,999. Call this before the replicas are opened. Blocks
+/// until the new terms are durable.
 ///
 /// # Errors
-/// If it could not be written. Some of them may have been raised then.
+/// The state log could not be written. Some terms may have been raised.
 pub fn pass_over_terms(state: &Arc<StateLog>, entropy: &dyn Entropy) -> io::Result<()> {
-    // By chance, so that a second restore of the same copies goes on elsewhere than the first.
+    // Random, so that a second restore of the same backups does not reuse the terms of the first.
     let more = TERMS_PASSED_OVER + entropy.next_u64() % TERMS_PASSED_OVER;
     let voted = state.groups().into_iter().filter_map(|group| {
         let vote = state.group(group)?.vote?;

@@ -6,10 +6,10 @@ use std::fmt;
 use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 
-/// Where an entry stands in its group's Raft log.
+/// A Raft log id: an entry's term and index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct LogPos {
-    /// Term of the leader that wrote it; clients know it as the epoch.
+    /// The term of the leader that created the entry. Clients know it as the leader epoch.
     pub term: u64,
     /// Raft index.
     pub index: u64,
@@ -21,18 +21,18 @@ impl fmt::Display for LogPos {
     }
 }
 
-/// A vote as it was last saved.
+/// A replica's persistent Raft vote.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VoteRecord {
-    /// The term it belongs to.
     pub term: u64,
-    /// The replica voted for.
+    /// The id of the replica that got the vote.
     pub voted_for: Option<u64>,
-    /// Whether that replica is known to have won.
+    /// Whether that replica is known to have won the election.
     pub committed: bool,
 }
 
-/// When a segment ends. What is in force is a function of the log, so that segments end at the same places on all replicas.
+/// The limits at which a segment is rolled. They change only through log entries, so that segments end at the same offsets on
+/// all replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RollSettings {
     /// A batch that would take a segment past this many bytes opens a new one.
@@ -51,7 +51,7 @@ imprint_proto::envelope! {
 }
 
 impl RollSettings {
-    /// As the content of an entry, in the state log and on the way to a peer.
+    /// Encodes the payload of a settings entry, as stored in the state log and sent to peers.
     pub fn encode(self) -> Bytes {
         envelope::encode(&RollBody {
             segment_bytes: self.segment_bytes,
@@ -59,7 +59,7 @@ impl RollSettings {
         })
     }
 
-    /// From the content of an entry.
+    /// Decodes the payload of a settings entry.
     pub fn decode(bytes: Bytes) -> Result<Self, EnvelopeError> {
         let RollBody {
             segment_bytes,
@@ -72,53 +72,53 @@ impl RollSettings {
     }
 }
 
-/// What a control entry says.
+/// The kind and payload of a control entry, which is any Raft entry other than a batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ControlKind {
-    /// A leader's first entry.
+    /// The no-op entry with which a leader starts its term.
     Blank,
-    /// A membership, encoded by whoever wrote it.
+    /// A membership change. The consensus layer defines the encoding.
     Membership(Bytes),
-    /// Everything below this offset may go.
+    /// Raises the log start offset, so that earlier messages can be deleted.
     Trim {
-        /// First offset to keep.
+        /// The new log start offset.
         upto: u64,
     },
-    /// A batch that was not taken, and why: an encoded outcome.
+    /// A no-op in place of a batch that was refused at append. The payload is an encoded `VoidOutcome`.
     Void(Bytes),
-    /// From here on segments end by these settings.
+    /// New roll settings, which apply to the batches after this entry.
     Settings(RollSettings),
 }
 
-/// A control entry but for its index.
+/// A control entry, without its index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Control {
-    /// Term of the leader that wrote it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// The log's next offset where it stands: all data below was synced before it was.
+    /// The log end offset when the entry was appended. All data below it was synced before the entry was.
     pub offset: u64,
-    /// What it says.
     pub kind: ControlKind,
 }
 
-/// How far a group's log is known to be good, made durable without anybody waiting.
+/// A Raft group's checkpoint: its synced offset and commit position. Saved in the background, so it may lag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Marks {
     /// All data below this offset was synced here.
     pub synced_offset: u64,
-    /// XXH3-64 over the header of the batch that ends there: tells an older or another log's segment from the one that was written.
-    /// `None` after a cut, and from versions that didn't note it.
+    /// XXH3-64 of the header of the batch that ends at `synced_offset`. Detects an active segment that was replaced by an older
+    /// copy or another log's. `None` after a truncation, and in records of earlier releases.
     pub last_header: Option<u64>,
     /// The highest position known to be committed; may be ahead of this node's log after a crash.
     pub committed: Option<LogPos>,
 }
 
-/// A cut of the log that was begun: it is finished before anything else happens to the log.
+/// A pending truncation: recorded, but perhaps not yet done in the segment files. It is finished before any other change to the
+/// log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PendingCut {
-    /// Next offset of the log after the cut; everything from it on goes.
+    /// The log end offset after the truncation.
     pub offset: u64,
-    /// Everything below goes too: the log begins anew at `offset`.
+    /// If set, all segments are deleted, and the log restarts empty at `offset`.
     pub whole: bool,
 }
 
@@ -127,39 +127,40 @@ pub struct PendingCut {
 pub struct CleanStop {
     /// Base offset of the active segment.
     pub segment: u64,
-    /// Bytes of batches in it.
+    /// Total size of the batches in that segment.
     pub len: u64,
-    /// The log's next offset.
+    /// The log end offset.
     pub next_offset: u64,
 }
 
-/// All that the state log keeps of one group.
+/// The persistent state of one Raft group.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct GroupState {
     /// The last vote.
     pub vote: Option<VoteRecord>,
     /// Control entries by index.
     pub controls: BTreeMap<u64, Control>,
-    /// Entries up to here are gone for Raft, whether or not their bytes are.
+    /// The last entry that Raft has purged. Its segment may still exist.
     pub purged: Option<LogPos>,
-    /// First offset to keep.
+    /// The log start offset.
     pub start_offset: u64,
-    /// The log's next offset if there is no segment.
+    /// The log end offset, if the log has no segment.
     pub empty_end: u64,
-    /// See [`Marks`].
+    /// The last saved checkpoint.
     pub marks: Marks,
-    /// See [`PendingCut`].
+    /// A truncation that was begun and is not recorded as complete.
     pub cut: Option<PendingCut>,
-    /// The replica that lives here.
+    /// The id of this node's replica.
     pub replica: Option<u64>,
-    /// Set if the last run closed this log in order.
+    /// Where the log ended, if it was closed cleanly and no log has been reopened since.
     pub clean: Option<CleanStop>,
-    /// Whether a batch of this log ever named its producer.
+    /// Whether an idempotent producer has ever written to this log.
     pub producers: bool,
 }
 
 impl GroupState {
-    /// All data below this offset must be there: the mark, or a control entry that was synced after its data.
+    /// The recovery point: all data below this offset must exist. It is the synced offset or, if higher, the offset of the last
+    /// control entry, which was synced after the data before it.
     pub fn must_have(&self) -> u64 {
         let by_controls = self.controls.values().next_back().map_or(0, |c| c.offset);
         by_controls.max(self.marks.synced_offset)

@@ -19,7 +19,7 @@ const MAGIC: [u8; 8] = *b"IMwal\0\0\x01";
 /// The header has a block to itself, which appends never rewrite.
 const FIRST_FRAME: u64 = 4096;
 pub(super) const MIN_BYTES: u64 = 2 * FIRST_FRAME;
-/// Checksum and length.
+/// The length of a frame's header: its checksum and its body length.
 const FRAME_HEADER: usize = 12;
 
 /// The writes that share one sync.
@@ -36,7 +36,7 @@ impl Frame {
         self.0.len() as u64
     }
 
-    /// `None` if the write's file is not in `data`.
+    /// Adds a write to the frame. Returns `None` if its path is not inside the data directory `data`, or is not UTF-8.
     pub fn push(&mut self, data: &Path, write: &Write) -> Option<()> {
         let path = write.path.strip_prefix(data).ok()?.to_str()?;
         self.0.put_u64_le(write.pos);
@@ -56,7 +56,7 @@ impl Frame {
     }
 }
 
-/// Gives `each` the path, position and bytes of every write before the first invalid frame.
+/// Calls `each` with the path, position and bytes of every write before the first invalid frame.
 pub(super) fn decode(mut file: Bytes, mut each: impl FnMut(&str, u64, Bytes)) -> Option<()> {
     fn sized(from: &mut Bytes) -> Option<Bytes> {
         let len = from.try_get_u32_le().ok()? as usize;
@@ -80,11 +80,11 @@ pub(super) struct WalFile {
     file: Option<Arc<dyn DiskFile>>,
     salt: u64,
     free: std::ops::Range<u64>,
-    /// The groups and files of its writes.
+    /// The segments that have writes in this file, by Raft group and path. A checkpoint must sync them.
     unsynced: BTreeMap<(u64, OsString), Weak<dyn DiskFile>>,
-    /// Takes no append until a checkpoint succeeds.
+    /// The file is full or has failed, and takes no append until a checkpoint succeeds.
     pub is_retired: bool,
-    /// Final: a sync that is repeated after a failure proves nothing.
+    /// Never cleared, because a sync that succeeds after a failed one does not prove that the data is on disk.
     pub has_failed: bool,
 }
 
@@ -106,7 +106,7 @@ impl WalFile {
         first.is_some_and(|((of, _), _)| *of == group)
     }
 
-    /// Writes and syncs a frame; false if there is no room.
+    /// Writes and syncs a frame. Returns false if this file or the disk is full, or the file is not created yet.
     pub fn append(&mut self, frame: &mut Frame, writes: &[Write]) -> io::Result<bool> {
         let end = self.free.start + frame.len();
         let Some(file) = self.file.as_ref().filter(|_| end <= self.free.end) else {
@@ -128,14 +128,15 @@ impl WalFile {
         Ok(true)
     }
 
-    /// Syncs the files that its writes went to, then empties it. Without disk space for that it is removed until the next start.
+    /// Syncs the segments that have writes in this file, then empties it. If the disk is full, the file is deleted and stays
+    /// unused until the next start.
     pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let disk = io.disk.as_ref();
         for ((_, path), written) in &self.unsynced {
-            // The writer's handle remembers a failed sync, and follows a file that was moved.
+            // Prefer the writer's handle: it still reports a failed write, and follows a file that was moved.
             let reopen = || disk.open(path.as_ref(), OpenMode::Write);
             match written.upgrade().map_or_else(reopen, Ok) {
-                // Trimmed or dropped.
+                // The segment was deleted by a trim, or with its replica.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 file => file?.sync_data()?,
             }

@@ -26,14 +26,14 @@ use file::{Frame, WalFile};
 /// The files' names in the state log's directory.
 pub(crate) const FILES: [&str; 2] = ["a.wal", "b.wal"];
 
-/// Sharing starts when this many groups wait for syncs of their own.
+/// The WAL comes into use when this many Raft groups are syncing small writes at the same time.
 const CONTENDERS: usize = 3;
-/// It ends after this many syncs in a row that served only one group.
+/// The WAL goes out of use after this many consecutive syncs that served at most one Raft group.
 const LONE_SYNCS: u32 = 64;
-/// A frame takes no further write from this size on.
+/// No more writes are added to a frame once it has this size.
 const FRAME_BYTES: u64 = 1 << 20;
 
-/// A write that is in its file, but not synced.
+/// A segment write that is done, but not synced.
 pub(crate) struct Write {
     pub group: u64,
     pub path: PathBuf,
@@ -43,23 +43,23 @@ pub(crate) struct Write {
     pub done: Box<dyn FnOnce(Outcome) + Send>,
 }
 
-/// What became of a [`Write`].
+/// Whether the WAL made a [`Write`] durable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Outcome {
     Durable,
-    /// The WAL has no room: the file has to be synced.
+    /// The WAL could not take the write, so the caller must sync the segment itself.
     Declined,
     /// The disk has failed, and [`Io::fatal`] was called.
     Failed,
 }
 
-/// Runs on the WAL's job just before a sync, so that it writes all that its group has by then.
+/// Does a Raft group's segment write. The WAL's job calls it just before a sync, so that it includes the latest appends.
 pub(crate) type Writer = Box<dyn FnOnce() -> Option<Write> + Send>;
 
-/// Held while a group syncs small writes by itself.
+/// A guard that a Raft group holds while it syncs small writes itself. The reference count measures contention.
 pub(crate) type Contender = Arc<()>;
 
-/// See the module's text.
+/// The node's write-ahead log, which lets small appends of many Raft groups share one sync.
 pub(crate) struct Wal {
     io: Io,
     data: PathBuf,
@@ -77,7 +77,7 @@ struct Enabled {
 
 #[derive(Default)]
 struct Queue {
-    /// At most one for each group.
+    /// At most one for each Raft group.
     writers: VecDeque<Writer>,
     running: bool,
     lone_syncs_left: u32,
@@ -85,7 +85,7 @@ struct Queue {
 }
 
 impl Wal {
-    /// Disabled, and without files. `dir` is directly in the data directory.
+    /// Creates a disabled WAL, without touching the disk. `dir` must be directly inside the data directory.
     pub(super) fn new(io: Io, dir: &Path) -> Arc<Self> {
         Arc::new(Self {
             io,
@@ -120,7 +120,7 @@ impl Wal {
         self.io.space.level() == SpaceLevel::Enough && self.queue.lock().lone_syncs_left > 0
     }
 
-    /// Called without locks.
+    /// Queues `writer` for the next shared sync. The caller must hold no lock, because the job may run inline.
     pub fn submit(self: &Arc<Self>, writer: Writer) {
         let mut queue = self.queue.lock();
         queue.writers.push_back(writer);
@@ -131,7 +131,7 @@ impl Wal {
         }
     }
 
-    /// Returns when the WAL has no write of this group, which must have none in flight. Blocks.
+    /// Checkpoints every WAL file that has writes of this Raft group, which must have none in flight. Blocks.
     pub fn release(&self, group: u64) -> io::Result<()> {
         self.files.iter().try_for_each(|file| {
             let file = file.lock();

@@ -1,4 +1,4 @@
-//! Repeats the writes in the write-ahead log that a crash left.
+//! Replays the write-ahead log into the segments at start-up.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::{FILES, file};
 use crate::disk::{self, Disk, Io, OpenMode};
 
-/// Positions and bytes, by file.
+/// The position and bytes of each write, by segment path.
 type Writes = BTreeMap<PathBuf, Vec<(u64, Bytes)>>;
 
 /// The writes to files that still exist. `dir` is the state log's directory.
@@ -29,18 +29,19 @@ fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Writes> {
             }
         });
     }
-    // An error shows when the file is opened.
+    // If the check fails, keep the path: opening it will report the error.
     writes.retain(|path, _| disk.is_file(path).unwrap_or(true));
     Ok(writes)
 }
 
-/// Makes the writes durable in their files, then removes the log. Blocks.
+/// Repeats the writes in their segments and syncs those, then deletes the WAL files. Blocks.
 pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
     let disk = io.disk.as_ref();
     let writes = read(disk, dir)?;
     for (path, writes) in &writes {
         let file = disk.open(path, OpenMode::Write)?;
-        // Also where the bytes are equal: after a failed sync the page cache may have what the disk lacks.
+        // Write even if the file seems to have these bytes: after a failed sync, the page cache may hold data that the disk
+        // lacks.
         for (pos, bytes) in writes {
             io.space
                 .with_reserve(disk, || file.write_all_at(&[bytes], *pos))?;
@@ -51,7 +52,8 @@ pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
         tracing::info!(segments = writes.len(), "replayed the write-ahead log");
     }
     for path in FILES.map(|name| dir.join(name)) {
-        // Emptied first: a removal that a kill left unsynced could be undone by a power loss, after a truncation.
+        // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a
+        // truncation.
         if disk.is_file(&path)? {
             disk.open(&path, OpenMode::Truncate)?.sync_all()?;
             disk.remove_file(&path)?;

@@ -1,4 +1,4 @@
-//! Admission: the one full check of a producer's batch, and the stamp that follows it.
+//! Admission: the one full validation of a producer's batch, and stamping it with its offset and timestamp.
 //!
 //! # In which order are the rules applied?
 //!
@@ -11,23 +11,22 @@
 //! | 3 | `batch_length` is within the limit |
 //! | 4 | the header's reserved bytes are zero |
 //! | 5 | there is at least one message, and no more than the limit |
-//! | 6 | the frames tile the blob exactly |
+//! | 6 | the frames fill the bytes after the header (the blob) exactly |
 //! | 7 | each `offset_delta` is the frame's index |
 //! | 8 | each frame's checksum is right |
 //! | 9 | some frame has `timestamp_delta` 0 |
 //! | 10 | user headers are well formed and within the limits |
 //! | 11 | the batch checksum is right |
 //! | 12 | `partition_id`, `base_offset` and `base_timestamp` are zero |
-//! | 13 | the producer that the first frame names, if it does, is well formed |
+//! | 13 | the producer header on the first frame, if there is one, is well formed |
 //!
-//! Rule 12 comes last, since only a right checksum tells a batch that was already stamped (and is
-//! being retried by mistake) from a damaged one.
+//! Rule 12 comes after the checksums, since only a valid checksum tells a batch that was already stamped (and is being retried
+//! by mistake) from a corrupt one.
 //!
-//! # How is that one pass?
+//! # How is that done in one pass?
 //!
-//! The walk over the frames applies rules 6, 7, 8 and 10 to each frame in turn and continues after a
-//! fault of a later rule, to see whether an earlier rule is broken further on. It keeps the fault
-//! with the lowest number and skips the checks that could only find a higher one.
+//! One loop applies rules 6, 7, 8 and 10 to each frame. After a violation it continues, in case a later frame breaks a
+//! lower-numbered rule. It keeps the lowest-numbered violation, and skips the checks that could only find a higher one.
 
 use super::frame::{FrameIter, FrameView, Frames};
 use super::header::{BatchHeader, Seal, reserved_fault};
@@ -38,8 +37,7 @@ use super::{BatchError, HEADER_LEN, StampedBatch, TilingError};
 use crate::limits::BatchLimits;
 use bytes::Bytes;
 
-/// Why a producer's batch was refused. Every kind is the producer's fault and would be refused
-/// again: never retryable.
+/// Why a producer's batch was refused. The batch itself is at fault, so a retry would be refused too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AdmissionError {
     #[error("{len} bytes are fewer than a batch header's 256")]
@@ -89,7 +87,7 @@ pub enum AdmissionError {
 }
 
 impl AdmissionError {
-    /// The number of the rule that refused the batch; see the module's table.
+    /// The number of the admission rule that the batch breaks, from 1 to 13. If it breaks several, the lowest is reported.
     pub const fn rule(&self) -> u8 {
         match self {
             Self::TooShort { .. } => 1,
@@ -112,20 +110,19 @@ impl AdmissionError {
 /// Why a batch can't be stamped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StampError {
-    /// The partition's offsets are used up.
-    #[error("{message_count} messages from offset {base_offset} wrap")]
+    /// The batch's offsets would overflow `u64`.
+    #[error("{message_count} messages from offset {base_offset} would overflow the offset range")]
     OffsetOverflow {
         base_offset: u64,
         message_count: u32,
     },
 }
 
-/// A producer's batch that passed every admission rule, bound to its partition and waiting for its
-/// place in the log.
+/// A producer's batch that passed validation and is bound to a partition, but has no offset or append timestamp yet.
 ///
-/// Beside the batch it keeps the 8 checksum bytes of each frame in one piece, so that stamping
-/// hashes those and never reads the blob again. That is at most a sixth of the batch, and it goes
-/// when the batch is stamped. Cloning shares the blob and copies those.
+/// It keeps a contiguous copy of the frames' 8-byte checksums, so that stamping can recompute the batch checksum without
+/// reading the frames again. That copy is at most a sixth of the batch, and is freed by stamping. Cloning copies it and shares
+/// the frames.
 #[derive(Clone, Debug)]
 pub struct AdmittedBatch {
     header: BatchHeader,
@@ -141,7 +138,7 @@ impl AdmittedBatch {
     /// Checks `bytes` against every rule and binds them to a partition.
     ///
     /// # Errors
-    /// The first rule that is broken, by number, and the bytes back.
+    /// The lowest-numbered rule that the batch breaks, together with `bytes`.
     pub fn admit(
         bytes: Bytes,
         partition_id: u64,
@@ -153,7 +150,7 @@ impl AdmittedBatch {
     /// As [`AdmittedBatch::admit`], but the batch may be part of a transaction.
     ///
     /// # Errors
-    /// The same.
+    /// As [`AdmittedBatch::admit`].
     pub fn admit_transactional(
         bytes: Bytes,
         partition_id: u64,
@@ -185,11 +182,12 @@ impl AdmittedBatch {
         }
     }
 
-    /// A stamped batch from a backup, bound to a partition. Its header keeps the offset and the time. It names no producer here,
-    /// because the log that first stored it has checked its sequence and its transaction.
+    /// Verifies a stamped batch from a backup, and binds it to a partition. Its header keeps the original offset and timestamp.
+    /// [`AdmittedBatch::producer`] returns `None` for it, because the log that first stored it has already checked its sequence
+    /// and transaction.
     ///
     /// # Errors
-    /// As of [`StampedBatch::verify_unbound`].
+    /// As [`StampedBatch::verify_unbound`].
     pub fn restored(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
         let (mut header, seal) = super::stamp::verify_whole(&bytes)?;
         header.partition_id = partition_id;
@@ -204,7 +202,7 @@ impl AdmittedBatch {
         })
     }
 
-    /// The time that a batch from [`AdmittedBatch::restored`] keeps.
+    /// The original append timestamp of a batch from [`AdmittedBatch::restored`]; `None` for any other batch.
     pub fn restored_timestamp(&self) -> Option<u64> {
         Some(self.header.base_timestamp).filter(|time| *time != 0)
     }
@@ -228,25 +226,26 @@ impl AdmittedBatch {
         })
     }
 
-    /// Whether a recent batch with the same sequence range counts as this one, whatever its bytes. True for Kafka producers,
-    /// some of which give a retry new timestamps.
+    /// Whether a recent batch with the same sequence range makes this one a duplicate, even if their bytes differ. True for
+    /// Kafka producers, some of which give a retry new timestamps.
     pub fn matches_by_sequence(&self) -> bool {
         self.matches_by_sequence
     }
 
-    /// Notes that the producer has no earlier batch to retry, so a log that does not know it may accept this sequence first.
+    /// Lets a partition that does not know the producer accept this batch at any sequence. Only safe if the producer has no
+    /// earlier batch to retry.
     #[must_use]
     pub fn starting_anywhere(mut self) -> Self {
         self.may_start_anywhere = true;
         self
     }
 
-    /// See [`AdmittedBatch::starting_anywhere`].
+    /// Whether a partition that does not know the producer may accept this batch at any sequence.
     pub fn may_start_anywhere(&self) -> bool {
         self.may_start_anywhere
     }
 
-    /// The header as the producer sent it, but for the partition. Its checksum is the producer's.
+    /// The header as the producer sent it, with the partition id filled in. The checksum is not updated for that yet.
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }
@@ -261,17 +260,16 @@ impl AdmittedBatch {
         self.header.batch_length
     }
 
-    /// The partition it was admitted to.
     pub fn partition_id(&self) -> u64 {
         self.header.partition_id
     }
 
-    /// The messages.
+    /// Iterates over the messages.
     pub fn frames(&self) -> FrameIter<'_> {
         FrameIter::new(&self.blob, self.header.message_count)
     }
 
-    /// The producer that wants the batch stored once; `None`: an ordinary batch.
+    /// The idempotent producer's id, epoch and first sequence; `None` if the batch has no producer header.
     pub fn producer(&self) -> Option<ProducerStamp> {
         self.producer.map(|(stamp, _)| stamp)
     }
@@ -281,7 +279,7 @@ impl AdmittedBatch {
         self.producer.is_some_and(|(_, flags)| flags != 0)
     }
 
-    /// `Some` for a batch from [`Marker::batch`].
+    /// The transaction marker, if this batch was built by [`Marker::batch`].
     pub fn marker(&self) -> Option<Marker> {
         self.is_transactional().then(|| Marker::of(self.frames()))?
     }
@@ -293,13 +291,13 @@ impl AdmittedBatch {
         self
     }
 
-    /// See [`AdmittedBatch::with_ticket`].
+    /// The ticket from [`AdmittedBatch::with_ticket`], if the coordinator confirmed the batch's transaction.
     pub fn ticket(&self) -> Option<Ticket> {
         self.ticket
     }
 
-    /// The checksum that [`AdmittedBatch::stamp`] would close the batch with: equal to a stored batch's at that place if and
-    /// only if this is the same batch, retried.
+    /// The checksum that [`AdmittedBatch::stamp`] would give the batch at this offset and timestamp. It equals the checksum of
+    /// the batch stored there only if this one is a retry of it.
     pub fn checksum_at(&self, base_offset: u64, base_timestamp: u64) -> u64 {
         self.seal.checksum_under(&BatchHeader {
             base_offset,
@@ -308,10 +306,10 @@ impl AdmittedBatch {
         })
     }
 
-    /// Gives the batch its offset and its time, in microseconds, and closes it with a new checksum.
+    /// Assigns the batch its base offset and append timestamp (in microseconds), and recomputes the batch checksum.
     ///
     /// # Errors
-    /// Where the messages' offsets would wrap; the batch comes back unchanged.
+    /// The offsets would overflow `u64`. The batch is returned unchanged.
     #[expect(clippy::result_large_err, reason = "the batch comes back by value")]
     pub fn stamp(
         self,
@@ -366,7 +364,7 @@ fn inspect(
     Ok((header, seal, producer))
 }
 
-/// Rules 1 to 5.
+/// Checks admission rules 1 to 5.
 fn inspect_header(bytes: &[u8], limits: &BatchLimits) -> Result<BatchHeader, AdmissionError> {
     let given = bytes.len() as u64;
     let Ok(header) = BatchHeader::decode(bytes) else {
@@ -404,7 +402,7 @@ fn inspect_header(bytes: &[u8], limits: &BatchLimits) -> Result<BatchHeader, Adm
     Ok(header)
 }
 
-/// Rules 6 to 10, in one walk.
+/// Checks admission rules 6 to 10, in one pass over the frames.
 fn inspect_frames(
     header: &BatchHeader,
     blob: &[u8],
@@ -425,7 +423,7 @@ fn inspect_frames(
     fault.0.map_or(Ok(seal), Err)
 }
 
-/// The fault of the lowest rule so far; of several under one rule, the first frame's.
+/// The violation of the lowest-numbered rule so far. If several frames break that rule, the first frame's.
 #[derive(Default)]
 struct LowestFault(Option<AdmissionError>);
 
@@ -441,7 +439,7 @@ impl LowestFault {
         }
     }
 
-    /// The frame's lowest fault, if that is lower than what is known.
+    /// The lowest-numbered rule that the frame breaks, if below the one recorded.
     #[inline]
     fn find(
         &self,

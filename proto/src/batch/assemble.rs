@@ -8,7 +8,8 @@ use super::{AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, HeaderKind, ProducerHea
 use crate::wire::wire_len;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Writes frames: `begin`, any number of `header`, `end`. The caller enforces the size limits.
+/// Builds a batch frame by frame: for each, call `begin`, `header` any number of times, then `end`. The caller enforces the
+/// size limits.
 pub(crate) struct Assembler {
     blob: Vec<u8>,
     seal: Seal,
@@ -78,7 +79,7 @@ impl Assembler {
             message_count: self.count,
             ..BatchHeader::default()
         };
-        // Caches account for a batch by its length.
+        // Caches count a batch by its length, so don't let it keep much unused capacity.
         if self.blob.capacity() - self.blob.len() > HEADER_LEN + self.blob.len() / 8 {
             self.blob.shrink_to_fit();
         }

@@ -1,10 +1,10 @@
-//! The producer's side: messages in, one batch out.
+//! Builds a batch from messages, on the producer's side.
 //!
 //! # Why are checksums computed at the end?
 //!
-//! A frame stores its time as a distance from the earliest message of the batch, which is only
-//! known when the last one is in, and the frame's checksum covers that distance. So a push copies
-//! the message to its final place, and building fills in distances and checksums in one walk.
+//! A frame stores its timestamp as a delta from the batch's earliest message, which is only known after the last push, and the
+//! frame's checksum covers that delta. So a push copies the message to its final position, and building fills in deltas and
+//! checksums in one pass.
 
 use super::frame::{
     CHECKSUM, COVERED, FrameIter, ID, OFFSET_DELTA, PAYLOAD_LENGTH, TIMESTAMP_DELTA,
@@ -21,18 +21,17 @@ use xxhash_rust::xxh3::xxh3_64;
 /// A message to put into a batch.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Message<'a> {
-    /// Chosen by the producer; zero is allowed.
+    /// The message id, chosen by the producer. Zero is allowed.
     pub id: u128,
-    /// The producer's time, in microseconds.
+    /// The producer's timestamp, in microseconds.
     pub origin_timestamp_us: u64,
     /// May be empty.
     pub payload: &'a [u8],
     pub headers: &'a [UserHeader<'a>],
 }
 
-/// Why a message does not go into the batch, or the batch can't be built. The builder is unchanged:
-/// after [`BuildError::BatchFull`] or [`BuildError::TimeSpan`] the caller builds what there is and
-/// begins another batch.
+/// Why a message can't be added, or the batch can't be built. A failed push leaves the builder unchanged. If
+/// [`BuildError::is_full`], build the batch so far and start another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BuildError {
     #[error("batch would have {bytes} bytes, limit {limit}")]
@@ -48,14 +47,14 @@ pub enum BuildError {
     TimeSpan { span_us: u64 },
     #[error("a batch needs at least one message")]
     NoMessages,
-    #[error("the batch was begun for a producer and needs its stamp")]
+    #[error("the batch is an idempotent producer's and needs a producer id, epoch and sequence")]
     NoStamp,
-    #[error("the batch was not begun for a producer and has no place for a stamp")]
+    #[error("the batch has no producer header to hold a producer id, epoch and sequence")]
     NoPlaceForStamp,
 }
 
 impl BuildError {
-    /// Whether the message may go into another batch.
+    /// Whether the batch hit a limit on bytes, messages or time span, so that the message may fit in a new batch.
     pub const fn is_full(&self) -> bool {
         matches!(
             self,
@@ -64,27 +63,25 @@ impl BuildError {
     }
 }
 
-/// A batch as a producer sends it: it passes admission under the limits it was built with.
+/// An encoded batch, ready to send. It passes admission under the limits that it was built with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerBatch(Bytes);
 
 impl ProducerBatch {
-    /// The batch's bytes.
     pub fn as_bytes(&self) -> &Bytes {
         &self.0
     }
 
-    /// The batch's bytes, for sending.
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
 
-    /// The batch's messages.
+    /// Iterates over the messages.
     pub fn frames(&self) -> FrameIter<'_> {
         FrameIter::new(&self.0[HEADER_LEN..], self.header().message_count)
     }
 
-    /// Producer time of the earliest message, in microseconds.
+    /// The producer's timestamp of the earliest message, in microseconds.
     pub fn origin_timestamp(&self) -> u64 {
         self.header().origin_timestamp
     }
@@ -94,11 +91,11 @@ impl ProducerBatch {
         BatchHeader::decode(&self.0).unwrap_or_default()
     }
 
-    /// The same messages under another stamp of a producer. To a log that is another batch: it stores both, if
-    /// both are sent.
+    /// A copy of the batch with another producer id, epoch or first sequence. The log does not treat the copy as a duplicate:
+    /// if both are sent, both may be stored.
     ///
     /// # Errors
-    /// [`BuildError::NoPlaceForStamp`] if the batch names no producer.
+    /// [`BuildError::NoPlaceForStamp`] if the batch has no producer header.
     pub fn restamped(&self, stamp: ProducerStamp) -> Result<Self, BuildError> {
         let (mut header, mut frames) = (self.header(), self.frames());
         let first = frames.next().ok_or(BuildError::NoMessages)?;
@@ -123,24 +120,24 @@ impl ProducerBatch {
 #[derive(Clone, Debug)]
 pub struct BatchBuilder {
     limits: BatchLimits,
-    /// A place for the header, then the frames; distances and checksums are still zero.
+    /// Space for the header, then the frames. Timestamp deltas and checksums stay zero until the batch is built.
     bytes: Vec<u8>,
-    /// Of each message: where its frame begins, and its time in microseconds.
+    /// For each message, its frame's position in `bytes` and its timestamp in microseconds.
     frames: Vec<(usize, u64)>,
     earliest: u64,
     latest: u64,
-    /// Where the producer's stamp will stand, in a batch that has one.
+    /// Where the producer header goes; `None` for a batch without one.
     producer: Option<ProducerPlace>,
-    /// Of the producer header.
+    /// The producer header's flags.
     flags: u8,
 }
 
-/// See [`BatchBuilder::for_producer`].
+/// Whether space for the producer header is reserved yet.
 #[derive(Clone, Copy, Debug)]
 enum ProducerPlace {
-    /// In the first frame, once there is one.
+    /// Not yet: the first push adds it to the first frame.
     Wanted,
-    /// Its first byte.
+    /// The header's value begins at this byte of the batch.
     At(usize),
 }
 
@@ -157,8 +154,8 @@ impl BatchBuilder {
         }
     }
 
-    /// A batch with room for a producer's stamp, which [`BatchBuilder::build_stamped`] fills in: epoch and sequence may change
-    /// while messages gather.
+    /// A builder that reserves space for an idempotent producer's header. [`BatchBuilder::build_stamped`] fills it in, because
+    /// epoch and sequence may change while messages accumulate.
     pub fn for_producer(limits: BatchLimits) -> Self {
         Self::with_flags(limits, 0)
     }
@@ -176,7 +173,7 @@ impl BatchBuilder {
         }
     }
 
-    /// Gathers in memory that was used before, before the first message.
+    /// Reuses the allocation of `buffer` for the batch. Has no effect after the first message.
     #[must_use]
     pub fn in_memory_of(mut self, mut buffer: Vec<u8>) -> Self {
         if self.is_empty() {
@@ -187,8 +184,7 @@ impl BatchBuilder {
         self
     }
 
-    /// Makes room for so many bytes and messages ahead, as far as the limits go: a batch that grows by itself is copied several
-    /// times.
+    /// Preallocates for this many bytes and messages, up to the limits. Otherwise a growing batch is copied several times.
     #[must_use]
     pub fn expecting(mut self, bytes: u64, messages: u32) -> Self {
         let bytes = bytes.min(self.limits.batch_bytes());
@@ -199,14 +195,14 @@ impl BatchBuilder {
         self
     }
 
-    /// Bytes that the batch would have now.
+    /// The batch's current size, including its header.
     pub fn len_bytes(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    /// Messages so far.
+    /// The number of messages so far.
     pub fn count(&self) -> u32 {
-        // Fits: a push beyond a limit that is a u32 is refused.
+        // This always fits, because `push` enforces a `u32` limit.
         u32::try_from(self.frames.len()).unwrap_or(u32::MAX)
     }
 
@@ -218,7 +214,7 @@ impl BatchBuilder {
     /// Adds a message.
     ///
     /// # Errors
-    /// The limit that the message would break; nothing has changed then.
+    /// The limit that the message would exceed, or the fault in its headers. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
         let time = message.origin_timestamp_us;
         let (earliest, latest) = (self.earliest.min(time), self.latest.max(time));
@@ -237,7 +233,7 @@ impl BatchBuilder {
         }
     }
 
-    /// What can be said before anything is copied.
+    /// Checks the limits that can be checked before the message is copied.
     fn check_room(&self, message: &Message<'_>, span_us: u64) -> Result<(), BuildError> {
         if self.count() >= self.limits.max_messages {
             return Err(BuildError::TooManyMessages {
@@ -248,7 +244,7 @@ impl BatchBuilder {
             return Err(BuildError::TimeSpan { span_us });
         }
         let least = (self.bytes.len() + FRAME_HEADER_LEN).saturating_add(message.payload.len());
-        // The same number as is found for one that just fits without its headers.
+        // Include the headers in the reported size, as `put_frame` does when only they exceed the limit.
         self.check_bytes(least).map_err(|full| match full {
             BuildError::BatchFull { bytes, limit } => BuildError::BatchFull {
                 bytes: bytes.saturating_add(self.headers_len(message) as u64),
@@ -274,7 +270,7 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Copies the message to its place, without distance and checksum.
+    /// Appends the message's frame, leaving its timestamp delta and checksum zero.
     fn put_frame(&mut self, message: &Message<'_>, start: usize) -> Result<(), BuildError> {
         self.bytes.extend_from_slice(&[0; FRAME_HEADER_LEN]);
         self.bytes.extend_from_slice(message.payload);
@@ -308,10 +304,10 @@ impl BatchBuilder {
         Ok(())
     }
 
-    /// Closes the batch.
+    /// Finishes a batch that has no producer header.
     ///
     /// # Errors
-    /// [`BuildError::NoMessages`] without a message, [`BuildError::NoStamp`] if it was begun for a producer.
+    /// [`BuildError::NoMessages`] if it is empty, [`BuildError::NoStamp`] if the builder reserved a producer header.
     pub fn build(self) -> Result<ProducerBatch, BuildError> {
         match self.producer {
             None => self.close(),
@@ -319,10 +315,11 @@ impl BatchBuilder {
         }
     }
 
-    /// Closes a batch that was begun with [`BatchBuilder::for_producer`].
+    /// Finishes a batch from [`BatchBuilder::for_producer`] or [`BatchBuilder::for_transaction`], and fills in its producer
+    /// header.
     ///
     /// # Errors
-    /// [`BuildError::NoMessages`] without a message, [`BuildError::NoPlaceForStamp`] if it was not begun for a producer.
+    /// [`BuildError::NoMessages`] if it is empty, [`BuildError::NoPlaceForStamp`] if the builder reserved no producer header.
     pub fn build_stamped(mut self, stamp: ProducerStamp) -> Result<ProducerBatch, BuildError> {
         match self.producer {
             None => Err(BuildError::NoPlaceForStamp),
@@ -350,7 +347,7 @@ impl BatchBuilder {
         Ok(ProducerBatch(Bytes::from(self.bytes)))
     }
 
-    /// Fills in each frame's distance from the earliest message and its checksum.
+    /// Fills in each frame's timestamp delta and checksum.
     fn close_frames(&mut self) -> Seal {
         let mut seal = Seal::for_frames(self.count(), self.bytes.len());
         for (at, &(start, time)) in self.frames.iter().enumerate() {
@@ -359,7 +356,7 @@ impl BatchBuilder {
                 .get(at + 1)
                 .map_or(self.bytes.len(), |next| next.0);
             let frame = &mut self.bytes[start..end];
-            // Fits: a push that spans more was refused.
+            // This always fits, because `push` refuses a longer time span.
             let distance = (time - self.earliest) as u32;
             put(frame, TIMESTAMP_DELTA, &distance.to_le_bytes());
             let checksum = xxh3_64(&frame[COVERED..]);

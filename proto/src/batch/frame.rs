@@ -1,15 +1,14 @@
-//! Frames: a borrowed view of one message, and the walk that cuts a blob into them.
+//! Frames: a borrowed view of one message, and iterators over the frames of a blob (a batch's bytes after its header).
 //!
-//! Walking reads frame headers only and allocates nothing. [`Frames`] is the walk over bytes that
-//! nobody has checked yet; [`FrameIter`] is the same walk over a blob whose type promises that it
-//! tiles.
+//! Iterating reads only frame headers and allocates nothing. [`Frames`] is for unchecked bytes. [`FrameIter`] is for a blob
+//! that its frames are known to tile, that is, to fill exactly.
 
 use super::{FRAME_HEADER_LEN, user_headers};
 use crate::wire::{u32_at, u64_at, u128_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const CHECKSUM: usize = 0;
-/// Where the bytes that a frame's checksum covers begin.
+/// A frame's checksum covers its bytes from this position on.
 pub(super) const COVERED: usize = 8;
 pub(super) const ID: usize = 8;
 pub(super) const OFFSET_DELTA: usize = 24;
@@ -18,13 +17,13 @@ pub(super) const USER_HEADERS_LENGTH: usize = 32;
 pub(super) const PAYLOAD_LENGTH: usize = 36;
 const RESERVED: usize = 40;
 
-/// How the frames fail to fill the blob exactly.
+/// How a batch's frames fail to fill the bytes after its header (the blob) exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TilingError {
-    /// A frame header does not fit in what is left.
+    /// The blob ends inside a frame header.
     #[error("frame {index}: header of 48 bytes at blob byte {at} has only {left} left")]
     HeaderCut { index: u32, at: u64, left: u64 },
-    /// A payload and its headers do not fit in what is left after the frame header.
+    /// The blob ends inside a frame's payload or user headers.
     #[error(
         "frame {index}: payload of {payload_length} and user headers of {user_headers_length} bytes have only {left} left"
     )]
@@ -37,10 +36,10 @@ pub enum TilingError {
     /// The frame's reserved field is not zero.
     #[error("frame {index}: reserved field is {value:#x}, not zero")]
     Reserved { index: u32, value: u64 },
-    /// The blob ends before the last of the frames that the header counts.
+    /// The blob has fewer frames than the batch header's `message_count`.
     #[error("header counts {message_count} frames, blob holds {found}")]
     TooFewFrames { message_count: u32, found: u32 },
-    /// Bytes are left after the last of the frames that the header counts.
+    /// The blob has bytes left after `message_count` frames.
     #[error("{left} bytes left after the {message_count} frames that the header counts")]
     BytesLeft { message_count: u32, left: u64 },
 }
@@ -52,11 +51,10 @@ pub struct FrameView<'a> {
     pub checksum: u64,
     /// The message's id, chosen by the producer; zero is allowed.
     pub id: u128,
-    /// Distance in messages from the batch's base offset; the frame's index.
+    /// The message's offset relative to the batch's base offset. Equals the frame's index.
     pub offset_delta: u32,
-    /// Distance in microseconds from the batch's origin timestamp.
+    /// Microseconds after the batch's origin timestamp.
     pub timestamp_delta: u32,
-    /// The message's own bytes.
     pub payload: &'a [u8],
     /// The undecoded block of user headers; see [`user_headers::iter`].
     pub user_headers: &'a [u8],
@@ -64,7 +62,7 @@ pub struct FrameView<'a> {
 }
 
 impl<'a> FrameView<'a> {
-    /// The checksum that the frame's bytes have, to compare with the stored one.
+    /// Computes the checksum of the frame's bytes, for comparing with the stored one.
     #[inline]
     pub fn computed_checksum(&self) -> u64 {
         xxh3_64(self.covered)
@@ -85,14 +83,14 @@ impl<'a> FrameView<'a> {
         base_offset.saturating_add(u64::from(self.offset_delta))
     }
 
-    /// The producer's time of the message, in microseconds.
+    /// The producer's timestamp of the message, in microseconds.
     pub fn origin_timestamp(&self, batch_origin_timestamp: u64) -> u64 {
         batch_origin_timestamp.saturating_add(u64::from(self.timestamp_delta))
     }
 }
 
-/// The walk over a blob that may not tile. Yields frames until the first fault, which is its last
-/// item; without a fault, exactly as many frames as were asked for fill the blob.
+/// Iterates over the frames of an unchecked blob, and stops after the first error. If there is none, exactly `message_count`
+/// frames fill the blob.
 #[derive(Clone, Debug)]
 pub(super) struct Frames<'a> {
     blob: &'a [u8],
@@ -157,7 +155,7 @@ impl<'a> Iterator for Frames<'a> {
     }
 }
 
-/// Cuts the frame at the front of `rest`, which begins at byte `at` of the blob.
+/// Parses the frame at the start of `rest`, which begins at byte `at` of the blob.
 #[inline(always)]
 fn cut_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, TilingError> {
     let Some((header, body)) = rest.split_at_checked(FRAME_HEADER_LEN) else {
@@ -198,8 +196,8 @@ fn cut_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, Tiling
     })
 }
 
-/// Where `message_count` frames at the front of `blob` end, in bytes, if each has the checksum that it states; whatever follows. For
-/// who wants to know whether all of a damaged batch was once written.
+/// The total length of the first `message_count` frames of `blob`, if all have valid checksums. Later bytes are ignored.
+/// Recovery uses this to tell whether a damaged batch was once written in full.
 pub fn whole_frames(blob: &[u8], message_count: u32) -> Option<usize> {
     let mut at = 0;
     for index in 0..message_count {
@@ -212,7 +210,7 @@ pub fn whole_frames(blob: &[u8], message_count: u32) -> Option<usize> {
     Some(at)
 }
 
-/// The frames of a batch whose type promises that they tile its blob.
+/// Iterates over the messages of a batch whose structure is already validated.
 #[derive(Clone, Debug)]
 pub struct FrameIter<'a>(Frames<'a>);
 

@@ -1,7 +1,7 @@
 //! The 256-byte batch header, and the input of the batch checksum.
 //!
-//! Decoding here is structural: it tells what the bytes say, not whether the batch may be
-//! admitted. A header-only batch of no messages decodes; admission refuses it.
+//! Decoding does not decide whether a batch may be admitted. For example, [`BatchHeader::decode`] accepts a header with no
+//! messages, which admission refuses.
 
 use super::{BatchError, HEADER_LEN};
 use crate::limits::CEILING_MAX_BATCH_BYTES;
@@ -17,33 +17,33 @@ const BATCH_CHECKSUM: usize = 40;
 const MESSAGE_COUNT: usize = 48;
 const RESERVED: usize = 52;
 
-/// Bytes of header fields at the front of the checksum's input.
+/// The length of the header fields at the start of the batch checksum's input.
 const SEALED_FIELDS_LEN: usize = 44;
 
 /// The fields of a batch header. All integers are little-endian on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchHeader {
-    /// The partition, stamped at admission; zero from a producer.
+    /// The partition's Raft group id, set at admission; zero from a producer.
     pub partition_id: u64,
-    /// Offset of the first message, stamped at append; zero from a producer.
+    /// Offset of the first message, set at append; zero from a producer.
     pub base_offset: u64,
-    /// Server time in microseconds, stamped at append; zero from a producer.
+    /// The leader's timestamp in microseconds, set at append; zero from a producer.
     pub base_timestamp: u64,
-    /// Producer time in microseconds of the earliest message.
+    /// The producer's timestamp of the earliest message, in microseconds.
     pub origin_timestamp: u64,
     /// Bytes of the whole batch, this header included.
     pub batch_length: u64,
     /// XXH3-64 over the other fields and the frames' checksums.
     pub batch_checksum: u64,
-    /// Frames in the blob.
+    /// The number of messages, one frame each.
     pub message_count: u32,
 }
 
 impl BatchHeader {
-    /// Reads the fields from the first 256 bytes, without judging them.
+    /// Reads the fields from the first 256 bytes, without validating them.
     ///
     /// # Errors
-    /// [`BatchError::TooShort`] where there are fewer bytes than a header has.
+    /// [`BatchError::TooShort`] if there are fewer than 256 bytes.
     pub fn decode(bytes: &[u8]) -> Result<Self, BatchError> {
         if bytes.len() < HEADER_LEN {
             return Err(BatchError::TooShort { len: bytes.len() });
@@ -59,12 +59,12 @@ impl BatchHeader {
         })
     }
 
-    /// Reads the fields and checks what a header alone can show: a length between a header's
-    /// and the ceiling, reserved bytes of zero, at least one message, and offsets that do not wrap. Enough to walk
-    /// a run of batches; it says nothing about the blob.
+    /// Reads and validates a header: the batch length is between the header's own and the hard maximum, the reserved bytes are
+    /// zero, there is at least one message, and the offsets don't overflow. That is enough to step from batch to batch; the
+    /// frames are not checked.
     ///
     /// # Errors
-    /// The first of these that does not hold.
+    /// The first of these checks that fails.
     pub fn decode_checked(bytes: &[u8]) -> Result<Self, BatchError> {
         let header = Self::decode(bytes)?;
         if header.batch_length < HEADER_LEN as u64 {
@@ -93,7 +93,7 @@ impl BatchHeader {
         Ok(header)
     }
 
-    /// Writes the header, reserved bytes of zero included.
+    /// Writes the header, and zeros its reserved bytes.
     pub fn encode_into(&self, out: &mut [u8; HEADER_LEN]) {
         out.fill(0);
         let mut put = |at: usize, field: &[u8]| out[at..at + field.len()].copy_from_slice(field);
@@ -113,7 +113,7 @@ impl BatchHeader {
         out
     }
 
-    /// The offset after the last message, or `None` where it would wrap.
+    /// The offset after the last message, or `None` if it overflows.
     pub fn next_offset(&self) -> Option<u64> {
         self.base_offset.checked_add(u64::from(self.message_count))
     }
@@ -135,8 +135,7 @@ impl BatchHeader {
     }
 }
 
-/// The first reserved byte of a header that is not zero: where, and what. The caller has checked
-/// that there is a whole header.
+/// The position and value of the first nonzero reserved byte. The caller has checked that `bytes` holds a whole header.
 pub(super) fn reserved_fault(bytes: &[u8]) -> Option<(usize, u8)> {
     let reserved = bytes.get(RESERVED..HEADER_LEN)?;
     let at = reserved.iter().position(|&byte| byte != 0)?;
@@ -145,14 +144,13 @@ pub(super) fn reserved_fault(bytes: &[u8]) -> Option<(usize, u8)> {
 
 /// The input of a batch checksum: 44 bytes of header fields, then 8 per frame.
 ///
-/// It is gathered once, while the frames are walked for another reason, and lies in one piece, so
-/// that the checksum is one call. Restamping overwrites the front and hashes again.
+/// It is collected during a pass over the frames that is needed anyway, and is contiguous, so that the checksum takes one call.
+/// Stamping overwrites the header fields and hashes again.
 #[derive(Clone, Debug)]
 pub(super) struct Seal(Vec<u8>);
 
 impl Seal {
-    /// An empty seal with room for as many frames as `message_count` claims, but for no more than
-    /// can lie in `blob_len` bytes: the claim is the sender's.
+    /// Allocates for `message_count` frames, but for no more than fit in `blob_len` bytes, because the count is untrusted.
     pub(super) fn for_frames(message_count: u32, blob_len: usize) -> Self {
         let frames = (message_count as usize).min(blob_len / super::FRAME_HEADER_LEN);
         let mut input = Vec::with_capacity(SEALED_FIELDS_LEN + 8 * frames);
@@ -166,13 +164,13 @@ impl Seal {
         self.0.extend_from_slice(&frame_checksum.to_le_bytes());
     }
 
-    /// The batch checksum under these header fields.
+    /// Computes the batch checksum with the fields of `header`.
     pub(super) fn checksum(&mut self, header: &BatchHeader) -> u64 {
         self.0[..SEALED_FIELDS_LEN].copy_from_slice(&header.sealed_fields());
         xxh3_64(&self.0)
     }
 
-    /// As [`Seal::checksum`], for who only wants to know.
+    /// As [`Seal::checksum`], but does not modify the buffer.
     pub(super) fn checksum_under(&self, header: &BatchHeader) -> u64 {
         let mut hash = Xxh3::new();
         hash.update(&header.sealed_fields());

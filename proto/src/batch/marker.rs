@@ -22,18 +22,18 @@ crate::envelope! {
     }
 }
 
-/// The end of a transaction in one partition.
+/// A transaction marker: commits or aborts a producer's transaction in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Marker {
     pub producer_id: u64,
     /// The producer's epoch from here on.
     pub epoch: u16,
-    /// False: aborted.
+    /// True for a commit, false for an abort.
     pub committed: bool,
-    /// Rises with each transaction of the producer.
+    /// The transaction's number, which rises with each transaction of the producer.
     pub number: u64,
-    /// The Raft term of the coordinator that sent it.
+    /// The Raft term of the coordinator that sent the marker.
     pub coordinator_term: u64,
     /// The transaction's first offset in this partition, or the marker's own if it wrote nothing here. Set at append.
     pub first_offset: u64,
@@ -95,8 +95,8 @@ impl Marker {
     }
 }
 
-/// The end of a leader's log before it asked the coordinator about a transaction. The answer holds at append only if the term
-/// is the same and the producer has appended nothing since.
+/// A leader's term and log end offset, taken before it asks the coordinator to confirm a transaction. The confirmation is valid
+/// at append only if the term is the same and the producer has appended nothing since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Ticket {
@@ -115,7 +115,7 @@ impl Ticket {
 pub struct TransactionFilter(Vec<AbortedTransaction>);
 
 impl TransactionFilter {
-    /// From the reply's `aborted`.
+    /// Builds the filter from a poll reply's `aborted` list.
     pub fn new(mut aborted: Vec<AbortedTransaction>) -> Self {
         aborted.sort_unstable_by_key(|range| (range.producer_id, range.marker_offset));
         Self(aborted)

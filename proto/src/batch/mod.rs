@@ -1,12 +1,12 @@
-//! The batch: the one layout messages travel and rest in.
+//! The batch: the one format in which messages are sent, replicated and stored.
 //!
 //! ```text
 //! batch = [header: 256 bytes][blob: frames back to back]
 //! frame = [frame header: 48 bytes][payload][user headers]
 //! ```
 //!
-//! The same bytes are the body of a send, the replicated entry, the segment record and the reply to
-//! a poll. A batch takes three steps, each a type that the next one consumes:
+//! The same bytes are the body of a send, the replicated entry, the segment record and the reply to a poll. A batch passes
+//! through three types, each consumed by the next step. To *stamp* a batch is to assign its offset and append timestamp.
 //!
 //! | type | made by | promises |
 //! |---|---|---|
@@ -16,15 +16,14 @@
 //!
 //! # What does each checksum cover?
 //!
-//! Both are XXH3-64 with seed 0. A frame's covers its own bytes from 8 to its end, which lie
-//! together, so one call over one slice checks it. The batch's covers six header fields and then
-//! the frames' checksums, so that stamping writes 44 bytes of header fields and never reads the
-//! blob, and yet a changed payload still shows.
+//! Both are XXH3-64 with seed 0. A frame's checksum covers its bytes from position 8 to its end, so one call over one slice
+//! verifies it. The batch checksum covers six header fields (44 bytes), then the frames' checksums. So stamping never reads the
+//! blob, and a changed payload is still detected.
 //!
 //! # What is not here?
 //!
-//! Where batches are kept, in which order, and who may append them. This module sees one batch at a
-//! time; [`StampedBatch::verify_chain`] is its only look at a neighbour.
+//! Where batches are stored, in which order, and who may append them. This module handles one batch at a time; only
+//! [`StampedBatch::verify_chain`] compares a batch with the previous one.
 
 mod admit;
 pub(crate) mod assemble;
@@ -56,6 +55,6 @@ pub const HEADER_LEN: usize = crate::limits::HEADER_LEN;
 /// Bytes of a frame header.
 pub const FRAME_HEADER_LEN: usize = crate::limits::FRAME_HEADER_LEN;
 
-/// Key of the user header, on a batch's first frame, that names an idempotent producer. Producers
-/// must not use it for anything else.
+/// The key of the producer header: the user header on a batch's first frame that identifies an idempotent producer. Producers
+/// must not use this key for anything else.
 pub const PRODUCER_HEADER_KEY: &str = "imprint.producer";

@@ -1,10 +1,10 @@
-//! Batches from the pieces that a read returns.
+//! Reassembles batches from the buffers that a read returns.
 
 use super::frame::Frames;
 use super::{BatchError, BatchHeader, HEADER_LEN, StampedBatch};
 use bytes::Bytes;
 
-/// Splits verified batches that lie back to back in `pieces`. Copies only a header or blob that spans pieces.
+/// Parses already verified batches from the concatenation of `pieces`. Copies only a header or blob that spans several pieces.
 ///
 /// # Errors
 /// The first structural fault; checksums are not compared.

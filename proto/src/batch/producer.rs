@@ -1,8 +1,8 @@
 //! The producer header: the id, epoch and sequence by which a log deduplicates retried batches.
 //!
-//! The batch header has no room for it, so it travels as a user header, [`PRODUCER_HEADER_KEY`], on the first frame: the
-//! producer sets it, the frame's checksum covers it, and every replica keeps and gives out the same bytes. Field widths and
-//! limits are those of Kafka's record batch (id, epoch, first sequence), so that its clients' values fit.
+//! The batch header has no field for it, so it is a user header, [`PRODUCER_HEADER_KEY`], on the first frame. The producer sets
+//! it, the frame's checksum covers it, and every replica stores and serves the same bytes. Field widths and limits are those of
+//! Kafka's record batch (id, epoch, first sequence), so that Kafka clients' values fit.
 //!
 //! A sequence counts messages, not batches: a batch of `n` messages that begins at `s` takes `s..s + n`, and the next one begins
 //! at [`sequence_after`].
@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 /// The highest epoch of a producer.
 pub const MAX_PRODUCER_EPOCH: u16 = 32_767;
-/// The highest sequence; after it comes 0.
+/// The highest sequence number. The next one wraps to 0.
 pub const MAX_SEQUENCE: u32 = i32::MAX as u32;
 
 /// Flag: the batch is part of a transaction.
@@ -22,11 +22,11 @@ pub(super) const TRANSACTIONAL: u8 = 1;
 /// Flag: the batch is a marker. Always set together with [`TRANSACTIONAL`].
 pub(super) const CONTROL: u8 = 2;
 
-/// A producer header: the stamp and its flags.
+/// A decoded producer header: id, epoch and sequence, then the flags.
 pub(super) type Flagged = (ProducerStamp, u8);
 
 crate::envelope! {
-    /// The value of the header.
+    /// The encoded value of the producer header.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub(crate) struct ProducerRecord: version 0, compat 0 {
         producer_id: u64,
@@ -37,21 +37,21 @@ crate::envelope! {
     }
 }
 
-/// Bytes of the header's value: always the same, so that a builder can keep the place.
+/// The length of the producer header's value. It is fixed, so that a builder can reserve the space.
 pub(super) const VALUE_LEN: usize = 6 + 8 + 2 + 4 + 1;
 
-/// A batch's producer, and the sequence of its first message.
+/// An idempotent producer's id and epoch, and the sequence number of a batch's first message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerStamp {
-    /// Given out by the cluster, never twice.
+    /// Assigned by the cluster, and never reused.
     pub producer_id: u64,
-    /// Rises when another one takes the id over, or when the same begins again. At most [`MAX_PRODUCER_EPOCH`].
+    /// Rises when another instance takes over the id, or the producer restarts its sequences. At most [`MAX_PRODUCER_EPOCH`].
     pub epoch: u16,
     /// At most [`MAX_SEQUENCE`].
     pub first_sequence: u32,
 }
 
-/// Why a batch's producer header is not understood.
+/// Why a batch's producer header is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProducerHeaderError {
     #[error("{PRODUCER_HEADER_KEY} must be raw bytes, it is of kind {kind}")]
@@ -66,19 +66,19 @@ pub enum ProducerHeaderError {
     Flags { flags: u8 },
 }
 
-/// The sequence after `messages` messages that begin at `first`: it counts to [`MAX_SEQUENCE`] and continues at 0.
+/// The sequence after `messages` messages that begin at `first`. Wraps to 0 after [`MAX_SEQUENCE`].
 pub const fn sequence_after(first: u32, messages: u32) -> u32 {
     let sum = first as u64 + messages as u64;
     (sum % (MAX_SEQUENCE as u64 + 1)) as u32
 }
 
-/// How many steps lead from one sequence to another, counting upwards and over the last one.
+/// How far `to` is ahead of `from`, wrapping after [`MAX_SEQUENCE`].
 pub const fn sequence_distance(from: u32, to: u32) -> u32 {
     to.wrapping_sub(from) & MAX_SEQUENCE
 }
 
 impl ProducerStamp {
-    /// The header's value.
+    /// Encodes the producer header's value, with no flags set.
     pub fn encode(self) -> Bytes {
         self.encode_flags(0)
     }
@@ -92,10 +92,10 @@ impl ProducerStamp {
         })
     }
 
-    /// From the header's value.
+    /// Decodes the producer header's value.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// The value is malformed, has a flag set, or its epoch or sequence is out of range.
     pub fn decode(value: &[u8]) -> Result<Self, ProducerHeaderError> {
         Self::decode_flags(value, 0).map(|(stamp, _)| stamp)
     }
@@ -126,12 +126,12 @@ impl ProducerStamp {
         Ok((stamp, flags))
     }
 
-    /// The sequence that follows a batch of so many messages.
+    /// The first sequence of the next batch, if this one has `messages` messages.
     pub const fn next_sequence(&self, messages: u32) -> u32 {
         sequence_after(self.first_sequence, messages)
     }
 
-    /// From a batch's first frame; `None` if it names no producer.
+    /// Reads the producer header from a batch's first frame; `None` if it has none. Flags outside `allowed` are an error.
     pub(super) fn of_frames(
         mut frames: FrameIter<'_>,
         allowed: u8,
@@ -160,19 +160,19 @@ impl ProducerStamp {
     }
 }
 
-/// Bytes that the header takes in a block.
+/// The encoded length of the producer header, key included.
 pub(super) fn header_len() -> usize {
     UserHeader::new(PRODUCER_HEADER_KEY, HeaderValue::Raw(&[0; VALUE_LEN])).encoded_len()
 }
 
-/// Puts the header with an empty value of the right length at the end of a block; gives the value's place in `out`.
+/// Appends a producer header with a zeroed value to `out`. Returns the value's position.
 pub(super) fn reserve(out: &mut Vec<u8>) -> usize {
     let header = UserHeader::new(PRODUCER_HEADER_KEY, HeaderValue::Raw(&[0; VALUE_LEN]));
     user_headers::encode_into(&[header], out);
     out.len() - VALUE_LEN
 }
 
-/// Where the header's value lies in a block.
+/// The position of the producer header's value in a block of user headers.
 pub(super) fn place_in(block: &[u8]) -> Option<usize> {
     let value = user_headers::find(block, PRODUCER_HEADER_KEY)?.value;
     let at = value.as_ptr().addr() - block.as_ptr().addr();

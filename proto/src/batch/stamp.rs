@@ -1,9 +1,8 @@
-//! Stamped batches: final bytes, checked wherever they come from outside.
+//! Stamped batches, whose offset and timestamp are assigned and whose bytes are final.
 //!
-//! A follower and a recovering replica run the same full check ([`StampedBatch::verify`]): header,
-//! tiling, both levels of checksums, partition. Limits are not part of it. They are the operator's,
-//! may have been lowered since, and what was once committed must stay readable; only the ceiling
-//! holds for all.
+//! A follower and a recovering replica run the same full check, [`StampedBatch::verify`]: header, frame structure, frame and
+//! batch checksums, and partition. Configured limits are not checked, only the hard maximum size: an operator may have lowered
+//! them since, and committed batches must stay readable.
 
 use super::frame::{FrameIter, Frames};
 use super::header::{BatchHeader, Seal};
@@ -12,10 +11,9 @@ use super::producer::{CONTROL, Flagged, ProducerStamp, TRANSACTIONAL};
 use super::{HEADER_LEN, TilingError};
 use bytes::Bytes;
 
-/// What is wrong with bytes that should be a stamped batch.
+/// Why bytes are not a valid stamped batch.
 ///
-/// Deterministic in the bytes. Behind a follower's check it means a broken peer, behind a
-/// recovery check a damaged or torn file; the caller knows which.
+/// The same bytes always give the same error. On a follower it means a broken peer; in recovery, a corrupt or torn file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BatchError {
     #[error("{len} bytes are fewer than a batch header's 256")]
@@ -30,7 +28,7 @@ pub enum BatchError {
     Reserved { at: usize, value: u8 },
     #[error("message_count is zero")]
     NoMessages,
-    #[error("{message_count} messages from offset {base_offset} wrap")]
+    #[error("{message_count} messages from offset {base_offset} would overflow the offset range")]
     OffsetOverflow {
         base_offset: u64,
         message_count: u32,
@@ -55,16 +53,16 @@ pub enum BatchError {
     TimeBackwards { last: u64, found: u64 },
 }
 
-/// A batch with its final bytes. Cheap to clone; never changed.
+/// An immutable batch with its offset and append timestamp assigned. Cheap to clone.
 ///
-/// Header and blob are kept apart, so that stamping leaves the blob where the socket put it; a
-/// vectored write puts them together. The frames tile the blob, always.
+/// The header and the frames (the blob) are separate buffers, so that stamping need not copy the frames out of the receive
+/// buffer; a vectored write joins them. The frames always fill the blob exactly.
 #[derive(Clone)]
 pub struct StampedBatch {
     header: BatchHeader,
     header_bytes: Bytes,
     blob: Bytes,
-    /// The same bytes in one piece, where they came in one piece.
+    /// Header and blob as one buffer, if they arrived that way.
     whole: Option<Bytes>,
 }
 
@@ -76,7 +74,7 @@ impl PartialEq for StampedBatch {
 
 impl Eq for StampedBatch {}
 
-/// The header, not the payloads: they may be large and are nobody's business in a log.
+/// Prints only the header: payloads may be large, and must not end up in log output.
 impl std::fmt::Debug for StampedBatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("StampedBatch").field(&self.header).finish()
@@ -84,7 +82,7 @@ impl std::fmt::Debug for StampedBatch {
 }
 
 impl StampedBatch {
-    /// The end of stamping: the fields are final, the blob was admitted.
+    /// Joins a final header with a blob whose structure is already validated.
     pub(super) fn from_stamped(header: BatchHeader, blob: Bytes) -> Self {
         Self {
             header,
@@ -94,11 +92,11 @@ impl StampedBatch {
         }
     }
 
-    /// The full check of bytes from a peer or from a file, of one batch of the given partition.
-    /// The caller checks its place among its neighbours with [`StampedBatch::verify_chain`].
+    /// Fully verifies one batch of the given partition, from a peer or a file. The caller checks that it continues the previous
+    /// batch, with [`StampedBatch::verify_chain`].
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first check that fails.
     pub fn verify(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
         let batch = Self::verify_unbound(bytes)?;
         let found = batch.header.partition_id;
@@ -111,20 +109,20 @@ impl StampedBatch {
         Ok(batch)
     }
 
-    /// As [`StampedBatch::verify`], for a reader to whom the partition's number means nothing.
+    /// As [`StampedBatch::verify`], but accepts any partition id.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first check that fails.
     pub fn verify_unbound(bytes: Bytes) -> Result<Self, BatchError> {
         let (header, _) = verify_whole(&bytes)?;
         Ok(Self::from_checked(header, bytes))
     }
 
-    /// Takes bytes that were verified before (a cache, a file of this run) and checks only their
-    /// structure: header and tiling, no checksum.
+    /// Parses bytes that were verified earlier, such as cached ones. Checks the header and the frame structure, but no
+    /// checksum.
     ///
     /// # Errors
-    /// The first thing that is wrong.
+    /// The first check that fails.
     pub fn from_contiguous(bytes: Bytes) -> Result<Self, BatchError> {
         let header = whole_header(&bytes)?;
         for frame in Frames::new(&bytes[HEADER_LEN..], header.message_count) {
@@ -142,8 +140,8 @@ impl StampedBatch {
         }
     }
 
-    /// Checks that this batch follows on: it begins at `expected_offset`, and its time in
-    /// microseconds is not before `last_timestamp`.
+    /// Checks that this batch continues the log: it begins at `expected_offset`, and its timestamp is not before
+    /// `last_timestamp`.
     ///
     /// # Errors
     /// [`BatchError::WrongOffset`] or [`BatchError::TimeBackwards`].
@@ -171,7 +169,6 @@ impl StampedBatch {
         self.header.batch_length
     }
 
-    /// The partition it belongs to.
     pub fn partition_id(&self) -> u64 {
         self.header.partition_id
     }
@@ -183,12 +180,12 @@ impl StampedBatch {
 
     /// Offset after the last message.
     pub fn next_offset(&self) -> u64 {
-        // Never saturates: a sum that wraps was refused when this value was made.
+        // Never saturates: a batch whose offsets overflow can't be constructed.
         let count = u64::from(self.header.message_count);
         self.header.base_offset.saturating_add(count)
     }
 
-    /// Server time in microseconds.
+    /// The append timestamp that the leader assigned, in microseconds.
     pub fn base_timestamp(&self) -> u64 {
         self.header.base_timestamp
     }
@@ -198,12 +195,13 @@ impl StampedBatch {
         self.header.message_count
     }
 
-    /// The messages.
+    /// Iterates over the messages.
     pub fn frames(&self) -> FrameIter<'_> {
         FrameIter::new(&self.blob, self.header.message_count)
     }
 
-    /// The producer that wanted the batch stored once; `None`: an ordinary batch, or one whose header this build can't read.
+    /// The idempotent producer's id, epoch and first sequence; `None` if the batch has no producer header that this release can
+    /// decode.
     pub fn producer(&self) -> Option<ProducerStamp> {
         self.producer_header().map(|(stamp, _)| stamp)
     }
@@ -213,7 +211,7 @@ impl StampedBatch {
         self.producer_header().is_some_and(|(_, flags)| flags != 0)
     }
 
-    /// `Some` for a control batch, which applications must not see.
+    /// The transaction marker, if this is a control batch. Applications must not see those.
     pub fn marker(&self) -> Option<Marker> {
         Marker::of(self.frames())
     }
@@ -222,8 +220,7 @@ impl StampedBatch {
         ProducerStamp::of_frames(self.frames(), TRANSACTIONAL | CONTROL).ok()?
     }
 
-    /// The batch in one piece. Copies a batch that was stamped here; one that came in one piece
-    /// is shared.
+    /// The batch in one buffer. Copies if header and blob are separate, as after stamping; otherwise shares the bytes.
     pub fn to_contiguous(&self) -> Bytes {
         if let Some(whole) = &self.whole {
             return whole.clone();
@@ -236,7 +233,7 @@ impl StampedBatch {
 }
 
 impl BatchHeader {
-    /// See [`StampedBatch::verify_chain`]; for a walk that reads headers only.
+    /// As [`StampedBatch::verify_chain`], for a scan that reads only headers.
     ///
     /// # Errors
     /// [`BatchError::WrongOffset`] or [`BatchError::TimeBackwards`].
@@ -261,7 +258,7 @@ impl BatchHeader {
     }
 }
 
-/// The checked header of a batch that `bytes` hold exactly.
+/// Decodes and validates the header, and checks that `bytes` has exactly the batch's length.
 fn whole_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::decode_checked(bytes)?;
     let given = bytes.len() as u64;
@@ -274,7 +271,7 @@ fn whole_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     Ok(header)
 }
 
-/// Checks the header, the tiling and both levels of checksums.
+/// Verifies the header, the frame structure, and the frame and batch checksums.
 pub(super) fn verify_whole(bytes: &[u8]) -> Result<(BatchHeader, Seal), BatchError> {
     let header = whole_header(bytes)?;
     let mut seal = verify_frames(&header, &bytes[HEADER_LEN..])?;
@@ -309,29 +306,28 @@ fn verify_frames(header: &BatchHeader, blob: &[u8]) -> Result<Seal, BatchError> 
     Ok(seal)
 }
 
-/// The length in bytes of the batch that begins at the front of `bytes`, of which at least the
-/// header must be there.
+/// The length of the batch at the start of `bytes`, which must hold at least its header.
 ///
 /// # Errors
-/// What [`BatchHeader::decode_checked`] finds, or a length above the ceiling.
+/// As [`BatchHeader::decode_checked`].
 pub fn peek_length(bytes: &[u8]) -> Result<u64, BatchError> {
     BatchHeader::decode_checked(bytes).map(|header| header.batch_length)
 }
 
-/// Cuts a run of batches, back to back, by their headers. Each item is one whole batch, still to be
-/// verified; the first fault is the last item.
+/// Splits concatenated batches by the lengths in their headers. Each item is one whole batch, not yet verified. The iterator
+/// ends after the first error.
 pub fn split_batches(bytes: Bytes) -> SplitBatches {
     SplitBatches { rest: bytes }
 }
 
-/// See [`split_batches`].
+/// The iterator that [`split_batches`] returns.
 #[derive(Clone, Debug)]
 pub struct SplitBatches {
     rest: Bytes,
 }
 
 impl SplitBatches {
-    /// What has not been cut yet; after a fault, the bytes from the fault on are gone.
+    /// The bytes that are not split off yet. Empty after an error.
     pub fn rest(&self) -> &Bytes {
         &self.rest
     }

@@ -1,11 +1,10 @@
 //! User headers: the typed key-value pairs that may follow a payload.
 //!
-//! A block is a run of fields, key and value in turn, each `kind u8 | length u32 | data`. Kinds of
-//! numbers have their natural size; kinds that this build does not know are kept as they are, so
-//! that a newer producer's headers pass an older server; kind 0 is nobody's and refused.
+//! A block is a sequence of fields, alternating key and value, each `kind u8 | length u32 | data`. Numeric kinds have their
+//! natural size. Unknown kinds are kept as they are, so that a newer producer's headers pass through an older server. Kind 0 is
+//! refused.
 //!
-//! What is not checked: that a string is UTF-8, that a bool is 0 or 1, that keys are unique. Those
-//! are between producer and consumer.
+//! Not checked: that a string is UTF-8, that a bool is 0 or 1, and that keys are unique. Those are up to producer and consumer.
 
 use crate::limits::BatchLimits;
 use crate::wire::{array, u32_at, wire_len};
@@ -35,7 +34,7 @@ impl HeaderKind {
     pub const FLOAT32: Self = Self(14);
     pub const FLOAT64: Self = Self(15);
 
-    /// Bytes of data that the kind must have; `None` where any length goes.
+    /// The data length that this kind requires; `None` if any length is allowed.
     pub const fn fixed_len(self) -> Option<u32> {
         match self {
             Self::BOOL | Self::INT8 | Self::UINT8 => Some(1),
@@ -82,22 +81,22 @@ pub enum HeadersError {
     /// The whole block is longer than a message's headers may be.
     #[error("user headers of {len} bytes, limit {limit}")]
     BlockTooLong { len: u64, limit: u32 },
-    /// A field's kind and length do not fit in what is left.
+    /// The block ends inside a field's kind and length.
     #[error("field at byte {at}: 5 bytes of kind and length have only {left} left")]
     FieldHeaderCut { at: u64, left: u64 },
-    /// Kind 0.
+    /// A field has kind 0, which is reserved.
     #[error("field at byte {at}: kind 0 is not allowed")]
     KindZero { at: u64 },
-    /// A field's data does not fit in what is left.
+    /// The block ends inside a field's data.
     #[error("field at byte {at}: {len} bytes of data have only {left} left")]
     FieldCut { at: u64, len: u32, left: u64 },
-    /// A key or value without a single byte.
+    /// A key or value is empty.
     #[error("field at byte {at}: empty")]
     FieldEmpty { at: u64 },
     /// A key or value longer than the limit.
     #[error("field at byte {at}: {len} bytes, limit {limit}")]
     FieldTooLong { at: u64, len: u32, limit: u32 },
-    /// A kind of fixed size with another size.
+    /// A field of a fixed-size kind has the wrong length.
     #[error("field at byte {at}: {kind} takes {expected} bytes, not {len}")]
     WrongSize {
         at: u64,
@@ -110,7 +109,7 @@ pub enum HeadersError {
     KeyWithoutValue { at: u64 },
 }
 
-/// A key or a value to write, or one that was read and decoded.
+/// A typed key or value of a user header.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum HeaderValue<'a> {
     Raw(&'a [u8]),
@@ -128,14 +127,13 @@ pub enum HeaderValue<'a> {
     Uint128(u128),
     Float32(f32),
     Float64(f64),
-    /// Any kind, data as it stands: one that this build does not know, or data that its kind does
-    /// not explain (a string that is not UTF-8, a bool that is neither 0 nor 1).
+    /// Raw data with any kind: an unknown kind, or data that is invalid for its kind (a string that is not UTF-8, a bool that
+    /// is neither 0 nor 1).
     Other(HeaderKind, &'a [u8]),
 }
 
 impl<'a> HeaderValue<'a> {
-    /// Decodes data of a kind. Data that the kind does not explain comes back as
-    /// [`HeaderValue::Other`], so nothing is lost.
+    /// Decodes a field's data. An unknown kind or invalid data gives [`HeaderValue::Other`], so nothing is lost.
     pub fn decode(kind: HeaderKind, data: &'a [u8]) -> Self {
         let size_fits = kind
             .fixed_len()
@@ -166,7 +164,7 @@ impl<'a> HeaderValue<'a> {
         }
     }
 
-    /// The kind that stands in front of the data.
+    /// The kind that the value is encoded with.
     pub const fn kind(&self) -> HeaderKind {
         match self {
             Self::Raw(_) => HeaderKind::RAW,
@@ -188,7 +186,7 @@ impl<'a> HeaderValue<'a> {
         }
     }
 
-    /// Hands the data's bytes to `with`.
+    /// Calls `with` on the encoded data, without kind and length.
     fn with_data<R>(&self, with: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Self::Raw(data) | Self::Other(_, data) => with(data),
@@ -226,7 +224,7 @@ pub struct UserHeader<'a> {
 }
 
 impl<'a> UserHeader<'a> {
-    /// A header named by a string.
+    /// A header with a string key.
     pub const fn new(key: &'a str, value: HeaderValue<'a>) -> Self {
         Self {
             key: HeaderValue::String(key),
@@ -234,12 +232,12 @@ impl<'a> UserHeader<'a> {
         }
     }
 
-    /// A header named by a string with a string for its value.
+    /// A header with a string key and a string value.
     pub const fn text(key: &'a str, value: &'a str) -> Self {
         Self::new(key, HeaderValue::String(value))
     }
 
-    /// Bytes that it takes in a block.
+    /// The header's encoded length in bytes.
     pub fn encoded_len(&self) -> usize {
         let len = |field: &HeaderValue<'_>| FIELD_HEADER_LEN + field.with_data(<[u8]>::len);
         len(&self.key) + len(&self.value)
@@ -281,7 +279,7 @@ impl<'a> UserHeaderView<'a> {
     }
 }
 
-/// Iterates over a block of user headers. The first fault is the last item.
+/// Iterates over a block of user headers, and ends after the first error.
 pub fn iter(block: &[u8]) -> UserHeaderIter<'_> {
     UserHeaderIter { block, at: 0 }
 }
@@ -312,7 +310,7 @@ pub fn check(block: &[u8], limits: &BatchLimits) -> Result<(), HeadersError> {
     Ok(())
 }
 
-/// See [`iter`].
+/// An iterator over a block of user headers, from [`iter`].
 #[derive(Clone, Debug)]
 pub struct UserHeaderIter<'a> {
     block: &'a [u8],
@@ -378,7 +376,7 @@ impl<'a> Iterator for UserHeaderIter<'a> {
         if self.at >= self.block.len() {
             return None;
         }
-        // A reader takes fields of any length: limits are admission's, and may have been other ones.
+        // Readers accept fields of any length. Limits apply only at admission, and may have been different then.
         let item = self.pair(u32::MAX);
         if item.is_err() {
             self.at = self.block.len();

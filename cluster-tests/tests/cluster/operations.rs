@@ -166,6 +166,33 @@ async fn long_leaders_are_even_within_30_seconds_of_a_rolling_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_topics_moves_no_leader_of_another_topic() {
+    let cluster = start(&[OFTEN]).await;
+    run(&cluster, "leader balance off");
+    run(&cluster, "topic create a b c d -p 4");
+    run(&cluster, "topic create uneven -p 3");
+    // The topics that stay both have their fourth leader on node 1.
+    for topic in ["a", "d"] {
+        for (partition, node) in [1, 2, 3, 1].iter().enumerate() {
+            run(
+                &cluster,
+                &format!("leader transfer {topic} -p {partition} --to {node}"),
+            );
+        }
+    }
+    run(&cluster, "topic delete b c --yes");
+    // These repairs show that the balancer has run.
+    for node in [2, 3] {
+        run(&cluster, "leader balance off");
+        run(&cluster, &format!("leader transfer uneven --to {node}"));
+        run(&cluster, "leader balance on");
+        wait_leaders(&cluster, "uneven", [1, 1, 1]).await;
+    }
+    assert_eq!(leaders(&cluster, "a").await, [2, 1, 1]);
+    assert_eq!(leaders(&cluster, "d").await, [2, 1, 1]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leaders_follow_transfers_the_balance_switch_and_drains() {
     let mut cluster = start(&[OFTEN]).await;
     run(&cluster, "leader balance off");

@@ -6,6 +6,14 @@
 use crate::controller::placement::rack_mates;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// What a step improves: the spread over racks, the topic's spread, and that of the totals.
+type Gain = (i64, i64, i64);
+
+const ANY_GAIN: Gain = (0, 0, 0);
+const WITHIN_TOPICS: Gain = (0, 0, i64::MAX);
+/// A node may lead this many partitions fewer than the busiest, or a quarter fewer if that is more.
+const TOLERATED_LEADERS: i64 = 2;
+
 /// One partition.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Item {
@@ -67,20 +75,42 @@ pub(super) fn evict(items: &mut [Item], node: u64) {
     }
 }
 
+/// As [`even_out`], but leaves a small imbalance across topics alone: every transfer disturbs the partition's clients, and deleting a
+/// topic should not disturb those of another.
+pub(super) fn even_out_leaders(items: &mut [Item]) {
+    let (racks, mut by_topic) = (BTreeMap::new(), items.to_vec());
+    improve(&mut by_topic, &racks, WITHIN_TOPICS);
+    let counts = Counts::of(&by_topic);
+    let total = |node| counts.total.get(&node).copied().unwrap_or(0);
+    let totals: Vec<i64> = candidates(items).into_iter().map(total).collect();
+    let most = totals.iter().copied().max().unwrap_or(0);
+    let tolerated = TOLERATED_LEADERS.max(most / 4);
+    if totals.iter().all(|total| most - total <= tolerated) {
+        items.clone_from_slice(&by_topic);
+    } else {
+        even_out(items, &racks);
+    }
+}
+
 pub(super) fn even_out(items: &mut [Item], racks: &BTreeMap<u64, String>) {
-    let mut counts = Counts::of(items);
-    let nodes: BTreeSet<u64> = items
-        .iter()
-        .flat_map(|item| &item.candidates)
-        .copied()
-        .collect();
+    improve(items, racks, ANY_GAIN);
+}
+
+fn candidates(items: &[Item]) -> BTreeSet<u64> {
+    let all = items.iter().flat_map(|item| &item.candidates);
+    all.copied().collect()
+}
+
+/// Takes every step that gains more than `threshold`.
+fn improve(items: &mut [Item], racks: &BTreeMap<u64, String>, threshold: Gain) {
+    let (mut counts, nodes) = (Counts::of(items), candidates(items));
     // At first only from the fullest nodes, which avoids detours through a node that already holds the right amount.
     for fullest_only in [true, false] {
         let mut changed = true;
         while std::mem::take(&mut changed) {
             for item in items.iter_mut() {
                 let fullest = nodes.iter().map(|node| counts.get(item.topic, *node)).max();
-                if let Some((slot, to)) = best_step(item, &counts, racks)
+                if let Some((slot, to)) = best_step(item, &counts, racks, threshold)
                     && (!fullest_only
                         || Some(counts.get(item.topic, item.holders[slot])) == fullest)
                 {
@@ -93,8 +123,13 @@ pub(super) fn even_out(items: &mut [Item], racks: &BTreeMap<u64, String>) {
 }
 
 /// The index of the holder to replace, and the node to replace it with.
-fn best_step(item: &Item, counts: &Counts, racks: &BTreeMap<u64, String>) -> Option<(usize, u64)> {
-    let (mut best, mut best_gain) = (None, (0, 0, 0));
+fn best_step(
+    item: &Item,
+    counts: &Counts,
+    racks: &BTreeMap<u64, String>,
+    threshold: Gain,
+) -> Option<(usize, u64)> {
+    let (mut best, mut best_gain) = (None, threshold);
     for (slot, from) in item.holders.iter().enumerate() {
         if !item.candidates.contains(from) {
             continue;
@@ -160,6 +195,26 @@ mod tests {
         let topics: Vec<Item> = (0..6).map(|topic| item(topic, &[1], 3)).collect();
         assert_eq!(evened(&topics, &[]), (vec![2, 2, 2], 4));
         assert_eq!(evened(&[item(1, &[3], 3)], &[]).1, 0);
+    }
+
+    #[test]
+    fn only_a_large_imbalance_across_topics_moves_leaders() {
+        let totals = |topics: &[&[u64]]| {
+            let led = (0..).zip(topics).flat_map(|(topic, leaders)| {
+                leaders.iter().map(move |leader| item(topic, &[*leader], 3))
+            });
+            let mut items: Vec<Item> = led.collect();
+            even_out_leaders(&mut items);
+            Vec::from_iter(Counts::of(&items).total.into_values())
+        };
+        assert_eq!(totals(&[&[1, 2, 3, 1], &[1, 2, 3, 1]]), [4, 2, 2]);
+        assert_eq!(
+            totals(&[&[1, 2, 3, 1, 2, 3, 1, 2, 3, 1][..]; 4]),
+            [16, 12, 12]
+        );
+        assert_eq!(totals(&[&[1, 1, 2]]), [1, 1, 1], "within a topic");
+        assert_eq!(totals(&[&[1][..]; 6]), [2, 2, 2], "after a rolling restart");
+        assert!(totals(&[]).is_empty());
     }
 
     #[test]

@@ -21,10 +21,7 @@ use imprint_proto::{
     ids::{GroupId, NodeId},
     v1,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// A transfer pauses its partition's writes for an election, so only this many run at once.
@@ -95,7 +92,7 @@ impl Operations {
                 item.candidates
                     .retain(|node| fit.contains(node) && fit_before.contains(node));
             }
-            even::even_out(items, &BTreeMap::new());
+            even::even_out_leaders(items);
         });
         self.transfer_all(&transfers, "balance", context).await;
         fit

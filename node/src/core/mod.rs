@@ -27,6 +27,7 @@ mod local;
 pub(crate) mod membership;
 pub(crate) mod operations;
 mod produce;
+mod reach;
 mod routing;
 mod streams;
 pub(crate) mod transactions;

@@ -1,5 +1,6 @@
 //! Real Kafka clients and tools against a cluster. `scripts/kafka-clients.sh` installs them.
 
+mod cut_off;
 mod failover;
 mod idempotence;
 mod round_trip;

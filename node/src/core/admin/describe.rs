@@ -54,7 +54,11 @@ impl Admin {
             .flatten()
             .filter(|state| state.leader != 0)
             .max_by_key(|state| state.epoch);
-        let leader_node = best.map_or(0, |state| state.leader);
+        let last_leader = best.map_or(0, |state| state.leader);
+        let has_majority = self
+            .node
+            .reaches_majority_of(&self.node.controller(), found.partition());
+        let leader_node = if has_majority { last_leader } else { 0 };
         let replicas = found.partition().replicas.iter().zip(&states);
         let mut description = v1::PartitionDescription {
             index: found.index,
@@ -71,7 +75,7 @@ impl Admin {
         let leads = nodes
             .iter()
             .zip(&states)
-            .find(|(node, _)| node.0 == leader_node);
+            .find(|(node, _)| node.0 == last_leader);
         if let Some((_, Ok(leader))) = leads {
             describe_log(&mut description, leader);
         }

@@ -1,7 +1,7 @@
 //! Metadata and DescribeCluster.
 
 use super::{
-    Call, errors,
+    Call, cut_off, errors,
     partitions::{broker_id, epoch},
 };
 use crate::{
@@ -50,6 +50,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         }
         _ => all_topics(call).await,
     };
+    let is_cut_off = cut_off::is_cut_off(&call.core).await;
     let (brokers, context) = (brokers(call), call.context_for(ASK_TIMEOUT));
     let mut topics = Vec::new();
     for topic in resolved {
@@ -58,11 +59,22 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
             Err(refused) => refused,
         });
     }
+    if is_cut_off && !names_all_leaders(&topics) {
+        call.disconnect();
+    }
     MetadataResponse::default()
         .with_cluster_id(Some(cluster_id(&call.core)))
         .with_controller_id(controller(call, &brokers))
         .with_brokers(brokers)
         .with_topics(topics)
+}
+
+/// Whether the client has no reason to ask another node.
+fn names_all_leaders(topics: &[MetadataResponseTopic]) -> bool {
+    let is_led = |topic: &MetadataResponseTopic| {
+        topic.error_code == 0 && topic.partitions.iter().all(|one| one.error_code == 0)
+    };
+    !topics.is_empty() && topics.iter().all(is_led)
 }
 
 pub(super) async fn describe(call: &Call, _: DescribeClusterRequest) -> DescribeClusterResponse {
@@ -91,13 +103,14 @@ fn topic_uuid(core: &Core, topic: &TopicRecord) -> Uuid {
     Uuid::from_u64_pair(cluster.as_u64_pair().0 >> 1, topic.topic_id)
 }
 
-/// The live nodes that have the client's listener.
+/// The live nodes that have the client's listener. A node in a minority lists all: the others may be the ones that work.
 fn brokers(call: &Call) -> Vec<MetadataResponseBroker> {
     let state = call.core.controller();
+    let lists_all = call.core.node.is_in_minority();
     let live = state
         .nodes
         .keys()
-        .filter(|node| call.core.node.is_alive(**node));
+        .filter(|node| lists_all || call.core.node.is_alive(**node));
     let broker = |node: &NodeId| {
         let (host, port) = call.broker(*node)?;
         let rack = state
@@ -294,6 +307,11 @@ async fn describe_partition(
             false => partition.offline_replicas.push(broker_id(node)),
         }
     }
+    let node = &call.core.node;
+    let leader = leader.filter(|leader| {
+        node.is_alive(leader.node)
+            && node.reaches_majority_of(&node.controller(), found.partition())
+    });
     match leader.and_then(|leader| listed(brokers, leader.node)) {
         Some(leader) => partition.with_leader_id(leader),
         None => partition

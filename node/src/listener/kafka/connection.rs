@@ -6,7 +6,7 @@
 use super::{
     Call, Connection,
     api::{self, Reply},
-    throttle,
+    cut_off, throttle,
 };
 use crate::{
     core::{Core, Pipeline},
@@ -21,6 +21,7 @@ use kafka_protocol::{
     protocol::{Decodable, StrBytes},
 };
 use std::{
+    collections::VecDeque,
     io::{self, IoSlice},
     sync::Arc,
     time::Duration,
@@ -37,6 +38,8 @@ const MAX_IN_FLIGHT: usize = 32;
 const LINGER: Duration = Duration::from_secs(1);
 /// Memory for an array element of a request, decoded and answered.
 const ELEMENT_BYTES: usize = 256;
+/// The most that one system call takes.
+const PIECES_PER_WRITE: usize = 1024;
 
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
@@ -59,6 +62,8 @@ pub(super) enum Closed {
     Encoding(String),
     #[error(transparent)]
     Unavailable(Failure),
+    #[error("this node reaches no majority")]
+    CutOff,
 }
 
 pub(super) async fn serve(connection: Arc<Connection>, stream: ClientStream) {
@@ -97,7 +102,10 @@ fn idle_timeout(core: &Core) -> Duration {
 fn report(connection: &Connection, result: Result<(), Closed>) {
     let Err(reason) = result else { return };
     let (id, peer) = (connection.id, connection.peer);
-    if matches!(reason, Closed::ByClient | Closed::Io(_) | Closed::Idle(_)) {
+    if matches!(
+        reason,
+        Closed::ByClient | Closed::Io(_) | Closed::Idle(_) | Closed::CutOff
+    ) {
         tracing::debug!(id, %peer, %reason, "a Kafka connection ended");
         return;
     }
@@ -163,6 +171,9 @@ impl Reader {
         };
         let (key, version, started) = (checked.key, checked.version, Instant::now());
         self.connection.check_login(key).await?;
+        if cut_off::refuses(&server.core, key).await {
+            return Err(Closed::CutOff);
+        }
         let decoded_bytes = (checked.elements * ELEMENT_BYTES) as u64;
         charge.permit.settle(body.len() as u64 + decoded_bytes);
         let header = RequestHeader::decode(&mut body, key.request_header_version(version));
@@ -207,33 +218,47 @@ async fn write_in_order(
         if connection.aborted.is_cancelled() {
             break;
         }
-        let bytes: usize = response.iter().map(Bytes::len).sum();
-        let _held = core.read_budget().take_anyway(bytes as u64);
-        write(core, &mut output, &response).await?;
+        write(core, &mut output, response.into()).await?;
     }
     Ok(output.shutdown().await?)
 }
 
-/// Consumers leave a prefetched response unread while they work. So a slow reader is dropped only when memory is short.
+/// Writes a response, and frees each piece with its share of the read budget as soon as it is sent.
 async fn write(
     core: &Core,
     output: &mut WriteHalf<ClientStream>,
-    response: &[Bytes],
+    mut pieces: VecDeque<Bytes>,
 ) -> Result<(), Closed> {
-    let (budget, started) = (core.read_budget(), Instant::now());
-    let mut writing = std::pin::pin!(async {
-        let mut slices: Vec<_> = response.iter().map(|piece| IoSlice::new(piece)).collect();
-        let mut rest = &mut slices[..];
-        while !rest.is_empty() {
-            match output.write_vectored(rest).await? {
-                0 => return Err(io::Error::from(io::ErrorKind::WriteZero)),
-                written => IoSlice::advance_slices(&mut rest, written),
-            }
+    let mut kept: usize = pieces.iter().map(Bytes::len).sum();
+    let mut held = core.read_budget().take_anyway(kept as u64);
+    // Of the first piece.
+    let mut sent = 0;
+    while kept > 0 {
+        let slices = pieces.iter().take(PIECES_PER_WRITE);
+        let mut slices: Vec<_> = slices.map(|piece| IoSlice::new(piece)).collect();
+        slices[0].advance(sent);
+        match unless_stalled(core, output.write_vectored(&slices)).await? {
+            0 => return Err(io::Error::from(io::ErrorKind::WriteZero).into()),
+            written => sent += written,
         }
-        output.flush().await
-    });
+        while let Some(length) = pieces.front().map(Bytes::len).filter(|len| *len <= sent) {
+            pieces.pop_front();
+            (sent, kept) = (sent - length, kept - length);
+        }
+        held.settle(kept as u64);
+    }
+    unless_stalled(core, output.flush()).await
+}
+
+/// Consumers leave a prefetched response unread while they work. So one that takes nothing is dropped only when memory is short.
+async fn unless_stalled<T>(
+    core: &Core,
+    progress: impl Future<Output = io::Result<T>>,
+) -> Result<T, Closed> {
+    let (budget, started) = (core.read_budget(), Instant::now());
+    let mut progress = std::pin::pin!(progress);
     loop {
-        match timeout(core.limits().slow_reader, &mut writing).await {
+        match timeout(core.limits().slow_reader, &mut progress).await {
             Ok(written) => return Ok(written?),
             Err(_)
                 if budget.used() <= budget.limit() / 2

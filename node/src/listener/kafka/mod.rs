@@ -13,6 +13,7 @@ mod api;
 mod call;
 mod cluster;
 mod connection;
+mod cut_off;
 mod errors;
 mod fetch;
 mod fetch_frame;
@@ -115,11 +116,17 @@ impl Server {
             stopping.clone(),
         ));
         let mut open = JoinSet::new();
+        let mut cut = Box::pin(cut_off::next(&self.core));
         loop {
             tokio::select! {
                 biased;
                 _ = closed.wait_for(|closed| *closed) => break,
                 Some(_) = open.join_next() => {}
+                () = &mut cut => {
+                    tracing::warn!(listener = %name, connections = open.len(), "this node reaches no majority: closing its Kafka connections");
+                    open.abort_all();
+                    cut.set(cut_off::next(&self.core));
+                }
                 Some(Ok(stream)) = accepted.next() => {
                     let connection = Connection::new(&self, &stream, &advertised, &stopping);
                     open.spawn(panics::contain(connection::serve(connection, stream)));

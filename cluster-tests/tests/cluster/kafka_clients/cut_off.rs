@@ -1,0 +1,105 @@
+//! Kafka clients of a node that is cut off from its peers, but not from them.
+
+use std::io::Write;
+use std::process::{Child, Stdio};
+use std::time::{Duration, Instant};
+
+use imprint_cluster_tests::cluster::{Cluster, eventually};
+
+use super::support::{Process, describe, java, kcat, run};
+
+/// A kcat that produces what the test writes, for as long as the test runs.
+struct Producer(Child);
+
+impl Producer {
+    /// kcat reads its input in blocks, so short lines would wait for later ones.
+    fn send(&mut self, word: &str) {
+        let input = self.0.stdin.as_mut().expect("piped");
+        writeln!(input, "{word} {}", ".".repeat(2000)).expect("kcat runs");
+    }
+}
+
+impl Drop for Producer {
+    fn drop(&mut self) {
+        // It may have exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+async fn pass(word: &str, producer: &mut Producer, consumer: &Process) {
+    eventually(word, async || {
+        producer.send(word);
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        consumer.stdout().contains(word)
+    })
+    .await;
+}
+
+/// Both clients know only the node that is cut off, which leads their partition and coordinates the consumer's group.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Java and kcat"]
+async fn a_java_consumer_and_a_librdkafka_producer_leave_a_leader_that_is_cut_off() {
+    let cluster = Cluster::start_kafka(&[("IMPRINT_BALANCE_LEADERS", "false")]).await;
+    cluster.create_topic("t", &[]).await;
+    cluster.imprint_ok(&["group", "seek", "g", "t", "--to", "0", "--yes"]);
+    let node = describe(&cluster, "g").await.coordinator_node;
+    cluster.imprint_ok(&["leader", "transfer", "t", "--to", &node.to_string()]);
+    let bootstrap = cluster.kafka_address(node);
+    let mut consumer = java();
+    consumer.args(["Client", "consume", &bootstrap, "t", "g", "1000000"]);
+    let consumer = Process::spawn(&mut consumer, "");
+    // With these timeouts, only the node can make the producer leave it.
+    let mut producer = kcat(&bootstrap);
+    producer.args([
+        "-P",
+        "-E",
+        "-t",
+        "t",
+        "-Xrequest.timeout.ms=300000",
+        "-Xsocket.timeout.ms=300000",
+    ]);
+    let mut producer = Producer(producer.stdin(Stdio::piped()).spawn().expect("installed"));
+    pass("before", &mut producer, &consumer).await;
+
+    cluster.links.isolate(node);
+    let cut = Instant::now();
+    pass("during", &mut producer, &consumer).await;
+    println!("produced and consumed {:?} after the cut", cut.elapsed());
+    eventually("the consumer commits at another coordinator", async || {
+        let group = describe(&cluster, "g").await;
+        let before = consumer.stdout().matches("before").count() as u64;
+        group
+            .partitions
+            .iter()
+            .any(|one| one.next_offset > Some(before))
+    })
+    .await;
+    println!("committed {:?} after the cut", cut.elapsed());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs kcat"]
+async fn a_node_that_is_cut_off_answers_only_for_partitions_that_work_on_its_side() {
+    let cluster = Cluster::start_kafka(&[]).await;
+    cluster.create_topic("shared", &[]).await;
+    cluster.imprint_ok(&["topic", "create", "own", "-r", "1"]);
+    let node = cluster.leader_of("own").await;
+    let bootstrap = cluster.kafka_address(node);
+    cluster.links.isolate(node);
+    eventually("the node notices", async || {
+        cluster
+            .log_of(node)
+            .contains("closing its Kafka connections")
+    })
+    .await;
+    let mut refused = Process::spawn(kcat(&bootstrap).args(["-L", "-t", "shared", "-m", "3"]), "");
+    assert!(!refused.wait().await.success(), "{}", refused.stdout());
+    run(kcat(&bootstrap).args(["-P", "-t", "own"]), "stored\n").await;
+    cluster.links.heal();
+    eventually("the node answers again", async || {
+        let mut listing = Process::spawn(kcat(&bootstrap).args(["-L", "-t", "shared"]), "");
+        listing.wait().await.success() && listing.stdout().contains("3 brokers")
+    })
+    .await;
+}

@@ -1,0 +1,32 @@
+//! Which majorities this node reaches. A Raft leader that has lost its majority still calls itself leader, so every view that names
+//! a leader checks here.
+
+use super::local::LocalNode;
+use crate::controller::{ControllerState, PartitionRecord};
+use imprint_proto::ids::NodeId;
+
+impl LocalNode {
+    /// Whether most of a partition's voters are up.
+    pub(crate) fn reaches_majority_of(
+        &self,
+        state: &ControllerState,
+        partition: &PartitionRecord,
+    ) -> bool {
+        let nodes = partition.replicas.iter().map(|replica| replica.node_id);
+        let voters = nodes.filter(|node| !state.is_adding(partition, *node));
+        self.reaches_most(voters.map(NodeId))
+    }
+
+    /// Whether the cluster may be working without this node. It then cannot tell which nodes are up, nor who leads.
+    pub(crate) fn is_in_minority(&self) -> bool {
+        !self.reaches_most(self.controller().nodes.keys().copied())
+            && !self.reaches_most(self.cluster.controller_nodes().into_iter())
+    }
+
+    fn reaches_most(&self, nodes: impl Iterator<Item = NodeId>) -> bool {
+        let lead: i64 = nodes
+            .map(|node| if self.is_alive(node) { 1 } else { -1 })
+            .sum();
+        lead > 0
+    }
+}

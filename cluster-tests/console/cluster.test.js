@@ -29,6 +29,15 @@ test("an empty cluster says what to do next", async (page) => {
   await hasTexts(page.locator("h1"), [MARKUP]);
 });
 
+test("a topic with two replicas gets a warning, with the command for three", async (page) => {
+  await cluster.run("topic create pair -r 2");
+  await page.goto(cluster.url());
+  await see(card(page, "Needs attention"), /Topic pair has two replicas.*imprint topic set-replication pair 3/);
+  await page.goto(`${cluster.url()}#/topics/pair`);
+  await see(page, /Two replicas survive no failure.*imprint topic set-replication pair 3/);
+  await cluster.run("topic delete pair --yes");
+});
+
 test("the charts include traffic that never touches the answering node", async (page) => {
   await cluster.run("topic create remote -p 1 -r 1");
   await cluster.run("topic move remote --to 3 --wait");

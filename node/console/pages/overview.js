@@ -10,7 +10,7 @@ import { compact, duration, integer, plural, rate, sentence, size, UNKNOWN } fro
 import { sum } from "../history.js";
 import { numeric, Table } from "../table.js";
 import { badge, card, code, empty, heading, link, loaded, meter, route, stats } from "../widgets.js";
-import { stored } from "./topics.js";
+import { stored, threeReplicasHint } from "./topics.js";
 
 /** @typedef {[tone: Tone, problem: string, hint?: Content]} Finding */
 
@@ -135,6 +135,9 @@ function findings(cluster, { nodes, health, not_ready, moves, joining }) {
   }
   for (const problem of new Set(nodes.flatMap((node) => node.activity?.problems ?? []))) {
     found.push(["warning", sentence(problem)]);
+  }
+  for (const { name } of cluster.topics.filter((topic) => topic.replication === 2 && !topic.internal)) {
+    found.push(["info", `Topic ${name} has two replicas, which survive no failure.`, threeReplicasHint(name)]);
   }
   if (moves) found.push(["info", `${plural(moves, "partition")} moving.`, ["See ", code("imprint cluster moves")]]);
   for (const id of joining) found.push(["info", `Node ${id} was added and has not started yet.`]);

@@ -24,6 +24,7 @@ import {
   route,
   stats,
 } from "../widgets.js";
+import { threeReplicasHint } from "./topics.js";
 
 /** With more partitions, the map's cells are small and have no numbers. */
 const MAX_NUMBERED = 64;
@@ -80,7 +81,9 @@ export function topicPage(context, name) {
     const { busy, error } = verification;
     const outcome = error ? notice("bad", sentence(error.message)) : verification.data;
     const groups = cluster.data?.lags.filter((lag) => lag.topic === name) ?? [];
+    const fragile = data.replication === 2 && !name.startsWith("@");
     return [
+      fragile && notice("warning", "Two replicas survive no failure. ", ...threeReplicasHint(name)),
       stats({
         Partitions: integer(rows.length),
         "Replication factor": integer(data.replication),

@@ -53,6 +53,11 @@ export function stored({ health, stored_messages, stored_bytes }) {
   return health?.leaderless === 0 ? { messages: stored_messages, bytes: stored_bytes } : { messages: NaN, bytes: NaN };
 }
 
+/** @param {string} name */
+export function threeReplicasHint(name) {
+  return ["A partition needs both. For three, run ", code(`imprint topic set-replication ${name} 3`)];
+}
+
 /** @param {TopicSummary} topic */
 function urgency({ health }) {
   return health?.leaderless ? 0 : health?.under_replicated ? 1 : 2;

@@ -521,6 +521,12 @@ pub const KEYS: &[Key] = &[
         "Highest logical version that this node accepts; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.",
     ),
     key(
+        "topics.raise_two_replicas",
+        BOOLEAN,
+        "false",
+        "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes. Set it on every node.",
+    ),
+    key(
         "balance.leaders",
         BOOLEAN,
         "true",

@@ -24,6 +24,7 @@ pub(crate) mod mutation;
 pub(crate) mod placement;
 mod producers;
 pub(crate) mod records;
+pub(crate) mod redundancy;
 mod registry;
 pub(crate) mod restore;
 pub(crate) mod roster;

@@ -8,3 +8,4 @@ mod secured;
 pub mod support;
 mod tools;
 mod transactions;
+mod two_replicas;

@@ -9,6 +9,7 @@ use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, Table};
+use crate::controller::redundancy;
 use imprint_client::{ClientError, Code, NewTopic, v1};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -43,6 +44,9 @@ async fn create(context: &Context, args: &CreateArgs) -> Result<(), CliError> {
                     false => format!("topic {name} already exists"),
                 };
                 let (partitions, replication) = (topic.partitions.len(), topic.replication);
+                if let Some(warning) = redundancy::warning(name, replication) {
+                    output::say(&format!("warning: {warning}"));
+                }
                 text.push_str(&format!(
                     "{outcome} with {partitions} partition(s), replication {replication}\n"
                 ));

@@ -3,7 +3,7 @@
 use super::Admin;
 use crate::{
     access::{Resource, Right},
-    controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings},
+    controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, redundancy, settings},
     core::{
         batch_limits,
         control::refusal,
@@ -39,6 +39,9 @@ impl Admin {
             (Verdict::Done, Some(topic)) => Arc::new(topic),
             _ => return Err(refusal(answer)),
         };
+        if let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
+            tracing::warn!("{warning}");
+        }
         self.router.wait_usable(&topic, context).await?;
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
@@ -66,10 +69,17 @@ impl Admin {
         Ok(Command::CreateTopic(CreateTopic {
             name: request.name,
             partitions: request.partitions,
-            replication: request.replication,
+            replication: self.replication_for(request.replication),
             settings,
             token,
         }))
+    }
+
+    fn replication_for(&self, requested: u32) -> u32 {
+        let raises = requested == 2
+            && self.node.settings.flag("topics.raise_two_replicas")
+            && self.node.controller().placeable_nodes().len() >= 3;
+        if raises { 3 } else { requested }
     }
 
     pub(super) async fn update_command(

@@ -384,7 +384,10 @@ impl Client {
         let admin = self.admin();
         let (found, limits) = tokio::try_join!(admin.get_topic(topic), admin.limits())?;
         let limits = BatchLimits {
-            max_batch_bytes: batch_limit_of(&found).min(limits.max_batch_bytes),
+            max_batch_bytes: match batch_limit_of(&found) {
+                u64::MAX => limits.max_batch_bytes,
+                own => own.min(limits.max_topic_batch_bytes.max(limits.max_batch_bytes)),
+            },
             max_messages: limits.max_messages_per_batch,
             max_user_headers_bytes: limits.max_user_headers_bytes,
             max_header_field_bytes: limits.max_header_field_bytes,

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
 #
-# usage: kafka-clients.sh [kcat|java|python|go|node]...     default: all
+# usage: kafka-clients.sh [kcat|java|java3|python|go|node]...     default: all
 # Prints the directory of each.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -13,6 +13,14 @@ install_java() {
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh")
   ln -s "$jars" "$1/jars"
   quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -cp "$jars/*" -d "$1" ./*.java
+}
+
+# The same program on an older library.
+install_java3() {
+  local jars
+  jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
+  ln -s "$jars" "$1/jars"
+  quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -cp "$jars/*" -d "$1" ../java/Client.java
 }
 
 install_python() {
@@ -32,7 +40,7 @@ install_node() {
   quietly npm ci --prefix "$1" --ignore-scripts --no-audit --no-fund
 }
 
-(($#)) || set -- kcat java python go node
+(($#)) || set -- kcat java java3 python go node
 mkdir -p "$CACHE/kafka-clients"
 for client; do
   case $client in
@@ -42,9 +50,10 @@ for client; do
       continue
       ;;
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
+    java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
     python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
     go | node) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
-    *) die "no client $client; there are: kcat java python go node" ;;
+    *) die "no client $client; there are: kcat java java3 python go node" ;;
   esac
   dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
   exec 9>"$dir.lock"

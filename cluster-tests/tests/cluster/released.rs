@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use imprint_cluster_tests::cluster::{Cluster, binary};
+use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
 use imprint_cluster_tests::fixture::{
     clients, kafka_group, kafka_records, producers, transactions,
 };
@@ -99,4 +99,35 @@ async fn upgrade_under_load(cluster: &mut Cluster, released: PathBuf) {
     assert!(run_released(&consume).stdout == cluster.imprint_ok(&consume));
     let missing = run_released(&["topic", "describe", "missing"]);
     assert_eq!(missing.status.code(), Some(3));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
+    let released = std::env::var_os("CLUSTER_TESTS_RELEASED_BIN");
+    let released = PathBuf::from(released.expect("CLUSTER_TESTS_RELEASED_BIN is set"));
+    let mut cluster = Cluster::prepare().await;
+    cluster.set(&[("IMPRINT_BALANCE_LEADERS", "false")]);
+    cluster.use_binary(2, released.clone());
+    cluster.use_binary(3, released.clone());
+    cluster.start_all().await;
+    let at_new_node = |line: &str| {
+        let output = cluster.imprint_at(1, &Vec::from_iter(line.split(' ')));
+        assert!(output.status.success(), "{line}: {output:?}");
+    };
+    let lines = format!("before\n{}\nafter\n", "x".repeat(15_000_000));
+    let file = cluster.dir().join("lines");
+    std::fs::write(&file, &lines).expect("a writable directory");
+    at_new_node("topic create large --set max_batch_bytes=16MiB");
+    at_new_node("leader transfer large --to 1");
+    at_new_node(&format!("produce large --file {}", file.display()));
+    cluster.kill(1);
+    cluster.leader_of("large").await;
+    let mut consume = Command::new(&released);
+    consume.env("IMPRINT_SERVER", cluster.servers()[1..].join(","));
+    consume.args(["consume", "large", "--exit-at-end"]);
+    eventually("the released nodes serve every message", async || {
+        consume.output().expect("it runs").stdout == lines.as_bytes()
+    })
+    .await;
 }

@@ -347,7 +347,13 @@ pub const KEYS: &[Key] = &[
         "limits.max_batch_bytes",
         size(256, 64 * MIB),
         "4190208",
-        "Largest producer batch. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.",
+        "Largest batch of a topic that sets no max_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.",
+    ),
+    key(
+        "limits.max_topic_batch_bytes",
+        size(256, 64 * MIB),
+        "",
+        "Largest batch that a topic's max_batch_bytes can allow; never below limits.max_batch_bytes. Default: 16MiB, or limits.max_batch_bytes if that was changed.",
     ),
     key(
         "limits.max_poll_bytes",
@@ -491,7 +497,7 @@ pub const KEYS: &[Key] = &[
         "kafka.max_request_bytes",
         size(MIB, 256 * MIB),
         "16MiB",
-        "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes if that is higher.",
+        "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.",
     ),
     key(
         "kafka.initial_rebalance_delay",

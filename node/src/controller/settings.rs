@@ -54,7 +54,7 @@ pub const SETTINGS: &[Setting] = &[
         max: 64 << 20,
         may_be_none: false,
         default: "limits.max_batch_bytes of each node",
-        meaning: "Largest producer batch; a topic may allow less than the nodes do, not more.",
+        meaning: "Largest batch as its producer sends it, at most limits.max_topic_batch_bytes. Above 4190208, gRPC clients other than Imprint's must raise their message limit.",
     },
     Setting {
         name: "retention_bytes",
@@ -98,7 +98,7 @@ pub const SETTINGS: &[Setting] = &[
 const LEAST_BATCH_BYTES: u64 = 1 << 10;
 /// What earlier versions took for the same. Replicas have to judge commands alike, whatever their version.
 const LEAST_BATCH_BYTES_APPLIED: u64 = 256;
-const MAX_BATCH_BYTES: &str = "max_batch_bytes";
+pub(crate) const MAX_BATCH_BYTES: &str = "max_batch_bytes";
 const SEGMENT_BYTES: &str = "segment_bytes";
 const SEGMENT_MS: &str = "segment_ms";
 
@@ -237,7 +237,7 @@ pub fn check_batch_bytes(field: &str, settings: &Settings, node_bytes: u64) -> R
     let problem = if bytes < LEAST_BATCH_BYTES {
         format!("{bytes} is below {LEAST_BATCH_BYTES}, the minimum")
     } else if bytes > node_bytes {
-        format!("{bytes} is above {node_bytes}, the node's own limits.max_batch_bytes")
+        format!("{bytes} is above {node_bytes}, the node's limits.max_topic_batch_bytes")
     } else {
         return Ok(());
     };

@@ -1,6 +1,6 @@
 //! The local node: its identity, limits and replicas, and its view of the cluster. Nothing here calls another node.
 
-use super::{CONTROLLER, CoreParts, access::Access};
+use super::{CONTROLLER, CoreParts, access::Access, batch_size::BatchSizes};
 use crate::{
     backend::{ClusterView, Peers, Replica, Replicas},
     config::{Limits, Settings},
@@ -20,6 +20,7 @@ use tokio::sync::watch;
 pub(crate) struct LocalNode {
     node_id: NodeId,
     limits: Limits,
+    pub(crate) batch_sizes: BatchSizes,
     pub(crate) settings: Settings,
     pub(crate) access: Access,
     metrics: Arc<Metrics>,
@@ -36,6 +37,7 @@ impl LocalNode {
         Arc::new(Self {
             node_id: parts.node_id,
             limits: parts.limits.clone(),
+            batch_sizes: BatchSizes::new(&parts.limits, settings),
             settings: settings.clone(),
             access: Access::new(parts, settings),
             metrics: Arc::clone(&parts.metrics),
@@ -55,9 +57,17 @@ impl LocalNode {
         &self.limits
     }
 
-    /// What a batch must stay within. With the feature `kafka`, only the batch's size bounds its headers.
+    /// What a batch must stay within, unless its topic sets another size.
     pub fn batch_limits(&self) -> BatchLimits {
-        let mut limits = super::batch_limits(&self.limits);
+        self.batch_limits_up_to(self.batch_sizes.default.bytes)
+    }
+
+    /// With the feature `kafka`, only the batch's size bounds its headers.
+    pub(crate) fn batch_limits_up_to(&self, max_batch_bytes: u64) -> BatchLimits {
+        let mut limits = BatchLimits {
+            max_batch_bytes,
+            ..BatchLimits::default()
+        };
         if self
             .controller
             .borrow()

@@ -15,6 +15,7 @@
 pub(crate) mod access;
 mod admin;
 mod backup;
+pub(crate) mod batch_size;
 mod control;
 pub(crate) mod coordinator;
 mod disk_guard;

@@ -102,7 +102,10 @@ async fn requests_may_be_compressed_and_oversized_ones_name_the_setting() {
         let mut replies = log.subscribe(subscribe()).await.expect("open").into_inner();
         let reply = replies.message().await.expect("read").expect("a reply");
         assert_eq!(reply.next_offset, stored.last_offset + 1);
-        for bytes in [5_000_000, 10_000_000] {
+        for (bytes, limit) in [
+            (5_000_000, "4190208 (limits.max_batch_bytes)"),
+            (20_000_000, "16777216 (limits.max_topic_batch_bytes)"),
+        ] {
             let batch = Bytes::from(vec![0; bytes]);
             let unary = log.send(send(batch.clone())).await.expect_err("too large");
             let first = v1::SendStreamRequest {
@@ -123,12 +126,7 @@ async fn requests_may_be_compressed_and_oversized_ones_name_the_setting() {
             };
             for status in [unary, streamed] {
                 assert_eq!(reason(&status), "BATCH_TOO_LARGE");
-                assert!(
-                    status
-                        .message()
-                        .ends_with("4190208 (limits.max_batch_bytes)"),
-                    "{status}"
-                );
+                assert!(status.message().ends_with(limit), "{status}");
             }
         }
         for (length, expected) in [(5000, "TOPIC_NOT_FOUND"), (5_000_000, "INVALID_ARGUMENT")] {

@@ -115,6 +115,11 @@ impl RecordBatch {
         })
     }
 
+    /// The batch's size as the producer sent it, which is what Kafka's `max.message.bytes` limits.
+    pub fn sent_bytes(&self) -> u64 {
+        (RECORDS_AT + self.records.len()) as u64
+    }
+
     pub fn is_compressed(&self) -> bool {
         self.attributes & CODEC != 0
     }

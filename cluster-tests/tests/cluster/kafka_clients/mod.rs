@@ -5,6 +5,7 @@ mod failover;
 mod idempotence;
 mod round_trip;
 mod secured;
+mod sizes;
 pub mod support;
 mod tools;
 mod transactions;

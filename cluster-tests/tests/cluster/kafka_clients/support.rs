@@ -20,7 +20,12 @@ pub fn installed(client: &str) -> PathBuf {
 
 /// A JVM with Kafka's jars and the classes of `kafka/java` on its class path. Add the main class.
 pub fn java() -> Command {
-    let classes = format!("{0}:{0}/jars/*", installed("java").display());
+    java_with("java")
+}
+
+/// As [`java`], with the jars and classes of that client.
+pub fn java_with(client: &str) -> Command {
+    let classes = format!("{0}:{0}/jars/*", installed(client).display());
     let mut java = Command::new("java");
     java.args([
         "-XX:TieredStopAtLevel=1",

@@ -224,11 +224,16 @@ async fn check_space(context: &Context, manifest: &Manifest, nodes: u32) -> Resu
 }
 
 async fn check_batch_limit(context: &Context, largest: u64) -> Result<(), CliError> {
-    match context.admin().limits().await?.max_batch_bytes {
-        limit if limit < largest => Err(CliError::Unusable(format!(
-            "the backup has a batch of {largest} bytes, the limit is {limit} (limits.max_batch_bytes); nothing was changed"
+    let limits = context.admin().limits().await?;
+    let (limit, setting) = match limits.max_topic_batch_bytes > limits.max_batch_bytes {
+        true => (limits.max_topic_batch_bytes, "limits.max_topic_batch_bytes"),
+        false => (limits.max_batch_bytes, "limits.max_batch_bytes"),
+    };
+    match limit < largest {
+        true => Err(CliError::Unusable(format!(
+            "the backup has a batch of {largest} bytes, the limit is {limit} ({setting}); nothing was changed"
         ))),
-        _ => Ok(()),
+        false => Ok(()),
     }
 }
 

@@ -5,7 +5,6 @@ use crate::{
     access::{Resource, Right},
     controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, redundancy, settings},
     core::{
-        batch_limits,
         control::refusal,
         routing::lookup::{all_partitions, check_not_internal},
     },
@@ -118,7 +117,7 @@ impl Admin {
     }
 
     fn check_batch_bytes(&self, field: &str, settings: &settings::Settings) -> Result<(), Failure> {
-        let node_bytes = batch_limits(self.node.limits()).batch_bytes();
+        let node_bytes = self.node.batch_sizes.ceiling.bytes;
         settings::check_batch_bytes(field, settings, node_bytes).map_err(invalid)
     }
 
@@ -238,6 +237,7 @@ impl Admin {
         let small = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
         v1::GetLimitsResponse {
             max_batch_bytes: batch.max_batch_bytes,
+            max_topic_batch_bytes: self.node.batch_sizes.ceiling.bytes,
             max_messages_per_batch: batch.max_messages,
             max_user_headers_bytes: batch.max_user_headers_bytes,
             max_header_field_bytes: batch.max_header_field_bytes,

@@ -98,18 +98,13 @@ impl Backups<'_> {
     }
 
     fn admit(&self, batches: &Bytes, partition_id: u64) -> Result<Vec<AdmittedBatch>, Failure> {
-        let limit = self.node.limits().max_batch_bytes;
+        let limit = self.node.batch_sizes.ceiling;
         let admitted = split_batches(batches.clone()).map(|bytes| {
             let batch = bytes.and_then(|bytes| AdmittedBatch::restored(bytes, partition_id));
             let batch = batch.map_err(|error| {
                 Failure::field(Reason::BatchMalformed, "batches", error.to_string())
             })?;
-            let length = batch.batch_length();
-            if length > limit {
-                let problem =
-                    format!("{length} bytes, the limit is {limit} (limits.max_batch_bytes)");
-                return Err(Failure::field(Reason::BatchTooLarge, "batches", problem));
-            }
+            limit.check("batches", batch.batch_length())?;
             Ok(batch)
         });
         admitted.collect()

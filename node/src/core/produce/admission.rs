@@ -5,13 +5,10 @@
 use super::Produce;
 use crate::{
     backend::{ProducerRefusal, ProposeError, Proposed, Replica},
-    controller::{ControllerState, settings},
-    core::{
-        batch_limits,
-        routing::{
-            leader::propose_failure,
-            lookup::{Found, partition_in},
-        },
+    controller::ControllerState,
+    core::routing::{
+        leader::propose_failure,
+        lookup::{Found, partition_in},
     },
     failure::{Failure, Reason},
     request::CallContext,
@@ -39,29 +36,17 @@ impl Produce {
         partition: u32,
         context: &CallContext,
     ) -> Result<(Found, BatchLimits), Failure> {
-        check_size(
-            batch,
-            &batch_limits(self.node.limits()),
-            "limits.max_batch_bytes",
-        )?;
+        let (sizes, length) = (self.node.batch_sizes, batch.len() as u64);
+        sizes.ceiling.check("batch", length)?;
         let look = |state: &ControllerState| {
             let found = partition_in(state, topic, partition)?;
-            let limits = self.limits_of(&found);
-            check_size(batch, &limits, "the topic's max_batch_bytes")?;
-            Ok((found, limits))
+            let limit = sizes.of_topic(&found.topic.settings);
+            limit.check("batch", length)?;
+            Ok((found, self.node.batch_limits_up_to(limit.bytes)))
         };
         let (found, limits) = self.router.look_up(context, look).await?;
         self.disks.check_room_of(&found.nodes())?;
         Ok((found, limits))
-    }
-
-    /// A topic may allow less than the node, never more.
-    pub(super) fn limits_of(&self, found: &Found) -> BatchLimits {
-        let mut limits = self.node.batch_limits();
-        if let Some(bytes) = settings::number(&found.topic.settings, "max_batch_bytes") {
-            limits.max_batch_bytes = limits.max_batch_bytes.min(bytes);
-        }
-        limits
     }
 
     /// The leader's checks: disk space, layout and checksums, producer fencing, and the batch's transaction.
@@ -185,18 +170,6 @@ pub(super) fn acknowledgement(proposed: &Proposed, served_by: v1::NodeRef) -> v1
         duplicate: proposed.duplicate,
         partition: None,
     }
-}
-
-fn check_size(batch: &Bytes, limits: &BatchLimits, setting: &str) -> Result<(), Failure> {
-    let (length, limit) = (batch.len() as u64, limits.max_batch_bytes);
-    if length <= limit {
-        return Ok(());
-    }
-    let problem = format!("{length} bytes, the limit is {limit} ({setting})");
-    let failure = Failure::field(Reason::BatchTooLarge, "batch", problem);
-    Err(failure
-        .with_fact("limit", limit)
-        .with_fact("length", length))
 }
 
 /// What a broken rule of the batch layout means for the caller.

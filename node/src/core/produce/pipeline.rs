@@ -18,7 +18,6 @@ use futures_util::future::BoxFuture;
 use imprint_proto::{
     batch::{AdmittedBatch, ProducerStamp},
     ids::GroupId,
-    limits::BatchLimits,
 };
 use parking_lot::Mutex;
 use std::{
@@ -51,10 +50,6 @@ impl Pipeline {
             lanes: HashMap::new(),
             retries: Arc::default(),
         }
-    }
-
-    pub fn limits(&self, found: &Found) -> BatchLimits {
-        self.produce.limits_of(found)
     }
 
     /// Waits until the byte budgets allow a batch.

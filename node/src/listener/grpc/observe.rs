@@ -9,6 +9,7 @@ use super::{
     until_stop::until_stop,
 };
 use crate::{
+    core::batch_size::SizeLimit,
     failure::{Failure, Reason},
     metrics::Metrics,
 };
@@ -43,7 +44,7 @@ const SEND: &str = "/imprint.v1.LogService/Send";
 pub(super) struct Observe {
     pub metrics: Arc<Metrics>,
     pub places: Arc<Semaphore>,
-    pub max_batch_bytes: u64,
+    pub batch_limit: SizeLimit,
     pub stopping: CancellationToken,
 }
 
@@ -121,9 +122,7 @@ where
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
         let answer = inner.call(request);
-        let batch_limit = path
-            .starts_with(SEND)
-            .then_some(self.observe.max_batch_bytes);
+        let batch_limit = path.starts_with(SEND).then_some(self.observe.batch_limit);
         let stopping = path
             .starts_with(STANDARD)
             .then(|| self.observe.stopping.clone());
@@ -153,7 +152,7 @@ fn method_label(path: &str, code: Code) -> &str {
 }
 
 /// tonic refuses an oversized request before any handler sees it; this gives that refusal a reason.
-fn with_reason(answer: Response<Body>, batch_limit: Option<u64>) -> Response<Body> {
+fn with_reason(answer: Response<Body>, batch_limit: Option<SizeLimit>) -> Response<Body> {
     let headers = answer.headers();
     if is_size_limit(code_of(headers))
         && !headers.contains_key("imprint-reason")

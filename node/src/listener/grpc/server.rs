@@ -83,14 +83,16 @@ pub async fn serve(
     ));
     // Ends with this listener, however that ends.
     let _following = AbortOnDropHandle::new(following);
-    let take = message_bytes(limits.max_batch_bytes);
-    let give = message_bytes(limits.max_poll_bytes.max(limits.max_batch_bytes));
+    let ceiling = parts.core.node.batch_sizes.ceiling;
+    let max_request = message_bytes(limits.max_batch_bytes);
+    let take = max_request.max((ceiling.bytes + WRAPPER_BYTES) as usize);
+    let give = message_bytes(limits.max_poll_bytes.max(ceiling.bytes));
     let log = Readers {
         inner: decompressing!(LogServiceServer::new(Log(Arc::clone(&parts.core))))
             .max_decoding_message_size(take)
             .max_encoding_message_size(give),
         core: Arc::clone(&parts.core),
-        max_request: take,
+        max_request,
     };
     let admin = AdminServiceServer::new(Admin(Arc::clone(&parts.core)));
     let members = MemberServiceServer::new(Members(Arc::clone(&parts.core)));
@@ -100,11 +102,11 @@ pub async fn serve(
         TransactionServiceServer::new(super::transactions::Transactions(Arc::clone(&parts.core)));
     let access = AccessServiceServer::new(Access(Arc::clone(&parts.core)));
     let backups = BackupServiceServer::new(Backups(Arc::clone(&parts.core)))
-        .max_decoding_message_size(take.max(message_bytes(DEFAULT_MAX_BATCH_BYTES)));
+        .max_decoding_message_size(message_bytes(ceiling.bytes.max(DEFAULT_MAX_BATCH_BYTES)));
     let observe = Observe {
         metrics,
         places: parts.calls,
-        max_batch_bytes: limits.max_batch_bytes,
+        batch_limit: ceiling,
         stopping,
     };
     let mut server = tuned(&limits)

@@ -3,7 +3,7 @@
 use super::{accept::Arrival, deadline};
 use crate::{
     config::DEFAULT_LISTENER,
-    core::Core,
+    core::{Core, batch_size::SizeLimit},
     failure::{Failure, Reason},
     request::CallContext,
     request::Caller,
@@ -57,7 +57,7 @@ pub(super) fn caller<T>(request: &Request<T>) -> Caller {
 /// The messages of a stream; one that can't be read is the client's mistake.
 pub(super) fn messages<T: 'static>(
     request: Request<Streaming<T>>,
-    batch_limit: Option<u64>,
+    batch_limit: Option<SizeLimit>,
 ) -> impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static
 where
     Streaming<T>: Send,
@@ -72,16 +72,11 @@ pub(super) fn is_size_limit(code: Code) -> bool {
 }
 
 /// Why tonic could not decode a request. `batch_limit` is set for the calls that carry a batch.
-pub(super) fn undecodable(status: &Status, batch_limit: Option<u64>) -> Failure {
+pub(super) fn undecodable(status: &Status, batch_limit: Option<SizeLimit>) -> Failure {
     let Some(limit) = batch_limit.filter(|_| is_size_limit(status.code())) else {
         return Failure::new(Reason::InvalidArgument, status.message());
     };
-    // The decoder gives up at twice the limit.
-    let problem = format!(
-        "more than {} bytes, the limit is {limit} (limits.max_batch_bytes)",
-        limit.saturating_mul(2)
-    );
-    Failure::field(Reason::BatchTooLarge, "batch", problem).with_fact("limit", limit)
+    limit.refusal("batch", "too large to read")
 }
 
 impl Core {
@@ -160,7 +155,7 @@ impl LogService for Log {
         let listener = Arc::clone(&caller.listener);
         let core = Arc::clone(&self.0);
         let status = move |failure| core.status_of(failure, &listener);
-        let requests = messages(request, Some(self.0.limits().max_batch_bytes));
+        let requests = messages(request, Some(self.0.node.batch_sizes.ceiling));
         match self.0.send_stream(requests, caller) {
             Ok(answers) => Ok(Response::new(
                 answers.map(move |answer| answer.map_err(&status)).boxed(),

@@ -46,7 +46,8 @@ impl Charge {
 
 impl Inbox {
     pub fn new(core: &Core) -> Self {
-        let configured = core.node.settings.size("kafka.max_request_bytes");
+        let size = |key| core.node.settings.size(key);
+        let configured = size("kafka.max_request_bytes").max(size("limits.max_topic_batch_bytes"));
         Self {
             max_request_bytes: configured.max(core.limits().max_batch_bytes),
             budget: Budget::new(core.limits().node_bytes),

@@ -16,7 +16,7 @@ use futures_util::future::BoxFuture;
 use imprint_proto::{
     batch::AdmittedBatch,
     ids::GroupId,
-    kafka::{ImportOptions, MAX_REPORTED_RECORDS, RecordBatch},
+    kafka::{ImportOptions, MAX_REPORTED_RECORDS, RecordBatch, RecordError},
     v1,
 };
 use imprint_raft::disk::offloaded;
@@ -126,7 +126,7 @@ async fn propose(
         }
         found => found?,
     };
-    let options = import_options(pipeline, &found);
+    let options = import_options(call, &found);
     let records = RecordBatch::parse(&records).map_err(|error| errors::of_records(&error))?;
     let (stamp, log_append_time) = (records.producer(), options.log_append_time);
     let outcome = match admit(call, pipeline, &found, records, options, context).await {
@@ -146,28 +146,49 @@ async fn admit(
     pipeline: &mut Pipeline,
     found: &Found,
     records: RecordBatch,
-    options: ImportOptions,
+    mut options: ImportOptions,
     context: &CallContext,
 ) -> Result<(AdmittedBatch, AppendPermit), Failure> {
-    let bytes = records.reservation(&options.limits);
-    let permit = pipeline.reserve(found, bytes, context).await?;
-    let admitted = if records.is_compressed() {
-        let admitted = offloaded(&call.server().io, move || records.admit(&options)).await;
-        admitted.map_err(Failure::internal)?
-    } else {
-        records.admit(&options)
+    let (node, topic) = (&call.core.node, &found.topic.settings);
+    let sizes = node.batch_sizes;
+    sizes.of_topic(topic).check("batch", records.sent_bytes())?;
+    let stored = sizes.stored(topic);
+    // A compressed batch reserves its limit. The ceiling would fill a partition's budget, so only batches that need it get it.
+    let mut limit = match records.is_compressed() {
+        true => sizes.default,
+        false => stored,
     };
-    let batch = admitted.map_err(|error| errors::of_records(&error))?;
-    call.core
-        .node
-        .access
-        .charge(context, Direction::Write, batch.batch_length());
-    Ok((batch, permit))
+    loop {
+        options.limits = node.batch_limits_up_to(limit.bytes);
+        let bytes = records.reservation(&options.limits);
+        let permit = pipeline.reserve(found, bytes, context).await?;
+        let admitted = if records.is_compressed() {
+            let records = records.clone();
+            let admitted = offloaded(&call.server().io, move || records.admit(&options)).await;
+            admitted.map_err(Failure::internal)?
+        } else {
+            records.admit(&options)
+        };
+        match admitted {
+            Ok(batch) => {
+                node.access
+                    .charge(context, Direction::Write, batch.batch_length());
+                return Ok((batch, permit));
+            }
+            Err(RecordError::TooLarge { .. }) if limit != stored => limit = stored,
+            Err(RecordError::TooLarge { .. }) => {
+                return Err(
+                    limit.refusal("batch", "too large uncompressed and in the stored layout")
+                );
+            }
+            Err(error) => return Err(errors::of_records(&error)),
+        }
+    }
 }
 
-fn import_options(pipeline: &Pipeline, found: &Found) -> ImportOptions {
+fn import_options(call: &Call, found: &Found) -> ImportOptions {
     let setting = |name: &str| found.topic.settings.get(name).map_or("", String::as_str);
-    let mut options = ImportOptions::new(found.group().0, pipeline.limits(found));
+    let mut options = ImportOptions::new(found.group().0, call.core.node.batch_limits());
     options.log_append_time = setting("timestamp_type") == "log_append_time";
     options.require_keys = setting("cleanup_policy").contains("compact");
     options

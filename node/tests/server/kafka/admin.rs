@@ -159,11 +159,7 @@ async fn an_invalid_topic_gets_kafkas_code_and_a_message_with_the_value() {
             InvalidConfig,
             "shred",
         ),
-        (
-            topic(&[("max.message.bytes", "9000000")]),
-            InvalidConfig,
-            "9000000",
-        ),
+        (topic(&[("max.message.bytes", "-90")]), InvalidConfig, "-90"),
     ] {
         for validate_only in [true, false] {
             let request = create(topic.clone()).with_validate_only(validate_only);

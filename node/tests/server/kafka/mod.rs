@@ -7,6 +7,7 @@ mod epochs;
 mod groups;
 mod log;
 mod producers;
+mod sizes;
 mod transactions;
 
 use bytes::{Buf, Bytes};

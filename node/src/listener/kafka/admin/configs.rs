@@ -152,7 +152,8 @@ impl Alter<'_> {
         let (core, context) = (&self.call.core, &self.context);
         let (current, _) = topic(self.call, resource_type, name, context).await?;
         core.authorize(context, Right::Admin, Resource::Topic(name))?;
-        let Change { set, unset } = change(&current)?;
+        let Change { mut set, unset } = change(&current)?;
+        settings::lower_to_ceiling(core, &mut set);
         if set.is_empty() && unset.is_empty() {
             return Ok(());
         }

@@ -2,7 +2,7 @@
 
 use super::invalid;
 use crate::{
-    controller::settings::{self, CLEANUP_POLICY, Settings, TIMESTAMP_TYPE},
+    controller::settings::{self, CLEANUP_POLICY, MAX_BATCH_BYTES, Settings, TIMESTAMP_TYPE},
     core::Core,
     failure::Failure,
 };
@@ -126,6 +126,14 @@ pub(super) fn insert(
     Ok(())
 }
 
+/// Kafka accepts any `max.message.bytes`, and applications ask for far more than they send. The node's ceiling takes its place.
+pub(super) fn lower_to_ceiling(core: &Core, settings: &mut Settings) {
+    let ceiling = core.node.batch_sizes.ceiling.bytes;
+    if settings::number(settings, MAX_BATCH_BYTES).is_some_and(|bytes| bytes > ceiling) {
+        settings.insert(MAX_BATCH_BYTES.to_owned(), ceiling.to_string());
+    }
+}
+
 /// A config as Kafka clients see it.
 pub(super) struct Config {
     pub name: &'static str,
@@ -152,7 +160,7 @@ fn value(core: &Core, settings: &Settings, name: &str) -> String {
         "cleanup_policy" => CLEANUP_POLICY.of(settings).to_owned(),
         "timestamp_type" if TIMESTAMP_TYPE.of(settings) == "create_time" => "CreateTime".to_owned(),
         "timestamp_type" => "LogAppendTime".to_owned(),
-        "max_batch_bytes" => number.unwrap_or(core.limits().max_batch_bytes).to_string(),
+        MAX_BATCH_BYTES => core.node.batch_sizes.of_topic(settings).bytes.to_string(),
         "segment_bytes" => number.unwrap_or(core.parts.segment_bytes).to_string(),
         "segment_ms" => number.map_or(i64::MAX, u64::cast_signed).to_string(),
         _ => number.map_or(-1, u64::cast_signed).to_string(),

@@ -1,0 +1,92 @@
+//! How large a batch may be.
+//!
+//! `limits.max_batch_bytes` holds for topics that set nothing; its default keeps every batch readable by a gRPC client with default
+//! settings. A topic's `max_batch_bytes` replaces it, up to the node's ceiling.
+//!
+//! Only leaders check sizes. Followers of every release accept batches up to [`CEILING_MAX_BATCH_BYTES`], which no setting exceeds.
+
+use crate::{
+    config::{Limits, Settings},
+    controller::settings::{self, MAX_BATCH_BYTES},
+    failure::{Failure, Reason},
+};
+use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
+
+/// The default of `limits.partition_bytes`, `limits.max_poll_bytes` and `kafka.max_request_bytes`, so that such a batch fits them all.
+const DEFAULT_CEILING_BYTES: u64 = 16 << 20;
+const CEILING_SETTING: &str = "limits.max_topic_batch_bytes";
+
+const _: () = assert!(DEFAULT_CEILING_BYTES <= CEILING_MAX_BATCH_BYTES);
+
+/// A limit, and the setting that it comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SizeLimit {
+    pub bytes: u64,
+    pub setting: &'static str,
+}
+
+impl SizeLimit {
+    pub fn check(self, field: &str, length: u64) -> Result<(), Failure> {
+        if length <= self.bytes {
+            return Ok(());
+        }
+        Err(self
+            .refusal(field, &format!("{length} bytes"))
+            .with_fact("length", length))
+    }
+
+    pub fn refusal(self, field: &str, size: &str) -> Failure {
+        let problem = format!("{size}, the limit is {} ({})", self.bytes, self.setting);
+        Failure::field(Reason::BatchTooLarge, field, problem).with_fact("limit", self.bytes)
+    }
+}
+
+/// A node's limits on the size of batches.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct BatchSizes {
+    /// For topics that set none.
+    pub default: SizeLimit,
+    /// For all topics. Never below the default.
+    pub ceiling: SizeLimit,
+}
+
+impl BatchSizes {
+    pub fn new(limits: &Limits, settings: &Settings) -> Self {
+        let default = SizeLimit {
+            bytes: limits.max_batch_bytes.min(CEILING_MAX_BATCH_BYTES),
+            setting: "limits.max_batch_bytes",
+        };
+        // An operator who chose only the one limit means it for all topics.
+        let bytes = match settings.size(CEILING_SETTING) {
+            0 if default.bytes == DEFAULT_MAX_BATCH_BYTES => DEFAULT_CEILING_BYTES,
+            bytes => bytes,
+        };
+        let setting = CEILING_SETTING;
+        let ceiling = match bytes > default.bytes {
+            true => SizeLimit { bytes, setting },
+            false => default,
+        };
+        Self { default, ceiling }
+    }
+
+    /// The limit on a batch as its producer sends it.
+    pub fn of_topic(&self, topic: &settings::Settings) -> SizeLimit {
+        match settings::number(topic, MAX_BATCH_BYTES) {
+            None => self.default,
+            Some(bytes) if bytes > self.ceiling.bytes => self.ceiling,
+            Some(bytes) => SizeLimit {
+                bytes,
+                setting: "the topic's max_batch_bytes",
+            },
+        }
+    }
+
+    /// The limit on a Kafka batch once it is decompressed and in the stored layout. It exceeds the default only where the topic's
+    /// limit does, so that other topics stay readable by every gRPC client.
+    pub fn stored(&self, topic: &settings::Settings) -> SizeLimit {
+        match self.of_topic(topic).bytes > self.default.bytes {
+            true => self.ceiling,
+            false => self.default,
+        }
+    }
+}

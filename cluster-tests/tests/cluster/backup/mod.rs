@@ -3,6 +3,7 @@
 #[cfg(target_os = "linux")]
 mod bench;
 mod contents;
+mod faults;
 mod incremental;
 mod refusals;
 mod seaweed;
@@ -22,6 +23,8 @@ use tempfile::TempDir;
 struct Shell {
     dir: TempDir,
     env: Vec<(&'static str, String)>,
+    /// A program and arguments that start the binary.
+    wrapper: &'static [&'static str],
 }
 
 /// A command that is killed when this is dropped.
@@ -32,6 +35,7 @@ impl Shell {
         Self {
             dir: TempDir::new().unwrap(),
             env: Vec::new(),
+            wrapper: &[],
         }
     }
 
@@ -41,7 +45,10 @@ impl Shell {
 
     fn start(&self, cluster: &Cluster, line: &str) -> Running {
         eprintln!("imprint {line}");
-        let child = Command::new(binary().canonicalize().unwrap())
+        let mut program = Vec::from_iter(self.wrapper.iter().map(PathBuf::from));
+        program.push(binary().canonicalize().unwrap());
+        let child = Command::new(&program[0])
+            .args(&program[1..])
             .args(line.split_whitespace())
             .env_clear()
             .env("IMPRINT_SERVER", cluster.servers().join(","))

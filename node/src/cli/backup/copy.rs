@@ -4,12 +4,14 @@
 //! messages. So a chunk is reused only if the cluster has its last batch, or if a reused chunk links to it.
 
 use super::{
+    REQUESTS_AT_A_TIME,
     format::{Chunk, Partition},
     meter::Meter,
     store::Store,
 };
 use crate::cli::exit::CliError;
 use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Client, PollOptions, Position};
 use imprint_proto::{
     batch::{BatchError, BatchHeader, StampedBatch, split_batches},
@@ -96,6 +98,9 @@ impl PartitionCopy<'_> {
             }
         }
         reused.reverse();
+        let checks = Vec::from_iter(reused.iter().map(|chunk| self.store.check_readable(chunk)));
+        let checks = stream::iter(checks).buffer_unordered(REQUESTS_AT_A_TIME);
+        checks.try_collect::<()>().await?;
         Ok(reused)
     }
 

@@ -1,6 +1,7 @@
 //! Sends a verified backup's batches and offsets to the topics that a restore has created.
 //!
-//! What is sent depends only on the backup, so an interrupted restore continues at each partition's commit point.
+//! What is sent depends only on the backup, so an interrupted restore continues at each partition's commit point. A topic
+//! that is deleted meanwhile is left out.
 
 use super::{
     PARTITIONS_AT_A_TIME, REQUESTS_AT_A_TIME,
@@ -9,11 +10,11 @@ use super::{
     store::Store,
     transactions::Outcomes,
 };
-use crate::cli::exit::CliError;
+use crate::{cli::exit::CliError, failure::Subreason};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Backups, v1};
 use imprint_proto::batch::StampedBatch;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 /// Of a request, unless one batch is larger.
 const REQUEST_BYTES: u64 = 4 << 20;
@@ -34,27 +35,65 @@ pub struct Fill<'a> {
 }
 
 impl Fill<'_> {
-    pub async fn run(&self, manifest: &Manifest) -> Result<(), CliError> {
+    /// Returns the topics that were deleted meanwhile.
+    pub async fn run<'m>(&self, manifest: &'m Manifest) -> Result<BTreeSet<&'m str>, CliError> {
         stream::iter(manifest.partitions())
-            .map(|(topic, index, partition)| self.partition(&topic.name, index, partition))
+            .map(|(topic, index, partition)| {
+                self.unless_deleted(topic, self.partition(&topic.name, index, partition))
+            })
             .buffer_unordered(PARTITIONS_AT_A_TIME)
             .try_collect::<()>()
             .await?;
-        let mut requests = Vec::new();
+        let mut calls = Vec::new();
         for topic in &manifest.topics {
             for (group, offsets) in &topic.groups {
-                requests.extend(
-                    offsets
-                        .chunks(REQUEST_OFFSETS)
-                        .map(|some| self.offsets(topic, group, some)),
-                );
+                for some in offsets.chunks(REQUEST_OFFSETS) {
+                    calls.push((topic, self.offsets(topic, group, some)));
+                }
             }
         }
-        let calls = stream::iter(requests).map(|request| self.backups.restore_offsets(request));
-        Ok(calls
+        stream::iter(calls)
+            .map(|(topic, request)| {
+                let call = async move { Ok(self.backups.restore_offsets(request).await?) };
+                self.unless_deleted(topic, call)
+            })
             .buffer_unordered(REQUESTS_AT_A_TIME)
             .try_collect::<()>()
-            .await?)
+            .await?;
+        let deleted = stream::iter(&manifest.topics)
+            .map(|topic| async move { self.was_deleted(topic).await.then_some(&*topic.name) })
+            .buffer_unordered(REQUESTS_AT_A_TIME);
+        Ok(deleted.filter_map(std::future::ready).collect().await)
+    }
+
+    async fn unless_deleted(
+        &self,
+        topic: &Topic,
+        work: impl Future<Output = Result<(), CliError>>,
+    ) -> Result<(), CliError> {
+        match work.await {
+            Err(_) if self.was_deleted(topic).await => Ok(()),
+            done => done,
+        }
+    }
+
+    /// Also true if a new topic has taken its name.
+    async fn was_deleted(&self, topic: &Topic) -> bool {
+        let probe = self.backups.restore_batches(self.request(&topic.name, 0));
+        let not_restoring = Some(Subreason::NotRestoring.name());
+        probe
+            .await
+            .is_err_and(|error| error.reason() == not_restoring)
+    }
+
+    /// A request without batches.
+    fn request(&self, topic: &str, partition: u32) -> v1::RestoreBatchesRequest {
+        v1::RestoreBatchesRequest {
+            backup_id: self.backup_id.to_owned(),
+            topic: topic.to_owned(),
+            partition,
+            ..v1::RestoreBatchesRequest::default()
+        }
     }
 
     async fn partition(
@@ -63,12 +102,7 @@ impl Fill<'_> {
         index: u32,
         partition: &Partition,
     ) -> Result<(), CliError> {
-        let mut request = v1::RestoreBatchesRequest {
-            backup_id: self.backup_id.to_owned(),
-            topic: topic.to_owned(),
-            partition: index,
-            ..v1::RestoreBatchesRequest::default()
-        };
+        let mut request = self.request(topic, index);
         let committed = self.backups.restore_batches(request.clone()).await?;
         let done = partition
             .chunks

@@ -163,15 +163,21 @@ fn chunks_of(manifest: &Manifest) -> impl Iterator<Item = Chunk> {
 }
 
 /// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted its messages at the time of
-/// every kept backup: any other may be part of a run that is in progress or will be resumed.
+/// every kept backup: any other may be part of a run that is in progress or will be resumed. A backup whose manifest is
+/// damaged cannot be restored, so it does not count as kept.
 async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Result<u64, CliError> {
-    let backups = Vec::from_iter(store.backups().await?);
-    let (old, kept) = backups.split_at(backups.len().saturating_sub(keep));
-    if kept.is_empty() {
-        return Ok(0);
-    }
-    for id in kept {
-        let manifest = store.manifest(*id).await?;
+    let (mut old, mut kept) = (store.backups().await?, 0);
+    while kept < keep
+        && let Some(id) = old.pop_last()
+    {
+        let manifest = match store.manifest(id).await {
+            Err(CliError::Fault(damage)) => {
+                output::say(&format!("warning: {damage}; --keep does not count it"));
+                continue;
+            }
+            manifest => manifest?,
+        };
+        kept += 1;
         let starts = manifest
             .partitions()
             .map(|(.., one)| (one.partition_id, one.first_offset()));
@@ -180,6 +186,9 @@ async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Resul
             Some(start) => chunk.to <= *start,
             None => chunk.partition_id < manifest.next_partition_id,
         });
+    }
+    if kept == 0 {
+        return Ok(0);
     }
     // Manifests first, so that an interruption leaves none without its chunks.
     for id in old {

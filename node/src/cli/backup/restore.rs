@@ -82,7 +82,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     }
     let verified = verify(&store, &manifest).await?;
     check_batch_limit(context, verified.largest_batch).await?;
-    let warnings = warnings(&manifest, &plan, &verified);
+    let mut warnings = warnings(&manifest, &plan, &verified);
     for warning in &warnings {
         output::say(&format!("warning: {warning}"));
     }
@@ -98,8 +98,19 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
         meter: &meter,
     };
     let filled = fill.run(&manifest).await;
-    filled
+    let deleted = filled
         .inspect_err(|_| meter.note("the restore is unfinished; the same command continues it"))?;
+    if !deleted.is_empty() && deleted.len() == manifest.topics.len() {
+        return Err(CliError::Unusable(
+            "the restore has ended: all its topics were deleted, or another run finished it"
+                .to_owned(),
+        ));
+    }
+    for topic in deleted {
+        let warning = format!("topic {topic:?} was deleted during the restore, and is left out");
+        meter.note(&format!("warning: {warning}"));
+        warnings.push(warning);
+    }
     backups.finish_restore(&backup_id).await?;
 
     value["copied_bytes"] = meter.finish().into();

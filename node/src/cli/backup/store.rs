@@ -1,7 +1,7 @@
 //! Where backups are kept: a directory, or a prefix in an S3 bucket.
 
 use super::format::{BackupId, Chunk, DATA, Damage, MANIFESTS, Manifest};
-use crate::cli::exit::CliError;
+use crate::cli::{exit::CliError, output};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::TryStreamExt;
@@ -17,6 +17,7 @@ use std::{collections::BTreeSet, fs, io, sync::Arc, time::Duration};
 
 /// With a cluster's id, the name of the object that reserves a store for that cluster.
 const CLAIM: &str = "imprint-cluster-";
+const CLAIM_TEXT: &str = "Backups of an Imprint cluster. `imprint restore --list` shows them.\n";
 /// A temporary file of this age belongs to no running backup.
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 
@@ -72,21 +73,27 @@ impl Store {
         CliError::Unusable(message)
     }
 
-    /// Reserves an empty store for a cluster, or finds it reserved.
+    /// Reserves an empty store for a cluster, or finds it reserved for that cluster or for the one that it was recovered from.
     pub async fn claim(&self, cluster_id: &str) -> Result<(), CliError> {
         let own = format!("{CLAIM}{cluster_id}");
         let mut names = self.top_level().await?;
         if names.is_empty() {
-            let text = "Backups of an Imprint cluster. `imprint restore --list` shows them.\n";
-            self.put(&own, PutPayload::from(text)).await?;
+            self.put(&own, PutPayload::from(CLAIM_TEXT)).await?;
             // Another cluster's backup may have started at the same moment.
             names = self.top_level().await?;
         }
-        let mut claims = names.iter().filter_map(|name| name.strip_prefix(CLAIM));
-        let found = match (claims.find(|id| *id != cluster_id), names.first()) {
-            (Some(other), _) => format!("backups of another cluster, {other}"),
-            (None, Some(name)) if !names.contains(&own) => format!("other files, such as {name:?}"),
-            (None, _) => return Ok(()),
+        let claims = Vec::from_iter(names.iter().filter_map(|name| name.strip_prefix(CLAIM)));
+        let foreign = claims.iter().find(|id| origin(id) != origin(cluster_id));
+        let found = match (foreign, claims.first(), names.first()) {
+            (Some(other), ..) => format!("backups of another cluster, {other}"),
+            (None, None, Some(name)) => format!("other files, such as {name:?}"),
+            (None, Some(earlier), _) if !names.contains(&own) => {
+                output::say(&format!(
+                    "warning: this cluster continues the backups of {earlier} after a forced recovery; they may hold messages that it lost"
+                ));
+                return self.put(&own, PutPayload::from(CLAIM_TEXT)).await;
+            }
+            _ => return Ok(()),
         };
         Err(CliError::Unusable(format!(
             "{} holds {found}; choose an empty directory or prefix",
@@ -162,6 +169,18 @@ impl Store {
         }
     }
 
+    /// Reads a chunk's last byte. A listing also shows chunks that are archived, or that this user may not read.
+    pub async fn check_readable(&self, chunk: &Chunk) -> Result<(), CliError> {
+        let (path, last) = (chunk.path(), chunk.bytes.saturating_sub(1)..chunk.bytes);
+        let read = self.objects.get_range(&Path::from(&*path), last).await;
+        read.map(drop).map_err(|error| {
+            CliError::Unusable(format!(
+                "cannot read {path}, which this backup needs: {}; make it readable or delete it, and run the backup again",
+                self.failed(&error)
+            ))
+        })
+    }
+
     pub async fn manifest(&self, id: BackupId) -> Result<Manifest, CliError> {
         let path = id.path();
         Manifest::decode(id, &self.get(&path, None).await?).map_err(|damage| match damage {
@@ -199,6 +218,11 @@ impl Store {
             }
         }
     }
+}
+
+/// The first half of a cluster id, which a forced recovery keeps.
+fn origin(cluster_id: &str) -> &str {
+    cluster_id.get(..16).unwrap_or(cluster_id)
 }
 
 fn damaged(path: &str, damage: &Damage) -> CliError {

@@ -49,7 +49,7 @@ impl Groups {
 
     /// Checks the segments without a digest, and holds them against the other replicas'.
     pub(crate) async fn prove_segments(&self) {
-        for group in self.all() {
+        for group in self.in_turn() {
             let unproved = group.journal().unproved();
             for some in unproved.chunks(COMPARED_AT_ONCE) {
                 let mut digests = Vec::with_capacity(some.len());

@@ -111,17 +111,23 @@ impl Drop for Wanted {
 }
 
 /// Waits in a blocking job, for as long as the job is wanted; says whether it still is.
-fn pause_while(wanted: &AtomicBool, offload: &Arc<dyn Offload>, time: Duration) -> bool {
+fn pause_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: Duration) -> bool {
     let mut left = time;
-    while wanted.load(Ordering::Relaxed) && !left.is_zero() {
+    while is_wanted() && !left.is_zero() {
         let some = left.min(LONGEST_PAUSE);
         offload.pause(some);
         left -= some;
     }
-    wanted.load(Ordering::Relaxed)
+    is_wanted()
 }
 
 impl Groups {
+    /// The open replicas, each looked up in its turn. Slow work must not hold the others: a deleted one would keep its files open.
+    pub(super) fn in_turn(&self) -> impl Iterator<Item = Arc<Group>> {
+        let ids: Vec<u64> = self.open.read().keys().copied().collect();
+        ids.into_iter().filter_map(|id| self.get(id))
+    }
+
     /// Scrubs until the node stops; spawn it once.
     pub async fn scrub(self: Arc<Self>, progress: Arc<dyn MetaStore>) {
         let config = self.config.scrub;
@@ -154,12 +160,12 @@ impl Groups {
 
     /// After a clean stop a log opens without a look at the batches that were written last. They are looked at here, once.
     pub(crate) async fn read_unread_tails(&self) {
-        for group in self.all() {
+        for group in self.in_turn() {
             let Some(unread) = group.journal().take_unread() else {
                 continue;
             };
             let mut at = unread.start;
-            while at < unread.end {
+            while at < unread.end && self.get(group.id()).is_some() {
                 let journal = Arc::clone(group.journal());
                 let read = offloaded(self.io(), move || journal.read_for_repair(at, PIECE_BYTES));
                 // Damage was marked by the reader; a log that was trimmed or cut meanwhile has no such offset.
@@ -249,7 +255,9 @@ impl Groups {
         let wanted = Wanted::default();
         let still = Arc::clone(&wanted.0);
         let check = offloaded(self.io(), move || {
-            let mut pace = |bytes| pause_while(&still, &offload, time_for(bytes, rate));
+            // A deleted file takes up space for as long as it is open.
+            let is_wanted = || still.load(Ordering::Relaxed) && journal.has_segment(base);
+            let mut pace = |bytes| pause_while(is_wanted, &offload, time_for(bytes, rate));
             journal.check_segment(base, &mut pace)
         })
         .await;
@@ -313,9 +321,10 @@ mod tests {
         let wanted = Wanted::default();
         let waits = Arc::new(Waits(AtomicU64::new(0), Arc::downgrade(&wanted.0)));
         let offload: Arc<dyn Offload> = waits.clone();
-        assert!(pause_while(&wanted.0, &offload, Duration::from_millis(999)));
+        let is_wanted = || wanted.0.load(Ordering::Relaxed);
+        assert!(pause_while(is_wanted, &offload, Duration::from_millis(999)));
         assert_eq!(waits.0.load(Ordering::Relaxed), 999);
-        assert!(!pause_while(&wanted.0, &offload, Duration::from_secs(250)));
+        assert!(!pause_while(is_wanted, &offload, Duration::from_secs(250)));
         assert!(waits.0.load(Ordering::Relaxed) < 1100);
     }
 

@@ -222,6 +222,13 @@ impl Journal {
         self.io.disk.sync_dir(&self.dir)
     }
 
+    /// False once the segment is trimmed, or the log closed or deleted.
+    pub(crate) fn has_segment(&self, base_offset: u64) -> bool {
+        let inner = self.inner.lock();
+        let segment = inner.shape.segment_by_offset(base_offset);
+        !inner.closed && segment.is_some_and(|segment| segment.name.base_offset == base_offset)
+    }
+
     fn sealed_segment(&self, base_offset: u64) -> Result<Sealed, CheckError> {
         let there = {
             let inner = self.inner.lock();

@@ -28,12 +28,30 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use tokio::time::Instant;
 
+/// The end of a log. A change calls for a check before the next regular one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Tail {
+    active_segment: Option<u64>,
+    /// The end offset, if there is an active segment and all its messages are trimmed.
+    pub emptied_at: Option<u64>,
+}
+
+impl Tail {
+    pub fn of(replica: &dyn Replica) -> Self {
+        let (log, active_segment) = (replica.offsets(), replica.active_segment());
+        Self {
+            active_segment,
+            emptied_at: (log.start == log.end && active_segment.is_some()).then_some(log.end),
+        }
+    }
+}
+
 /// What looking at partitions remembers.
 #[derive(Default)]
 pub struct RetentionState {
     clock: Mutex<SteadyClock>,
-    /// Of each partition the active segment, when it was looked at last. One entry for each partition led here at some time.
-    pub(crate) active: Mutex<HashMap<GroupId, Option<u64>>>,
+    /// Each partition's tail at its last check. One entry for each partition led here at some time.
+    pub(crate) active: Mutex<HashMap<GroupId, Tail>>,
     /// Of each partition the oldest segment and its last stamp: finding that out may mean to walk
     /// through the segment. One entry for each partition led here at some time.
     oldest: Mutex<HashMap<GroupId, (u64, u64)>>,

@@ -4,12 +4,13 @@ use crate::{
     backend::{ProposeError, Replica, RollSettings},
     controller::{ControllerState, TopicRecord},
     core::Core,
+    disk_space::Verdict,
     metrics::TrimCause,
-    retention::{Decision, Retention, expiry},
+    retention::{Decision, Retention, Tail, expiry},
     version::SEGMENT_EXPIRY,
 };
 use futures_util::{StreamExt, stream};
-use imprint_proto::ids::GroupId;
+use imprint_proto::{batch::HEADER_LEN, ids::GroupId};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -19,7 +20,7 @@ const PARTITIONS_AT_A_TIME: usize = 8;
 /// A proposal that isn't committed by then is left to the next look.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Logs that have begun a segment since they were looked at are looked at again this soon: whatever gathers until then is deleted at
+/// Logs that have begun a segment or were emptied since they were looked at are looked at again this soon: whatever gathers until then is deleted at
 /// once, and where gigabytes are, other writes to the disk have to wait.
 const BEGUN_EVERY: Duration = Duration::from_secs(1);
 
@@ -50,9 +51,7 @@ pub async fn run(core: Arc<Core>, every: Duration) {
                 let has_changed = |visit: &Visit<'_>| topics.contains(&visit.topic.topic_id);
                 pass(&core, &seen, has_changed).await;
             }
-            None if Instant::now() < next => {
-                pass(&core, &seen, |visit| visit.has_begun_segment()).await
-            }
+            None if Instant::now() < next => pass(&core, &seen, |visit| visit.has_new_tail()).await,
             None => {
                 pass(&core, &seen, |_| true).await;
                 next = Instant::now() + every;
@@ -103,37 +102,39 @@ struct Visit<'a> {
 }
 
 impl Visit<'_> {
-    fn has_begun_segment(&self) -> bool {
+    fn has_new_tail(&self) -> bool {
         let looked_at = self.core.retention.active.lock().get(&self.group).copied();
-        looked_at != Some(self.replica.active_segment())
+        looked_at != Some(Tail::of(self.replica.as_ref()))
     }
 
     async fn run(self) {
-        let active = self.replica.active_segment();
-        let retention = &self.core.retention;
-        retention.active.lock().insert(self.group, active);
+        let mut tail = Tail::of(self.replica.as_ref());
         if let Err(error) = self.keep_roll().await {
             self.report("could not change the segment roll settings", &error);
         }
-        let retention = Retention::of(&self.topic.settings);
-        if retention.is_off()
-            || self
-                .core
-                .controller()
-                .sections
-                .restore
-                .is_filling(&self.topic)
-        {
+        let state = self.core.controller();
+        if !state.sections.restore.is_filling(&self.topic) {
+            self.apply(Retention::of(&self.topic.settings)).await;
+            let trimmed = Tail::of(self.replica.as_ref());
+            if trimmed.emptied_at.is_some() && state.versions.is_on(SEGMENT_EXPIRY) {
+                tail = trimmed;
+                if let Err(error) = self.roll().await {
+                    self.report("could not close the last segment", &error);
+                }
+            }
+        }
+        self.core.retention.active.lock().insert(self.group, tail);
+    }
+
+    async fn apply(&self, retention: Retention) {
+        if retention.is_off() {
             return;
         }
-        let now = self.core.retention.now(self.core.parts.clock.as_ref());
-        let replica = self.replica.as_ref();
-        let look = self
-            .core
-            .retention
-            .look(self.group, replica, retention, now);
-        match look.await {
-            Ok(decision) => {
+        let (state, replica) = (&self.core.retention, self.replica.as_ref());
+        let now = state.now(self.core.parts.clock.as_ref());
+        match state.look(self.group, replica, retention, now).await {
+            Ok(mut decision) => {
+                decision.trim_upto = decision.trim_upto.max(self.end_if_blocked(retention));
                 if let Err(error) = self.trim(&decision).await {
                     self.report("retention could not trim", &error);
                 }
@@ -143,21 +144,21 @@ impl Visit<'_> {
                 tracing::warn!(topic, group, %error, "retention can't inspect a partition");
             }
         }
-        if retention.age_us.is_some()
-            && let Err(error) = self.roll_if_empty().await
-        {
-            self.report("retention could not close the last segment", &error);
-        }
     }
 
-    /// Appends a roll entry if every message is trimmed; each replica then deletes its last segment. If the usual settings
+    /// A size limit deletes the active segment only after the next one begins, which never happens while writes are refused.
+    /// If the limit is too small for any batch, nothing that it promises to keep is lost by trimming to the end.
+    fn end_if_blocked(&self, retention: Retention) -> Option<u64> {
+        let is_blocked = retention.bytes? < HEADER_LEN as u64
+            && self.core.disks.judge_room(&self.replica.voter_nodes()) == Verdict::Refuse;
+        let log = is_blocked.then(|| self.replica.offsets())?;
+        let stable = self.replica.stable_offset(log.commit);
+        stable.filter(|stable| *stable > log.start)
+    }
+
+    /// Appends a roll entry to a log whose messages are all trimmed; each replica then deletes its last segment. If the usual settings
     /// can't be restored after it, the next check does that, on whichever node leads.
-    async fn roll_if_empty(&self) -> Result<(), ProposeError> {
-        let log = self.replica.offsets();
-        let is_due = log.start == log.end && self.replica.active_segment().is_some();
-        if !is_due || !self.core.controller().versions.is_on(SEGMENT_EXPIRY) {
-            return Ok(());
-        }
+    async fn roll(&self) -> Result<(), ProposeError> {
         let usual = self.replica.roll_settings();
         let at_once = RollSettings {
             segment_span_us: Some(0),

@@ -3,6 +3,9 @@
 //!
 //! Each data directory lies on a file system of its own in memory.
 
+mod deleting;
+mod moves;
+
 use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -142,6 +145,21 @@ async fn start_with_small(small: &[u64]) -> (Cluster, Mounts, v1::Topic) {
     .await;
     let topic = cluster.create_topic(TOPIC, SMALL).await;
     (cluster, mounts, topic)
+}
+
+/// Runs a command that must succeed, and returns its stdout.
+fn run(cluster: &Cluster, line: &str) -> String {
+    let args: Vec<&str> = line.split(' ').chain(["--timeout", "60"]).collect();
+    String::from_utf8(cluster.imprint_ok(&args)).expect("text")
+}
+
+/// The error of a command; empty if it succeeds.
+fn refusal(cluster: &Cluster, line: &str) -> String {
+    let output = cluster.imprint(&Vec::from_iter(line.split(' ')));
+    match output.status.success() {
+        true => String::new(),
+        false => String::from_utf8_lossy(&output.stderr).into_owned(),
+    }
 }
 
 async fn disk_state(cluster: &Cluster, id: u64) -> String {

@@ -368,6 +368,45 @@ async fn refusals_dry_runs_and_cancellations_leave_the_replicas_where_they_were(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn moves_without_a_quorum_do_not_hold_up_the_others() {
+    let mut cluster = Cluster::prepare().await;
+    cluster.set(&[SETTINGS[0], ("IMPRINT_BALANCE_LEADERS", "false")]);
+    cluster.start_all().await;
+    cluster.wait_version(3).await;
+    for (name, partitions) in [("stuck", 9), ("free", 1)] {
+        run(
+            &cluster,
+            &format!("topic create {name} -r 1 --partitions {partitions}"),
+        );
+        run(&cluster, &format!("topic move {name} --to 1 --wait"));
+    }
+    run(&cluster, "topic set-replication stuck 2 --wait");
+    run(&cluster, "topic move stuck --to 1,2 --wait");
+    let (client, batch) = (cluster.client(), batch_of(&noise(256 << 10)));
+    let stuck = (0..9).map(|partition| ("stuck", partition));
+    for (name, partition) in stuck.chain([("free", 0)]) {
+        for _ in 0..6 {
+            let sent = client.send(name, partition, &batch, SendOptions::default());
+            sent.await.expect("all are up");
+        }
+    }
+    run(&cluster, "cluster moves throttle 64KiB");
+    run(&cluster, "topic move stuck --to 1,3");
+    cluster.kill(2);
+    wait_down(&cluster, &[2]).await;
+    run(&cluster, "cluster moves throttle 0");
+    run(&cluster, "topic move free --to 3");
+    wait_placed(&cluster, "free", &[3]).await;
+    eventually("the others are shown as blocked", async || {
+        let moves = client.admin().list_moves().await.expect("a quorum").moves;
+        moves.len() == 9 && moves.iter().all(|one| one.state == "blocked")
+    })
+    .await;
+    cluster.start_node(2);
+    wait_placed(&cluster, "stuck", &[1, 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_surviving_directory_becomes_a_new_cluster_that_grows_again() {
     let mut cluster = start(3, 0).await;
     clients::write(&cluster).await;

@@ -1,6 +1,6 @@
 //! Checks that a write's replicas have enough disk space.
 
-use super::{CoreParts, local::LocalNode};
+use super::{CoreParts, local::LocalNode, routing::lookup::Found};
 use crate::{
     backend::Replica,
     config::format_size,
@@ -32,15 +32,27 @@ impl DiskGuard {
     pub(crate) fn judge_room(&self, nodes: &[NodeId]) -> Verdict {
         let own = self.node.node_id();
         let board = &self.room;
-        let levels: Vec<SpaceLevel> = nodes.iter().map(|n| board.of(own, *n).level).collect();
+        let mut levels: Vec<SpaceLevel> = nodes.iter().map(|n| board.of(own, *n).level).collect();
+        if levels.contains(&SpaceLevel::Full) {
+            // A node that is down cannot take the place of a full one in the quorum.
+            for (level, node) in levels.iter_mut().zip(nodes) {
+                if !self.node.is_alive(*node) {
+                    *level = SpaceLevel::Full;
+                }
+            }
+        }
         judge(board.own().level, &levels)
     }
 
-    /// Refuses a write to replicas on `nodes` of which too few have room. Any node may say so: where disks are full to the last
+    /// Refuses a write to a partition of whose replicas too few have room. Any node may say so: where disks are full to the last
     /// byte, there may be no leader who could.
-    pub(super) fn check_room_of(&self, nodes: &[NodeId]) -> Result<(), Failure> {
-        match self.judge_room(nodes) {
-            Verdict::Refuse => Err(self.disk_low(Reason::DiskLow, nodes)),
+    pub(super) fn check_room_of(&self, found: &Found) -> Result<(), Failure> {
+        // Writes do not wait for the replicas that a move is adding.
+        let state = self.node.controller();
+        let partition = found.current(&state).unwrap_or(found.partition());
+        let nodes = Vec::from_iter(state.origin_nodes(partition).into_iter().map(NodeId));
+        match self.judge_room(&nodes) {
+            Verdict::Refuse => Err(self.disk_low(Reason::DiskLow, &nodes)),
             Verdict::Take | Verdict::HandOver => Ok(()),
         }
     }
@@ -76,6 +88,17 @@ impl DiskGuard {
             failure.retry_after = Some(RETRY_AFTER);
         }
         failure
+    }
+
+    /// Fails while this node's replica of the controller cannot write.
+    pub(super) fn check_controller_writes(&self) -> Result<(), String> {
+        if !self.room.controller_waits() {
+            return Ok(());
+        }
+        let free = self.room.own().free_bytes;
+        Err(format!(
+            "the disk is full, {free} bytes are free: the controller's log is waiting for space"
+        ))
     }
 
     /// Which disks are short or slow, as a sentence.

@@ -269,6 +269,7 @@ impl Health {
             .node
             .replica(CONTROLLER)
             .ok_or("the controller's replica isn't open yet")?;
+        self.disks.check_controller_writes()?;
         let nodes = self.node.cluster.controller_nodes();
         let alive = nodes
             .iter()

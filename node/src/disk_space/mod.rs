@@ -3,8 +3,8 @@
 //! | level | below | as a leader | as a follower |
 //! |---|---|---|---|
 //! | enough | | accepts writes | appends |
-//! | low | the soft floor | transfers leadership, and refuses writes until then | appends |
-//! | full | the hard floor, or a write ran out of space | the same | refuses data; control entries, reads and trims continue |
+//! | low | the soft floor | transfers leadership, and refuses writes until then | appends, unless it is a learner |
+//! | full | the hard floor, or a write ran out of space | the same | refuses data; reads, trims and consumer groups continue |
 //!
 //! Any leader refuses writes unless a majority of the replicas has enough space. A level is left only 10% above its
 //! floor, to avoid flapping. Nodes report their level in pings. The controller's Raft group is exempt: it is small, and
@@ -14,19 +14,20 @@
 
 use crate::cluster_time::{ClusterClock, Reading};
 use crate::config::{StorageConfig, format_size};
+use crate::failure::{Failure, Reason};
 use crate::version::{NodeVersions, VersionBoard};
 use bytes::Bytes;
 use imprint_proto::{envelope, ids::NodeId};
 use imprint_raft::{
-    disk::{Space, SpaceLevel},
+    disk::{LEFT_BYTES, Space, SpaceLevel},
     rpc::PingHook,
 };
 use parking_lot::Mutex;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -101,6 +102,21 @@ impl Floors {
         }
     }
 
+    /// Below this, consumer groups stop too. It is above the point at which their writes would block.
+    pub(crate) fn last_bytes(&self) -> u64 {
+        (self.hard_bytes / 4).max(LEFT_BYTES + MIB)
+    }
+
+    /// How much data may be written before the next measurement: half of the way to the next floor. A fast writer would
+    /// otherwise pass them all between two measurements.
+    pub(crate) fn measure_after(&self, free_bytes: u64) -> u64 {
+        let floors = [self.soft_bytes, self.hard_bytes, self.last_bytes()];
+        let above = floors
+            .iter()
+            .filter_map(|floor| free_bytes.checked_sub(*floor));
+        (above.min().unwrap_or(0) / 2).max(MIB / 2)
+    }
+
     /// Whether the reserve can be made without making the disk short.
     pub fn has_room_for_reserve(&self, free_bytes: u64) -> bool {
         let needed = left_above(self.soft_bytes).saturating_add(self.reserve_bytes);
@@ -149,6 +165,13 @@ pub struct NodeRoom {
     pub slow: bool,
 }
 
+impl NodeRoom {
+    /// The bytes that can be written before the disk is low; `None` if the node has reported nothing.
+    pub(crate) fn spare_bytes(&self) -> Option<u64> {
+        (self.total_bytes > 0).then(|| self.free_bytes.saturating_sub(self.soft_bytes))
+    }
+}
+
 envelope! {
     /// What a node says of its disk, and of the logical versions that it runs, with each ping.
     #[derive(Debug, Clone, PartialEq)]
@@ -188,6 +211,7 @@ pub struct RoomBoard {
     own: Mutex<NodeRoom>,
     hard_bytes: Mutex<u64>,
     waiting: AtomicU64,
+    controller_waits: AtomicBool,
     peers: Mutex<BTreeMap<NodeId, NodeRoom>>,
 }
 
@@ -227,6 +251,45 @@ impl RoomBoard {
 
     pub(crate) fn set_waiting(&self, waiting: usize) {
         self.waiting.store(waiting as u64, Ordering::Relaxed);
+    }
+
+    /// Whether a write to this node's replica of the controller waited for space at the last look.
+    pub(crate) fn controller_waits(&self) -> bool {
+        self.controller_waits.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_controller_waits(&self, waits: bool) {
+        self.controller_waits.store(waits, Ordering::Relaxed);
+    }
+
+    /// The other nodes that have less than enough space.
+    pub(crate) fn short_peers(&self) -> BTreeSet<NodeId> {
+        let peers = self.peers.lock();
+        let short = peers
+            .iter()
+            .filter(|(_, room)| room.level != SpaceLevel::Enough);
+        short.map(|(node, _)| *node).collect()
+    }
+
+    /// Adds the full disks among `nodes` to a failure that they may have caused.
+    pub(crate) fn explain(&self, own: NodeId, nodes: &[NodeId], mut failure: Failure) -> Failure {
+        if matches!(
+            failure.reason,
+            Reason::OutcomeUnknown
+                | Reason::OutcomeUnknownDeadline
+                | Reason::NoLeader
+                | Reason::NotConfirmed
+        ) {
+            for node in nodes {
+                let room = self.of(own, *node);
+                let disk = format!("; the disk of node {node} is full");
+                // The node that a call was forwarded to may have named it.
+                if room.level == SpaceLevel::Full && !failure.message.contains(&disk) {
+                    failure.message += &format!("{disk}, {} bytes are free", room.free_bytes);
+                }
+            }
+        }
+        failure
     }
 
     /// What another node said last.
@@ -387,6 +450,17 @@ mod tests {
             (Full, 1100, Enough),
         ] {
             assert_eq!(floors.next_level(now, free), next, "{now:?} at {free}");
+        }
+    }
+
+    #[test]
+    fn a_writer_is_measured_before_it_is_far_below_a_floor() {
+        let floors = Floors::resolve(&config(None, None, None), 130 * MIB).expect("defaults");
+        for free in (0..=130).map(|mib| mib * MIB) {
+            let after = free.saturating_sub(floors.measure_after(free));
+            for floor in [floors.soft_bytes, floors.hard_bytes, floors.last_bytes()] {
+                assert!(free < floor || after + MIB > floor, "{free} {floor}");
+            }
         }
     }
 

@@ -1,7 +1,7 @@
 //! Monitors this node's free disk space and sync latency.
 //!
-//! Every second, and right after a write runs out of space, it updates the level and the reserve file and retries logs
-//! that wait for space. A node that is low on space transfers leadership to replicas that have enough. A node with a
+//! Every second, sooner near a floor, and right after a write runs out of space, it updates the level and the reserve
+//! file and retries logs that wait for space. A node that is low on space transfers leadership to replicas that have enough. A node with a
 //! slow sync does so once, until the disk has recovered.
 //!
 //! A disk that blocks all threads blocks this task too. That is harmless: nothing is written, and heartbeats stop. The
@@ -105,7 +105,13 @@ impl Monitor {
         let before = self.board().own().level;
         let now = self.io.space.level().max(before);
         let level = self.floors.next_level(now, space.free_bytes);
-        self.io.space.set_level(level);
+        let gate = &self.io.space;
+        gate.set_exhausted(space.free_bytes < self.floors.last_bytes());
+        gate.set_level(level);
+        gate.set_short_nodes(self.board().short_peers());
+        gate.wake_after(self.floors.measure_after(space.free_bytes));
+        self.board()
+            .set_controller_waits(gate.is_waiting(CONTROLLER.0));
         self.board().found(level, space, &self.floors);
         if level != before {
             self.tell(before, level, space.free_bytes);

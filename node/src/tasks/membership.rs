@@ -2,7 +2,7 @@
 //!
 //! Each node changes the membership of the Raft groups that it leads, towards what the controller's state says. The
 //! controller's leader also starts the moves that need no request, and removes members that have been emptied. Nothing
-//! is remembered between rounds, so a new leader simply continues.
+//! that matters is remembered between rounds, so a new leader simply continues.
 
 use crate::{
     config::DEFAULT_LISTENER,
@@ -24,6 +24,7 @@ use imprint_raft::{
     disk::SpaceLevel,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use tokio::time::Instant;
 
 /// Between rounds, unless the state changes.
 const ROUND_EVERY: Duration = Duration::from_millis(200);
@@ -46,6 +47,9 @@ struct LedMove {
     report: v1::ReplicaMove,
 }
 
+/// By partition id and revision, the moves whose last step failed: when, and why.
+type Stalled = BTreeMap<(u64, u64), (Instant, String)>;
+
 fn context() -> CallContext {
     CallContext::new(DEFAULT_LISTENER, REQUEST_TIMEOUT)
 }
@@ -62,6 +66,10 @@ fn replica_node(state: &ControllerState, node_id: u64) -> ReplicaNode {
 }
 
 impl LedMove {
+    fn key(&self) -> (u64, u64) {
+        (self.group.id(), self.revision)
+    }
+
     fn block(&mut self, reason: String) {
         (self.report.state, self.report.blocked_by) = ("blocked".to_owned(), reason);
     }
@@ -72,8 +80,9 @@ impl Driver<'_> {
     pub(crate) async fn run(self) {
         let mut stopping = self.core.stopping();
         let partitions = async {
+            let mut stalled = Stalled::new();
             loop {
-                self.round(self.move_partitions()).await;
+                self.round(self.move_partitions(&mut stalled)).await;
             }
         };
         let controller = async {
@@ -107,16 +116,29 @@ impl Driver<'_> {
         group.leader_term().map(|term| (group, term))
     }
 
-    async fn move_partitions(&self) -> Result<(), Failure> {
+    /// Advances the oldest moves. Stalled ones do not count among them, and are retried in rotation.
+    async fn move_partitions(&self, stalled: &mut Stalled) -> Result<(), Failure> {
         let mut moves = self.led_moves().await?;
-        let ready = moves
+        let before = std::mem::take(stalled);
+        let (mut again, mut chosen): (Vec<_>, Vec<_>) = moves
             .iter_mut()
-            .filter(|one| one.report.blocked_by.is_empty());
-        let steps: Vec<_> = ready
-            .take(MOVES_AT_A_TIME)
-            .map(|one| self.advance(one))
-            .collect();
+            .filter(|one| one.report.blocked_by.is_empty())
+            .partition(|one| before.contains_key(&one.key()));
+        again.sort_by_key(|one| before[&one.key()].0);
+        for one in again.split_off(again.len().min(MOVES_AT_A_TIME)) {
+            let last = &before[&one.key()];
+            one.block(last.1.clone());
+            stalled.insert(one.key(), last.clone());
+        }
+        chosen.truncate(MOVES_AT_A_TIME);
+        chosen.append(&mut again);
+        let steps: Vec<_> = chosen.iter_mut().map(|one| self.advance(one)).collect();
         let reached: BTreeMap<u64, u64> = join_all(steps).await.into_iter().flatten().collect();
+        for one in chosen {
+            if !one.report.blocked_by.is_empty() {
+                stalled.insert(one.key(), (Instant::now(), one.report.blocked_by.clone()));
+            }
+        }
         *self.core.membership.led.lock() = moves.into_iter().map(|one| one.report).collect();
         if !reached.is_empty() {
             self.core
@@ -198,8 +220,11 @@ impl Driver<'_> {
         if !self.core.node.is_alive(node) {
             return Some(format!("node {node} is down"));
         }
-        let disk = self.core.parts.room.of(self.core.node_id(), node);
-        (disk.level == SpaceLevel::Full).then(|| format!("node {node} is out of disk space"))
+        match self.core.parts.room.of(self.core.node_id(), node).level {
+            SpaceLevel::Enough => None,
+            SpaceLevel::Low => Some(format!("node {node} is low on disk space")),
+            SpaceLevel::Full => Some(format!("node {node} is out of disk space")),
+        }
     }
 
     /// Returns the partition's id and the move's revision once the target is reached.

@@ -130,12 +130,8 @@ impl RaftDispatcher {
         if is_heartbeat(&group, &request) {
             return answer_heartbeat(group, request, reply);
         }
-        // Commit notices and control entries go on, and batches that are here already: a new leader looks with them for the place
-        // where the logs part. The leader takes this for an unreachable replica and tries again ever less often, up to once
-        // a second.
-        let is_new = |entry: &Entry| needs_space(&group, entry) && !group.holds(&entry.log_id);
-        if group.has_no_room() && request.entries.iter().any(is_new) {
-            return reply.error(status::NOT_READY, "the disk is full");
+        if let Some(reason) = group.space_refusal(&request) {
+            return reply.error(status::NOT_READY, reason);
         }
         let lacks = |entry: &&Entry| is_damaged(entry) && !group.holds(&entry.log_id);
         if let Some(entry) = request.entries.iter().find(lacks) {
@@ -327,13 +323,4 @@ impl RaftDispatcher {
 
 fn is_damaged(entry: &Entry) -> bool {
     matches!(entry.payload, EntryPayload::Normal(AppRecord::Damaged))
-}
-
-fn needs_space(group: &Group, entry: &Entry) -> bool {
-    match &entry.payload {
-        EntryPayload::Normal(AppRecord::Stamped(batch)) => {
-            !group.may_use_reserve(batch.marker(), batch.frames())
-        }
-        _ => false,
-    }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
-use imprint_proto::batch::{AdmittedBatch, FrameIter, Marker};
+use imprint_proto::batch::AdmittedBatch;
 use imprint_proto::ids::NodeId;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader, RaftError};
@@ -177,20 +177,6 @@ impl Group {
 
     pub(crate) fn say_unrepaired(&self, reason: String) {
         *self.unrepaired.lock() = reason;
-    }
-
-    /// True when no data may be appended here. The controller's few bytes always may: deleting a topic makes room.
-    pub(crate) fn has_no_room(&self) -> bool {
-        self.id != 0 && self.journal.io().space.is_full()
-    }
-
-    /// Whether a batch may use the disk reserve. What ends a transaction may, since a trim cannot pass an open one.
-    pub(super) fn may_use_reserve(
-        &self,
-        marker: Option<Marker>,
-        mut frames: FrameIter<'_>,
-    ) -> bool {
-        marker.is_some() || self.keeps_state && frames.all(|frame| frame.id == RESERVE_COMMAND_ID)
     }
 
     /// Whether this entry is in the log here.

@@ -37,6 +37,7 @@ pub(crate) mod repair;
 mod runtime;
 mod settings;
 pub(crate) mod snapshot;
+mod space;
 mod store;
 mod turns;
 pub(crate) mod types;

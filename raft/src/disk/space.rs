@@ -10,11 +10,13 @@
 //!
 //! The gate must not know the configured floors, or what is waiting.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 
+use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -70,8 +72,8 @@ pub fn is_no_space(error: &io::Error) -> bool {
     )
 }
 
-/// What data leaves of a full disk. Marks, votes and trims are still written then, and a node can start: without that, nothing that is
-/// deleted in the cluster would ever make room here.
+/// What data leaves of a full disk, for votes, trims, markers, the controller's log and the next start. Without those, nothing
+/// could be deleted.
 pub const LEFT_BYTES: u64 = 2 << 20;
 
 type Waiter = Box<dyn FnOnce() + Send>;
@@ -80,6 +82,9 @@ type Waiter = Box<dyn FnOnce() + Send>;
 #[derive(Default)]
 pub struct SpaceGate {
     level: AtomicU8,
+    exhausted: AtomicBool,
+    /// Bytes of data after which the monitor is woken; 0: never.
+    until_news: AtomicU64,
     attended: AtomicBool,
     closed: AtomicBool,
     hits: AtomicU64,
@@ -92,6 +97,7 @@ struct Inner {
     /// The reserve file, while it may be there.
     reserve: Option<PathBuf>,
     waiting: Vec<(u64, Waiter)>,
+    short_nodes: BTreeSet<NodeId>,
 }
 
 impl SpaceGate {
@@ -108,6 +114,40 @@ impl SpaceGate {
     /// Sets the level; for the one who watches.
     pub fn set_level(&self, level: SpaceLevel) {
         self.level.store(level as u8, Ordering::Release);
+    }
+
+    /// Whether the disk is full and most of the space below the hard floor is gone too.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        self.is_full() && self.exhausted.load(Ordering::Acquire)
+    }
+
+    /// For the monitor: from here on, only what frees space is appended.
+    pub fn set_exhausted(&self, exhausted: bool) {
+        self.exhausted.store(exhausted, Ordering::Release);
+    }
+
+    /// For the monitor: the nodes that have reported less than enough space.
+    pub fn set_short_nodes(&self, nodes: BTreeSet<NodeId>) {
+        self.inner.lock().short_nodes = nodes;
+    }
+
+    pub(crate) fn is_short(&self, node: NodeId) -> bool {
+        self.inner.lock().short_nodes.contains(&node)
+    }
+
+    /// Completes [`SpaceGate::news`] once that much more data is written.
+    pub fn wake_after(&self, bytes: u64) {
+        self.until_news.store(bytes, Ordering::Relaxed);
+    }
+
+    fn count_written(&self, bytes: u64) {
+        let count = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
+        let before = self
+            .until_news
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        if before.is_ok_and(|left| left <= bytes) {
+            self.news.notify_one();
+        }
     }
 
     /// Somebody watches from now on and calls [`SpaceGate::retry`]: writers may wait.
@@ -134,6 +174,7 @@ impl SpaceGate {
     /// same write may work now.
     pub fn hit(&self, disk: &dyn Disk) -> bool {
         self.hits.fetch_add(1, Ordering::Relaxed);
+        self.set_exhausted(true);
         if self.attended.load(Ordering::Acquire) && !self.is_full() {
             self.set_level(SpaceLevel::Full);
             // Only the first of them is news: those who wait try again when the watcher looks, not as fast as they can.
@@ -180,7 +221,7 @@ impl SpaceGate {
                     format!("the last {LEFT_BYTES} bytes of the disk are reserved for Raft state");
                 return Err(io::Error::new(io::ErrorKind::StorageFull, left));
             }
-            write()
+            write().inspect(|_| self.count_written(bytes))
         })
     }
 
@@ -205,6 +246,11 @@ impl SpaceGate {
     /// How many wait for disk space.
     pub fn waiting(&self) -> usize {
         self.inner.lock().waiting.len()
+    }
+
+    /// Whether work with this key waits for disk space.
+    pub fn is_waiting(&self, key: u64) -> bool {
+        self.inner.lock().waiting.iter().any(|(of, _)| *of == key)
     }
 
     /// Lets everybody who waits try again. They wait anew if there is still no disk space.
@@ -239,7 +285,7 @@ impl SpaceGate {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Completes when a write has found no space since the last call.
+    /// Completes when, since the last call, a write has found no space or [`SpaceGate::wake_after`] was due.
     pub async fn news(&self) {
         self.news.notified().await;
     }
@@ -293,6 +339,19 @@ mod tests {
         free(LEFT_BYTES + 9);
         assert!(is_no_space(&write(10).expect_err("one byte short")));
         write(9).expect("room enough");
+    }
+
+    #[test]
+    fn the_monitor_is_woken_once_when_its_bytes_are_written() {
+        use futures_util::FutureExt;
+        let (disk, gate) = (SimDisk::new(), SpaceGate::default());
+        let wakes = |bytes| {
+            let written = gate.with_room(&disk, Path::new("/"), bytes, || Ok(()));
+            written.expect("not full");
+            gate.news().now_or_never().is_some()
+        };
+        gate.wake_after(100);
+        assert_eq!([60, 60, 60].map(wakes), [false, true, false]);
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl Backups<'_> {
         let topic = self.router.look_up(&questions(context), look).await?;
         let found = Found { topic, index };
         let nodes = found.nodes();
-        self.disks.check_room_of(&nodes)?;
+        self.disks.check_room_of(&found)?;
         let wanted = Wanted {
             partition_id: found.group().0,
             bytes: request.batches.len() as u64,

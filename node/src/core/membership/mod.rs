@@ -4,6 +4,7 @@
 //! or refusal as a real one. `tasks::membership` carries out what the controller has recorded.
 
 pub(crate) mod plan;
+mod space;
 mod status;
 
 use super::{
@@ -112,7 +113,11 @@ impl Membership {
             .filter(is_up)
             .map(|node| node.0)
             .collect();
-        Planner { state, alive }
+        Planner {
+            state,
+            alive,
+            short: BTreeSet::new(),
+        }
     }
 
     /// Registers a node that cannot reach the controller's leader by itself, since it is not a member yet.
@@ -172,8 +177,9 @@ impl Membership {
             let planner = self.planner(&leaving);
             let voters = planner.controller_voters(&self.node.cluster.controller_nodes());
             planner.check_quorum("the controller would have", &voters)?;
-            change.targets = planner.evacuation(node)?;
-            planner.check(&change.targets)?;
+            change.targets = self
+                .plan_within_space(&leaving, &|planner| planner.evacuation(node), context)
+                .await?;
         } else if state.is_leaving(NodeId(node)) {
             change.stay.insert(node);
             // A partition that also leaves another node keeps moving.
@@ -217,7 +223,8 @@ impl Membership {
                 ));
             }
         }
-        self.start(&state, targets, request.dry_run, context).await
+        self.start(&state, &|_| Ok(targets.clone()), request.dry_run, context)
+            .await
     }
 
     pub(crate) async fn set_replication(
@@ -227,25 +234,23 @@ impl Membership {
     ) -> Result<v1::MovesStatus, Failure> {
         let state = self.state_to_change(context).await?;
         let topic = partition_in(&state, &request.topic, 0)?.topic;
-        let targets = self
-            .planner(&state)
-            .replication(&topic, request.replication as usize)?;
-        self.start(&state, targets, request.dry_run, context).await
+        let size = request.replication as usize;
+        let plan = |planner: &Planner<'_>| planner.replication(&topic, size);
+        self.start(&state, &plan, request.dry_run, context).await
     }
 
     async fn start(
         &self,
         state: &ControllerState,
-        targets: Targets,
+        plan: &(dyn Fn(&Planner<'_>) -> Result<Targets, Failure> + Sync),
         dry_run: bool,
         context: &CallContext,
     ) -> Result<v1::MovesStatus, Failure> {
         let start = StartMoves {
-            targets,
+            targets: self.plan_within_space(state, plan, context).await?,
             at_revision: None,
         };
         let planned = status::planned(&preview(state, &start)?, &start.targets);
-        self.planner(state).check(&start.targets)?;
         if !dry_run {
             self.control.mutate(start, context).await?;
         }

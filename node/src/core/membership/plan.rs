@@ -18,6 +18,8 @@ pub(crate) struct Planner<'a> {
     pub state: &'a ControllerState,
     /// Ids of the nodes that are up.
     pub alive: BTreeSet<u64>,
+    /// Nodes that get no new replicas, for lack of disk space.
+    pub short: BTreeSet<u64>,
 }
 
 /// Every partition with its topic and index.
@@ -41,7 +43,11 @@ impl Planner<'_> {
     }
 
     fn placer(&self) -> Placer {
-        Placer::new(self.state, self.eligible())
+        let eligible = self.eligible().into_iter();
+        Placer::new(
+            self.state,
+            eligible.filter(|node| !self.short.contains(node)),
+        )
     }
 
     /// `nodes` without those that are leaving, grown or shrunk to `size`.

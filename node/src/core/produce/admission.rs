@@ -45,7 +45,7 @@ impl Produce {
             Ok((found, self.node.batch_limits_up_to(limit.bytes)))
         };
         let (found, limits) = self.router.look_up(context, look).await?;
-        self.disks.check_room_of(&found.nodes())?;
+        self.disks.check_room_of(&found)?;
         Ok((found, limits))
     }
 

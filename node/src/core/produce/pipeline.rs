@@ -137,7 +137,7 @@ impl Pipeline {
         produce.node.check_not_stopping()?;
         let replica = produce.node.open_replica(found.group())?;
         let shared = self.lane(found.group(), replica.as_ref())?;
-        produce.disks.check_room_of(&found.nodes())?;
+        produce.disks.check_room_of(found)?;
         produce.disks.check_room(replica.as_ref())?;
         produce
             .check_producer(&batch, replica.as_ref(), context)

@@ -91,7 +91,7 @@ impl Router {
                     Reason::DeadlineExceeded => before.unwrap_or(failure),
                     _ => failure,
                 };
-                return Err(self.finish(failure, call.group));
+                return Err(self.finish(failure, call.group, call.nodes));
             }
             let pointed_on = self.note_failure(call.group, target, &failure);
             tries += 1;
@@ -100,7 +100,7 @@ impl Router {
             }
             let pause = (begun.elapsed() / 8).clamp(PAUSE_MIN, PAUSE_MAX);
             if Instant::now() + pause >= call.context.looks_until() {
-                return Err(self.finish(failure, call.group));
+                return Err(self.finish(failure, call.group, call.nodes));
             }
             before = Some(failure);
             tokio::time::sleep(pause).await;
@@ -248,8 +248,9 @@ impl Router {
         self.leader_guess(found.group(), &nodes, tries)
     }
 
-    /// `NOT_LEADER` and `PEER_UNREACHABLE` are for other nodes; a client gets `NO_LEADER`.
-    fn finish(&self, failure: Failure, group: GroupId) -> Failure {
+    /// `NOT_LEADER` and `PEER_UNREACHABLE` are for other nodes; a client gets `NO_LEADER`. Full disks are named.
+    fn finish(&self, failure: Failure, group: GroupId, nodes: &[NodeId]) -> Failure {
+        let explain = |failure| self.room.explain(self.node.node_id(), nodes, failure);
         let message = match failure.reason {
             Reason::NotLeader => format!("{} has no leader", self.node.label(group)),
             Reason::PeerUnreachable => format!(
@@ -257,13 +258,13 @@ impl Router {
                 self.node.label(group),
                 failure.message
             ),
-            _ => return failure,
+            _ => return explain(failure),
         };
-        Failure {
+        explain(Failure {
             reason: Reason::NoLeader,
             message,
             ..failure
-        }
+        })
     }
 }
 

@@ -29,6 +29,7 @@ const _: () = assert!(REMOTE_WAITS < FORWARDS_PER_NODE);
 pub(crate) struct Router {
     node: Arc<LocalNode>,
     peers: Arc<dyn Peers>,
+    pub(super) room: Arc<crate::disk_space::RoomBoard>,
     /// The last known leaders of partitions without a local replica.
     hints: Mutex<HashMap<GroupId, NodeId>>,
     /// Bounds the requests in flight to each node: they share a connection with replication.
@@ -46,6 +47,7 @@ impl Router {
         Arc::new(Self {
             node: Arc::clone(node),
             peers: Arc::clone(&parts.peers),
+            room: Arc::clone(&parts.room),
             hints: Mutex::default(),
             forwards: Mutex::default(),
             remote_waits: Semaphore::new(REMOTE_WAITS),

@@ -355,6 +355,23 @@ async fn without_room_anywhere_a_new_leader_finds_its_followers_and_control_entr
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn full_followers_accept_what_blocks_a_trim() {
+    let cluster = TestCluster::start(3, GroupsConfig::default()).await;
+    let replicas = cluster.open_group(GROUP).await;
+    write(&replicas, b"everywhere").await;
+    let followers = || replicas.iter().filter(|(_, group)| !group.is_leader());
+    let gates = || followers().map(|(id, _)| &cluster.nodes[id].groups.io.space);
+    gates().for_each(|gate| gate.set_level(SpaceLevel::Full));
+    let leading = leader(&replicas);
+    let soon = tokio::time::Instant::now() + std::time::Duration::from_millis(300);
+    let late = leading.propose(batch(GROUP, b"late"), None, soon).await;
+    assert!(matches!(late, Err(ProposeError::Unknown(_))), "{late:?}");
+    let short = followers().map(|(id, _)| imprint_proto::ids::NodeId(*id));
+    gates().for_each(|gate| gate.set_short_nodes(short.clone().collect()));
+    assert_eq!(leading.trim(1, deadline()).await.expect("a quorum"), 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_snapshot_without_room_waits_and_its_group_goes_on() {
     let disks = disks();
     let cluster = TestCluster::start_on(3, GroupsConfig::default(), |id| io_on(&disks[&id])).await;

@@ -458,7 +458,12 @@ impl Journal {
         }
         let write = || file.write_all_at(&parts, run.pos);
         let (disk, bytes) = (self.io.disk.as_ref(), run.end - run.pos);
-        self.io.space.with_room(disk, &self.dir, bytes, write)?;
+        // The controller deletes topics, and a trim cannot pass a transaction without its marker.
+        let is_marker = |batch: &StampedBatch| batch.marker().is_some();
+        match self.group == 0 || run.batches.iter().all(is_marker) {
+            true => self.io.space.with_reserve(disk, write)?,
+            false => self.io.space.with_room(disk, &self.dir, bytes, write)?,
+        }
         Ok(file)
     }
 

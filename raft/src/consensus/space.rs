@@ -1,0 +1,93 @@
+//! What a replica still appends when its disk is short of space.
+//!
+//! | free space | refused |
+//! |---|---|
+//! | below the soft floor | old messages for a learner, so that a move pauses before it harms the node's other replicas |
+//! | below the hard floor | messages, except those that a leader cannot commit otherwise |
+//! | exhausted | also those, and the commands of consumer groups and transactions |
+//!
+//! Control entries, the controller's commands and whatever ends a transaction are never refused: deleting depends on them.
+//!
+//! # Why does a full disk accept uncommitted messages?
+//!
+//! A leader learns of full followers only with a ping. What it has appended until then would never commit, and nor would the
+//! trim after it. The amount is bounded, because a leader refuses new writes once a majority is short of space.
+
+use imprint_proto::batch::{FrameIter, Marker};
+use imprint_proto::ids::NodeId;
+use openraft::EntryPayload;
+use openraft::raft::AppendEntriesRequest;
+
+use super::group::{Group, RESERVE_COMMAND_ID};
+use super::types::{AppRecord, Entry, TypeConfig};
+use crate::disk::SpaceLevel;
+
+impl Group {
+    /// Whether ordinary batches are refused here.
+    pub(crate) fn has_no_room(&self) -> bool {
+        let gate = &self.journal.io().space;
+        match self.keeps_state {
+            _ if self.id == 0 => false,
+            true => gate.is_exhausted(),
+            false => gate.is_full(),
+        }
+    }
+
+    /// Whether a batch may use the disk reserve. What ends a transaction may, since a trim cannot pass an open one.
+    pub(super) fn may_use_reserve(
+        &self,
+        marker: Option<Marker>,
+        mut frames: FrameIter<'_>,
+    ) -> bool {
+        marker.is_some() || self.keeps_state && frames.all(|frame| frame.id == RESERVE_COMMAND_ID)
+    }
+
+    /// Why this follower refuses a request, if it does. The leader treats that as an unreachable replica, and retries.
+    pub(super) fn space_refusal(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Option<&'static str> {
+        let gate = &self.journal.io().space;
+        if gate.level() == SpaceLevel::Enough {
+            return None;
+        }
+        // A new leader probes with batches that are here already.
+        let is_new = |entry: &&Entry| self.needs_space(entry) && !self.holds(&entry.log_id);
+        let first = request.entries.iter().find(is_new)?.log_id.index;
+        let is_committed = request.leader_commit.is_some_and(|id| first <= id.index);
+        if self.has_no_room() {
+            let is_needed = !is_committed && !gate.is_exhausted() && self.quorum_lacks_space();
+            return (!is_needed).then_some("the disk is full");
+        }
+        // It may be the entry that makes this replica a voter.
+        let is_membership = |entry: &Entry| matches!(entry.payload, EntryPayload::Membership(_));
+        let pauses = is_committed
+            && !self.keeps_state
+            && !request.entries.iter().any(is_membership)
+            && self.voters().all(|(id, _)| id != self.replica);
+        pauses.then_some("the disk is low on space")
+    }
+
+    fn needs_space(&self, entry: &Entry) -> bool {
+        match &entry.payload {
+            EntryPayload::Normal(AppRecord::Stamped(batch)) => {
+                !self.may_use_reserve(batch.marker(), batch.frames())
+            }
+            _ => false,
+        }
+    }
+
+    fn voters(&self) -> impl Iterator<Item = (u64, NodeId)> + use<> {
+        let members = self.members().into_iter();
+        members.filter_map(|(id, node, votes)| votes.then_some((id, node)))
+    }
+
+    /// Whether the other voters that are up and have enough space are no majority.
+    fn quorum_lacks_space(&self) -> bool {
+        let gate = &self.journal.io().space;
+        let (with_space, without): (Vec<_>, Vec<_>) = self.voters().partition(|(id, node)| {
+            *id != self.replica && self.peers.is_alive(*node) && !gate.is_short(*node)
+        });
+        !without.is_empty() && with_space.len() <= without.len()
+    }
+}

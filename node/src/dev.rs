@@ -1,7 +1,8 @@
-//! `imprint dev`: a whole cluster on loopback in one process.
+//! `imprint dev`: a whole cluster in one process, by default on loopback.
 //!
 //! The addresses go to standard output as one line, ready to paste; all other output goes to standard error.
 
+mod network;
 mod secure;
 
 use crate::{
@@ -9,7 +10,7 @@ use crate::{
     file_limit, logging,
     node::{Node, NodeError, RunningNode, Seams},
     panic_exit::ExitOnPanic,
-    serve::{LAST_WAIT, StopSignals, say},
+    serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
 };
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
@@ -17,6 +18,7 @@ use imprint_raft::{
     disk::{Io, RealDisk, RealOffload},
     seams::{SystemClock, SystemEntropy, TcpNet},
 };
+use network::NetworkArgs;
 use secure::Secured;
 use std::{
     io::{self, Write},
@@ -52,6 +54,8 @@ pub(crate) struct DevCommand {
     /// Require TLS and authentication, and write the context `dev`, which logs in as admin
     #[arg(long)]
     secure: bool,
+    #[command(flatten)]
+    network: NetworkArgs,
 }
 
 /// Ports of one node.
@@ -68,9 +72,6 @@ const FIRST: Ports = Ports {
     peer: 7461,
     http: 7462,
 };
-
-/// The first node's Kafka port; each further node has the next one.
-const FIRST_KAFKA_PORT: u16 = 9092;
 
 /// 7460 and on, or whatever is free.
 pub fn ports(nodes: u16, ephemeral: bool) -> io::Result<Vec<Ports>> {
@@ -190,10 +191,21 @@ pub fn run(args: DevArgs) -> ExitCode {
     run_command(DevCommand {
         args,
         secure: false,
+        network: NetworkArgs::default(),
     })
 }
 
-pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
+pub(crate) fn run_command(
+    DevCommand {
+        args,
+        secure,
+        network,
+    }: DevCommand,
+) -> ExitCode {
+    if let Err(problem) = network.check(args.nodes) {
+        say(format_args!("imprint dev: {problem}"));
+        return ExitCode::from(EXIT_CONFIG);
+    }
     let log = LogConfig {
         format: LogFormat::Text,
         level: args.log_level.clone(),
@@ -210,7 +222,7 @@ pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
         Err(error) => return complain(&format!("can't create the data directory: {error}")),
     };
     let secured = match secure
-        .then(|| Secured::prepare(&data.path, args.nodes))
+        .then(|| Secured::prepare(&data.path, args.nodes, &[network.host()]))
         .transpose()
     {
         Ok(secured) => secured,
@@ -222,7 +234,7 @@ pub(crate) fn run_command(DevCommand { args, secure }: DevCommand) -> ExitCode {
     match runtime {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
-            let code = runtime.block_on(dev(&args, &data, secured.as_ref()));
+            let code = runtime.block_on(dev(&args, &network, &data, secured.as_ref()));
             drop(exit_on_panic);
             if let Some(secured) = secured.filter(|_| data.temporary) {
                 secured.remove_context();
@@ -239,7 +251,12 @@ fn complain(what: &str) -> ExitCode {
     ExitCode::FAILURE
 }
 
-async fn dev(args: &DevArgs, data: &DataDir, secured: Option<&Secured>) -> ExitCode {
+async fn dev(
+    args: &DevArgs,
+    network: &NetworkArgs,
+    data: &DataDir,
+    secured: Option<&Secured>,
+) -> ExitCode {
     let started = Instant::now();
     let mut stop = match StopSignals::listen() {
         Ok(stop) => stop,
@@ -253,12 +270,13 @@ async fn dev(args: &DevArgs, data: &DataDir, secured: Option<&Secured>) -> ExitC
     // The nodes share one process.
     let open_files = file_limit::raise().map(|limit| limit / u64::from(args.nodes.max(1)));
     for config in &mut configs {
+        network.apply(config);
         let replicas = file_limit::Need::of(&RealDisk, &config.data_dir, 0).replicas;
         config.limits.max_connections =
             file_limit::client_connections(open_files, replicas, config.limits.max_connections);
     }
     let settings: Result<Vec<_>, _> = (0..args.nodes)
-        .map(|index| settings(args, index, secured))
+        .map(|index| settings(args, network, index, secured))
         .collect();
     let starting = match settings {
         Ok(settings) => DevCluster::start_with(configs.into_iter().zip(settings).collect()),
@@ -284,19 +302,16 @@ async fn dev(args: &DevArgs, data: &DataDir, secured: Option<&Secured>) -> ExitC
 
 fn settings(
     args: &DevArgs,
+    network: &NetworkArgs,
     index: u16,
     secured: Option<&Secured>,
 ) -> Result<Settings, ConfigErrors> {
-    let port = if args.ephemeral {
-        0
-    } else {
-        kafka_port(FIRST_KAFKA_PORT + index)
-    };
-    let kafka = format!("127.0.0.1:{port}");
+    let (kafka, host) = (network.kafka_listener(index, args), network.host());
     let mut pairs = vec![
         ("kafka.listeners", kafka.as_str()),
         ("kafka.auto_create_topics", "true"),
         ("console.messages", "true"),
+        ("console.hosts", host.as_str()),
     ];
     let security = secured.map(|secured| secured.settings(NodeId(u64::from(index) + 1)));
     pairs.extend(
@@ -306,19 +321,6 @@ fn settings(
             .map(|(key, value)| (*key, value.as_str())),
     );
     Settings::from_pairs(&pairs)
-}
-
-/// `wanted`, or 0 for any free port: a developer's machine may run a Kafka broker too.
-fn kafka_port(wanted: u16) -> u16 {
-    match TcpListener::bind(("127.0.0.1", wanted)) {
-        Ok(_) => wanted,
-        Err(error) => {
-            say(format_args!(
-                "warning: can't listen on port {wanted} for Kafka clients, using a free port instead: {error}"
-            ));
-            0
-        }
-    }
 }
 
 fn announce(cluster: &DevCluster, data: &DataDir, secured: Option<&Secured>, started: Instant) {
@@ -397,16 +399,5 @@ impl Drop for DataDir {
                 self.path.display()
             ));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_taken_kafka_port_gives_way_to_a_free_one() {
-        let taken = TcpListener::bind(("127.0.0.1", 0)).expect("a free port");
-        assert_eq!(kafka_port(taken.local_addr().expect("bound").port()), 0);
     }
 }

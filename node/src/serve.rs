@@ -40,7 +40,7 @@ use std::{
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 const EXIT_FAILED: u8 = 1;
-const EXIT_CONFIG: u8 = 2;
+pub(crate) const EXIT_CONFIG: u8 = 2;
 const EXIT_DATA_DIR: u8 = 10;
 const EXIT_DISK: i32 = 11;
 const EXIT_REFUSED: u8 = 12;

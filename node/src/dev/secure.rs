@@ -19,7 +19,7 @@ pub(super) struct Secured {
 
 impl Secured {
     /// Issues the certificates, with the CA of an earlier run if there is one.
-    pub fn prepare(data: &Path, nodes: u16) -> io::Result<Secured> {
+    pub fn prepare(data: &Path, nodes: u16, hosts: &[String]) -> io::Result<Secured> {
         let store = Store::locate()?;
         let is_generated = |profile: Profile| {
             profile
@@ -35,7 +35,7 @@ impl Secured {
         let authority = Authority::open_or_create(&dir)?;
         authority.issue_client(ADMIN, CA_LIFETIME)?;
         for id in 1..=nodes {
-            authority.issue_node(NodeId(id.into()), &[], CA_LIFETIME)?;
+            authority.issue_node(NodeId(id.into()), hosts, CA_LIFETIME)?;
         }
         Ok(Secured { dir, store })
     }

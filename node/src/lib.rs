@@ -38,6 +38,7 @@ pub mod retention;
 mod runtime;
 pub mod serve;
 pub mod tasks;
+mod text_file;
 mod tls;
 mod transactions;
 mod units;

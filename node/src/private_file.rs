@@ -1,8 +1,9 @@
 //! Files that the command line writes for its user: keys, certificates and contexts. Errors name the path.
 
+use crate::text_file;
 use std::{
     fs::{self, DirBuilder, File},
-    io::{self, Read, Write},
+    io::{self, Write},
     os::unix::fs::{DirBuilderExt, OpenOptionsExt},
     path::Path,
 };
@@ -33,21 +34,10 @@ pub(crate) fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     })
 }
 
-/// Reads a small text file or a pipe, without a byte order mark.
+/// Reads a small text file or a pipe.
 pub(crate) fn read(path: &Path) -> io::Result<String> {
-    let read = || {
-        let mut text = String::new();
-        File::open(path)?
-            .take(MAX_BYTES + 1)
-            .read_to_string(&mut text)?;
-        match text.len() as u64 {
-            ..=MAX_BYTES => Ok(text.trim_start_matches('\u{feff}').to_owned()),
-            _ => Err(io::Error::other(format!(
-                "larger than the limit of {MAX_BYTES} bytes"
-            ))),
-        }
-    };
-    read().map_err(|error| named(path, &error))
+    let text = File::open(path).and_then(|file| text_file::read(file, MAX_BYTES));
+    text.map_err(|error| named(path, &error))
 }
 
 /// Accepts a name that is safe as a file name.

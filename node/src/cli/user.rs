@@ -7,11 +7,12 @@ use super::output::{self, Table};
 use super::time::format_micros;
 use super::{acl, units};
 use crate::config::format_size;
+use crate::text_file;
 use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::v1;
 use serde_json::{Value, json};
 use std::fs::File;
-use std::io::{self, IsTerminal, Read};
+use std::io::{self, IsTerminal};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -124,8 +125,8 @@ impl NewPassword {
 
 fn read_password(path: &Path) -> io::Result<String> {
     let text = match path.to_str() {
-        Some("-") => io::read_to_string(io::stdin().take(MAX_FILE_BYTES)),
-        _ => io::read_to_string(File::open(path)?.take(MAX_FILE_BYTES)),
+        Some("-") => text_file::read(io::stdin(), MAX_FILE_BYTES),
+        _ => text_file::read(File::open(path)?, MAX_FILE_BYTES),
     }?;
     Ok(text.trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -59,6 +59,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.rack();
     reader.kafka(config.node_id);
     reader.tls();
+    reader.admins();
     config
 }
 
@@ -227,6 +228,20 @@ impl Reader<'_> {
             if settings.text(file).is_none() {
                 self.refuse(file, format!("must be set, since {asking} is"));
             }
+        }
+    }
+
+    /// Kafka's `super.users` syntax would be one name that nobody has.
+    fn admins(&mut self) {
+        let is_kafkas = |name: &str| name.contains(';') || name.trim().starts_with("User:");
+        if let Some(Text::One(admins)) = self.entry("auth.admins").map(|entry| entry.text)
+            && admins.split(',').any(is_kafkas)
+        {
+            let names = admins.replace("User:", "").replace(';', ",");
+            let problem = format!(
+                "has Kafka's super.users syntax: write user names with commas between, as in {names:?}"
+            );
+            self.refuse("auth.admins", problem);
         }
     }
 

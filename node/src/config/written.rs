@@ -6,7 +6,8 @@
 //! program may use.
 
 use super::{ConfigError, ServeArgs, keys};
-use std::{collections::BTreeMap, fmt, io, path::Path};
+use crate::text_file;
+use std::{collections::BTreeMap, fmt, path::Path};
 use toml::{
     Spanned,
     de::{DeTable, DeValue},
@@ -71,6 +72,9 @@ pub struct Written {
     pub listeners: Vec<WrittenListener>,
 }
 
+/// The keys of kind `Text` whose value is a comma-separated list.
+const TEXT_LISTS: &[&str] = &["kafka.listeners", "auth.admins", "console.hosts"];
+
 /// Variables that belong to the command line.
 const FOREIGN_VARIABLES: &[&str] = &[
     "IMPRINT_CONFIG",
@@ -100,7 +104,7 @@ impl Written {
             .clone()
             .or_else(|| env.get("IMPRINT_CONFIG").map(Into::into));
         if let Some(path) = config {
-            match read_text(&path) {
+            match std::fs::read(&path).and_then(|bytes| text_file::decode(&bytes)) {
                 Ok(text) => written.add_file(&path, &text, problems),
                 Err(error) => problems.push(ConfigError::File {
                     path: path.display().to_string(),
@@ -116,6 +120,7 @@ impl Written {
     fn set(&mut self, path: &str, text: Text, origin: Origin, problems: &mut Vec<ConfigError>) {
         match keys::find(path) {
             Some(key) => {
+                let text = in_form_of(key, text);
                 self.entries.insert(key.path, Entry { text, origin });
             }
             None => problems.push(ConfigError::unknown(path, origin)),
@@ -151,7 +156,7 @@ impl Written {
             if name == "IMPRINT_LISTENERS" {
                 self.listeners = parse_listeners(value, &origin, problems);
             } else if let Some(key) = keys::KEYS.iter().find(|key| key.env() == *name) {
-                self.set(key.path, one_or_many(key, value), origin, problems);
+                self.set(key.path, Text::One(value.clone()), origin, problems);
             } else if !is_foreign(name, value) {
                 problems.push(ConfigError::unknown(name, origin));
             }
@@ -161,18 +166,14 @@ impl Written {
     fn add_flags(&mut self, args: &ServeArgs, problems: &mut Vec<ConfigError>) {
         for (path, value) in args.named() {
             if let Some(key) = keys::find(path) {
-                let text = one_or_many(key, value);
+                let text = Text::One(value.into());
                 self.set(path, text, Origin::Flag(key.flag()), problems);
             }
         }
         for assignment in &args.set {
             let origin = Origin::Flag(format!("--set {assignment}"));
             match assignment.split_once('=') {
-                Some((path, value)) => {
-                    let text = keys::find(path)
-                        .map_or_else(|| Text::One(value.into()), |key| one_or_many(key, value));
-                    self.set(path, text, origin, problems);
-                }
+                Some((path, value)) => self.set(path, Text::One(value.into()), origin, problems),
                 None => problems.push(ConfigError::Value {
                     key: assignment.clone(),
                     value: String::new(),
@@ -208,21 +209,6 @@ fn is_service_link(name: &str, value: &str) -> bool {
         })
 }
 
-/// Reads UTF-8, or UTF-16 with a byte order mark, which is what Windows PowerShell writes.
-fn read_text(path: &Path) -> io::Result<String> {
-    let bytes = std::fs::read(path)?;
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = rest.chunks(2).map(|pair| pair.try_into().ok().map(unit));
-        String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
-    };
-    let text = match bytes.as_slice() {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        _ => String::from_utf8(bytes).ok(),
-    };
-    text.ok_or_else(|| io::Error::other("unknown text encoding; save the file as UTF-8"))
-}
-
 /// The items of a comma-separated list, without surrounding spaces and empty items.
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',')
@@ -230,11 +216,14 @@ fn items(list: &str) -> impl Iterator<Item = &str> {
         .filter(|item| !item.is_empty())
 }
 
-/// Environment variables and flags write a list as items with commas between.
-fn one_or_many(key: &keys::Key, value: &str) -> Text {
-    match key.kind {
-        keys::Kind::AddressList => Text::Many(items(value).map(str::to_string).collect()),
-        _ => Text::One(value.to_string()),
+/// Any list may be written as a TOML array or with commas. This gives it the form that the key's readers expect.
+fn in_form_of(key: &keys::Key, text: Text) -> Text {
+    match text {
+        Text::One(list) if key.kind == keys::Kind::AddressList => {
+            Text::Many(items(&list).map(str::to_string).collect())
+        }
+        Text::Many(items) if TEXT_LISTS.contains(&key.path) => Text::One(items.join(",")),
+        text => text,
     }
 }
 

@@ -48,7 +48,7 @@ impl Principal {
         self.origin.as_ref().map(|origin| origin.address)
     }
 
-    /// The name in the connection's verified client certificate.
+    /// The name in the connection's verified client certificate; empty if that names no user.
     pub fn certificate(&self) -> Option<&str> {
         self.origin.as_ref()?.session.client_name()
     }

@@ -611,6 +611,12 @@ pub const KEYS: &[Key] = &[
         "File with the password of the first of auth.admins, read at start. Not needed if that user has a client certificate.",
     ),
     key(
+        "auth.max_staleness",
+        duration(2 * SECOND, 86_400 * SECOND),
+        "",
+        "How long a node that can't reach the controller goes on serving stored users, whose rights may have been revoked. Default: without limit.",
+    ),
+    key(
         "console.enabled",
         BOOLEAN,
         "true",

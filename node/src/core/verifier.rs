@@ -2,9 +2,13 @@
 //!
 //! The answer is linearizable. The partition takes a ticket before it asks, and the append checks that ticket, so the
 //! transaction cannot end in between unnoticed.
+//!
+//! Only the coordinator knows a producer's transactional id, so it also checks the user's right on it. A batch that needs no ticket
+//! is therefore verified too, unless the same user was authorized for that producer recently.
 
 use super::{
     CoreParts,
+    access::AuthorizedProducers,
     local::LocalNode,
     routing::{
         Router,
@@ -50,6 +54,7 @@ pub(super) struct Verifier {
     node: Arc<LocalNode>,
     router: Arc<Router>,
     shards: Arc<Shards>,
+    authorized: AuthorizedProducers,
 }
 
 impl Verifier {
@@ -58,20 +63,31 @@ impl Verifier {
             node: Arc::clone(node),
             router: Arc::clone(router),
             shards: Arc::clone(&parts.shards),
+            authorized: AuthorizedProducers::default(),
         }
     }
 
-    /// Gives a transactional batch or a marker its ticket, if it needs one.
+    /// Gives a transactional batch or a marker its ticket, if it needs one. Refuses a batch in another user's transaction.
     pub async fn verify_batch(
         &self,
         batch: AdmittedBatch,
         replica: &dyn Replica,
         context: &CallContext,
     ) -> Result<AdmittedBatch, Failure> {
-        let needed = replica.ticket_for(&batch).zip(batch.producer());
-        let Some((ticket, stamp)) = needed.filter(|_| !replica.has_judged(&batch)) else {
+        let Some(stamp) = batch.producer().filter(|_| batch.is_transactional()) else {
             return Ok(batch);
         };
+        let ticket = replica.ticket_for(&batch);
+        let ticket = ticket.filter(|_| !replica.has_judged(&batch));
+        let unauthorized = match batch.marker() {
+            Some(_) => None,
+            None => self
+                .authorized
+                .missing(&self.node.access, context, stamp.producer_id),
+        };
+        if ticket.is_none() && unauthorized.is_none() {
+            return Ok(batch);
+        }
         let query = VerifyTransaction {
             producer: ProducerEpoch {
                 id: stamp.producer_id,
@@ -81,9 +97,21 @@ impl Verifier {
             marker_number: batch.marker().map(|marker| marker.number),
         };
         if !Bug::UnverifiedTransaction.is_planted() {
-            self.verify(&query, context).await?;
+            match self.verify(&query, context).await {
+                Ok(_) => unauthorized
+                    .into_iter()
+                    .for_each(|key| self.authorized.insert(key)),
+                // A retry may arrive after its transaction has ended. It appends nothing, and the log has its answer.
+                Err(failure) if has_ended(&failure) && replica.has_judged(&batch) => {
+                    return Ok(batch);
+                }
+                Err(failure) => return Err(failure),
+            }
         }
-        Ok(batch.with_ticket(ticket))
+        Ok(match ticket {
+            Some(ticket) => batch.with_ticket(ticket),
+            None => batch,
+        })
     }
 
     pub async fn verify(
@@ -138,12 +166,12 @@ impl Verifier {
             .await
             .map_err(linearize_failure)?;
         let shard = self.shards.transactions.of(log);
-        let number = shard.read(|state| query.answer(state))?;
         if self.node.access.is_required() && query.marker_number.is_none() {
             let id = shard.read(|state| state.id_of_producer(query.producer.id));
             let id = id.ok_or_else(|| query.refusal())?;
             self.authorize(&id, context).await?;
         }
+        let number = shard.read(|state| query.answer(state))?;
         Ok(envelope::encode(&Verified { number }))
     }
 
@@ -179,6 +207,12 @@ impl Verifier {
         )
         .await
     }
+}
+
+/// Whether the coordinator refused because of the transaction's state, which it reads only for an authorized user.
+fn has_ended(failure: &Failure) -> bool {
+    failure.reason == Reason::ProducerFenced
+        || failure.subreason() == Some(Subreason::InvalidTransactionState)
 }
 
 impl VerifyTransaction {

@@ -68,8 +68,10 @@ subreasons! {
     TransactionLimit = "TRANSACTION_LIMIT", ResourceExhausted, GroupLimit;
     /// An open transaction may yet change the consumer group's committed offsets.
     UnstableOffsets = "UNSTABLE_OFFSETS", Unavailable, NotReady;
-    /// The node requires authentication, and the credentials are missing, wrong, revoked or expired, or too many logins failed.
+    /// The node requires authentication, and the credentials are missing, wrong, revoked or expired.
     Unauthenticated = "UNAUTHENTICATED", Unauthenticated, InvalidArgument;
+    /// Too many logins from the client's address have failed, so this password was not checked.
+    LoginsLimited = "LOGINS_LIMITED", ResourceExhausted, OverloadedCalls;
     /// The user lacks a right; the message names it. `imprint acl grant` adds it.
     PermissionDenied = "PERMISSION_DENIED", PermissionDenied, InvalidArgument;
     /// The user's write quota is used up; the details say for how long.

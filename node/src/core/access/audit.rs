@@ -6,7 +6,7 @@ use crate::{
         rate::{Bucket, Rate},
     },
     core::CoreParts,
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason, Subreason},
     metrics::Metrics,
 };
 use imprint_proto::ids::NodeId;
@@ -78,6 +78,7 @@ impl AuditLog {
     pub fn refused_with(&self, principal: &Principal, failure: &Failure, detail: &str) {
         let (label, lines) = match failure.subreason() {
             Some(Subreason::PermissionDenied) => ("permission_denied", &self.denied),
+            _ if failure.reason == Reason::NotReady => ("stale_users", &self.unauthenticated),
             _ => ("unauthenticated", &self.unauthenticated),
         };
         self.metrics.refused(label);

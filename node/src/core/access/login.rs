@@ -16,6 +16,7 @@ use crate::{
     core::{Core, hex},
     failure::{Failure, Reason, Subreason},
     request::CallContext,
+    text_file,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_raft::disk::{Io, offloaded, read_file};
@@ -34,6 +35,7 @@ use tokio::{
 /// Passwords that are hashed at a time, so that logins cannot take all cores.
 const HASHERS: usize = 2;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+const LIMITED_RETRY_AFTER: Duration = Duration::from_millis(250);
 const PASSWORD_FILE: &str = "auth.admin_password_file";
 
 /// What checking passwords needs.
@@ -111,12 +113,14 @@ impl Access {
             .failed
             .lock()
             .is_limited(address, user, Instant::now());
-        match limited {
-            true => {
-                Err(self.refuse_password(client, user, "too many failed logins, try again later"))
-            }
-            false => Ok(()),
+        if !limited {
+            return Ok(());
         }
+        // Retriable, since the password may be right: a neighbour with an outdated one uses up the same limit.
+        let mut failure =
+            Subreason::LoginsLimited.failure("too many failed logins, try again later");
+        failure.retry_after = Some(LIMITED_RETRY_AFTER);
+        Err(self.refuse_password(client, user, failure))
     }
 
     fn wrong_password(&self, client: &Principal, user: &str) -> Failure {
@@ -125,15 +129,16 @@ impl Access {
             .failed
             .lock()
             .record(address, user, Instant::now());
-        self.refuse_password(client, user, "wrong user name or password")
+        let failure = Subreason::Unauthenticated.failure("wrong user name or password");
+        self.refuse_password(client, user, failure)
     }
 
-    fn refuse_password(&self, client: &Principal, user: &str, message: &str) -> Failure {
+    fn refuse_password(&self, client: &Principal, user: &str, failure: Failure) -> Failure {
         // Otherwise guesses on a shared connection would be compared with its passwords without a limit.
         if let Some(origin) = &client.origin {
             origin.forget_passwords();
         }
-        let failure = Subreason::Unauthenticated.failure(message);
+        let message = &failure.message;
         // An unknown name may be a password that was typed into the wrong field.
         let detail = match self.is_superuser(user) || self.users().by_name.contains_key(user) {
             true => format!("login as {user:?}: {message}"),
@@ -156,7 +161,7 @@ impl Core {
             io::Error::other(format!("{PASSWORD_FILE} {path}: {problem}"))
         };
         let bytes = read_file(io.disk.as_ref(), Path::new(path)).map_err(|e| invalid(&e))?;
-        let text = String::from_utf8(bytes).map_err(|_| invalid(&"not UTF-8"))?;
+        let text = text_file::decode(&bytes).map_err(|e| invalid(&e))?;
         let text = text.trim_end_matches(['\r', '\n']);
         password::check(text).map_err(|failure| invalid(&failure.message))?;
         passwords
@@ -199,6 +204,11 @@ impl Core {
         let Some(name) = client.certificate() else {
             return Err(access.audit.refused(client, anonymous()));
         };
+        if name.is_empty() {
+            let message = "the client certificate names no user: it needs exactly one common name (CN), which is the user name, \
+                           and must not be a node's";
+            return Err(access.refuse_login(client, message));
+        }
         if access.is_superuser(name) || self.current_users().await?.by_name.contains_key(name) {
             return Ok(Login::new(name, Proof::Certificate));
         }
@@ -321,6 +331,7 @@ impl Core {
         if !self.router.knows_topics.load(Ordering::Acquire) {
             Box::pin(self.catch_up_with_users()).await?;
         }
+        self.node.access.check_fresh()?;
         Ok(self.node.access.users())
     }
 

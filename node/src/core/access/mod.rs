@@ -9,12 +9,15 @@
 mod audit;
 mod login;
 mod manage;
+mod producers;
 mod quota;
 mod rules;
+mod staleness;
 mod streams;
 
 pub(crate) use audit::Action;
 pub(super) use manage::UserAdmin;
+pub(super) use producers::AuthorizedProducers;
 pub(crate) use quota::Direction;
 pub(crate) use rules::{Need, Rule};
 
@@ -47,6 +50,7 @@ pub(crate) struct Access {
     passwords: login::Passwords,
     quotas: quota::Quotas,
     audit: audit::AuditLog,
+    staleness: Option<staleness::Staleness>,
 }
 
 impl Access {
@@ -61,6 +65,7 @@ impl Access {
             passwords: login::Passwords::new(),
             quotas: quota::Quotas::default(),
             audit: audit::AuditLog::new(parts),
+            staleness: staleness::Staleness::of(settings),
         }
     }
 
@@ -120,6 +125,9 @@ impl Access {
     fn decide(&self, principal: &Principal, needs: &[Need<'_>]) -> Result<(), Failure> {
         let login = principal.login.as_ref().ok_or_else(login::anonymous)?;
         let (users, name) = (self.users(), &*login.user);
+        if !self.is_configured(login) {
+            self.check_fresh()?;
+        }
         if !self.holds(login, &users) {
             let message = format!("the credentials of user {name:?} were revoked or have expired");
             return Err(Subreason::Unauthenticated.failure(message));
@@ -140,6 +148,15 @@ impl Access {
             }
         }
         Ok(())
+    }
+
+    /// Whether the login and its rights rest on this node's settings alone.
+    fn is_configured(&self, login: &Login) -> bool {
+        match login.proof {
+            Proof::Password { .. } => self.password_from_file(&login.user).is_some(),
+            Proof::Token { .. } => false,
+            Proof::Certificate | Proof::Forwarded => self.is_superuser(&login.user),
+        }
     }
 
     /// Whether what a user authenticated with is still valid.

@@ -98,7 +98,8 @@ pub(super) async fn authenticate(
 impl Connection {
     /// The largest request that may be read now, if the connection has yet to authenticate.
     pub(super) fn login_limit(&self) -> Option<u64> {
-        let anonymous = self.must_log_in() && self.principal().certificate().is_none();
+        let anonymous =
+            self.must_log_in() && self.principal().certificate().is_none_or(str::is_empty);
         anonymous.then_some(MAX_LOGIN_BYTES as u64)
     }
 

@@ -6,6 +6,7 @@ mod every_api;
 mod every_method;
 mod exposure;
 mod kafka;
+mod logins;
 mod quotas;
 mod transactions;
 mod users;
@@ -48,6 +49,10 @@ struct Secured {
 
 impl Secured {
     async fn start(nodes: u16) -> Self {
+        Self::start_with(nodes, &[]).await
+    }
+
+    async fn start_with(nodes: u16, more: &[(&str, &str)]) -> Self {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, format!("{PASSWORD}\n")).unwrap();
         let path = file.path().to_str().unwrap();
@@ -56,7 +61,7 @@ impl Secured {
             ("console.messages", "true"),
             ("auth.admin_password_file", path),
         ];
-        let broker = Broker::start_with(nodes, &settings).await;
+        let broker = Broker::start_with(nodes, &[&settings[..], more].concat()).await;
         let secured = Self {
             admin: connect(&broker, Credentials::password("admin", PASSWORD)),
             broker,

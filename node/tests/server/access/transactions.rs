@@ -19,7 +19,7 @@ use kafka_protocol::{
 const ID_AUTHORIZATION_FAILED: i16 = 53;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn offsets_and_a_first_batch_need_the_right_on_the_producers_transactional_id() {
+async fn offsets_and_batches_need_the_right_on_the_producers_transactional_id() {
     let mut secured = Secured::start(1).await;
     let topic = NewTopic {
         name: "t".into(),
@@ -102,4 +102,33 @@ async fn offsets_and_a_first_batch_need_the_right_on_the_producers_transactional
             "batch of {name}"
         );
     }
+
+    // The transaction is now open on the partition, which no longer asks whether it belongs there.
+    let send = async |user, sequence| {
+        let next = Record {
+            transactional: true,
+            producer_id: granted.producer_id.0,
+            producer_epoch: granted.producer_epoch,
+            sequence,
+            ..record(1, b"next")
+        };
+        let mut wire = secured.kafka(1, user).await;
+        wire.produce("t", 0, batch(&[next])).await
+    };
+    assert_eq!(send(&other, 1).await.0, ID_AUTHORIZATION_FAILED);
+    assert_eq!(send(&owner, 1).await, (0, 1));
+
+    let access = secured.admin.access();
+    let right = vec![acl(&owner.name, (Write, TransactionalId), "owner")];
+    access.revoke(right.clone()).await.unwrap();
+    assert_eq!(send(&owner, 2).await.0, ID_AUTHORIZATION_FAILED);
+    access.grant(right).await.unwrap();
+
+    let end = m::EndTxnRequest::default()
+        .with_transactional_id(id("owner"))
+        .with_producer_id(granted.producer_id)
+        .with_producer_epoch(granted.producer_epoch)
+        .with_committed(true);
+    assert_eq!(wire.call(3, &end).await.error_code, 0);
+    assert_eq!(send(&owner, 1).await, (0, 1), "a late retry");
 }

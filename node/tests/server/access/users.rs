@@ -86,31 +86,6 @@ async fn a_user_may_replace_only_the_password_that_they_logged_in_with() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failed_logins_are_limited_and_spare_open_connections() {
-    let secured = Secured::start(1).await;
-    for user in ["nobody", "admin"] {
-        let wrong = connect(&secured.broker, Credentials::password(user, "a wrong one"));
-        assert_fails(
-            name_of(&wrong).await,
-            "UNAUTHENTICATED",
-            "wrong user name or password",
-        );
-        eventually("the limit", async || {
-            name_of(&wrong)
-                .await
-                .unwrap_err()
-                .message()
-                .contains("too many failed logins")
-                .then_some(())
-        })
-        .await;
-    }
-    assert_eq!(name_of(&secured.admin).await.unwrap(), "admin");
-    let fresh = connect(&secured.broker, Credentials::password("admin", PASSWORD));
-    eventually("the limit ends", async || name_of(&fresh).await.ok()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn tokens_expire_and_nothing_outlives_its_user() {
     let mut secured = Secured::start(1).await;
     let user = secured.user_with(&[(Admin, Cluster)]).await;

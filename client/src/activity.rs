@@ -38,8 +38,8 @@ impl Greeting {
 
 /// Explains a reply that is HTTP but not gRPC.
 pub(crate) const HTTP_PORT: &str = "the server speaks HTTP, not gRPC: this looks like the HTTP port; use the node's client port (7460 by default)";
-const PEER_PORT: &str = "the server closed the connection without a gRPC handshake: this may be the peer port instead of \
-     the client port (7460 by default), or the node is stopping or at limits.max_connections";
+const PEER_PORT: &str = "the server closed the connection without a gRPC handshake: this may be the peer port or a Kafka port \
+     instead of the client port (7460 by default), or the node is stopping or at limits.max_connections";
 
 /// Why a server never began HTTP/2.
 pub(crate) enum Diagnosis {

@@ -6,6 +6,7 @@ use crate::options::ClientOptions;
 use crate::tls::{self, TlsError};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use rustls::pki_types::UnixTime;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::time_provider::TimeProvider;
@@ -84,7 +85,10 @@ impl Credentials {
 pub struct Tls {
     roots: Arc<RootCertStore>,
     identity: Option<Arc<CertifiedKey>>,
+    reload: Option<Arc<Reload>>,
 }
+
+type Reload = dyn Fn() -> Option<Tls> + Send + Sync;
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -98,6 +102,7 @@ impl Tls {
         Ok(Tls {
             roots: ca_pem.map_or_else(system_roots, tls::roots)?,
             identity: None,
+            reload: None,
         })
     }
 
@@ -107,9 +112,29 @@ impl Tls {
         Ok(self)
     }
 
+    /// Calls `load` before each new connection and uses what it returns, so that a long-running client follows renewed certificates.
+    /// After `None` the previous ones stay in use. It runs on a blocking thread, so it may read files.
+    #[must_use]
+    pub fn with_reload(mut self, load: impl Fn() -> Option<Tls> + Send + Sync + 'static) -> Tls {
+        self.reload = Some(Arc::new(load));
+        self
+    }
+
     /// Adds a handshake to each connection of `inner`.
     pub(crate) fn over(self, inner: Arc<dyn Dial>, options: &ClientOptions) -> Arc<dyn Dial> {
         let time = Arc::new(AmbientTime(Arc::clone(&options.ambient)));
+        Arc::new(TlsDial {
+            inner,
+            configs: Arc::new(Configs {
+                reload: self.reload.clone(),
+                latest: Mutex::new(self.config(Arc::clone(&time))),
+                time,
+            }),
+            timeout: options.connect_timeout,
+        })
+    }
+
+    fn config(self, time: Arc<AmbientTime>) -> Arc<ClientConfig> {
         let builder = ClientConfig::builder_with_details(tls::provider(), time)
             .with_safe_default_protocol_versions()
             .expect("the provider supports the default versions")
@@ -119,11 +144,7 @@ impl Tls {
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Arc::new(TlsDial {
-            inner,
-            config: Arc::new(config),
-            timeout: options.connect_timeout,
-        })
+        Arc::new(config)
     }
 }
 
@@ -147,19 +168,44 @@ impl TimeProvider for AmbientTime {
     }
 }
 
+/// The source of each connection's configuration.
+struct Configs {
+    latest: Mutex<Arc<ClientConfig>>,
+    reload: Option<Arc<Reload>>,
+    time: Arc<AmbientTime>,
+}
+
+impl Configs {
+    async fn connector(&self) -> TlsConnector {
+        if let Some(load) = self.reload.clone()
+            && let Ok(Some(tls)) = tokio::task::spawn_blocking(move || load()).await
+        {
+            *self.latest.lock() = tls.config(Arc::clone(&self.time));
+        }
+        TlsConnector::from(Arc::clone(&self.latest.lock()))
+    }
+}
+
+impl fmt::Debug for Configs {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Configs").finish_non_exhaustive()
+    }
+}
+
 #[derive(Debug)]
 struct TlsDial {
     inner: Arc<dyn Dial>,
-    config: Arc<ClientConfig>,
+    configs: Arc<Configs>,
     timeout: Duration,
 }
 
 impl Dial for TlsDial {
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<BoxStream>> {
         let (name, dialing) = (tls::server_name(address), self.inner.dial(address));
-        let (connector, timeout) = (TlsConnector::from(Arc::clone(&self.config)), self.timeout);
+        let (configs, timeout) = (Arc::clone(&self.configs), self.timeout);
         Box::pin(async move {
             let stream = BufReader::with_capacity(tls::READ_BUFFER_BYTES, dialing.await?);
+            let connector = configs.connector().await;
             let handshake = tokio::time::timeout(timeout, connector.connect(name?, stream));
             let mut stream = handshake.await.map_err(|_| {
                 let message = format!("no TLS handshake within {timeout:?}");

@@ -22,10 +22,22 @@ pub enum TlsError {
     NoKey,
     #[error("the private key does not belong to the certificate")]
     KeyMismatch,
+    #[error(
+        "the private key's type is not supported; use ECDSA P-256 or P-384, Ed25519, or RSA of 2048 to 4096 bits"
+    )]
+    UnsupportedKey,
     #[error("the system trusts no certificate authority; name the cluster's CA certificate")]
     NoSystemRoots,
     #[error("{0}")]
     Invalid(String),
+}
+
+impl TlsError {
+    /// Whether the fault is in the key's file and not in the certificate's.
+    #[doc(hidden)]
+    pub fn is_about_key(&self) -> bool {
+        matches!(self, Self::NoKey | Self::KeyMismatch | Self::UnsupportedKey)
+    }
 }
 
 impl From<Error> for TlsError {
@@ -73,7 +85,10 @@ pub fn identity(chain: &[u8], key: &[u8]) -> Result<Arc<CertifiedKey>, TlsError>
     let chain = certificates(chain)?;
     // The parser's error may quote the file.
     let key = PrivateKeyDer::from_pem_slice(without_bom(key)).map_err(|_| TlsError::NoKey)?;
-    Ok(Arc::new(CertifiedKey::from_der(chain, key, &provider())?))
+    let key = provider().key_provider.load_private_key(key);
+    let identity = CertifiedKey::new(chain, key.map_err(|_| TlsError::UnsupportedKey)?);
+    identity.keys_match()?;
+    Ok(Arc::new(identity))
 }
 
 fn without_bom(pem: &[u8]) -> &[u8] {
@@ -100,7 +115,7 @@ pub fn describe(error: &Error) -> String {
     let text = match error {
         Error::InvalidCertificate(problem) => match problem {
             Certificate::UnknownIssuer | Certificate::BadSignature => {
-                "its certificate is not signed by a trusted CA"
+                "its certificate is not signed by a trusted CA; use one that the cluster's CA signed, or trust its issuer"
             }
             Certificate::Expired | Certificate::ExpiredContext { .. } => {
                 "its certificate has expired"
@@ -108,6 +123,27 @@ pub fn describe(error: &Error) -> String {
             Certificate::NotValidYet | Certificate::NotValidYetContext { .. } => {
                 "its certificate is not valid yet; check the clocks"
             }
+            Certificate::UnsupportedSignatureAlgorithmContext { .. }
+            | Certificate::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
+                "its certificate or its CA uses an unsupported key or hash, such as P-521 or SHA-1; use ECDSA P-256 or P-384, \
+                 Ed25519, or RSA of at least 2048 bits"
+            }
+            // rustls has no variants for these, and does not export webpki's type.
+            Certificate::Other(cause) => match format!("{:?}", cause.0).as_str() {
+                "UnsupportedCertVersion" => {
+                    "the certificate is X.509 version 1; issue it again as version 3, with `imprint tls issue` or with \
+                     extensions (`openssl x509 -req -extfile`)"
+                }
+                "CaUsedAsEndEntity" => {
+                    "its certificate is self-signed or a CA's own (CA:TRUE); use one that the cluster's CA signed, as \
+                     `imprint tls issue` does"
+                }
+                name => {
+                    return format!(
+                        "its certificate is invalid ({name}); issue it again with `imprint tls issue`"
+                    );
+                }
+            },
             other => return other.to_string(),
         },
         Error::AlertReceived(Alert::CertificateExpired) => {
@@ -116,6 +152,13 @@ pub fn describe(error: &Error) -> String {
         Error::AlertReceived(Alert::UnknownCA) => "it does not trust the CA of our certificate",
         Error::AlertReceived(Alert::BadCertificate | Alert::UnsupportedCertificate) => {
             "it rejects the name or purpose of our certificate"
+        }
+        Error::AlertReceived(Alert::CertificateUnknown) => {
+            "it rejects our certificate, which may be self-signed; use one that the cluster's CA signed, or see its log"
+        }
+        Error::AlertReceived(Alert::DecryptError) => {
+            "it can't verify the signature of our certificate: another CA of the same name signed it, or an unsupported key \
+             such as P-521"
         }
         Error::AlertReceived(Alert::CertificateRequired) => {
             "it requires a certificate; this may be the peer port"

@@ -159,7 +159,7 @@ pub fn check(profile: &Profile) -> Result<Security, CliError> {
     }
     let mut security = Security::default();
     if profile.uses_tls() {
-        security = security.with_tls(tls(profile)?);
+        security = security.with_tls(reloading_tls(profile)?);
     }
     let client =
         Client::connect_secure(&profile.servers, ClientOptions::default(), security.clone())?;
@@ -178,6 +178,18 @@ pub fn check(profile: &Profile) -> Result<Security, CliError> {
     Ok(security.with_credentials(credentials))
 }
 
+/// Reads the files again for each connection. A pipe can be read only once, and the system's CAs alone are not worth it.
+fn reloading_tls(profile: &Profile) -> Result<Tls, CliError> {
+    let first = tls(profile)?;
+    let files = [&profile.tls_ca, &profile.tls_cert, &profile.tls_key];
+    let files: Vec<_> = files.into_iter().flatten().collect();
+    if files.is_empty() || !files.iter().all(|file| file.is_file()) {
+        return Ok(first);
+    }
+    let profile = profile.clone();
+    Ok(first.with_reload(move || tls(&profile).ok()))
+}
+
 fn tls(profile: &Profile) -> Result<Tls, CliError> {
     let invalid = |path: &Path, error: TlsError| usage(&format!("{}: {error}", path.display()));
     let tls = match &profile.tls_ca {
@@ -189,10 +201,7 @@ fn tls(profile: &Profile) -> Result<Tls, CliError> {
     };
     let key = profile.tls_key.as_ref().unwrap_or(cert);
     tls.with_identity(read(cert)?.as_bytes(), read(key)?.as_bytes())
-        .map_err(|error| match error {
-            TlsError::NoKey | TlsError::KeyMismatch => invalid(key, error),
-            _ => invalid(cert, error),
-        })
+        .map_err(|error| invalid(if error.is_about_key() { key } else { cert }, error))
 }
 
 fn is_loopback(server: &str) -> bool {

@@ -5,13 +5,14 @@ use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
     controller::{ControllerState, PartitionRecord},
+    tls::{NodeTls, expired_certificate},
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
     v1,
 };
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
 
@@ -31,6 +32,8 @@ pub(crate) struct Health {
     founders: usize,
     /// Set once, when every local replica was opened or found to need repair.
     has_opened: AtomicBool,
+    /// Set before the node serves.
+    pub(crate) tls: OnceLock<NodeTls>,
 }
 
 impl Health {
@@ -45,6 +48,7 @@ impl Health {
             clock: parts.room.clock().cloned(),
             founders: parts.founders,
             has_opened: AtomicBool::new(false),
+            tls: OnceLock::new(),
         })
     }
 
@@ -262,6 +266,9 @@ impl Health {
         if self.node.is_stopping() {
             return Err("the node is shutting down".into());
         }
+        if self.tls.get().is_some_and(NodeTls::has_expired) {
+            return Err(expired_certificate(self.node.node_id()));
+        }
         self.node
             .check_formed()
             .map_err(|failure| failure.message)?;
@@ -299,7 +306,10 @@ impl Health {
         }
         if !state.is_founded(self.founders) {
             let (known, all) = (state.nodes.len(), self.founders);
-            return Err(format!("{known} of {all} nodes have registered"));
+            return Err(match self.node.cluster.waiting_for() {
+                cause if cause.is_empty() => format!("{known} of {all} nodes have registered"),
+                cause => cause,
+            });
         }
         let groups = self.node.replicas.open_groups();
         if !self.has_opened.load(Ordering::Relaxed) {

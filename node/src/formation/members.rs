@@ -60,6 +60,21 @@ impl Formation {
         self.record.subscribe()
     }
 
+    /// Logs and returns why a node can't become ready if it was first started with fewer seeds, usually with none.
+    pub(super) fn check_seeds(&self, record: &FormationRecord) -> Option<String> {
+        let (members, seeds) = (record.members.len(), self.parts.seeds.len());
+        if record.revision > 0 || members >= seeds {
+            return None;
+        }
+        let cause = format!(
+            "this node has {seeds} seeds, but its data directory belongs to a cluster of {members}, which it formed when it was \
+             first started without them; clusters never merge. To form one cluster, stop the nodes and empty their data \
+             directories. To keep this one's data, restore its former seeds and add empty nodes with `imprint member add`"
+        );
+        tracing::error!(data_dir = %self.parts.data_dir.display(), "{cause}");
+        Some(cause)
+    }
+
     /// As [`Formation::follow`], for members as well as volumes.
     pub(crate) async fn follow_state(&self, state: &ControllerState) -> Result<(), FormationError> {
         match self.record() {

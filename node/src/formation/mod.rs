@@ -12,6 +12,7 @@
 //! | finding | action |
 //! |---|---|
 //! | own record on disk | uses it; asks the seeds only for their current addresses |
+//! | own record on disk, with fewer founders than there are seeds | uses it, and reports why it will not become ready |
 //! | no record; a seed's record names this node and storage id | adopts it |
 //! | own record damaged or missing; the identity names a cluster | quarantines it and adopts that cluster's record from a seed; never bootstraps |
 //! | the same, and no seed has a record | fails, naming the file |
@@ -176,7 +177,7 @@ impl Formation {
             .map(|record| record.cluster_id)
     }
 
-    /// What formation waits for, as a sentence; empty when it's done.
+    /// What formation waits for, as a sentence; empty when it's done, unless the seeds contradict the record.
     pub fn waiting_for(&self) -> String {
         self.waiting_for.lock().clone()
     }
@@ -199,7 +200,7 @@ impl Formation {
         let mut refusals = Refusals::default();
         loop {
             if let Some(record) = self.record() {
-                self.waiting_for.lock().clear();
+                *self.waiting_for.lock() = self.check_seeds(&record).unwrap_or_default();
                 self.add_members(&record);
                 return Ok(Formed::Member(record));
             }

@@ -273,6 +273,7 @@ impl Node {
         core.metrics()
             .add_collector(Box::new(ClockCollector(Arc::clone(&clock))));
         core.metrics().add_collector(tls.collector());
+        core.health.tls.get_or_init(|| tls.clone());
         let dispatcher = dispatch::NodeDispatcher {
             raft: RaftDispatcher::new(Arc::clone(&groups)),
             formation: Arc::clone(&formation),
@@ -319,6 +320,7 @@ impl Node {
             settings.size("storage.wal_bytes"),
         ));
         background.spawn(crate::tasks::leadership::run(Arc::clone(&core)));
+        background.spawn(Arc::clone(&core).keep_users_fresh());
         background.spawn(tls.clone().follow_files());
         background.spawn(clock.log_problems());
         background.spawn(look_after_quarantine(

@@ -13,6 +13,8 @@ pub(super) enum Holder {
     Node(NodeId),
     Client(String),
     Nobody,
+    /// The other side of a connection presented no certificate.
+    Anonymous,
 }
 
 #[derive(Debug)]
@@ -20,6 +22,7 @@ pub(super) struct Certificate {
     pub holder: Holder,
     pub hosts: Vec<String>,
     /// Seconds since the Unix epoch.
+    pub not_before: i64,
     pub not_after: i64,
     pub public_key: Vec<u8>,
 }
@@ -52,6 +55,7 @@ impl Certificate {
         Some(Certificate {
             holder: holder.unwrap_or(Holder::Nobody),
             hosts,
+            not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
             public_key: parsed.public_key().subject_public_key.data.to_vec(),
         })
@@ -64,8 +68,9 @@ impl Holder {
         let leaf = connection
             .peer_certificates()
             .and_then(|chain| chain.first());
-        leaf.and_then(|leaf| Certificate::parse(leaf))
-            .map_or(Holder::Nobody, |leaf| leaf.holder)
+        leaf.map_or(Holder::Anonymous, |leaf| {
+            Certificate::parse(leaf).map_or(Holder::Nobody, |leaf| leaf.holder)
+        })
     }
 }
 

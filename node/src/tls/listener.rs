@@ -52,7 +52,8 @@ impl Listener for TlsListener {
             };
             match holder {
                 Some(Holder::Client(name)) => result.establish(Some(name)),
-                Some(Holder::Node(_) | Holder::Nobody) => result.establish(None),
+                Some(Holder::Node(_) | Holder::Nobody) => result.establish(Some(String::new())),
+                Some(Holder::Anonymous) => result.establish(None),
                 None => {}
             }
             Ok(connection)

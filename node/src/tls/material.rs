@@ -3,9 +3,13 @@
 use super::{
     Mode, Port,
     certificate::{Certificate, Holder, NODE_URI},
+    expiry::Expiry,
 };
-use crate::config::{NodeConfig, Settings};
-use imprint_client::tls::{self, TlsError};
+use crate::{
+    config::{NodeConfig, Settings},
+    text_file,
+};
+use imprint_client::tls;
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
     disk::{Io, offloaded, read_file},
@@ -14,7 +18,7 @@ use imprint_raft::{
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
     client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
-    pki_types::{CertificateDer, UnixTime},
+    pki_types::UnixTime,
     server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
     sign::{CertifiedKey, SingleCertAndKey},
     time_provider::TimeProvider,
@@ -57,7 +61,9 @@ impl FileSetting {
                 "has {bytes} bytes; the limit is {MAX_FILE_BYTES}"
             ))),
         });
-        read.await.flatten().map_err(|error| self.error(error))
+        let bytes = read.await.flatten().map_err(|error| self.error(error))?;
+        // The PEM parser explains a file that is not text.
+        Ok(text_file::decode(&bytes).map_or(bytes, String::into_bytes))
     }
 }
 
@@ -75,9 +81,8 @@ pub(super) struct Material {
     /// By [`Port`].
     pub servers: [Arc<ServerConfig>; 4],
     pub peer_client: Arc<ClientConfig>,
-    /// Seconds since the Unix epoch.
-    pub expires: i64,
-    pub ca_expires: i64,
+    pub expires: Expiry,
+    pub ca_expires: Expiry,
 }
 
 /// Where the files are, and what they must certify.
@@ -108,6 +113,11 @@ impl Source {
         })
     }
 
+    /// Seconds since the Unix epoch, on the clock that handshakes use.
+    pub fn now(&self) -> i64 {
+        (self.io.clock.now_micros() / 1_000_000).cast_signed()
+    }
+
     pub async fn read(&self) -> Result<Files, LoadError> {
         Ok(Files {
             cert: self.cert.read(&self.io).await?,
@@ -120,14 +130,16 @@ impl Source {
         let authorities = tls::certificates(&files.ca).map_err(|error| self.ca.error(error))?;
         let parts = Parts {
             roots: tls::roots(&files.ca).map_err(|error| self.ca.error(error))?,
-            identity: tls::identity(&files.cert, &files.key).map_err(|error| match error {
-                TlsError::NoKey | TlsError::KeyMismatch => self.key.error(error),
-                _ => self.cert.error(error),
+            identity: tls::identity(&files.cert, &files.key).map_err(|error| {
+                match error.is_about_key() {
+                    true => self.key.error(error),
+                    false => self.cert.error(error),
+                }
             })?,
             time: Arc::new(Time(Arc::clone(&self.io.clock))),
         };
         let chain = &parts.identity.cert;
-        if first_expiry(&chain[..1]) < parts.time.now().as_secs().cast_signed() {
+        if Expiry::first_of(&chain[..1]).at < self.now() {
             return Err(self.cert.error("the certificate has expired"));
         }
         self.check_as_peers_do(&parts)?;
@@ -135,8 +147,8 @@ impl Source {
             files,
             servers: Port::ALL.map(|port| parts.server(port)),
             peer_client: parts.peer_client(),
-            expires: first_expiry(chain),
-            ca_expires: first_expiry(&authorities),
+            expires: Expiry::first_of(chain),
+            ca_expires: Expiry::first_of(&authorities),
         })
     }
 
@@ -170,13 +182,6 @@ impl Source {
             .map(drop)
             .map_err(|error| refused(tls::describe(&error)))
     }
-}
-
-fn first_expiry(certificates: &[CertificateDer<'_>]) -> i64 {
-    let parsed = certificates
-        .iter()
-        .filter_map(|der| Certificate::parse(der));
-    parsed.map(|one| one.not_after).min().unwrap_or(0)
 }
 
 struct Parts {

@@ -23,7 +23,10 @@ impl Collector for NodeTls {
             None,
             MetricType::Gauge,
         )?;
-        for (name, at) in [("node", material.expires), ("ca", material.ca_expires)] {
+        for (name, at) in [
+            ("node", material.expires.at),
+            ("ca", material.ca_expires.at),
+        ] {
             ConstGauge::new(at).encode(metric.encode_family(&[("certificate", name)])?)?;
         }
         let help = "1 while the TLS files are unusable and the node keeps their previous contents";

@@ -9,6 +9,7 @@
 
 pub(crate) mod authority;
 mod certificate;
+mod expiry;
 mod listener;
 mod material;
 mod metrics;
@@ -16,6 +17,8 @@ mod peer;
 mod stream;
 
 use crate::config::{NodeConfig, Settings};
+pub(crate) use expiry::{expired_certificate, unusable_files};
+use imprint_proto::ids::NodeId;
 use imprint_raft::{
     disk::Io,
     rpc::Notices,
@@ -87,6 +90,7 @@ struct PortState {
 }
 
 struct Shared {
+    node: NodeId,
     source: Source,
     current: Mutex<Arc<Material>>,
     ports: [PortState; 4],
@@ -156,6 +160,7 @@ impl NodeTls {
             }
         }
         Ok(Self(Some(Arc::new(Shared {
+            node: config.node_id,
             source,
             current: Mutex::new(Arc::new(material)),
             ports,
@@ -202,8 +207,9 @@ impl NodeTls {
 
     /// Picks up changed files for as long as the node runs.
     pub async fn follow_files(self) {
-        let Some(tls) = self.0 else { return };
+        let Some(tls) = &self.0 else { return };
         let (mut failed_before, mut notices) = (false, Notices::new(1));
+        let mut logged = Vec::new();
         loop {
             tokio::time::sleep(RELOAD_EVERY).await;
             let error = tls.reload().await.err();
@@ -216,6 +222,12 @@ impl NodeTls {
             }
             tls.reload_failed.set(i64::from(lasting.is_some()));
             failed_before = error.is_some();
+            let mut current = self.warnings();
+            current.extend(self.has_expired().then(|| expired_certificate(tls.node)));
+            for new in current.iter().filter(|text| !logged.contains(*text)) {
+                tracing::warn!("{new}");
+            }
+            logged = current;
         }
     }
 }

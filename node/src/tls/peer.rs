@@ -86,6 +86,7 @@ fn node_id(holder: Holder) -> io::Result<NodeId> {
     let presented = match holder {
         Holder::Node(node) => return Ok(node),
         Holder::Client(name) => format!("the client certificate of {name:?}"),
+        Holder::Anonymous => "no certificate".to_owned(),
         Holder::Nobody => "a certificate without a node id".to_owned(),
     };
     Err(io::Error::other(format!(

@@ -7,6 +7,7 @@ mod live;
 mod local;
 mod log_tools;
 mod serve;
+mod setup;
 #[path = "../../../client/tests/support/mod.rs"]
 #[allow(dead_code)]
 mod support;

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 /// A cluster of one node, which is killed when this is dropped.
 pub struct Served {
     child: Child,
-    ports: dev::Ports,
+    pub ports: dev::Ports,
     _data: TempDir,
 }
 
@@ -43,8 +43,15 @@ impl Served {
             .unwrap()
     }
 
+    /// Kills the node and runs the command that started it again, without waiting.
+    pub fn restart(&mut self, command: &mut Command) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+        self.child = command.spawn().unwrap();
+    }
+
     /// The response with its head; empty if the node does not answer.
-    fn get(&self, path: &str) -> String {
+    pub fn get(&self, path: &str) -> String {
         let mut page = String::new();
         let _ = TcpStream::connect(loopback(self.ports.http)).and_then(|mut stream| {
             stream.set_read_timeout(Some(PATIENCE))?;
@@ -108,7 +115,7 @@ pub fn until(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-fn until_logged(log: &Path, text: &str) {
+pub fn until_logged(log: &Path, text: &str) {
     until(text, || fs::read_to_string(log).unwrap().contains(text));
 }
 

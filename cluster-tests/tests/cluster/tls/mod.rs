@@ -2,6 +2,8 @@
 
 mod bench;
 mod changes;
+mod expiry;
+mod foreign;
 mod refusals;
 mod setup;
 

@@ -1,5 +1,6 @@
 //! `imprint cluster health`: one check of nodes, disks and replicas, with an exit status for monitoring.
 
+use super::replication::SURVEY_TIMEOUT;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output;
@@ -22,11 +23,20 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
     let admin = context.admin();
     let status = admin.status().await?;
     let mut problems = node_problems(&status);
+    let survey = match timeout(SURVEY_TIMEOUT, admin.replication_status()).await {
+        Ok(Ok(survey)) => survey,
+        Ok(Err(error)) if is_refusal(&error) => return Err(error.into()),
+        // The other checks report nodes that don't answer.
+        _ => v1::ReplicationStatus::default(),
+    };
+    problems.extend(survey.problems);
+    let warnings = survey.warnings;
     // Listing topics needs a controller, and its absence is already reported.
     if status.controller_leader != 0 {
         let limit = context.client.options().deadline + MAX_LAG;
         match timeout(limit, check_topics(&admin)).await {
             Ok(Ok(found)) => problems.extend(found),
+            Ok(Err(error)) if is_refusal(&error) => return Err(error.into()),
             Ok(Err(error)) => problems.push(format!("cannot check all topics: {error}")),
             Err(_) => problems.push(format!("cannot check all topics within {limit:?}")),
         }
@@ -35,8 +45,9 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
         "healthy": problems.is_empty(),
         "answered_by": status.answered_by,
         "problems": problems,
+        "warnings": warnings,
     });
-    output::document(context.format, &value, || match problems.is_empty() {
+    let verdict = match problems.is_empty() {
         true => format!(
             "healthy: {} node(s), {} partition(s)\n",
             status.nodes.len(),
@@ -46,11 +57,22 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
             .iter()
             .map(|problem| escape::line(problem) + "\n")
             .collect(),
+    };
+    let warnings = warnings
+        .iter()
+        .map(|text| format!("warning: {}\n", escape::line(text)));
+    output::document(context.format, &value, || {
+        verdict + &Vec::from_iter(warnings).concat()
     })?;
     match problems.len() {
         0 => Ok(()),
         count => Err(CliError::Unhealthy(count)),
     }
+}
+
+/// A user who may not look has learned nothing about the cluster's health.
+fn is_refusal(error: &ClientError) -> bool {
+    matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated)
 }
 
 fn node_problems(status: &v1::GetStatusResponse) -> Vec<String> {

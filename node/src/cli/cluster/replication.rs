@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::time::Duration;
 
 /// The node's own view must not wait long for the others.
-const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) async fn show_status(context: &Context) -> Result<(), CliError> {
     let admin = context.admin();

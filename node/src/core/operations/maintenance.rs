@@ -9,6 +9,7 @@ use crate::{
     core::CONTROLLER,
     failure::{Failure, Reason, Subreason},
     request::CallContext,
+    tls::unusable_files,
     version::PLACEMENT,
 };
 use imprint_proto::{
@@ -169,8 +170,20 @@ impl Operations {
             let problem = stop_problem(survey, id, &nodes, stopping)?;
             Some(format!("{} {problem}", self.node.label(GroupId(id))))
         });
+        let blockers = tls_blockers(survey, stopping).into_iter().chain(blockers);
         blockers.take(MAX_BLOCKERS).collect()
     }
+}
+
+/// A stopped node could not return with unusable files, nor reconnect if its own or any peer's certificate has expired.
+fn tls_blockers(survey: &Survey, stopping: &BTreeSet<u64>) -> Vec<String> {
+    let mut blockers = survey.expired_certificates();
+    for (node, report) in &survey.reports {
+        if report.tls_files_unusable && stopping.contains(node) {
+            blockers.push(unusable_files(NodeId(*node)));
+        }
+    }
+    blockers
 }
 
 /// What speaks against stopping, for the Raft group with replicas on `nodes`.

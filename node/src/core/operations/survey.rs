@@ -2,8 +2,12 @@
 
 use super::Operations;
 use crate::{
-    controller::ControllerState, core::routing::leader::Effect, failure::Failure,
-    forward::internal::InternalOp, request::CallContext,
+    controller::ControllerState,
+    core::routing::leader::Effect,
+    failure::Failure,
+    forward::internal::InternalOp,
+    request::CallContext,
+    tls::{NodeTls, expired_certificate},
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -24,7 +28,7 @@ const RECHECK_EVERY: Duration = Duration::from_millis(200);
 envelope! {
     /// One node's reply.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct NodeReport: version 0, compat 0 {
+    pub(crate) struct NodeReport: version 1, compat 0 {
         /// It is ready, and its disk is neither low nor slow.
         fit: bool,
         /// Its setting `balance.leaders`.
@@ -32,6 +36,15 @@ envelope! {
         /// The Raft groups whose replica there is open and may lead.
         healthy: BTreeSet<u64>,
         led: BTreeMap<u64, LedGroup>,
+        /// This and the fields after it are unknown for an older node, which counts as having nothing to report.
+        #[since(1)]
+        certificate_expired: bool = false,
+        /// It runs on earlier contents of its TLS files.
+        #[since(1)]
+        tls_files_unusable: bool = false,
+        /// What needs attention while the node still works. Each names the node.
+        #[since(1)]
+        warnings: Vec<String> = Vec::new(),
     }
 }
 
@@ -85,6 +98,14 @@ impl Survey {
         }
     }
 
+    /// One sentence for each node whose certificate has expired.
+    pub fn expired_certificates(&self) -> Vec<String> {
+        let expired = self.reports.iter().filter(|(_, at)| at.certificate_expired);
+        expired
+            .map(|(node, _)| expired_certificate(NodeId(*node)))
+            .collect()
+    }
+
     /// The nodes that may lead this group.
     pub fn candidates(&self, group: &LedGroup) -> Vec<u64> {
         let in_sync = group.in_sync.iter().copied();
@@ -102,11 +123,15 @@ impl Survey {
 impl Operations {
     pub(crate) fn report(&self) -> NodeReport {
         let disk = self.disks.own();
+        let tls = self.health.tls.get();
         let mut report = NodeReport {
             fit: disk.level == SpaceLevel::Enough && !disk.slow && self.health.readiness().is_ok(),
             balances: self.node.settings.flag("balance.leaders"),
             healthy: BTreeSet::new(),
             led: BTreeMap::new(),
+            certificate_expired: tls.is_some_and(NodeTls::has_expired),
+            tls_files_unusable: tls.is_some_and(NodeTls::has_unusable_files),
+            warnings: tls.map(NodeTls::warnings).unwrap_or_default(),
         };
         for (group, replica) in self.tracker.replicas() {
             if !self.node.is_stopping()
@@ -233,6 +258,12 @@ impl Operations {
             moves: state.sections.moves.active.len() as u64,
             leader_balance: !state.sections.placement.leader_balance_off
                 && survey.reports.values().any(|report| report.balances),
+            problems: survey.expired_certificates(),
+            warnings: survey
+                .reports
+                .values()
+                .flat_map(|report| report.warnings.clone())
+                .collect(),
         })
     }
 }

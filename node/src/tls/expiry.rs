@@ -1,0 +1,95 @@
+//! What a node reports about the validity of its certificates. Open connections outlive them, so nothing else would tell.
+
+use super::{NodeTls, certificate::Certificate};
+use imprint_proto::ids::NodeId;
+use rustls::pki_types::CertificateDer;
+
+/// Health warns this long before an expiry, or for the last quarter of a shorter lifetime: automatic renewal comes before that.
+const WARN_SECONDS: i64 = 14 * 24 * 3600;
+
+/// The first expiry among some certificates, in seconds since the Unix epoch.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Expiry {
+    pub at: i64,
+    warn_from: i64,
+}
+
+impl Expiry {
+    pub fn first_of(certificates: &[CertificateDer<'_>]) -> Self {
+        let parsed = certificates
+            .iter()
+            .filter_map(|der| Certificate::parse(der));
+        let each = parsed.map(|one| Self::of(one.not_before, one.not_after));
+        each.min_by_key(|expiry| expiry.at).unwrap_or_default()
+    }
+
+    fn of(not_before: i64, not_after: i64) -> Self {
+        Self {
+            at: not_after,
+            warn_from: not_after - WARN_SECONDS.min((not_after - not_before) / 4),
+        }
+    }
+
+    /// Completes a sentence about the certificate, once it is time to warn.
+    fn warning(self, now: i64) -> Option<String> {
+        let verb = if self.at < now { "expired" } else { "expires" };
+        let at = jiff::Timestamp::from_second(self.at).ok()?;
+        (now >= self.warn_from).then(|| format!("{verb} at {at}"))
+    }
+}
+
+pub(crate) fn expired_certificate(node: NodeId) -> String {
+    format!(
+        "node {node}'s certificate has expired, so new TLS connections to it fail: renew tls.cert and tls.key"
+    )
+}
+
+pub(crate) fn unusable_files(node: NodeId) -> String {
+    format!("node {node}'s TLS files are unusable, so it would not start again: its log says why")
+}
+
+impl NodeTls {
+    pub fn has_expired(&self) -> bool {
+        let tls = self.0.as_ref();
+        tls.is_some_and(|tls| tls.material().expires.at < tls.source.now())
+    }
+
+    /// Whether the node runs on earlier contents of its files.
+    pub fn has_unusable_files(&self) -> bool {
+        let tls = self.0.as_ref();
+        tls.is_some_and(|tls| tls.reload_failed.get() != 0)
+    }
+
+    /// What needs attention while the node still works.
+    pub fn warnings(&self) -> Vec<String> {
+        let Some(tls) = &self.0 else {
+            return Vec::new();
+        };
+        let (material, node, now) = (tls.material(), tls.node, tls.source.now());
+        let own = material
+            .expires
+            .warning(now)
+            .filter(|_| !self.has_expired());
+        let own = own.map(|when| format!("node {node}'s certificate {when}: renew it"));
+        let ca = material.ca_expires.warning(now);
+        let ca =
+            ca.map(|when| format!("a CA in node {node}'s tls.ca {when}: replace or remove it"));
+        let files = self.has_unusable_files().then(|| unusable_files(node));
+        [own, ca, files].into_iter().flatten().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_warning_begins_two_weeks_or_a_quarter_of_the_lifetime_before() {
+        const DAY: i64 = 24 * 3600;
+        for (lifetime, first) in [(365 * DAY, 351 * DAY), (4 * DAY, 3 * DAY)] {
+            let expiry = Expiry::of(0, lifetime);
+            assert_eq!(expiry.warning(first - 1), None);
+            assert!(expiry.warning(first).unwrap().starts_with("expires at 197"));
+        }
+    }
+}

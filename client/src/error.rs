@@ -80,7 +80,9 @@ impl ClientError {
                 server,
             ),
             // What the server's transport says when a call's time is over, before anything of Imprint's could.
-            None if status.code() == Code::Cancelled && status.message() == "Timeout expired" => {
+            None if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
+                && status.message() == "Timeout expired" =>
+            {
                 ClientError::timed_out(server)
             }
             None if is_http_not_found(status) => {

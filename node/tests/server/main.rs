@@ -8,6 +8,7 @@
 mod access;
 mod cluster;
 mod console;
+mod deadlines;
 mod kafka;
 mod layering;
 mod names;

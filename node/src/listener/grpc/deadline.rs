@@ -2,11 +2,31 @@
 
 use crate::config::Limits;
 use std::time::Duration;
-use tonic::metadata::MetadataMap;
+use tokio::time::Instant;
+use tonic::{Status, codegen::http::HeaderMap, metadata::MetadataMap};
 
-/// The client's own wish, if it has one. The form is up to eight digits and a unit.
+const HEADER: &str = "grpc-timeout";
+/// By how much [`cutoff`] precedes the client's deadline: more than a tick of the timer.
+const BEFORE_TONIC: Duration = Duration::from_millis(2);
+
+/// When to answer a call that is still running with [`exceeded`]. At the deadline itself tonic answers, with CANCELLED.
+pub(super) fn cutoff(headers: &HeaderMap) -> Option<Instant> {
+    let time = parse(headers.get(HEADER)?.to_str().ok()?)?;
+    Instant::now().checked_add(time - BEFORE_TONIC.min(time / 20))
+}
+
+/// The answer at the cutoff. It has no reason, because the reason DEADLINE_EXCEEDED promises that nothing was done.
+pub(super) fn exceeded() -> Status {
+    Status::deadline_exceeded("Timeout expired")
+}
+
+/// The client's own wish, if it has one.
 pub(super) fn requested(metadata: &MetadataMap) -> Option<Duration> {
-    let text = metadata.get("grpc-timeout")?.to_str().ok()?;
+    parse(metadata.get(HEADER)?.to_str().ok()?)
+}
+
+/// The form is up to eight digits and a unit.
+fn parse(text: &str) -> Option<Duration> {
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return None;

@@ -5,6 +5,7 @@
 
 use super::{
     authenticate::has_rule,
+    deadline,
     services::{is_size_limit, undecodable},
     until_stop::until_stop,
 };
@@ -22,7 +23,7 @@ use std::{
 };
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore},
-    time::Instant,
+    time::{Instant, timeout_at},
 };
 use tokio_util::sync::CancellationToken;
 use tonic::{
@@ -121,13 +122,20 @@ where
         // The clone is ready only after its own poll_ready; the one that was polled is used.
         let fresh = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, fresh);
+        let cutoff = deadline::cutoff(request.headers());
         let answer = inner.call(request);
         let batch_limit = path.starts_with(SEND).then_some(self.observe.batch_limit);
         let stopping = path
             .starts_with(STANDARD)
             .then(|| self.observe.stopping.clone());
         Box::pin(async move {
-            let mut answer = with_reason(panics::contain(answer).await?, batch_limit);
+            let answer = panics::contain(answer);
+            let answer = match cutoff {
+                Some(cutoff) => timeout_at(cutoff, answer).await,
+                None => Ok(answer.await),
+            };
+            let answer = answer.unwrap_or_else(|_| Ok(deadline::exceeded().into_http()))?;
+            let mut answer = with_reason(answer, batch_limit);
             if let Some(stopping) = stopping {
                 answer = answer.map(|body| until_stop(body, stopping));
             }

@@ -335,6 +335,11 @@ impl Client {
         slots.try_acquire_owned().ok()
     }
 
+    /// How many connections have been established so far. While it stays the same, so do the processes that answer.
+    pub(crate) fn connections(&self) -> u64 {
+        self.shared.pool.connections()
+    }
+
     /// The connection to one address, for a call that is about that server alone.
     pub(crate) fn channel_to(&self, address: &str) -> Option<Channel> {
         self.shared.pool.channel(&Arc::from(address)).ok()

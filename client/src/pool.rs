@@ -11,6 +11,7 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response, header::AUTHORIZATION};
@@ -58,6 +59,7 @@ pub(crate) struct Pool {
     options: ClientOptions,
     credentials: Option<Credentials>,
     channels: Mutex<HashMap<Arc<str>, Entry>>,
+    connections: Arc<AtomicU64>,
 }
 
 #[derive(Debug, Default)]
@@ -78,7 +80,13 @@ impl Pool {
             options,
             credentials,
             channels: Mutex::new(HashMap::new()),
+            connections: Arc::default(),
         }
+    }
+
+    /// How many connections have been established so far.
+    pub fn connections(&self) -> u64 {
+        self.connections.load(Ordering::Relaxed)
     }
 
     /// The connection to `address`. It is made by the first call that uses it.
@@ -120,13 +128,15 @@ impl Pool {
             .http2_keep_alive_interval(self.options.keepalive_interval)
             .keep_alive_timeout(self.options.keepalive_timeout);
         let (dial, address) = (Arc::clone(&self.dial), Arc::clone(address));
+        let connections = Arc::clone(&self.connections);
         let connector = tower::service_fn(move |_: Uri| {
             let dialling = dial.dial(&address);
-            let activity = Arc::clone(&activity);
+            let (activity, connections) = (Arc::clone(&activity), Arc::clone(&connections));
             async move {
-                dialling
-                    .await
-                    .map(|stream| TokioIo::new(Coalesced::new(activity.observe(stream))))
+                dialling.await.map(|stream| {
+                    connections.fetch_add(1, Ordering::Relaxed);
+                    TokioIo::new(Coalesced::new(activity.observe(stream)))
+                })
             }
         });
         Ok(Channel {

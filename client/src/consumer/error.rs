@@ -51,10 +51,10 @@ pub enum ConsumeError {
         topic: String,
     },
     /// Messages that were read are no longer in the log: it was truncated after a loss that no majority
-    /// survived, and may have grown other messages at those offsets since. What was done with them is
+    /// survived, or restored from an older backup, and may have other messages at those offsets. What was done with them is
     /// the caller's to judge; seeking to `from` reads what is there now.
     #[error(
-        "partition {partition}: what was read at offsets {from}..{read_to} in epoch {epoch} is no longer in the log, which was truncated"
+        "partition {partition}: what was read at offsets {from}..{read_to} in epoch {epoch} is no longer in the log, which was truncated or restored"
     )]
     Truncated {
         /// The partition.

@@ -10,9 +10,10 @@
 //!   asked for, though a single batch that is larger still comes whole.
 //!
 //! What is where: `reader` is the task of one partition, `readers` all of them; `source` is where
-//! replies come from, `place` which replica gives them; `truncation` sees what is no longer there. What
-//! this module must not know: groups, which read through the same `readers`.
+//! replies come from, `place` which replica gives them; `truncation` and `continuity` see what is no
+//! longer there. What this module must not know: groups, which read through the same `readers`.
 
+mod continuity;
 mod error;
 mod fetched;
 mod place;

@@ -5,6 +5,7 @@
 //! in the way of the others. What a reader has not got rid of for a while costs it its subscription: one that
 //! stands still holds nothing of the server's and of the connection's, which other calls go over too.
 
+use super::continuity::Continuity;
 use super::fetched::{Origin, checked};
 use super::source::{Shared, Source};
 use super::truncation::LastRead;
@@ -64,6 +65,7 @@ pub(super) struct Reader {
     start: u64,
     source: Source,
     last: LastRead,
+    continuity: Continuity,
     /// One reply at a time may be with the consumer.
     turn: Arc<Semaphore>,
 }
@@ -77,6 +79,7 @@ impl Reader {
             assignment,
             start,
             last: LastRead::default(),
+            continuity: Continuity::default(),
             turn: Arc::new(Semaphore::new(1)),
         }
     }
@@ -159,12 +162,21 @@ impl Reader {
         };
         // The reply's own count is believed only as far as it agrees with its batches.
         let next_offset = batches.last().map_or(from, StampedBatch::next_offset);
-        if !batches.is_empty() {
+        self.check_continuity(batches.first()).await?;
+        let is_relative = matches!(
+            self.assignment.position,
+            Position::Last(_) | Position::Timestamp(_)
+        );
+        if let Some(last) = batches.last() {
             let partition = &self.assignment.partition;
             self.last
                 .check(&self.client, partition, reply.epochs.first())
                 .await?;
             self.last.note(reply.epochs.last(), next_offset);
+            self.continuity.note(last);
+        } else if is_relative && from > reply.start_offset {
+            let partition = (&self.assignment.partition, self.assignment.partition_id);
+            Box::pin(self.continuity.note_end(&self.client, partition, from - 1)).await;
         }
         let filter = TransactionFilter::new(reply.aborted);
         batches.retain(|batch| filter.shows(batch));
@@ -182,6 +194,23 @@ impl Reader {
             wanted: from..self.assignment.until.unwrap_or(u64::MAX),
             batches,
         })
+    }
+
+    /// Fails if the log was restored to before the position. `next` is the first batch of the reply.
+    async fn check_continuity(&mut self, next: Option<&StampedBatch>) -> Result<(), ConsumeError> {
+        self.continuity.in_doubt |= self.source.take_reconnected();
+        let partition = &self.assignment.partition;
+        let replaced = self.continuity.replaced(&self.client, partition, next);
+        let Some(replaced) = replaced.await? else {
+            return Ok(());
+        };
+        let error = ConsumeError::Truncated {
+            partition: partition.partition,
+            from: replaced.start,
+            read_to: replaced.end,
+            epoch: self.last.epoch(),
+        };
+        Err(self.or_replaced(error).await)
     }
 
     /// What is wrong with a reply, or that it is of another topic of the same name.

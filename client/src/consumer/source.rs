@@ -112,6 +112,9 @@ pub(super) struct Source {
     polls_until: Option<Instant>,
     /// Whether the last reply came from a replica that is cut off.
     cut_off: bool,
+    /// The client's connection count when the last call began.
+    connections: u64,
+    reconnected: bool,
 }
 
 impl Source {
@@ -124,7 +127,14 @@ impl Source {
             fruitless: 0,
             polls_until: None,
             cut_off: false,
+            connections: 0,
+            reconnected: false,
         }
+    }
+
+    /// Whether replies may come from another process than when this was last called.
+    pub fn take_reconnected(&mut self) -> bool {
+        std::mem::take(&mut self.reconnected)
     }
 
     /// Ends the subscription, if there is one: what comes next is asked for again.
@@ -163,11 +173,13 @@ impl Source {
             }
             let choice = self.shared.places.choose(&self.partition).await;
             let patience = self.shared.options.max_wait + WISH_PATIENCE;
+            let before = std::mem::replace(&mut self.connections, self.client.connections());
             let asked = self.ask(choice, position);
             let answer = match choice.is_wish {
                 true => timeout(patience, asked).await.ok(),
                 false => Some(asked.await),
             };
+            self.reconnected |= self.client.connections() != before;
             match (answer, choice.node.filter(|_| choice.is_wish)) {
                 (Some(Ok(Some(reply))), _) => return Ok(reply),
                 // Subscribed: the first reply is there.
@@ -215,6 +227,8 @@ impl Source {
         tracing::debug!(partition = %self.partition, ?error, "subscription ended");
         // A lost server is no reason to wait: the next subscription goes to another one.
         let server_lost = error.as_ref().is_some_and(ClientError::is_silence);
+        // A proxy keeps the connection while the servers behind it change.
+        self.reconnected |= error.as_ref().is_some_and(ClientError::is_transient);
         if let Some(node) = open.wish.filter(|_| server_lost) {
             self.shared.places.pass_over(node);
         }

@@ -31,6 +31,11 @@ impl LastRead {
         self.next_offset = next_offset;
     }
 
+    /// The epoch of what was read last; 0 if unknown.
+    pub fn epoch(&self) -> u64 {
+        self.epoch.unwrap_or(0)
+    }
+
     /// Fails if what was read is gone. `next` is the epoch that the next reply begins in; `None`: there
     /// is no such reply, since the log ends below.
     pub async fn check(

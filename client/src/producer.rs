@@ -12,6 +12,7 @@
 //! * `flight`: numbers, order, and what a failure means for which batch. No network in there.
 //! * `rebatch`: splits batches that are too large or in the wrong partition.
 //! * `clock`: the times of messages.
+//! * `throttle`: the write quota, and the deadlines that it moves.
 //! * `spare`: memory of answered batches, used again.
 //! * `identity`: id and epochs, for all partitions of a producer.
 //!
@@ -27,6 +28,7 @@ mod link;
 mod rebatch;
 mod router;
 mod spare;
+mod throttle;
 mod transactional;
 
 pub use transactional::{TransactionOptions, TransactionalProducer};
@@ -50,6 +52,7 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use thiserror::Error;
+use throttle::Throttle;
 use tokio::sync::{Semaphore, TryAcquireError};
 
 /// The user header that carries a message's key: kind raw. Imprint itself has no keys; a key chooses
@@ -268,6 +271,7 @@ struct Shared {
     transaction: Option<Arc<transactional::Transaction>>,
     budget: Semaphore,
     spare: Spare,
+    throttle: Throttle,
     /// Counts batches that are complete: messages without key or partition go to this one, modulo the
     /// partitions.
     spread: AtomicU32,
@@ -341,6 +345,8 @@ impl Shared {
 ///   may not be over. They can't be stored without it, and retried they might be stored twice.
 /// * *`max_batch_bytes` was lowered*: waiting batches are split, and later ones stay within the new limit. A single message
 ///   over the limit fails, and so does a batch that an earlier attempt may have stored.
+/// * *The user's write quota is used up*: the node holds batches back, and messages whose time runs out fail with
+///   `QUOTA_EXCEEDED`. With [`wait_for_quota`](Producer::wait_for_quota) the producer only slows down.
 /// * *A batch is refused for another permanent reason*: it fails alone.
 /// * *Another producer of the same name* appears: everything fails from then on (`PRODUCER_FENCED`).
 /// * *A message of a named producer fails*, for whatever reason: so does everything after it
@@ -410,6 +416,7 @@ impl Client {
             topic: Arc::from(topic),
             identities: Identities::new(self.clone(), &options.name, options.delivery_timeout),
             spare: Spare::default(),
+            throttle: Throttle::default(),
             budget: Semaphore::new(options.buffer_bytes.max(1) as usize),
             spread: AtomicU32::new(self.options().ambient.random_u64() as u32),
             tally: Tally::default(),
@@ -430,6 +437,17 @@ impl Producer {
         self
     }
 
+    /// Sets whether time spent waiting for the user's write quota is added to the
+    /// [`delivery_timeout`](ProducerOptions::delivery_timeout). Default: no.
+    pub fn wait_for_quota(&self, waits: bool) {
+        self.shared.throttle.set_waits(waits);
+    }
+
+    /// Completes once the user's write quota has held a batch back, with that quota in bytes per second.
+    pub async fn throttled(&self) -> u64 {
+        self.shared.throttle.quota().await
+    }
+
     /// Number of partitions of the topic, as last seen.
     pub fn partitions(&self) -> u32 {
         self.router.partitions()
@@ -447,6 +465,16 @@ impl Producer {
     /// # Errors
     /// The message was not accepted, and nothing else is touched by that.
     pub async fn send(&self, message: NewMessage<'_>) -> Result<Delivery, ProduceError> {
+        self.send_at(message, None).await
+    }
+
+    /// As [`send`](Producer::send), with the message's producer time in microseconds since the Unix epoch; `None` is now.
+    /// Messages more than 71 minutes apart do not share a batch.
+    pub async fn send_at(
+        &self,
+        message: NewMessage<'_>,
+        origin_timestamp_us: Option<u64>,
+    ) -> Result<Delivery, ProduceError> {
         let shared = &*self.shared;
         if let Some(ended) = shared.ended.get() {
             return Err(ended.clone().into());
@@ -483,7 +511,7 @@ impl Producer {
                     headers,
                     ..Message::default()
                 };
-                lane.push(message, bytes, cost, pinned)
+                lane.push(message, origin_timestamp_us, bytes, cost, pinned)
             })
         });
         let delivery = accepted.await?;

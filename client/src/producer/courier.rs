@@ -8,7 +8,7 @@ use super::ack::Stored;
 use super::flight::{Flight, Room, Sent, Then, Verdict};
 use super::identity::Who;
 use super::lane::{Gathering, Lane, Load};
-use super::link::{self, Link};
+use super::link::{self, Link, Reply};
 use super::router::Router;
 use super::{Guarantee, ProduceError, rebatch};
 use crate::client::{Client, Plan, Progress, partition_key};
@@ -133,8 +133,13 @@ impl Courier {
 
     /// By when the oldest message has to be answered.
     fn first_deadline(&self) -> Option<Instant> {
-        let oldest = self.flight.oldest().map(|oldest| oldest.cargo.deadline);
-        oldest.or_else(|| self.lane.first_deadline())
+        self.flight_deadline()
+            .or_else(|| self.lane.first_deadline())
+    }
+
+    fn flight_deadline(&self) -> Option<Instant> {
+        let deadline = self.flight.oldest()?.cargo.deadline;
+        Some(self.lane.shared.throttle.instant_of(deadline))
     }
 
     /// Does something that may take long, but no longer than the oldest message has.
@@ -244,7 +249,8 @@ impl Courier {
         tokio::select! {
             biased;
             answer = link.answer() => match answer {
-                Ok(stored) => self.stored(&stored).await,
+                Ok(Reply::Stored(stored)) => self.stored(&stored).await,
+                Ok(Reply::Throttled(notice)) => self.throttled(notice),
                 Err(error) => self.stream_failed(error).await,
             },
             error = self.client.server_down(&server, self.awaited), if may_resend => {
@@ -293,7 +299,7 @@ impl Courier {
     /// When something is to be done though nothing happens.
     fn next_timer(&self) -> Instant {
         let silence = self.longest_silence();
-        let deadline = self.flight.oldest().map(|oldest| oldest.cargo.deadline);
+        let deadline = self.flight_deadline();
         let due = match self.flight.room() {
             Room::OnStream if !self.leaving => self.lane.next_due(),
             _ => self.lane.first_deadline(),
@@ -329,6 +335,14 @@ impl Courier {
         } else {
             self.link = None;
         }
+    }
+
+    /// The node holds a batch back, so its silence is no failure.
+    fn throttled(&mut self, notice: v1::SendStreamThrottled) {
+        self.awaited = Instant::now() + Duration::from_millis(notice.wait_ms.into());
+        self.last_failure = None;
+        let throttle = &self.lane.shared.throttle;
+        throttle.pause(self.awaited, notice.quota_bytes_per_second);
     }
 
     async fn stored(&mut self, reply: &v1::SendResponse) {
@@ -462,6 +476,7 @@ impl Courier {
     fn out_of_time(&self) -> ClientError {
         self.last_failure
             .clone()
+            .or_else(|| self.lane.shared.throttle.timeout_error())
             .unwrap_or_else(|| ClientError::timed_out(""))
     }
 }

@@ -6,6 +6,7 @@
 use super::ack::{Ack, Answer};
 use super::clock::Clock;
 use super::rebatch::Unsent;
+use super::throttle::Deadline;
 use super::{Delivery, ProduceError, Shared};
 use imprint_proto::batch::{BatchBuilder, BuildError, Message, ProducerStamp};
 use parking_lot::Mutex;
@@ -30,7 +31,7 @@ pub(super) struct Load {
     /// Indexes of the messages whose caller named the partition, ascending.
     pinned: Vec<Range<u32>>,
     /// When its messages are to be answered at the latest.
-    pub deadline: Instant,
+    pub deadline: Deadline,
     /// From the first message to the answer.
     pub span: Span,
 }
@@ -49,7 +50,7 @@ pub(super) struct Gathering {
     pub load: Load,
     /// When it has to leave, if it can.
     due: Instant,
-    /// Producer's time of its first message.
+    /// When its first message was accepted, by the wall clock.
     began_us: u64,
 }
 
@@ -123,6 +124,7 @@ impl Lane {
     pub fn push(
         &self,
         message: Message<'_>,
+        origin_timestamp_us: Option<u64>,
         bytes: u64,
         cost: u32,
         pinned: bool,
@@ -133,21 +135,22 @@ impl Lane {
         }
         let id = u128::from(self.id_high) << 64 | u128::from(state.next_id);
         let ambient = &*self.shared.client.options().ambient;
+        let now_us = state.clock.next(ambient);
         let message = Message {
             id,
-            origin_timestamp_us: state.clock.next(ambient),
+            origin_timestamp_us: origin_timestamp_us.unwrap_or(now_us),
             ..message
         };
         if let Some(open) = &state.open
-            && self.is_full_for(open, &message, bytes)
+            && self.is_full_for(open, now_us, bytes)
         {
             self.roll(&mut state);
         }
-        let mut added = self.add(&mut state, message);
+        let mut added = self.add(&mut state, message, now_us);
         if matches!(added, Err(error) if error.is_full()) && state.open.is_some() {
             // Full by another measure than ours: the message begins the next batch.
             self.roll(&mut state);
-            added = self.add(&mut state, message);
+            added = self.add(&mut state, message, now_us);
         }
         added?;
         state.next_id += 1;
@@ -165,13 +168,13 @@ impl Lane {
         Ok(delivery)
     }
 
-    fn is_full_for(&self, open: &Gathering, message: &Message<'_>, bytes: u64) -> bool {
-        let age_us = message.origin_timestamp_us.saturating_sub(open.began_us);
+    fn is_full_for(&self, open: &Gathering, now_us: u64, bytes: u64) -> bool {
+        let age_us = now_us.saturating_sub(open.began_us);
         open.builder.len_bytes() + bytes > self.shared.batch_bytes() || age_us > self.gathers_for_us
     }
 
     /// Adds to the open batch, beginning one if there is none. On an error nothing has changed.
-    fn add(&self, state: &mut State, message: Message<'_>) -> Result<(), BuildError> {
+    fn add(&self, state: &mut State, message: Message<'_>, now_us: u64) -> Result<(), BuildError> {
         if let Some(open) = &mut state.open {
             return open.builder.push(message);
         }
@@ -182,7 +185,7 @@ impl Lane {
         let (bytes, messages) = state.last;
         builder = builder.expecting(bytes + bytes / 16, messages);
         builder.push(message)?;
-        let open = self.gather(builder, message.origin_timestamp_us);
+        let open = self.gather(builder, now_us);
         state.unanswered.push_back(Arc::clone(&open.load.ack));
         state.open = Some(open);
         Ok(())
@@ -206,7 +209,7 @@ impl Lane {
                 ack: Arc::new(Ack::new(Arc::clone(&self.wake))),
                 cost: 0,
                 pinned: Vec::new(),
-                deadline: now + options.delivery_timeout,
+                deadline: self.shared.throttle.deadline_in(options.delivery_timeout),
                 span: tracing::debug_span!(
                     "produce",
                     topic = &*self.shared.topic,
@@ -349,7 +352,7 @@ impl Lane {
     pub fn first_deadline(&self) -> Option<Instant> {
         let state = self.state.lock();
         let oldest = state.full.front().or(state.open.as_ref());
-        oldest.map(|oldest| oldest.load.deadline)
+        oldest.map(|oldest| self.shared.throttle.instant_of(oldest.load.deadline))
     }
 
     /// Tells a batch's messages what came of them.

@@ -12,6 +12,13 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+/// What a node says about the oldest unanswered batch.
+#[derive(Debug)]
+pub(super) enum Reply {
+    Stored(v1::SendResponse),
+    Throttled(v1::SendStreamThrottled),
+}
+
 /// See the module's text.
 #[derive(Debug)]
 pub(super) struct Link {
@@ -77,11 +84,14 @@ impl Link {
     }
 
     /// The next answer. Nothing is lost if this is dropped before it is there.
-    pub async fn answer(&mut self) -> Result<v1::SendResponse, ClientError> {
+    pub async fn answer(&mut self) -> Result<Reply, ClientError> {
         match self.answers.message().await {
             Ok(Some(v1::SendStreamResponse {
                 kind: Some(Kind::Stored(stored)),
-            })) => Ok(stored),
+            })) => Ok(Reply::Stored(stored)),
+            Ok(Some(v1::SendStreamResponse {
+                kind: Some(Kind::Throttled(notice)),
+            })) => Ok(Reply::Throttled(notice)),
             Ok(None) => Err(broken("the stream ended", &self.address)),
             Ok(Some(_)) => Err(broken("an unreadable reply", &self.address)),
             Err(status) => Err(ClientError::from_status(&status, &self.address)),
@@ -130,6 +140,7 @@ impl Opening<'_> {
         let first = v1::SendStreamRequest {
             topic: self.key.topic.to_string(),
             partition: self.key.partition,
+            report_throttling: true,
             ..v1::SendStreamRequest::default()
         };
         let _ = batches.try_send(first);

@@ -272,8 +272,7 @@ impl Core {
     where
         R: Stream<Item = Result<v1::SendStreamRequest, Failure>> + Send + Unpin + 'static,
     {
-        let requests = self.guard_writes(requests.boxed(), &caller);
-        self.produce.send_stream(requests, caller)
+        self.guarded_send_stream(requests.boxed(), caller)
     }
 
     /// Answers the polls that arrive, each under its id. A poll that fails is answered with its failure; the stream goes on.

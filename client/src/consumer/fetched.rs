@@ -112,6 +112,14 @@ impl Fetched {
         self.wanted.clone()
     }
 
+    /// Drops everything from offset `end` on.
+    pub(crate) fn cut_at(&mut self, end: u64) {
+        let end = end.max(self.wanted.start);
+        self.wanted.end = self.wanted.end.min(end);
+        self.next_offset = self.next_offset.min(end);
+        self.batches.retain(|batch| batch.base_offset() < end);
+    }
+
     /// Whether everything that the replica could serve at this isolation level has been read.
     pub fn at_end(&self) -> bool {
         self.next_offset >= self.visible_end

@@ -96,7 +96,7 @@ impl GroupConsumer {
         let (Read::Reply(reply, turn), Some(held)) = (read, self.held.get_mut(&partition)) else {
             return Ok(());
         };
-        let fetched = match reply {
+        let mut fetched = match reply {
             Ok(fetched) => fetched,
             Err(ConsumeError::Replaced { .. }) => {
                 // The group hears of it as well, and the assignment that comes names the new topic.
@@ -111,11 +111,18 @@ impl GroupConsumer {
                 return Err(GroupError::Read { partition, error });
             }
         };
+        if let Some(ends) = &self.ends {
+            let end = ends.get(&partition).copied().unwrap_or(0);
+            fetched.cut_at(end);
+            if fetched.next_offset >= end {
+                self.readers.stop(&partition);
+            }
+        }
         if held.next.is_none() {
             // The group's first start here is found, and holds from now on.
             let start = fetched.wanted().start;
             let ids = (held.topic_id, held.partition_id);
-            *held = Held::new(ids, Some(start), tries::Note::default());
+            *held = Held::new(ids, held.start, Some(start), tries::Note::default());
             self.commits
                 .begin(&partition, start, tries::Note::default(), false);
             // Who comes after this member would begin at a later end, and miss what came in between.
@@ -219,7 +226,7 @@ impl GroupConsumer {
             return;
         };
         held.state = State::Reading;
-        let from = held.next.map_or(self.options.start, Position::Offset);
+        let from = held.next.map_or(held.start, Position::Offset);
         let (id, on_trimmed) = (held.partition_id, self.options.on_trimmed);
         self.readers
             .start(endless(partition.clone(), id, from, on_trimmed));

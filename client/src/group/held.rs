@@ -1,6 +1,7 @@
 //! One partition that a member owns, as the consumer sees it.
 
 use super::tries::{Note, Tries};
+use crate::client::Position;
 use tokio::time::Instant;
 
 /// What happens in a partition now.
@@ -18,6 +19,8 @@ pub(super) struct Held {
     /// A topic that is re-created under the same name has another one.
     pub topic_id: u64,
     pub partition_id: u64,
+    /// Where reading begins while `next` is not known.
+    pub start: Position,
     /// The next message to hand out; `None` until the group's first start in the partition is found.
     pub next: Option<u64>,
     /// After the last message that was delivered and is not finished.
@@ -30,10 +33,11 @@ pub(super) struct Held {
 
 impl Held {
     /// `ids`: the topic's and the partition's.
-    pub fn new(ids: (u64, u64), next: Option<u64>, found: Note) -> Held {
+    pub fn new(ids: (u64, u64), start: Position, next: Option<u64>, found: Note) -> Held {
         Held {
             topic_id: ids.0,
             partition_id: ids.1,
+            start,
             next,
             handed: None,
             state: State::Reading,

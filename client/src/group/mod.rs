@@ -54,6 +54,7 @@ use futures_util::{Stream, stream};
 use held::{Held, State};
 use imprint_proto::v1;
 use session::{Busy, Ends, Member, Share, Wishes};
+use starts::Starts;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
@@ -86,6 +87,9 @@ pub struct GroupConsumer {
     commits: Arc<Commits>,
     readers: Readers,
     held: BTreeMap<TopicPartition, Held>,
+    starts: Starts,
+    /// Set by [`GroupConsumer::stop_at`].
+    ends: Option<BTreeMap<TopicPartition, u64>>,
     /// The replies that are being delivered.
     turns: Turns,
     /// Whose message was delivered last.
@@ -128,6 +132,7 @@ impl Client {
             Some(letters) => Some(Office::open(self, group, letters).await?),
             None => None,
         };
+        let starts = Starts::new(self, topics, options.start).await?;
         let ambient = &self.options().ambient;
         let id = u128::from(ambient.random_u64()) << 64 | u128::from(ambient.random_u64());
         let member_id = format!("{id:032x}");
@@ -173,6 +178,8 @@ impl Client {
             busy,
             commits,
             held: BTreeMap::new(),
+            starts,
+            ends: None,
             turns: Turns::default(),
             last: None,
             membership: 1,
@@ -235,6 +242,12 @@ impl GroupConsumer {
                 return Ok(Vec::new());
             }
         }
+    }
+
+    /// Delivers only the messages before these offsets, and none of a partition that is not listed. The member keeps its
+    /// partitions there; [`positions`](GroupConsumer::positions) shows when it has arrived. Call it before the first message.
+    pub fn stop_at(&mut self, ends: impl IntoIterator<Item = (TopicPartition, u64)>) {
+        self.ends = Some(ends.into_iter().collect());
     }
 
     /// The messages after the one that was just delivered, as far as they are there.
@@ -385,6 +398,7 @@ impl GroupConsumer {
     /// [`done`](GroupConsumer::done). A member with a static name stays a member until its session ends, so
     /// that it finds its assignment again.
     pub async fn close(mut self) -> Result<(), GroupError> {
+        self.take_over_added().await;
         let all: Vec<TopicPartition> = self.held.keys().cloned().collect();
         let committed = self.let_go(all).await;
         self.tasks.clear();

@@ -11,7 +11,8 @@ use std::time::Duration;
 /// How a member reads in its group.
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
-    /// Where to start in a partition without a committed offset. Default: at the first retained message.
+    /// Where to start in a partition without a committed offset. Default: at the first retained message. A partition that
+    /// is newer than the group's commits in its topic always starts at its beginning.
     pub start: Position,
     /// What to do where the next messages were trimmed before the group had read them. Default: continue
     /// at the first retained one, and count ([`GroupConsumer::skipped`](crate::GroupConsumer::skipped)).

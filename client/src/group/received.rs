@@ -130,7 +130,7 @@ impl Pending {
             .fetched
             .batches()
             .last()
-            .map(|batch| batch.next_offset() - 1);
+            .map(|batch| batch.next_offset().min(wanted.end) - 1);
         for batch in self.fetched.batches() {
             if batch.next_offset() <= next {
                 continue;

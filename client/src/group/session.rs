@@ -55,7 +55,17 @@ pub(super) struct Share {
 impl Share {
     /// Whether others may have been given this assignment.
     pub fn in_doubt(&self, now: Instant) -> bool {
-        now.saturating_duration_since(self.heard) > self.session
+        now > self.expires()
+    }
+
+    /// When the session may expire, unless another heartbeat is answered.
+    pub fn expires(&self) -> Instant {
+        self.heard + self.session
+    }
+
+    /// Whether the partitions that were assigned during `membership` are lost.
+    pub fn has_ended(&self, membership: u64) -> bool {
+        self.membership != membership || self.is_away || self.over.is_some()
     }
 
     /// Takes an answer over; says whether the consumer should look.
@@ -242,12 +252,18 @@ impl Session {
         let held = self.wishes.borrow_and_update().held.clone();
         let share = self.share.borrow();
         let owned: BTreeSet<&TopicPartition> = share.partitions.keys().chain(&held).collect();
+        // A failover restarts the wait. With a full one the session could seem expired, which stops a slow handler.
+        let short = self.interval / 3;
+        let wait = match self.member.busy.longer_than(short) {
+            true => short,
+            false => self.interval,
+        };
         v1::GroupHeartbeatRequest {
             group: self.member.join.group.clone(),
             member_id: self.member.join.member_id.clone(),
             generation: share.generation,
             owned: owned.into_iter().map(v1::TopicPartition::from).collect(),
-            max_wait_ms: u32::try_from(self.interval.as_millis()).unwrap_or(u32::MAX),
+            max_wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
         }
     }
 

@@ -8,13 +8,14 @@ use super::error::GroupError;
 use super::events::Revoked;
 use super::held::Held;
 use super::session::Share;
-use super::starts;
+use super::starts::Start;
 use super::tries::Note;
+use crate::client::Position;
 use crate::consumer::ConsumeError;
 use crate::partition::TopicPartition;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 impl GroupConsumer {
     /// Returns when the member reads what it should, and is not in doubt about it.
@@ -39,7 +40,7 @@ impl GroupConsumer {
         if let Some(trouble) = &share.trouble {
             self.options.events.trouble(trouble);
         }
-        if share.membership != self.membership || share.is_away || share.over.is_some() {
+        if share.has_ended(self.membership) {
             self.membership = share.membership;
             self.lose_all();
         }
@@ -71,6 +72,40 @@ impl GroupConsumer {
         let new = share.partitions.keys();
         let new = new.filter(|partition| !self.held.contains_key(*partition));
         self.take_over(new.cloned().collect(), share).await
+    }
+
+    /// Takes over assigned partitions that were added since the member joined, so that its last commit includes their
+    /// start. That commit is newer than their first messages, so a successor could not tell that they are new.
+    pub(super) async fn take_over_added(&mut self) {
+        let share = self.share.borrow().clone();
+        let is_new = |one| self.starts.is_added(one) && !self.held.contains_key(one);
+        let is_member = !share.is_away && share.over.is_none();
+        if is_member
+            && share.partitions.keys().any(is_new)
+            && let Err(error) = self.follow(&share).await
+        {
+            self.options.events.trouble(&error);
+        }
+    }
+
+    /// Completes when other members may own this member's partitions: its session has expired, it was fenced, or a
+    /// message took longer than [`max_handling`](super::GroupOptions::max_handling). Select it against a long handler, so
+    /// that the handler does not run beside its successor. Cancellation safe.
+    pub async fn lost(&self) {
+        let mut watched = self.share.clone();
+        loop {
+            let expires = {
+                let share = watched.borrow_and_update();
+                if share.has_ended(self.membership) || Instant::now() >= share.expires() {
+                    return;
+                }
+                share.expires()
+            };
+            tokio::select! {
+                () = sleep_until(expires) => {}
+                Ok(()) = watched.changed() => {}
+            }
+        }
     }
 
     /// The group has given everything to others already.
@@ -135,14 +170,18 @@ impl GroupConsumer {
             .collect();
         let unread = new.iter().filter(|one| !committed.contains_key(*one));
         let unread = unread.cloned().collect();
-        let starts = starts::find(&self.client, unread, self.options.start).await;
+        let starts = self.starts.find(&self.group, unread).await?;
         let ids = self.ids_of(&new).await?;
         for (partition, id) in new.iter().zip(ids) {
             let found = committed.get(partition).copied();
             if let Some((next, note)) = found {
                 self.commits.begin(partition, next, note, true);
             }
-            let start = starts.get(partition).copied();
+            let (start, position) = match starts.get(partition) {
+                Some(Start::Resolved(offset)) => (Some(*offset), Position::Offset(*offset)),
+                Some(Start::Unresolved(position)) => (None, *position),
+                None => (None, self.options.start),
+            };
             if let Some(start) = start {
                 self.commits.begin(partition, start, Note::default(), false);
                 self.start_untold = true;
@@ -150,7 +189,7 @@ impl GroupConsumer {
             let next = found.map(|(next, _)| next).or(start);
             let note = found.map_or(Note::default(), |(_, note)| note);
             let topic_id = share.partitions.get(partition).copied();
-            let held = Held::new((topic_id.unwrap_or(0), id), next, note);
+            let held = Held::new((topic_id.unwrap_or(0), id), position, next, note);
             self.held.insert(partition.clone(), held);
             self.read_on(partition);
         }

@@ -1,44 +1,150 @@
-//! Where a group starts in partitions of which it has committed nothing.
+//! Where a consumer group starts in partitions that have no committed offset.
 //!
-//! The member that takes them over finds that at once and tells the group before it hands anything out. Whoever
-//! follows it there would count from the end of a longer log, and miss what came in between: a partition may wait
-//! long for its first turn.
+//! | the partition | start |
+//! |---|---|
+//! | was added after this member joined | its beginning |
+//! | holds nothing older than the group's commits in its topic | its beginning |
+//! | any other | the configured position |
+//!
+//! The first two rows keep a group that started at the end from skipping what is written to an added partition. The second
+//! compares times because a missing commit alone proves nothing: members that start together commit one after the other.
+//!
+//! The new owner resolves the start and commits it before it delivers anything. Its successor would otherwise count from
+//! the end of a longer log.
 
 use crate::client::{Client, PollOptions, Position};
+use crate::error::ClientError;
 use crate::partition::TopicPartition;
 use futures_util::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Longest time for all of them. One without a leader must not keep the member from the others: its reader finds the
-/// start when there is one again, and nothing is written there before.
+/// Longest time for all of them. One without a leader must not keep the member from the others.
 const FOUND_WITHIN: Duration = Duration::from_secs(2);
 /// Partitions asked for at once.
 const ASK_AT_ONCE: usize = 16;
 
-/// The first offset to read of each partition, as its leader knows it. Those that did not answer are left out, as are all if
-/// `start` is the first retained message, which is the same for whoever follows.
-pub(super) async fn find(
-    client: &Client,
-    partitions: Vec<TopicPartition>,
-    start: Position,
-) -> BTreeMap<TopicPartition, u64> {
-    if start == Position::First {
-        return BTreeMap::new();
+/// Where a partition is first read.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Start {
+    /// As its leader knows it.
+    Resolved(u64),
+    /// Its reader resolves this position.
+    Unresolved(Position),
+}
+
+#[derive(Debug)]
+pub(super) struct Starts {
+    client: Client,
+    configured: Position,
+    /// Each topic's partition count when the member joined. Empty if every partition starts at its beginning anyway.
+    counts: BTreeMap<String, u32>,
+}
+
+impl Starts {
+    pub async fn new(
+        client: &Client,
+        topics: &[&str],
+        configured: Position,
+    ) -> Result<Starts, ClientError> {
+        let mut counts = BTreeMap::new();
+        if configured != Position::First {
+            for topic in topics {
+                let count = client.partition_ids(topic).await?.len();
+                counts.insert((*topic).to_owned(), count.try_into().unwrap_or(u32::MAX));
+            }
+        }
+        Ok(Starts {
+            client: client.isolated(),
+            configured,
+            counts,
+        })
     }
-    let options = PollOptions {
-        max_bytes: 1,
-        linearizable: true,
-        ..PollOptions::default()
-    };
-    let client = &client.isolated();
-    let until = Instant::now() + FOUND_WITHIN;
-    let found = stream::iter(partitions).map(|partition| async move {
-        let asked = client.poll(&partition.topic, partition.partition, start, options);
+
+    /// Whether the partition was added after the member joined, and would not start at its beginning otherwise.
+    pub fn is_added(&self, partition: &TopicPartition) -> bool {
+        let count = self.counts.get(&*partition.topic);
+        count.is_some_and(|count| partition.partition >= *count)
+    }
+
+    /// The start of each partition. None is listed if all start at their beginning, which is the same for a successor.
+    pub async fn find(
+        &self,
+        group: &str,
+        partitions: Vec<TopicPartition>,
+    ) -> Result<BTreeMap<TopicPartition, Start>, ClientError> {
+        if self.configured == Position::First || partitions.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let commits = &self.oldest_commits(group, &partitions).await?;
+        let until = Instant::now() + FOUND_WITHIN;
+        let found = stream::iter(partitions).map(|partition| async move {
+            let oldest_commit = commits.get(&*partition.topic).copied();
+            let start = self.start_of(&partition, oldest_commit, until).await;
+            (partition, start)
+        });
+        Ok(found.buffer_unordered(ASK_AT_ONCE).collect().await)
+    }
+
+    /// The server time of the oldest committed offset, in each topic of `partitions` that has one.
+    async fn oldest_commits(
+        &self,
+        group: &str,
+        partitions: &[TopicPartition],
+    ) -> Result<BTreeMap<String, u64>, ClientError> {
+        let topics: BTreeSet<&str> = partitions.iter().map(|one| &*one.topic).collect();
+        let mut all = Vec::new();
+        for topic in topics {
+            let count = self.counts.get(topic).copied().unwrap_or(0);
+            all.extend((0..count).map(|index| TopicPartition::new(topic, index)));
+        }
+        let mut oldest = BTreeMap::new();
+        for commit in self.client.groups().committed(group, &all).await? {
+            let time = oldest.entry(commit.topic).or_insert(u64::MAX);
+            *time = commit.committed_at_us.min(*time);
+        }
+        Ok(oldest)
+    }
+
+    async fn start_of(
+        &self,
+        partition: &TopicPartition,
+        oldest_commit_us: Option<u64>,
+        until: Instant,
+    ) -> Start {
+        let mut position = self.configured;
+        if self.is_added(partition) {
+            position = Position::First;
+        } else if let Some(since) = oldest_commit_us.map(Position::Timestamp) {
+            match self.resolve(partition, since, until).await {
+                Some((offset, log_start)) if offset <= log_start => return Start::Resolved(offset),
+                Some(_) => {}
+                // This is the beginning of a new partition, and replays no history of an old one.
+                None => return Start::Unresolved(since),
+            }
+        }
+        match self.resolve(partition, position, until).await {
+            Some((offset, _)) => Start::Resolved(offset),
+            None => Start::Unresolved(position),
+        }
+    }
+
+    /// The position's offset and the log's start offset, if the leader confirms them in time.
+    async fn resolve(
+        &self,
+        partition: &TopicPartition,
+        position: Position,
+        until: Instant,
+    ) -> Option<(u64, u64)> {
+        let options = PollOptions {
+            max_bytes: 1,
+            linearizable: true,
+            ..PollOptions::default()
+        };
+        let TopicPartition { topic, partition } = partition;
+        let asked = self.client.poll(topic, *partition, position, options);
         let reply = timeout_at(until, asked).await.ok()?.ok()?;
-        Some((partition, reply.position_offset))
-    });
-    let found = found.buffer_unordered(ASK_AT_ONCE);
-    found.filter_map(std::future::ready).collect().await
+        Some((reply.position_offset, reply.start_offset))
+    }
 }

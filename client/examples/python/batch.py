@@ -17,12 +17,26 @@ FRAME = struct.Struct("<16sIIII8x")
 FIELD = struct.Struct("<BI")
 RAW, STRING = 1, 2
 KEY_HEADER = b"imprint.key"
+PRODUCER_HEADER = b"imprint.producer"
+# The producer header's envelope, then producer id, epoch, first sequence, flags
+ENVELOPE = struct.Struct("<BBI")
+PRODUCER = struct.Struct("<QHIB")
+TRANSACTIONAL, MARKER = 1, 3
 
 
 @dataclass(frozen=True)
 class Message:
     payload: bytes
     key: bytes | None = None
+
+
+@dataclass(frozen=True)
+class Batch:
+    base_offset: int
+    messages: list[Message]
+    # From the producer header; 0 without one.
+    producer_id: int
+    flags: int
 
 
 def partition_for_key(key: bytes, partitions: int) -> int:
@@ -36,8 +50,8 @@ def header(name: bytes, value: bytes) -> bytes:
 
 def producer_header(producer_id: int, epoch: int, first_sequence: int) -> bytes:
     """The header by which the server recognizes a retried batch."""
-    body = struct.pack("<QHIB", producer_id, epoch, first_sequence, 0)
-    return header(b"imprint.producer", struct.pack("<BBI", 0, 0, len(body)) + body)
+    body = PRODUCER.pack(producer_id, epoch, first_sequence, 0)
+    return header(PRODUCER_HEADER, ENVELOPE.pack(0, 0, len(body)) + body)
 
 
 def encode(messages: Sequence[Message], timestamp_us: int, producer: bytes = b"") -> bytes:
@@ -54,8 +68,8 @@ def encode(messages: Sequence[Message], timestamp_us: int, producer: bytes = b""
     return BATCH.pack(*fields, checksum, len(frames)) + b"".join(frames)
 
 
-def decode(data: bytes) -> Iterator[tuple[int, Message]]:
-    """Verifies the batches of a poll reply and yields each message with its offset."""
+def decode(data: bytes) -> Iterator[Batch]:
+    """Verifies and yields the batches of a poll reply."""
     at = 0
     while at < len(data):
         *fields, checksum, count = BATCH.unpack_from(data, at)
@@ -63,16 +77,20 @@ def decode(data: bytes) -> Iterator[tuple[int, Message]]:
         at += BATCH.size
         covered = bytearray(COVERED.pack(*fields, count))
         messages = []
-        for _ in range(count):
+        producer_id = flags = 0
+        for index in range(count):
             covered += data[at : at + CHECKSUM.size]
-            message, at = _decode_frame(data, at)
-            messages.append(message)
+            payload, headers, at = _decode_frame(data, at)
+            messages.append(Message(payload, headers.get(KEY_HEADER)))
+            if index == 0 and PRODUCER_HEADER in headers:
+                producer_id, _, _, flags = PRODUCER.unpack_from(headers[PRODUCER_HEADER], ENVELOPE.size)
         if xxh3(covered) != checksum:
             raise ValueError(f"checksum mismatch in the batch at offset {base_offset}")
-        yield from enumerate(messages, base_offset)
+        yield Batch(base_offset, messages, producer_id, flags)
 
 
-def _decode_frame(data: bytes, at: int) -> tuple[Message, int]:
+def _decode_frame(data: bytes, at: int) -> tuple[bytes, dict[bytes, bytes], int]:
+    """Returns the payload, the first value of each header with a string key, and the position of the next frame."""
     start = at + CHECKSUM.size
     *_, headers_length, payload_length = FRAME.unpack_from(data, start)
     payload = start + FRAME.size
@@ -81,13 +99,16 @@ def _decode_frame(data: bytes, at: int) -> tuple[Message, int]:
     if CHECKSUM.pack(xxh3(data[start:end])) != data[at:start]:
         raise ValueError(f"checksum mismatch in the frame at byte {at}")
     fields = _fields(data[headers:end])
-    key = next((value for name, value in zip(fields, fields, strict=True) if name == KEY_HEADER), None)
-    return Message(data[payload:headers], key), end
+    values: dict[bytes, bytes] = {}
+    for (kind, name), (_, value) in zip(fields, fields, strict=True):
+        if kind == STRING:
+            values.setdefault(name, value)
+    return data[payload:headers], values, end
 
 
-def _fields(block: bytes) -> Iterator[bytes]:
+def _fields(block: bytes) -> Iterator[tuple[int, bytes]]:
     at = 0
     while at < len(block):
-        _, length = FIELD.unpack_from(block, at)
+        kind, length = FIELD.unpack_from(block, at)
         at += FIELD.size + length
-        yield block[at - length : at]
+        yield kind, block[at - length : at]

@@ -57,16 +57,32 @@ class Producer:
         return retry(lambda: self._log.Send(request, timeout=ATTEMPT_SECONDS))
 
 
+def is_visible(stored: batch.Batch, aborted: Sequence[pb.AbortedTransaction]) -> bool:
+    """False for transaction markers and for the batches of aborted transactions."""
+    if stored.flags != batch.TRANSACTIONAL:
+        return stored.flags != batch.MARKER
+    return not any(
+        one.producer_id == stored.producer_id and one.first_offset <= stored.base_offset < one.marker_offset
+        for one in aborted
+    )
+
+
 def read(log: LogServiceStub, topic: str, partition: int) -> Iterator[tuple[int, batch.Message]]:
-    """Yields every message of a partition that was acknowledged before the call."""
-    request = pb.PollRequest(topic=topic, partition=partition, linearizable=True)
+    """Yields a partition's committed messages, up to its last stable offset at the time of the call."""
+    request = pb.PollRequest(topic=topic, partition=partition, linearizable=True, isolation=pb.ISOLATION_COMMITTED)
+    end = None
     while True:
         reply = retry(partial(log.Poll, request, timeout=ATTEMPT_SECONDS))
-        for offset, message in batch.decode(reply.batches):
-            # The first batch may begin before the requested position.
-            if offset >= reply.position_offset:
-                yield offset, message
-        if reply.next_offset >= reply.commit_offset:
+        if end is None:
+            end = reply.stable_offset if reply.HasField("stable_offset") else reply.commit_offset
+        for stored in batch.decode(reply.batches):
+            if not is_visible(stored, reply.aborted):
+                continue
+            for offset, message in enumerate(stored.messages, stored.base_offset):
+                # The first batch may begin before the requested position.
+                if reply.position_offset <= offset < end:
+                    yield offset, message
+        if reply.next_offset >= end:
             return
         request.position.offset = reply.next_offset
 

@@ -19,7 +19,7 @@ use std::time::Duration;
 )]
 #[command(
     after_help = "Exit status: 0 all done, 1 failed, 2 usage, 3 not found, 4 unavailable, unhealthy or timed out, \
-    5 verification found a fault, 130 interrupted, 143 terminated."
+    5 verification found a fault, 130 interrupted, 143 terminated by SIGTERM or SIGHUP."
 )]
 pub struct Cli {
     #[command(flatten)]
@@ -266,9 +266,14 @@ The input is split at the delimiter, and each line is one message. Payloads are 
 return of a Windows line ending (`--delimiter '\\r\\n'` removes it). `consume` writes the delimiter after each payload, so input \
 without a final newline gains one. For an exact copy of any input, use `produce --keep-delimiter` and `consume --delimiter ''`.
 
-`--input json` reads `payload`, `key` and `headers`, and ignores other fields: the copy gets its own partition, offset, ID and \
-timestamps. To preserve partitions, copy one at a time with `-p` on both sides. A header has a `key` and either a `value`, or a \
-`value_kind` such as uint32 and a `value_text`. JSON and keyed input skip blank lines and stop at the first invalid line.
+`--input json` reads `payload`, `key` and `headers` as `consume -o json` and `kcat -J` write them. A null payload is a Kafka \
+tombstone; an object, array, number or boolean is stored as its JSON text. `headers` is an object, an array of alternating names \
+and values, or an array of objects, each with a `key` and either a `value`, or a `value_kind` such as uint32 and a `value_text`. \
+The copy gets its own partition, offset and ID. To preserve partitions, copy one at a time with `-p` on both sides. JSON and keyed \
+input skip blank lines and stop at the first invalid line.
+
+`--keep-timestamps` takes the producer time from the first of `origin_timestamp_us`, `timestamp_us`, `timestamp_ms`, `ts` and \
+`timestamp`. The last three are Unix milliseconds, and any may be an RFC 3339 string. The server time is always that of the append.
 
 The producer is idempotent: a batch whose acknowledgement was lost is retried and stored once. If some node does not support that \
 yet, choose `--at-least-once` or `--at-most-once`.
@@ -293,6 +298,9 @@ pub struct ProduceArgs {
     /// Input format
     #[arg(long, value_name = "FORMAT", value_enum, ignore_case = true, default_value_t = InputFormat::Lines)]
     pub input: InputFormat,
+    /// With --input json, keep each message's producer time
+    #[arg(long)]
+    pub keep_timestamps: bool,
     /// Header to add to every message; may be repeated
     #[arg(long, short = 'H', value_name = "KEY=VALUE", value_parser = units::header, allow_hyphen_values = true)]
     pub header: Vec<(String, String)>,
@@ -360,8 +368,9 @@ sign. Escapes: \\n \\r \\t \\0 \\\\ \\xHH. No newline is added after a template.
 header has a `value_kind`; numbers and booleans also have a readable `value_text`.
 
 With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
-committed offset. A message is processed once it is written to stdout (a stdout closed from the start acts like /dev/null), or once \
-the `--exec` command exits with 0. After a crash, uncommitted messages are redelivered.")]
+committed offset; one that is newer than the group's commits starts at its beginning. A message is processed once it is written to \
+stdout (a stdout closed from the start acts like /dev/null), or once the `--exec` command exits with 0. After a crash, \
+uncommitted messages are redelivered.")]
 pub struct ConsumeArgs {
     /// Topics; --partition, --from and --to apply to each, --count to the total
     #[arg(required = true, value_name = "TOPIC")]
@@ -415,6 +424,9 @@ pub struct ConsumeArgs {
         conflicts_with_all = ["partition", "to", "format"]
     )]
     pub exec: Option<String>,
+    /// Stop an --exec command that runs longer than this, and count a failed delivery
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = units::timeout, requires = "exec", conflicts_with_all = ["partition", "to", "format"])]
+    pub exec_timeout: Duration,
     /// Dead-letter a message after this many deliveries that failed or crashed the consumer
     #[arg(long, value_name = "N", requires = "dead_letter", conflicts_with_all = ["partition", "to"], value_parser = units::count::<{ u32::MAX }>)]
     pub max_deliveries: Option<u32>,

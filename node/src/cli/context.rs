@@ -84,21 +84,34 @@ pub async fn interrupted_again() -> CliError {
     interrupted().await
 }
 
-/// Ends at Ctrl-C, or when the process is asked to terminate. Where a signal can't be listened for, it ends the process as usual.
+/// Ends at Ctrl-C, SIGTERM or SIGHUP. Where a signal can't be listened for, it ends the process as usual.
 pub async fn interrupted() -> CliError {
     let interrupt = async {
         if tokio::signal::ctrl_c().await.is_err() {
             std::future::pending::<()>().await;
         }
     };
-    let terminate = async {
-        match signal(SignalKind::terminate()) {
-            Ok(mut signals) => drop(signals.recv().await),
-            Err(_) => std::future::pending().await,
-        }
-    };
     tokio::select! {
         () = interrupt => CliError::Interrupted,
-        () = terminate => CliError::Terminated,
+        () = received(SignalKind::terminate()) => CliError::Terminated,
+        () = received(SignalKind::hangup()), if !ignores_hangup() => CliError::Terminated,
+    }
+}
+
+async fn received(kind: SignalKind) {
+    match signal(kind) {
+        Ok(mut signals) => drop(signals.recv().await),
+        Err(_) => std::future::pending().await,
+    }
+}
+
+/// Whether the command was started by `nohup` or the like. Listening for the signal would undo that.
+#[allow(unsafe_code, reason = "a signal's disposition has no safe wrapper")]
+fn ignores_hangup() -> bool {
+    // SAFETY: `sigaction` is plain data for which zeros are valid, and without a new action the call only writes to it.
+    unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0
+            && current.sa_sigaction == libc::SIG_IGN
     }
 }

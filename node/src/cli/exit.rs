@@ -136,7 +136,7 @@ pub enum CliError {
     /// Ctrl-C.
     #[error("interrupted")]
     Interrupted,
-    /// SIGTERM.
+    /// SIGTERM or SIGHUP.
     #[error("terminated")]
     Terminated,
 }
@@ -342,6 +342,7 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
         "NO_LEADER" => {
             "a majority of the partition's replicas must be up and undamaged; `imprint cluster health` lists the problems"
         }
+        "QUOTA_EXCEEDED" => "an administrator changes quotas with `imprint user quota`",
         "OUTCOME_UNKNOWN" => "it is unknown whether the write took effect",
         "TOPIC_EXISTS" => "`topic create --if-not-exists` accepts an existing topic",
         _ => return None,

@@ -4,7 +4,7 @@
 
 use super::args::{InputFormat, ProduceArgs};
 use super::exit::CliError;
-use super::json::JsonMessage;
+use super::json::{JsonMessage, Timestamps};
 use super::output::say;
 
 /// JSON takes up to six characters per payload byte, and more for the field names of short headers.
@@ -33,6 +33,9 @@ pub struct Decoder<'a> {
     splits_at_newline: bool,
     /// Set until the one warning about carriage returns is given.
     warn_of_cr: bool,
+    timestamps: Timestamps,
+    /// Set until the one warning about ignored timestamps is given.
+    warn_of_time: bool,
     number: u64,
 }
 
@@ -50,7 +53,14 @@ impl<'a> Decoder<'a> {
             }
             (_, Some(delimiter)) => Syntax::Keyed(&delimiter.0),
         };
+        let timestamps = match (args.keep_timestamps, syntax) {
+            (false, _) => Timestamps::Ignore,
+            (true, Syntax::Json) => Timestamps::Keep,
+            (true, _) => return usage("--keep-timestamps needs --input json"),
+        };
         Ok(Self {
+            timestamps,
+            warn_of_time: true,
             syntax,
             splits_at_newline: args.delimiter.0.ends_with(b"\n"),
             warn_of_cr: args.delimiter.0 == b"\n" && syntax != Syntax::Json,
@@ -68,7 +78,8 @@ impl<'a> Decoder<'a> {
 
     pub fn decode<'l>(&mut self, line: &'l [u8]) -> Result<Line<'l>, CliError> {
         self.number += 1;
-        let invalid = |problem: &str| CliError::Usage(format!("line {}: {problem}", self.number));
+        let number = self.number;
+        let invalid = |problem: &str| CliError::Usage(format!("line {number}: {problem}"));
         let mut text = line;
         if self.number == 1 {
             text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
@@ -95,9 +106,18 @@ impl<'a> Decoder<'a> {
                 payload: line,
             }),
             Syntax::Json if is_blank() => Ok(Line::Blank),
-            Syntax::Json => JsonMessage::parse(text)
-                .map(Line::Json)
-                .map_err(|problem| invalid(&problem)),
+            Syntax::Json => {
+                let message = JsonMessage::parse(text, self.timestamps);
+                let message = message.map_err(|problem| invalid(&problem))?;
+                if let Some(field) = message.ignored_time
+                    && std::mem::take(&mut self.warn_of_time)
+                {
+                    say(&format!(
+                        "warning: line {number}: {field:?} is ignored without --keep-timestamps"
+                    ));
+                }
+                Ok(Line::Json(message))
+            }
             Syntax::Keyed(delimiter) => match memchr::memmem::find(text, delimiter) {
                 Some(at) => Ok(Line::Plain {
                     key: (at > 0).then(|| &text[..at]),

@@ -2,12 +2,19 @@
 //!
 //! Bytes are a string under `NAME` if they are UTF-8, and under `NAME_base64` otherwise. A header's `value` holds its stored bytes
 //! whatever its kind. Numbers and booleans also have `value_text`, a string because JSON tools round large integers.
+//!
+//! Input may also be in kcat's form. What a frame cannot express, a null payload or a null or empty header, is stored as it would
+//! be for a Kafka producer.
+
+mod source;
+mod timestamp;
 
 use super::time::format_micros;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use imprint_client::{HeaderValue, KEY_HEADER, Record, UserHeader};
 use imprint_proto::batch::{HeaderKind, UserHeaderView};
+use imprint_proto::kafka::{EXTRA_HEADER, ExtraBuilder};
 use serde_json::{Map, Value, json};
 
 /// A stored message as a JSON object.
@@ -50,46 +57,65 @@ fn header_value(header: UserHeaderView<'_>) -> Value {
     Value::Object(fields)
 }
 
+/// Whether a line's time becomes the message's producer time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Timestamps {
+    Keep,
+    Ignore,
+}
+
 /// A message parsed from one line.
 #[derive(Debug)]
 pub struct JsonMessage {
     pub key: Option<Vec<u8>>,
     pub payload: Vec<u8>,
+    pub origin_timestamp_us: Option<u64>,
+    /// A field with a time that was ignored, unless it only says when `consume` found the message stored.
+    pub ignored_time: Option<&'static str>,
     headers: Vec<Header>,
 }
 
 impl JsonMessage {
-    /// Reads key, headers and payload. Other fields describe where the message was stored, and are ignored.
-    pub fn parse(line: &[u8]) -> Result<JsonMessage, String> {
+    /// Reads key, headers, payload and time. Other fields describe where the message was stored, and are ignored.
+    pub fn parse(line: &[u8], timestamps: Timestamps) -> Result<JsonMessage, String> {
         let fields: Value = serde_json::from_slice(line).map_err(|error| {
             format!(
-                "invalid JSON at column {}; expected one object per line, in UTF-8",
+                "invalid JSON at column {}; expected one object per line, in UTF-8, as `jq -c` writes",
                 error.column()
             )
         })?;
-        let payload = get_bytes(&fields, "payload")?
-            .ok_or("expected an object with \"payload\" or \"payload_base64\"")?;
-        let mut headers: Vec<Header> = match &fields["headers"] {
-            Value::Null => Vec::new(),
-            Value::Array(headers) => headers
-                .iter()
-                .map(Header::parse)
-                .collect::<Result<_, _>>()?,
-            _ => {
-                return Err(
-                    "\"headers\" must be an array of objects with \"key\" and \"value\"".to_owned(),
-                );
+        if fields.is_array() {
+            return Err(
+                "expected an object, not an array; `jq -c '.[]'` writes one per line".to_owned(),
+            );
+        }
+        let mut extra = ExtraBuilder::default();
+        let payload = match get_content(&fields, line, "payload")? {
+            Some(payload) => payload,
+            None if fields.get("payload").is_some() => {
+                extra.null_value();
+                Vec::new()
+            }
+            None => {
+                return Err("expected an object with \"payload\" or \"payload_base64\"".to_owned());
             }
         };
-        // `consume` lists the key among the headers too, and the producer adds that header itself.
-        let key_header = headers
-            .iter()
-            .position(|header| header.key == KEY_HEADER.as_bytes());
-        let key_header = key_header.map(|at| headers.remove(at).value);
-        let key = get_bytes(&fields, "key")?.or(key_header);
+        let (key_header, headers) = arrange(get_headers(&fields, line)?, extra);
+        let key = get_content(&fields, line, "key")?.or(key_header);
+        let time = timestamp::find(&fields);
+        let (origin_timestamp_us, ignored_time) = match (time, timestamps) {
+            (Some(time), Timestamps::Keep) => (time.micros()?, None),
+            (time, _) => (
+                None,
+                time.map(|time| time.name)
+                    .filter(|name| *name != timestamp::ORIGIN),
+            ),
+        };
         Ok(JsonMessage {
             key: key.filter(|key| !key.is_empty()),
             payload,
+            origin_timestamp_us,
+            ignored_time,
             headers,
         })
     }
@@ -98,9 +124,55 @@ impl JsonMessage {
     pub fn headers(&self) -> impl Iterator<Item = UserHeader<'_>> {
         self.headers.iter().map(|header| UserHeader {
             key: HeaderValue::decode(header.key_kind, &header.key),
-            value: HeaderValue::decode(header.value_kind, &header.value),
+            value: HeaderValue::decode(
+                header.value_kind,
+                header.value.as_deref().unwrap_or_default(),
+            ),
         })
     }
+}
+
+fn get_headers(fields: &Value, line: &[u8]) -> Result<Vec<Header>, String> {
+    match &fields["headers"] {
+        Value::Null => Ok(Vec::new()),
+        Value::Array(headers) if headers.iter().all(Value::is_object) => {
+            headers.iter().map(Header::parse).collect()
+        }
+        Value::Array(_) | Value::Object(_) => {
+            let items = source::items(source::field(line, "headers").unwrap_or_default());
+            items.chunks(2).map(Header::from_pair).collect()
+        }
+        _ => Err(HEADER_FORMS.to_owned()),
+    }
+}
+
+const HEADER_FORMS: &str = "\"headers\" must be an object, an array of alternating names and values, or an array of objects with \"key\" and \"value\"";
+
+/// Returns the key header's value, and the headers to send.
+fn arrange(mut headers: Vec<Header>, mut extra: ExtraBuilder) -> (Option<Vec<u8>>, Vec<Header>) {
+    // `consume` lists the key among the headers too, and the producer adds that header itself.
+    let key = headers
+        .iter()
+        .position(|header| header.key == KEY_HEADER.as_bytes());
+    let key = key.and_then(|at| headers.remove(at).value);
+    let visible = headers.iter().filter(|header| !header.is_extra());
+    for (position, header) in visible
+        .enumerate()
+        .filter(|(_, header)| !header.fits_frame())
+    {
+        extra.header(position, &header.key, header.value.as_deref());
+    }
+    headers.retain(Header::fits_frame);
+    if let Some(extra) = extra.build() {
+        headers.retain(|header| !header.is_extra());
+        headers.push(Header {
+            key_kind: HeaderKind::STRING,
+            key: EXTRA_HEADER.into(),
+            value_kind: HeaderKind::RAW,
+            value: Some(extra),
+        });
+    }
+    (key, headers)
 }
 
 #[derive(Debug)]
@@ -108,23 +180,49 @@ struct Header {
     key_kind: HeaderKind,
     key: Vec<u8>,
     value_kind: HeaderKind,
-    value: Vec<u8>,
+    value: Option<Vec<u8>>,
 }
 
 impl Header {
+    fn is_extra(&self) -> bool {
+        self.key == EXTRA_HEADER.as_bytes()
+    }
+
+    fn fits_frame(&self) -> bool {
+        !self.key.is_empty() && self.value.as_ref().is_some_and(|value| !value.is_empty())
+    }
+
+    /// From the JSON text of a name and a value.
+    fn from_pair(pair: &[&[u8]]) -> Result<Header, String> {
+        let [name, value] = pair else {
+            return Err(HEADER_FORMS.to_owned());
+        };
+        let name: String = serde_json::from_slice(name).map_err(|_| HEADER_FORMS)?;
+        let text = serde_json::from_slice::<Option<String>>(value);
+        Ok(Header {
+            key_kind: HeaderKind::STRING,
+            key: name.into(),
+            value_kind: HeaderKind::STRING,
+            value: text.map_or_else(|_| Some(value.to_vec()), |text| text.map(Vec::from)),
+        })
+    }
+
     fn parse(fields: &Value) -> Result<Header, String> {
         let key = get_bytes(fields, "key")?.ok_or("a header has no \"key\"")?;
         let kind = get_kind(fields, "value")?;
         let value = match (get_bytes(fields, "value")?, get_text(fields, "value_text")?) {
-            (Some(bytes), text) if scalar_text(kind, &bytes).as_deref() == text => bytes,
+            (Some(bytes), text) if scalar_text(kind, &bytes).as_deref() == text => Some(bytes),
             // Hand-written or edited: "1234" must not be taken for the four bytes of a uint32.
             (Some(_), _) => {
                 return Err(format!(
                     "a {kind} header's \"value\" does not match its \"value_text\"; give numbers and booleans as \"value_text\" only"
                 ));
             }
-            (None, Some(text)) => scalar_bytes(kind, text)
-                .ok_or_else(|| format!("\"value_text\" {text:.64} does not fit kind {kind}"))?,
+            (None, Some(text)) => Some(
+                scalar_bytes(kind, text)
+                    .ok_or_else(|| format!("\"value_text\" {text:.64} does not fit kind {kind}"))?,
+            ),
+            (None, None) if fields.get("value").is_some() => None,
             (None, None) => return Err("a header has no \"value\"".to_owned()),
         };
         Ok(Header {
@@ -199,6 +297,17 @@ fn get_bytes(fields: &Value, name: &str) -> Result<Option<Vec<u8>>, String> {
     }
 }
 
+/// As [`get_bytes`], but any other value than a string or null stands for its own text.
+fn get_content(fields: &Value, line: &[u8], name: &str) -> Result<Option<Vec<u8>>, String> {
+    match &fields[name] {
+        Value::Null | Value::String(_) => get_bytes(fields, name),
+        _ if fields[format!("{name}_base64")].is_null() => {
+            Ok(source::field(line, name).map(Vec::from))
+        }
+        _ => Err(format!("both {name:?} and \"{name}_base64\" are given")),
+    }
+}
+
 /// Inserts UTF-8 as text under `name`, and other bytes under `name_base64`.
 pub fn put_bytes(fields: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
     match std::str::from_utf8(bytes) {
@@ -233,7 +342,7 @@ mod tests {
                 };
                 let read = Header::parse(&header_value(view)).unwrap();
                 assert_eq!((read.key_kind, read.value_kind), (kind, kind));
-                assert_eq!((&read.key, &read.value), (&bytes, &bytes));
+                assert_eq!((&read.key, read.value.as_ref()), (&bytes, Some(&bytes)));
             }
         }
     }
@@ -244,7 +353,9 @@ mod tests {
         for (line, expected) in [
             (json!([1]), "expected an object"),
             (json!({ "value": "a" }), "\"payload\" or"),
-            (json!({ "payload": {} }), "\"payload\" must be a string"),
+            (json!({ "payload": "", "headers": ["a"] }), "alternating"),
+            (json!({ "payload": "", "headers": [1, "a"] }), "alternating"),
+            (json!({ "payload": {}, "payload_base64": "" }), "both"),
             (json!({ "payload_base64": "!" }), "\"payload_base64\": "),
             (json!({ "payload": "", "payload_base64": "" }), "both"),
             (
@@ -260,7 +371,8 @@ mod tests {
                 "one of raw, string",
             ),
         ] {
-            let error = JsonMessage::parse(line.to_string().as_bytes()).unwrap_err();
+            let error =
+                JsonMessage::parse(line.to_string().as_bytes(), Timestamps::Keep).unwrap_err();
             assert!(error.contains(expected), "{line}: {error}");
         }
     }

@@ -9,12 +9,14 @@ use super::exit::CliError;
 use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
+use crate::units::format_size;
 use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
 };
 use imprint_raft::causes::with_causes;
 use serde_json::json;
+use std::convert::Infallible;
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
 use std::path::Path;
@@ -27,6 +29,8 @@ const CHUNK_BYTES: usize = 256 << 10;
 const CHUNKS_AHEAD: usize = 2;
 /// Time between two progress lines on a terminal.
 const PROGRESS_EVERY: Duration = Duration::from_millis(500);
+/// A signal to a whole pipeline also ends the input. This is the time for it to be noticed before the commit.
+const SIGNAL_LAG: Duration = Duration::from_millis(50);
 
 /// What was handed to the producer.
 #[derive(Debug, Default)]
@@ -69,11 +73,17 @@ async fn transact(
     let (timeout, mut sent) = (settings.timeout, Sent::default());
     let mut producer = context.client.transactional_producer(id, settings).await?;
     let topic = producer.topic(&args.topic).await?;
-    // Ctrl-C also ends a pipe's writer, and that end of input must not commit.
+    let copied = async {
+        copy(topic, args, decoder, &mut sent).await?;
+        if args.file.is_none() {
+            tokio::time::sleep(SIGNAL_LAG).await;
+        }
+        Ok(())
+    };
     let mut result = tokio::select! {
         biased;
         ended = interrupted() => Err(ended),
-        copied = copy(topic, args, decoder, &mut sent) => copied,
+        copied = copied => copied,
     };
     if result.is_ok() {
         result = producer.commit().await.map_err(CliError::Call);
@@ -108,8 +118,32 @@ fn partitioner(args: &ProduceArgs) -> Partitioner {
     }
 }
 
-/// Sends the input and waits for the acknowledgements.
+/// Sends the input and waits for the acknowledgements, as slowly as the user's write quota demands.
 async fn copy(
+    producer: &Producer,
+    args: &ProduceArgs,
+    decoder: Decoder<'_>,
+    sent: &mut Sent,
+) -> Result<(), CliError> {
+    producer.wait_for_quota(true);
+    tokio::select! {
+        biased;
+        never = warn_of_quota(producer) => match never {},
+        copied = send_and_flush(producer, args, decoder, sent) => copied,
+    }
+}
+
+async fn warn_of_quota(producer: &Producer) -> Infallible {
+    let quota = producer.throttled().await;
+    let size = format_size(quota);
+    let unit = if size.ends_with('B') { "" } else { " bytes" };
+    say(&format!(
+        "warning: slowed down by the user's write quota of {size}{unit}/s"
+    ));
+    std::future::pending().await
+}
+
+async fn send_and_flush(
     producer: &Producer,
     args: &ProduceArgs,
     decoder: Decoder<'_>,
@@ -132,7 +166,11 @@ async fn copy(
     // A second Ctrl-C does not wait for the answers, but says what is known.
     let impatient = async {
         match &pumped {
-            Err(CliError::Interrupted | CliError::Terminated) => interrupted_again().await,
+            Err(CliError::Interrupted | CliError::Terminated) => {
+                // The buffer may hold hours of a small quota.
+                producer.wait_for_quota(false);
+                interrupted_again().await
+            }
             _ => interrupted().await,
         }
     };
@@ -235,10 +273,12 @@ async fn send_line(
     sent: &mut Sent,
 ) -> Result<(), CliError> {
     let all_headers: Vec<UserHeader<'_>>;
+    let mut time = None;
     let (key, payload, headers) = match &line {
         Line::Blank => return Ok(()),
         Line::Plain { key, payload } => (*key, *payload, common.headers),
         Line::Json(json) => {
+            time = json.origin_timestamp_us;
             all_headers = json
                 .headers()
                 .chain(common.headers.iter().copied())
@@ -252,23 +292,27 @@ async fn send_line(
         headers,
         ..common
     };
-    send(producer, message, sent).await
+    send(producer, message, time, sent).await
 }
 
 async fn send(
     producer: &Producer,
     message: NewMessage<'_>,
+    time_us: Option<u64>,
     sent: &mut Sent,
 ) -> Result<(), CliError> {
     let bytes = message.payload.len() as u64;
-    let accepted = producer.send(message).await.map_err(|error| match error {
-        ProduceError::Message(reason) => CliError::Usage(format!(
-            "message {} with {bytes} bytes of payload: {}",
-            sent.messages + 1,
-            with_causes(&reason)
-        )),
-        error => error.into(),
-    });
+    let accepted = producer
+        .send_at(message, time_us)
+        .await
+        .map_err(|error| match error {
+            ProduceError::Message(reason) => CliError::Usage(format!(
+                "message {} with {bytes} bytes of payload: {}",
+                sent.messages + 1,
+                with_causes(&reason)
+            )),
+            error => error.into(),
+        });
     // The answer is looked at by `first_failure` and `flush`.
     drop(accepted?);
     sent.messages += 1;

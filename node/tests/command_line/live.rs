@@ -1,6 +1,14 @@
 //! Everyday commands against real nodes.
 
+mod exec;
+mod json_input;
+mod positions;
+mod process;
+mod quotas;
+mod signals;
+
 use super::*;
+use imprint_node::config::Settings;
 use imprint_node::dev::{self, DevCluster};
 use serde_json::{Value, json};
 
@@ -13,10 +21,17 @@ struct Live {
 
 impl Live {
     fn start(nodes: u16) -> Live {
+        Live::start_at(&dev::ports(nodes, true).unwrap(), &[])
+    }
+
+    fn start_at(ports: &[dev::Ports], settings: &[(&str, &str)]) -> Live {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let dir = TempDir::new().unwrap();
-        let configs = dev::configs(dir.path(), &dev::ports(nodes, true).unwrap());
-        let cluster = runtime.block_on(DevCluster::start(configs)).unwrap();
+        let configs = dev::configs(dir.path(), ports).into_iter();
+        let configs = configs.map(|config| (config, Settings::from_pairs(settings).unwrap()));
+        let cluster = runtime
+            .block_on(DevCluster::start_with(configs.collect()))
+            .unwrap();
         Live {
             server: cluster.servers(),
             cluster,
@@ -29,12 +44,18 @@ impl Live {
     fn run(&self, line: &str, input: &str) -> Output {
         let stdin = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&stdin, input).unwrap();
-        imprint(&line.split(' ').collect::<Vec<_>>())
-            .env("IMPRINT_SERVER", &self.server)
-            .env("IMPRINT_TIMEOUT", "30s")
+        self.command(line)
             .stdin(stdin.reopen().unwrap())
             .output()
             .unwrap()
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = imprint(&line.split(' ').collect::<Vec<_>>());
+        command
+            .env("IMPRINT_SERVER", &self.server)
+            .env("IMPRINT_TIMEOUT", "30s");
+        command
     }
 
     fn pipe(&self, line: &str, input: &str) -> String {

@@ -1,10 +1,44 @@
 //! The extra: the parts of a Kafka record that a frame cannot express. Ordinary records have none.
 
+use super::wire::{put_nullable, put_varint};
 use crate::envelope;
 use bytes::Bytes;
 
 /// The raw header that holds the extra, in a checksummed envelope.
-pub(super) const EXTRA_HEADER: &str = "imprint.kafka";
+pub const EXTRA_HEADER: &str = "imprint.kafka";
+
+/// Builds the value of [`EXTRA_HEADER`], with which a native producer writes a tombstone, or a header that a frame cannot hold.
+#[derive(Clone, Debug, Default)]
+pub struct ExtraBuilder {
+    null_value: bool,
+    headers: Vec<u8>,
+}
+
+impl ExtraBuilder {
+    /// Kafka consumers get null in place of the empty payload.
+    pub fn null_value(&mut self) {
+        self.null_value = true;
+    }
+
+    /// Adds a header. `position` counts all headers that a Kafka consumer sees, and rises from call to call.
+    pub fn header(&mut self, position: usize, name: &[u8], value: Option<&[u8]>) {
+        put_varint(&mut self.headers, position as i64);
+        put_nullable(&mut self.headers, Some(name));
+        put_nullable(&mut self.headers, value);
+    }
+
+    /// `None` if the message needs no extra.
+    pub fn build(self) -> Option<Vec<u8>> {
+        (self.null_value || !self.headers.is_empty()).then(|| {
+            let extra = KafkaExtra {
+                null_value: self.null_value,
+                headers: self.headers.into(),
+                ..KafkaExtra::default()
+            };
+            Vec::from(&envelope::encode_checked(&extra)[..])
+        })
+    }
+}
 
 crate::envelope! {
     /// The value of the header.

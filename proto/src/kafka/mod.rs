@@ -15,6 +15,7 @@ mod render;
 pub mod requests;
 mod wire;
 
+pub use extra::{EXTRA_HEADER, ExtraBuilder};
 pub use import::{ImportOptions, RecordBatch};
 pub use render::{render, timestamps};
 

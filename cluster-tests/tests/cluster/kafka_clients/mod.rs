@@ -3,6 +3,7 @@
 mod cut_off;
 mod failover;
 mod idempotence;
+mod json_copy;
 mod round_trip;
 mod secured;
 mod sizes;

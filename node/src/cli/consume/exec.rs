@@ -5,31 +5,51 @@
 
 use super::super::exit::CliError;
 use super::super::output::say;
+use super::job::{Job, Watchdog};
+use crate::units::format_duration;
 use imprint_client::Received;
 use imprint_client::group::DEAD_LETTER_HEADERS;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, ChildStdout, Command};
-use tokio::time::{Instant, timeout_at};
+use thiserror::Error;
+use tokio::process::Command;
+use tokio::time::sleep;
 
-const RELAYED_AT_ONCE: usize = 64 << 10;
-/// What a command wrote is there when it ends; reading it takes less than this.
-const REST_WITHIN: Duration = Duration::from_millis(100);
 /// What a shell ends with if the command is no program, or is not there.
 const CANNOT_RUN: RangeInclusive<i32> = 126..=127;
+/// The time between SIGTERM and SIGKILL. An interrupted consumer has five seconds, and must commit afterwards.
+const GRACE: Duration = Duration::from_secs(2);
+
+/// Why a delivery failed. Each counts towards `--max-deliveries`.
+#[derive(Debug, Error)]
+pub(super) enum Failure {
+    #[error("the command ended with {0}")]
+    Exit(ExitStatus),
+    #[error("the command was stopped after {} (--exec-timeout)", format_duration(*.0))]
+    Timeout(Duration),
+    #[error("the command was stopped because another member may own the partition")]
+    Lost,
+    #[error(
+        "{name} would have {bytes} bytes, too many for the environment (Linux allows 128 KiB per variable)"
+    )]
+    Environment { name: &'static str, bytes: usize },
+}
 
 /// Runs the command.
 #[derive(Debug)]
 pub(super) struct Handler<'a> {
     command: &'a str,
+    timeout: Duration,
+    watchdog: Watchdog,
+    /// Kept here, so that [`Handler::stop`] finds it after `handle` was cancelled.
+    job: Option<Job>,
 }
 
 /// Has the shell read the command without running it. One that it can't read ends with an exit status that doesn't tell this from a
 /// message that was not handled.
-pub(super) async fn check(command: &str) -> Result<(), CliError> {
+async fn check(command: &str) -> Result<(), CliError> {
     let read = Command::new("sh")
         .args(["-n", "-c", command])
         .stdin(Stdio::null())
@@ -47,97 +67,101 @@ pub(super) async fn check(command: &str) -> Result<(), CliError> {
 
 impl<'a> Handler<'a> {
     /// `command` as the shell takes it.
-    pub fn new(command: &'a str) -> Self {
-        Self { command }
+    pub async fn start(command: &'a str, timeout: Duration) -> Result<Self, CliError> {
+        check(command).await?;
+        Ok(Self {
+            command,
+            timeout,
+            watchdog: Watchdog::start()?,
+            job: None,
+        })
     }
 
-    /// Whether the message is handled, and if not, why. An error: the command can't be run at all, for which no message is to
-    /// blame.
+    /// Whether the message is handled, and if not, why. The command is ended if `lost` completes first. An error: the command
+    /// can't be run at all, for which no message is to blame.
     pub async fn handle(
-        &self,
+        &mut self,
         message: &Received,
+        lost: impl Future<Output = ()>,
         out: &mut impl Write,
-    ) -> Result<Result<(), String>, CliError> {
+    ) -> Result<Result<(), Failure>, CliError> {
+        let job = match self.spawn(message)? {
+            Ok(job) => self.job.insert(job),
+            Err(failure) => return Ok(Err(failure)),
+        };
+        self.watchdog.watch(Some(job)).await;
+        let ended = tokio::select! {
+            biased;
+            status = job.run(&message.payload, out) => Ok(status?),
+            () = lost => Err((Failure::Lost, Duration::ZERO)),
+            () = sleep(self.timeout) => Err((Failure::Timeout(self.timeout), GRACE)),
+        };
+        if let Err((_, grace)) = &ended {
+            job.end(*grace).await;
+        }
+        self.forget_job().await;
+        match ended {
+            Err((failure, _)) => Ok(Err(failure)),
+            Ok(status) if status.success() => Ok(Ok(())),
+            Ok(status) if status.code().is_some_and(|code| CANNOT_RUN.contains(&code)) => {
+                Err(CliError::Usage(format!(
+                    "the shell cannot run the --exec command ({status}): {}; no message was dead-lettered",
+                    self.command
+                )))
+            }
+            Ok(status) => Ok(Err(Failure::Exit(status))),
+        }
+    }
+
+    /// Ends the command, if one is running. Its message is not finished.
+    pub async fn stop(&mut self) {
+        if let Some(job) = &mut self.job {
+            job.end(GRACE).await;
+            self.forget_job().await;
+        }
+    }
+
+    async fn forget_job(&mut self) {
+        self.job = None;
+        self.watchdog.watch(None).await;
+    }
+
+    fn spawn(&self, message: &Received) -> io::Result<Result<Job, Failure>> {
+        let key = as_text(message.key());
+        if key.is_none() {
+            say(&format!(
+                "warning: {}, offset {}: the key is not text, so IMPRINT_KEY is not set",
+                message.partition, message.offset
+            ));
+        }
         // Of a dead letter: where it was, and may go back to.
-        let died_in = message.header(&format!("{DEAD_LETTER_HEADERS}topic"));
+        let died_in = as_text(message.header(&format!("{DEAD_LETTER_HEADERS}topic")));
+        let texts = [("IMPRINT_KEY", key), ("IMPRINT_DEAD_TOPIC", died_in)];
+        let texts = texts
+            .iter()
+            .filter_map(|(name, text)| Some((*name, (*text)?)));
         let mut command = Command::new("sh");
         command
             .args(["-c", self.command])
             .env_remove("IMPRINT_KEY")
-            .envs(as_text(died_in).map(|topic| ("IMPRINT_DEAD_TOPIC", topic)));
-        match as_text(message.key()) {
-            Some(key) => drop(command.env("IMPRINT_KEY", key)),
-            None => say(&format!(
-                "warning: {}, offset {}: the key is not text, so IMPRINT_KEY is not set",
-                message.partition, message.offset
-            )),
-        }
-        let mut child = command
+            .envs(texts.clone())
             .env("IMPRINT_TOPIC", &*message.partition.topic)
             .env("IMPRINT_PARTITION", message.partition.partition.to_string())
             .env("IMPRINT_OFFSET", message.offset.to_string())
             .env("IMPRINT_DELIVERIES", message.deliveries.to_string())
-            .env("IMPRINT_TIME_MS", (message.timestamp_us / 1000).to_string())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-        let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
-        let payload = message.payload.clone();
-        let feed = async move {
-            if let Some(mut stdin) = stdin {
-                // A command need not read what it is given.
-                let _ = stdin.write_all(&payload).await;
+            .env("IMPRINT_TIME_MS", (message.timestamp_us / 1000).to_string());
+        match (
+            Job::start(&mut command),
+            texts.max_by_key(|(_, text)| text.len()),
+        ) {
+            (Err(error), Some((name, text)))
+                if error.kind() == io::ErrorKind::ArgumentListTooLong =>
+            {
+                let bytes = text.len();
+                Ok(Err(Failure::Environment { name, bytes }))
             }
-            // It ends when the command does.
-            std::future::pending().await
-        };
-        let status = tokio::select! {
-            status = relay(&mut child, stdout, out) => status?,
-            never = feed => never,
-        };
-        match status.code() {
-            Some(0) => Ok(Ok(())),
-            Some(code) if CANNOT_RUN.contains(&code) => Err(CliError::Usage(format!(
-                "the shell cannot run the --exec command ({status}): {}; no message was dead-lettered",
-                self.command
-            ))),
-            _ => Ok(Err(format!("the command ended with {status}"))),
+            (started, _) => started.map(Ok),
         }
-    }
-}
-
-/// Hands on what the command writes until it has ended. A job that it leaves behind may keep its output open: nobody waits for
-/// that one.
-async fn relay(
-    child: &mut Child,
-    from: Option<ChildStdout>,
-    out: &mut impl Write,
-) -> io::Result<ExitStatus> {
-    let Some(mut from) = from else {
-        return child.wait().await;
-    };
-    let mut chunk = vec![0; RELAYED_AT_ONCE];
-    let mut ended = None;
-    loop {
-        let read = match &ended {
-            None => tokio::select! {
-                biased;
-                read = from.read(&mut chunk) => read?,
-                status = child.wait() => {
-                    ended = Some((status?, Instant::now() + REST_WITHIN));
-                    continue;
-                }
-            },
-            Some((status, until)) => match timeout_at(*until, from.read(&mut chunk)).await {
-                Ok(read) => read?,
-                Err(_) => return Ok(*status),
-            },
-        };
-        if read == 0 {
-            return child.wait().await;
-        }
-        out.write_all(&chunk[..read])?;
     }
 }
 

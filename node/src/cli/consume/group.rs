@@ -3,7 +3,7 @@
 //! What counts as finished? What has left this process: messages are written and flushed, and only then
 //! the next ones are asked for. With `--exec`, what its command has handled.
 
-use super::exec::{self, Handler};
+use super::exec::{Failure, Handler};
 use super::range;
 use super::write::Style;
 use crate::cli::args::ConsumeArgs;
@@ -30,6 +30,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Between two questions how far other members are.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
+/// What the member may take beyond `--exec-timeout`, to end the command and write its output, before it leaves its group.
+const HANDLING_MARGIN: Duration = Duration::from_secs(60);
+
 /// Where the whole consumer group stops reading one topic.
 struct Ends<'a> {
     /// By partition, the first offset not read.
@@ -40,6 +43,11 @@ struct Ends<'a> {
 }
 
 impl Ends<'_> {
+    fn by_partition(&self) -> impl Iterator<Item = (TopicPartition, u64)> {
+        let offsets = self.offsets.iter();
+        offsets.map(|(partition, end)| (TopicPartition::new(self.topic, *partition), *end))
+    }
+
     /// Whether this member has read its assignment up to them, and others have theirs: a member that died leaves its assignment to those
     /// who wait.
     async fn are_reached(&self, reader: &GroupConsumer) -> Result<bool, CliError> {
@@ -103,22 +111,15 @@ pub(super) async fn run(
             "--dead-letter {topic}: this command consumes that topic, so dead letters would loop"
         )));
     }
-    if let Some(command) = &args.exec {
-        exec::check(command).await?;
-    }
+    let mut handler = match &args.exec {
+        Some(command) => Some(Handler::start(command, args.exec_timeout).await?),
+        None => None,
+    };
     let topics: Vec<&str> = args.topics.iter().map(String::as_str).collect();
-    let mut ends = Vec::new();
-    if args.exit_at_end {
-        for topic in &topics {
-            ends.push(Ends {
-                offsets: range::until(context, args, topic).await?,
-                topic,
-                group,
-                client: &context.client,
-            });
-        }
-    }
-    let ends = args.exit_at_end.then_some(&ends[..]);
+    // The member waits for `ends` and delivers up to `limits`, which are read after them. With one reading for both, two members
+    // that start together could each wait for a message that the other does not deliver.
+    let ends = find_ends(context, args, group).await?;
+    let limits = find_ends(context, args, group).await?;
     let reporter = Arc::new(Reporter::default());
     let options = options(args, Arc::clone(&reporter));
     let joining = context.client.group_consumer(group, &topics, options);
@@ -126,11 +127,17 @@ pub(super) async fn run(
         joined = joining => joined?,
         ended = interrupted() => return Err(ended),
     };
+    if let Some(limits) = &limits {
+        reader.stop_at(limits.iter().flat_map(Ends::by_partition));
+    }
     let ended = tokio::select! {
-        ended = copy(&mut reader, args, ends, style, &reporter, out) => ended,
+        ended = copy(&mut reader, args, ends.as_deref(), handler.as_mut(), style, &reporter, out) => ended,
         ended = interrupted() => Err(ended),
         ended = stdout_closed() => Err(ended),
     };
+    if let Some(handler) = &mut handler {
+        handler.stop().await;
+    }
     let closed = reader.close().await.map_err(CliError::from);
     if let (Err(_), Err(closed)) = (&ended, &closed) {
         say(&format!(
@@ -141,11 +148,33 @@ pub(super) async fn run(
     ended.and(closed)
 }
 
+/// Where the topics end now; `None` without `--exit-at-end`.
+async fn find_ends<'a>(
+    context: &'a Context,
+    args: &'a ConsumeArgs,
+    group: &'a str,
+) -> Result<Option<Vec<Ends<'a>>>, CliError> {
+    if !args.exit_at_end {
+        return Ok(None);
+    }
+    let mut ends = Vec::new();
+    for topic in &args.topics {
+        ends.push(Ends {
+            offsets: range::until(context, args, topic).await?,
+            topic,
+            group,
+            client: &context.client,
+        });
+    }
+    Ok(Some(ends))
+}
+
 fn options(args: &ConsumeArgs, events: Arc<Reporter>) -> GroupOptions {
     let dead_letters = args.dead_letter.as_ref().zip(args.max_deliveries);
     GroupOptions {
         start: args.from.position(now_micros()),
         on_trimmed: super::on_trimmed(args),
+        max_handling: args.exec_timeout.saturating_add(HANDLING_MARGIN),
         static_name: args.static_name.clone(),
         dead_letters: dead_letters.map(|(topic, max_deliveries)| DeadLetters {
             max_deliveries,
@@ -161,11 +190,11 @@ async fn copy(
     reader: &mut GroupConsumer,
     args: &ConsumeArgs,
     ends: Option<&[Ends<'_>]>,
+    mut handler: Option<&mut Handler<'_>>,
     style: &Style,
     reporter: &Reporter,
     out: &mut impl Write,
 ) -> Result<(), CliError> {
-    let handler = args.exec.as_deref().map(Handler::new);
     let (wanted, mut handled_count) = (args.count.unwrap_or(u64::MAX), 0);
     loop {
         // Nobody waits for one that was given up.
@@ -190,18 +219,13 @@ async fn copy(
             continue;
         }
         for message in &batch {
-            let handled = match &handler {
-                Some(handler) => handler.handle(message, out).await?,
+            let handled = match &mut handler {
+                Some(handler) => handler.handle(message, reader.lost(), out).await?,
                 None => write(style, message, out).map(Ok)?,
             };
             if let Err(why) = handled {
-                if args.max_deliveries.is_none() {
-                    say(&format!(
-                        "warning: {}, offset {}: {why}; retrying (set a limit with --max-deliveries)",
-                        message.partition, message.offset
-                    ));
-                }
-                reader.failed(message, &why);
+                warn_of_failure(args, message, &why);
+                reader.failed(message, &why.to_string());
             } else {
                 handled_count += 1;
             }
@@ -209,6 +233,19 @@ async fn copy(
         out.flush()?;
         reader.done();
     }
+}
+
+fn warn_of_failure(args: &ConsumeArgs, message: &Received, why: &Failure) {
+    let then = match (args.max_deliveries, why) {
+        (None, _) => "; retrying (set a limit with --max-deliveries)",
+        // The command speaks for itself, and the last failure is reported with the dead letter.
+        (Some(_), Failure::Exit(_)) => return,
+        (Some(_), _) => "",
+    };
+    say(&format!(
+        "warning: {}, offset {}: {why}{then}",
+        message.partition, message.offset
+    ));
 }
 
 fn write(style: &Style, message: &Received, out: &mut impl Write) -> std::io::Result<()> {

@@ -8,6 +8,7 @@
 
 mod exec;
 mod group;
+mod job;
 mod range;
 mod write;
 
@@ -25,6 +26,9 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 use write::Style;
+
+/// Replies that withhold messages for this long are blamed on the read quota.
+const THROTTLED_AFTER: Duration = Duration::from_secs(3);
 
 /// Consumes until the end asked for, an error, or Ctrl-C.
 pub async fn run(context: &Context, mut args: ConsumeArgs) -> Result<(), CliError> {
@@ -87,9 +91,19 @@ async fn copy(
     let patience = (args.exit_at_end || !waits).then(|| context.client.options().deadline);
     let mut left = args.count.unwrap_or(u64::MAX);
     let mut progressed = Instant::now();
+    let (mut withheld_since, mut warned) = (None::<Instant>, false);
     while let Some((topic, fetched)) = next(&mut consumers, out, patience, progressed).await? {
         if fetched.has_advanced() {
             progressed = Instant::now();
+            withheld_since = None;
+        } else if !fetched.at_end() {
+            // The replica has messages and withholds them, so it does not lag.
+            progressed = Instant::now();
+            if withheld_since.get_or_insert(progressed).elapsed() >= THROTTLED_AFTER
+                && !std::mem::replace(&mut warned, true)
+            {
+                say("warning: slowed down by the user's read quota");
+            }
         }
         if fetched.skipped > 0 {
             say(&skipped_line(topic, &fetched));
@@ -120,7 +134,11 @@ async fn options(
     let mut reading = reading(args);
     reading.buffer_bytes /= u32::try_from(args.topics.len()).unwrap_or(u32::MAX);
     let options = ConsumerOptions {
-        partitions: args.partitions.numbers(),
+        // A partition that was added since has no end, and would be read for ever.
+        partitions: match found.until.is_empty() {
+            true => args.partitions.numbers(),
+            false => found.until.keys().copied().collect(),
+        },
         from: args.from.position(now_micros()),
         from_each: found.from,
         until: found.until,

@@ -1,0 +1,115 @@
+//! Where readers start and stop while topics grow, gain partitions or are restored.
+
+use super::process::{Process, eventually};
+use super::*;
+
+#[test]
+fn a_group_stops_at_the_end_offsets_of_its_start() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 2 --set transactions=true");
+    live.pipe("produce t -p 0 --transactional-id x", "a\nb\n");
+    // Each message causes two more, so the topic never stops growing.
+    let exec = r#"cat; for p in 0 1; do echo later | "$IMPRINT" produce t -p $p; done"#;
+    let mut command = live.command("consume t -g g -e");
+    command
+        .args(["--exec", exec])
+        .env("IMPRINT", env!("CARGO_BIN_EXE_imprint"));
+    let mut consumer = Process::spawn(&mut command);
+    assert_eq!((consumer.wait(), consumer.stdout()), (Some(0), "ab".into()));
+    assert_eq!(live.ok("consume t -g g -e"), "later\n".repeat(4));
+}
+
+#[test]
+fn a_partition_added_to_a_stopped_group_starts_at_its_beginning() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", "old\n");
+    assert_eq!(live.ok("consume t -g g --from end -e"), "");
+    live.ok("topic add-partitions t --total 3");
+    live.pipe("produce t -p 2", "a\nb\n");
+    assert_eq!(live.ok("consume t -g g --from end -e"), "a\nb\n");
+    assert_eq!(live.ok("consume t -g new --from end -e"), "");
+}
+
+#[test]
+fn an_old_partition_without_a_commit_starts_at_the_configured_position() {
+    let live = Live::start(1);
+    live.ok("topic create t -p 2");
+    live.pipe("produce t -p 1", "a\nb\n");
+    live.ok("group seek g t -p 0 --to end -y");
+    assert_eq!(live.ok("consume t -g g --from -1 -e"), "b\n");
+}
+
+#[test]
+fn a_partition_added_during_a_members_last_message_starts_at_its_beginning() {
+    let live = Live::start(1);
+    live.ok("topic create t");
+    live.pipe("produce t", "last\n");
+    let exec = r#""$IMPRINT" topic add-partitions t --total 2 && echo added | "$IMPRINT" produce t -p 1 &&
+        until "$IMPRINT" group describe g | grep -E '^t +1 ' | grep -qv none; do sleep 0.1; done; sleep 0.5"#;
+    let mut command = live.command("consume t -g g --from -1 -n 1");
+    command
+        .args(["--exec", exec])
+        .env("IMPRINT", env!("CARGO_BIN_EXE_imprint"));
+    assert_eq!(Process::spawn(&mut command).wait(), Some(0));
+    assert_eq!(live.ok("consume t -g g --from end -e"), "added\n");
+}
+
+#[test]
+fn readers_that_outlive_a_restore_fail_only_if_it_ends_before_their_position() {
+    let ports = dev::ports(1, true).unwrap();
+    let live = Live::start_at(&ports, &[]);
+    let store = TempDir::new().unwrap();
+    let store = store.path().display();
+    live.ok("topic create cut whole");
+    live.pipe("produce cut", "0\n");
+    live.pipe("produce whole", "0\n");
+    live.ok(&format!("backup {store}"));
+    live.pipe("produce cut", "1\n2\n");
+    let mut ahead = Process::spawn(&mut live.command("consume cut"));
+    let mut within = Process::spawn(&mut live.command("consume whole -n 2"));
+    eventually("both have read everything", || {
+        ahead.stdout() == "0\n1\n2\n" && within.stdout() == "0\n"
+    });
+    let client = imprint_client::Client::connect(&[&live.server], Default::default()).unwrap();
+    let from_end = imprint_client::ConsumerOptions {
+        from: imprint_client::Position::Last(0),
+        ..Default::default()
+    };
+    // Its tasks run only inside `block_on`, so it sleeps through the restore as the stopped processes do.
+    let paused = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
+    let mut idle = paused.block_on(client.consumer("cut", from_end)).unwrap();
+    assert_eq!(
+        paused.block_on(idle.next()).unwrap().unwrap().next_offset,
+        3
+    );
+    ahead.signal("STOP");
+    within.signal("STOP");
+
+    live.runtime.block_on(live.cluster.shutdown());
+    drop(live.runtime);
+    let live = Live::start_at(&ports, &[]);
+    live.ok(&format!("restore {store}"));
+    live.pipe("produce cut", "a\nb\nc\n");
+    live.pipe("produce whole", "a\n");
+    ahead.signal("CONT");
+    within.signal("CONT");
+
+    assert_eq!(
+        (ahead.wait(), ahead.stdout()),
+        (Some(5), "0\n1\n2\n".into())
+    );
+    assert!(ahead.stderr().contains("offsets 1..3"));
+    assert_eq!((within.wait(), within.stdout()), (Some(0), "0\na\n".into()));
+    let error = loop {
+        match paused.block_on(idle.next()).unwrap() {
+            Ok(fetched) => assert_eq!(fetched.records().count(), 0),
+            Err(error) if error.is_transient() => {}
+            Err(error) => break error,
+        }
+    };
+    assert!(error.to_string().contains("offsets 1..3"), "{error}");
+}

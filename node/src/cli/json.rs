@@ -78,17 +78,17 @@ pub struct JsonMessage {
 impl JsonMessage {
     /// Reads key, headers, payload and time. Other fields describe where the message was stored, and are ignored.
     pub fn parse(line: &[u8], timestamps: Timestamps) -> Result<JsonMessage, String> {
+        if line.trim_ascii_start().starts_with(b"[") {
+            return Err(
+                "expected an object, not an array; `jq -c '.[]'` writes one per line".to_owned(),
+            );
+        }
         let fields: Value = serde_json::from_slice(line).map_err(|error| {
             format!(
                 "invalid JSON at column {}; expected one object per line, in UTF-8, as `jq -c` writes",
                 error.column()
             )
         })?;
-        if fields.is_array() {
-            return Err(
-                "expected an object, not an array; `jq -c '.[]'` writes one per line".to_owned(),
-            );
-        }
         let mut extra = ExtraBuilder::default();
         let payload = match get_content(&fields, line, "payload")? {
             Some(payload) => payload,

@@ -6,15 +6,13 @@ use std::ops::Range;
 
 /// The field that `consume -o json` writes.
 pub(super) const ORIGIN: &str = "origin_timestamp_us";
-/// The field whose name leaves its unit open.
-const BARE: &str = "timestamp";
 /// The fields in order of precedence, with the microseconds in their unit. `ts` is kcat's.
 const FIELDS: [(&str, u64); 5] = [
     (ORIGIN, 1),
     ("timestamp_us", 1),
     ("timestamp_ms", 1000),
     ("ts", 1000),
-    (BARE, 1000),
+    ("timestamp", 1000),
 ];
 /// The years 1973 to 5138 in milliseconds. A time of today in seconds or microseconds lies outside.
 const PLAUSIBLE_MS: Range<u64> = 100_000_000_000..100_000_000_000_000;
@@ -23,6 +21,8 @@ const PLAUSIBLE_MS: Range<u64> = 100_000_000_000..100_000_000_000_000;
 pub(super) struct Field<'a> {
     pub name: &'static str,
     unit_us: u64,
+    /// Whether neither the name nor kcat's `tstype` vouches for the unit.
+    is_ambiguous: bool,
     value: &'a Value,
 }
 
@@ -33,6 +33,7 @@ pub(super) fn find(fields: &Value) -> Option<Field<'_>> {
         Some(Field {
             name,
             unit_us,
+            is_ambiguous: matches!(name, "ts" | "timestamp") && fields.get("tstype").is_none(),
             value,
         })
     })
@@ -59,7 +60,7 @@ impl Field<'_> {
             value if *value == -1 => return Ok(None),
             value => value.as_u64(),
         };
-        if self.name == BARE && number.is_some_and(|number| !PLAUSIBLE_MS.contains(&number)) {
+        if self.is_ambiguous && number.is_some_and(|number| !PLAUSIBLE_MS.contains(&number)) {
             return Err(invalid(
                 "expected milliseconds; write another unit as in \"1700000000s\" or \"1700000000000000us\"",
             ));

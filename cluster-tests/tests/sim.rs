@@ -15,7 +15,8 @@ fn text(bytes: &[u8]) -> String {
 
 #[test]
 fn a_killed_leader_loses_nothing_and_the_same_seed_gives_the_same_history() {
-    for seed in ["1", "2", "3"] {
+    // The last has Kafka clients.
+    for seed in ["1", "2", "8"] {
         let first = sim(&["--seed", seed]);
         assert!(
             first.status.success(),
@@ -51,7 +52,8 @@ fn a_disk_that_lies_about_its_syncs_is_noticed() {
 }
 
 /// Which seed reaches a bug changes with the product's timing, so seeds are tried in turn.
-fn assert_caught(bug: &str, invariant: &str, first_seed: u64) {
+fn assert_caught(bug: &str, invariant: &str, first_seed: u64, flags: &[&str]) {
+    let sim = |args: &[&str]| sim(&[args, flags].concat());
     let caught = (first_seed..first_seed + 50)
         .map(|seed| seed.to_string())
         .find(|seed| {
@@ -68,10 +70,10 @@ fn assert_caught(bug: &str, invariant: &str, first_seed: u64) {
 }
 
 macro_rules! planted_bugs {
-    ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal,)+) => {$(
+    ($($test:ident: $bug:literal by $invariant:literal from seed $seed:literal $(with $flag:literal)?,)+) => {$(
         #[test]
         fn $test() {
-            assert_caught($bug, $invariant, $seed);
+            assert_caught($bug, $invariant, $seed, &[$($flag)?]);
         }
     )+};
 }
@@ -85,6 +87,11 @@ planted_bugs! {
     an_unverified_read_is_caught: "skip-checksum" by "I14" from seed 4,
     a_trim_too_far_is_caught: "trim-too-far" by "I6" from seed 5,
     a_falling_committed_offset_is_caught: "commit-goes-back" by "I13" from seed 15,
+    an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" from seed 13 with "--kafka",
+    an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 4 with "--kafka",
+    a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
+    a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 10 with "--kafka",
+    an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 1 with "--kafka",
 }
 
 #[test]

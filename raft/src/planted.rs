@@ -31,6 +31,12 @@ pub enum Bug {
     OldSequenceIsDuplicate,
     /// An evicted Kafka producer's batch is accepted at any sequence, and the lower ones are then reported as stored.
     ForgottenProducerStartsAnywhere,
+    /// OffsetForLeaderEpoch reports an epoch's last offset as its end.
+    EpochEndsEarly,
+    /// A classic consumer group accepts a commit from any member and generation.
+    UnfencedCommit,
+    /// A Kafka fetch lists only the aborted transactions that begin in it.
+    FetchOmitsEarlierAborts,
 }
 
 #[cfg(debug_assertions)]

@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 10] = [
+const BUGS: [(&str, Bug); 15] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -58,6 +58,14 @@ const BUGS: [(&str, Bug); 10] = [
     ("commit-goes-back", Bug::CommitGoesBack),
     ("unverified-transaction", Bug::UnverifiedTransaction),
     ("serve-above-stable", Bug::ServeAboveStable),
+    ("old-sequence-is-duplicate", Bug::OldSequenceIsDuplicate),
+    (
+        "forgotten-producer-starts-anywhere",
+        Bug::ForgottenProducerStartsAnywhere,
+    ),
+    ("epoch-ends-early", Bug::EpochEndsEarly),
+    ("unfenced-commit", Bug::UnfencedCommit),
+    ("fetch-omits-earlier-aborts", Bug::FetchOmitsEarlierAborts),
 ];
 
 /// What a history depends on besides the seed.
@@ -75,6 +83,9 @@ struct Variant {
     /// Run transactions in every seed, not only in those that end in 7
     #[arg(long)]
     transactions: bool,
+    /// Run Kafka clients in every seed, not only in those that end in 3 or 8
+    #[arg(long)]
+    kafka: bool,
 }
 
 impl Variant {
@@ -85,6 +96,7 @@ impl Variant {
         arguments.extend(self.break_sync.then(|| "--break-sync".to_owned()));
         arguments.extend(self.flip_bit.then(|| "--flip-bit".to_owned()));
         arguments.extend(self.transactions.then(|| "--transactions".to_owned()));
+        arguments.extend(self.kafka.then(|| "--kafka".to_owned()));
         arguments
     }
 

@@ -7,6 +7,7 @@ use std::ops::Range;
 use imprint_raft::disk::sim::Loss;
 
 use crate::faults::{Cut, Fault, Target};
+use crate::workload::kafka::producer::MAX_BATCH_BYTES;
 use crate::workload::{Role, operator::Operator};
 use crate::world::{Host, Millis, Rng, Stop};
 
@@ -19,6 +20,7 @@ pub struct Topic {
     pub name: String,
     pub partitions: u32,
     pub replication: u32,
+    pub max_batch_bytes: Option<usize>,
 }
 
 pub struct Action {
@@ -34,6 +36,8 @@ pub struct Plan {
     pub spares: u64,
     pub topics: Vec<Topic>,
     pub roles: Vec<Role>,
+    /// How many producers a partition remembers. A run never reaches the default.
+    pub max_producers: Option<usize>,
     pub duration: Millis,
     /// No client starts a call in this period. Faults go on.
     pub idle: Range<Millis>,
@@ -96,6 +100,7 @@ impl Plan {
             name: format!("t{number}"),
             partitions: rng.pick(&[1, 1, 2]),
             replication: rng.pick(&[3, nodes as u32]),
+            max_batch_bytes: None,
         };
         let busy = rng.within(6000..11_000);
         let idle_from = rng.within(1000..busy - 2000);
@@ -105,6 +110,7 @@ impl Plan {
             spares: 0,
             topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
             roles: roles(rng),
+            max_producers: None,
             duration: busy + idle,
             idle: idle_from..idle_from + idle,
             actions: Vec::new(),
@@ -116,6 +122,31 @@ impl Plan {
             plan.add(rng.pick(&kinds)(rng), rng);
         }
         plan
+    }
+
+    /// Kafka clients take the place of the optional native ones, so that the seed costs about the same.
+    pub fn add_kafka_clients(&mut self, rng: &Rng) {
+        let kept = [Role::Producer, Role::Sender, Role::Reader, Role::Trimmer];
+        let has_role = |role: &Role| self.roles.contains(role);
+        self.roles = kept.into_iter().filter(has_role).collect();
+        self.roles.extend([Role::KafkaProducer; 2]);
+        self.roles.push(Role::KafkaConsumer);
+        // Each adds the eight Raft groups of an internal topic, which cost more than all the rest.
+        match rng.within(0..4) {
+            0 => self.roles.extend([Role::KafkaGroupMember; 3]),
+            1 => self.roles.push(Role::KafkaTransactor),
+            _ => {}
+        }
+        self.max_producers = rng.pick(&[None, Some(2), Some(4), Some(6)]);
+        self.roles
+            .extend(self.max_producers.map(|_| Role::KafkaVisitors));
+        for topic in &mut self.topics {
+            topic.max_batch_bytes = Some(MAX_BATCH_BYTES);
+        }
+    }
+
+    pub fn has_role(&self, is_wanted: fn(Role) -> bool) -> bool {
+        self.roles.iter().copied().any(is_wanted)
     }
 
     /// Half of the plans change the cluster while the faults go on.

@@ -40,13 +40,21 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
     }
+    if variant.kafka || matches!(seed % 10, 3 | 8) {
+        plan.add_kafka_clients(&Rng::new(seed.rotate_left(32)));
+    }
     if variant.transactions || seed % 10 == 7 {
         plan.roles.push(Role::Transactor);
     }
     plan.maybe_add_operator(&Rng::new(!seed));
-    note!("{} nodes, {:?}", plan.nodes, plan.topics);
+    note!(
+        "{} nodes, {:?}, max_producers {:?}",
+        plan.nodes,
+        plan.topics,
+        plan.max_producers
+    );
     let mut scenario = Scenario {
-        world: World::new(plan.nodes, plan.spares, &rng),
+        world: World::new(plan.nodes, plan.spares, plan.max_producers, &rng),
         shared: Rc::default(),
         observer: Observer::default(),
         rng,
@@ -62,10 +70,10 @@ pub fn run(seed: u64, variant: &Variant) {
     );
     scenario.inject_faults(&plan);
     scenario.recover(&finite);
-    if plan.roles.contains(&Role::GroupMember) {
+    if plan.has_role(Role::is_group_member) {
         scenario.wait(ConsumerGroups, now() + PATIENCE, audit::unmet_delivery);
     }
-    if plan.roles.contains(&Role::Transactor) {
+    if plan.has_role(Role::is_transactor) {
         let audit = scenario
             .world
             .spawn_client(transactions::audit(scenario.actor()));
@@ -125,11 +133,16 @@ impl Scenario {
                 .machines
                 .iter()
                 .map(|machine| (machine.host, machine.drive.disk.clone()));
-            let create = admin::create_topic(self.actor(), topic.clone(), disks.collect());
+            let create = admin::create_topic(
+                self.actor(),
+                topic.clone(),
+                disks.collect(),
+                plan.max_producers,
+            );
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }
-        if plan.roles.contains(&Role::Transactor) {
+        if plan.has_role(Role::is_transactor) {
             let task = self.world.spawn_client(transactions::set_up(self.actor()));
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }

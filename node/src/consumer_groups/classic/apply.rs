@@ -130,7 +130,8 @@ impl GroupsState {
         let is_empty = self
             .group(group)
             .is_none_or(|group| group.member_count() == 0);
-        let is_standalone = is_empty && member.generation < 0;
+        let is_standalone = is_empty && member.generation < 0
+            || imprint_raft::planted::Bug::UnfencedCommit.is_planted();
         // Members commit before they rejoin, but own nothing in a generation that has no assignment yet.
         if !is_standalone && self.classic_member(group, member)?.phase() == Phase::Completing {
             return Err(rebalancing());

@@ -288,7 +288,11 @@ impl Cursor {
             .head
             .aborted
             .iter()
-            .filter(|range| range.first_offset < self.offset);
+            .filter(|range| range.first_offset < self.offset)
+            .filter(|range| {
+                !imprint_raft::planted::Bug::FetchOmitsEarlierAborts.is_planted()
+                    || range.first_offset >= polled.head.position_offset
+            });
         self.aborted
             .extend(aborted.map(|range| (range.first_offset, range.producer_id)));
         self.is_full = !polled.batches.is_empty() && self.offset < self.seen_commit;

@@ -9,6 +9,7 @@ use crate::{
     access::Right, backend::Replica, core::Hosted, failure::Failure, request::CallContext,
 };
 use futures_util::{StreamExt, stream};
+use imprint_raft::planted::Bug;
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -201,6 +202,7 @@ async fn end_of_epoch(
         return response;
     };
     let (_, end) = replica.end_of_epoch(term);
+    let end = end.saturating_sub(Bug::EpochEndsEarly.is_planted().into());
     let start = replica.offsets().start;
     // Kafka knows the current epoch and those with retained records. One before all of them ends at the start of the log.
     let epoch = match term < replica.epoch() && end > start {

@@ -12,8 +12,8 @@ use imprint_proto::v1;
 use imprint_raft::disk::SimDisk;
 
 use super::Invariant::{
-    self, AcknowledgedIsStored, CommittedOnly, DenseOffsets, Integrity, OneValuePerOffset,
-    RaftSafety,
+    self, AcknowledgedIsStored, CommittedOnly, DenseOffsets, Integrity, KafkaErrors,
+    OneValuePerOffset, RaftSafety,
 };
 use super::disks::{StoredBatch, synced_batch};
 use super::messages::{MessageId, Messages};
@@ -57,10 +57,16 @@ pub struct Log {
     acknowledged_somewhere: Vec<MessageId>,
     /// When each offset was acknowledged.
     acknowledged_at: BTreeMap<u64, Millis>,
+    /// The Kafka producers that could not go on, and why.
+    stopped_producers: Vec<(u64, String)>,
 }
 
 impl Log {
-    pub fn new(partition: Partition, voters: BTreeMap<Host, SimDisk>) -> Self {
+    pub fn new(
+        partition: Partition,
+        voters: BTreeMap<Host, SimDisk>,
+        max_producers: Option<usize>,
+    ) -> Self {
         Self {
             partition,
             quorum: voters.len() / 2 + 1,
@@ -71,10 +77,11 @@ impl Log {
             delivered: BTreeSet::new(),
             flips: BTreeSet::new(),
             positions: BTreeMap::from([(0, 0)]),
-            messages: Messages::default(),
+            messages: Messages::new(max_producers),
             acknowledged_somewhere: Vec::new(),
             seen: 0,
             acknowledged_at: BTreeMap::new(),
+            stopped_producers: Vec::new(),
         }
     }
 
@@ -150,19 +157,24 @@ impl Log {
             return self.acknowledged_somewhere.push(id);
         };
         self.claim_committed(offset + 1, RaftSafety);
-        let (partition, stored) = (&self.partition, self.messages.offset_of(id));
+        let (partition, stored) = (&self.partition, self.messages.offsets_of(id));
         require!(
             AcknowledgedIsStored,
-            stored == Some(offset),
+            stored.contains(&offset),
             "{partition}: {id:?} was acknowledged at {offset} and is at {stored:?}"
         );
-        self.messages.acknowledged(partition, id, offset);
+        self.messages.acknowledged(partition, id);
         self.acknowledged_at.insert(offset, now());
         self.client_saw(offset + 1);
     }
 
     pub fn refused(&mut self, id: MessageId) {
         self.messages.refused(&self.partition, id);
+    }
+
+    /// Only an eviction excuses it. The model may not have reached that batch yet, so the audit decides.
+    pub fn producer_stopped(&mut self, producer_id: u64, why: String) {
+        self.stopped_producers.push((producer_id, why));
     }
 
     pub fn claim_start(&self, start: u64) {
@@ -273,8 +285,15 @@ impl Log {
         for id in &self.acknowledged_somewhere {
             require!(
                 AcknowledgedIsStored,
-                self.messages.offset_of(*id).is_some(),
+                !self.messages.offsets_of(*id).is_empty(),
                 "{partition}: {id:?} is missing"
+            );
+        }
+        for (id, why) in &self.stopped_producers {
+            require!(
+                KafkaErrors,
+                self.messages.producers.was_evicted_since(*id, 0),
+                "{partition}: {why}"
             );
         }
         for batch in self

@@ -7,7 +7,8 @@ use imprint_proto::batch::StampedBatch;
 
 use super::Invariant::{NoDuplicate, NoPhantom, ProducerOrder, RealTime};
 use super::Partition;
-use crate::history::{require, violated};
+use super::producers::Producers;
+use crate::history::{note, require, violated};
 
 /// Counts the messages sent to a partition. It is the first eight bytes of the payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,21 +21,31 @@ struct Sent {
     /// The end of what had been acknowledged or read when it was sent.
     not_before: u64,
     refused: bool,
-    offset: Option<u64>,
+    /// More than one only after an eviction.
+    offsets: Vec<u64>,
+    /// The producer id of its last copy.
+    producer: Option<u64>,
 }
 
-#[derive(Default)]
 pub struct Messages {
     sent: Vec<Sent>,
     /// By offset.
     stored: Vec<MessageId>,
     /// Each client's last acknowledged message and its offset.
     last_acknowledged: BTreeMap<usize, (MessageId, u64)>,
-    /// Each producer id's epoch, next sequence and last message.
-    producers: BTreeMap<u64, (u16, u32, MessageId)>,
+    pub producers: Producers,
 }
 
 impl Messages {
+    pub fn new(max_producers: Option<usize>) -> Self {
+        Self {
+            sent: Vec::new(),
+            stored: Vec::new(),
+            last_acknowledged: BTreeMap::new(),
+            producers: Producers::new(max_producers),
+        }
+    }
+
     pub fn create(
         &mut self,
         partition: &Partition,
@@ -50,13 +61,14 @@ impl Messages {
             ordered_by,
             not_before,
             refused: false,
-            offset: None,
+            offsets: Vec::new(),
+            producer: None,
         });
         (id, payload)
     }
 
-    pub fn offset_of(&self, id: MessageId) -> Option<u64> {
-        self.sent[id.0].offset
+    pub fn offsets_of(&self, id: MessageId) -> &[u64] {
+        &self.sent[id.0].offsets
     }
 
     pub fn payload_at(&self, offset: u64) -> &[u8] {
@@ -66,7 +78,7 @@ impl Messages {
     /// The client was told that the message is not stored.
     pub fn refused(&mut self, partition: &Partition, id: MessageId) {
         self.sent[id.0].refused = true;
-        if let Some(offset) = self.offset_of(id) {
+        if let Some(offset) = self.offsets_of(id).first() {
             violated!(
                 NoPhantom,
                 "{partition}: {id:?} was refused but is at offset {offset}"
@@ -74,8 +86,9 @@ impl Messages {
         }
     }
 
-    pub fn acknowledged(&mut self, partition: &Partition, id: MessageId, offset: u64) {
-        let client = self.sent[id.0].ordered_by;
+    /// The message is stored. Its first copy has to be in order.
+    pub fn acknowledged(&mut self, partition: &Partition, id: MessageId) {
+        let (client, offset) = (self.sent[id.0].ordered_by, self.offsets_of(id)[0]);
         if let Some((other, at)) =
             client.and_then(|client| self.last_acknowledged.insert(client, (id, offset)))
         {
@@ -89,39 +102,15 @@ impl Messages {
 
     /// The next batch of the committed log.
     pub fn committed(&mut self, partition: &Partition, batch: &StampedBatch) {
+        let producer = batch.producer().map(|stamp| stamp.producer_id);
         for frame in batch.frames() {
-            self.store(partition, frame.payload);
+            self.store(partition, frame.payload, producer);
         }
-        let Some(stamp) = batch.producer() else {
-            return;
-        };
-        let offset = batch.base_offset();
-        let ids = &self.stored[offset as usize..];
-        let next = (
-            stamp.epoch,
-            stamp.next_sequence(batch.message_count()),
-            ids[ids.len() - 1],
-        );
-        let follows = match self.producers.insert(stamp.producer_id, next) {
-            Some((epoch, sequence, last)) if epoch == stamp.epoch => {
-                require!(
-                    NoDuplicate,
-                    stamp.first_sequence >= sequence,
-                    "{partition}: offset {offset} repeats {stamp:?}"
-                );
-                stamp.first_sequence == sequence && last < ids[0]
-            }
-            Some((epoch, ..)) if epoch > stamp.epoch => false,
-            _ => stamp.first_sequence == 0,
-        };
-        require!(
-            ProducerOrder,
-            follows && ids.is_sorted(),
-            "{partition}: {stamp:?} at offset {offset} is out of order"
-        );
+        let ids = &self.stored[batch.base_offset() as usize..];
+        self.producers.committed(partition, batch, ids);
     }
 
-    fn store(&mut self, partition: &Partition, payload: &[u8]) {
+    fn store(&mut self, partition: &Partition, payload: &[u8], producer: Option<u64>) {
         let offset = self.stored.len() as u64;
         let id = payload
             .first_chunk()
@@ -142,12 +131,18 @@ impl Messages {
             !sent.refused,
             "{partition}: {id:?} was refused but is at offset {offset}"
         );
-        if let Some(first) = sent.offset.replace(offset) {
-            violated!(
+        if let Some(&earlier) = sent.offsets.last() {
+            // As on Kafka, a retry is stored again if its producer was evicted in between.
+            let was_evicted = |id| self.producers.was_evicted_since(id, earlier);
+            require!(
                 NoDuplicate,
-                "{partition}: {id:?} is at offsets {first} and {offset}"
+                sent.producer.is_some_and(was_evicted),
+                "{partition}: {id:?} is at offsets {earlier} and {offset}"
             );
+            note!("{partition}: {id:?} is stored again at {offset}, after an eviction");
         }
+        sent.offsets.push(offset);
+        sent.producer = producer;
         require!(
             RealTime,
             offset >= sent.not_before,

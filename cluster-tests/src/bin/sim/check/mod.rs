@@ -2,9 +2,11 @@
 
 pub mod audit;
 mod disks;
+pub mod groups;
 mod log;
 mod messages;
 mod placement;
+mod producers;
 pub mod replicas;
 pub mod transactions;
 
@@ -36,6 +38,7 @@ pub enum Invariant {
     Bounds,
     Liveness,
     Atomicity,
+    KafkaErrors,
 }
 
 impl fmt::Display for Invariant {
@@ -58,6 +61,7 @@ impl fmt::Display for Invariant {
             Self::Bounds => "I15 (bounds)",
             Self::Liveness => "I15 (liveness)",
             Self::Atomicity => "I16 (transactions)",
+            Self::KafkaErrors => "I17 (Kafka errors)",
         })
     }
 }
@@ -67,6 +71,7 @@ pub struct Model {
     /// By partition id.
     pub logs: BTreeMap<u64, Log>,
     pub transactions: transactions::Ledger,
+    pub group: groups::ClassicGroup,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

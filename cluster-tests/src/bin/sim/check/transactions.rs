@@ -41,7 +41,7 @@ pub struct Ledger {
     /// The transactions that commit an offset, in order. Its metadata is their id.
     pub with_offsets: Vec<TransactionId>,
     /// By partition, how far any committed read has got.
-    pub read_up_to: BTreeMap<u32, u64>,
+    read_up_to: BTreeMap<u32, u64>,
 }
 
 impl Ledger {
@@ -115,20 +115,36 @@ impl Ledger {
                 .and_then(StampedBatch::verify_unbound)
                 .unwrap_or_else(|error| violated!(Atomicity, "{witness}: {error}"));
             for frame in batch.frames().filter(|_| batch.marker().is_none()) {
-                let id = MessageId::from_le_bytes(
-                    *frame
-                        .payload
-                        .first_chunk()
-                        .expect("a payload starts with its id"),
-                );
-                self.stored(id, frame.offset(batch.base_offset()));
-                self.ended(self.messages[id].transaction, filter.shows(&batch), witness);
-                found.push(id);
+                let offset = frame.offset(batch.base_offset());
+                found.push(self.read_message(frame.payload, offset, filter.shows(&batch), witness));
             }
         }
-        let read = self.read_up_to.entry(partition).or_default();
-        *read = reply.next_offset.max(*read);
+        self.read_reached(partition, reply.next_offset);
         found
+    }
+
+    /// A committed read shows or hides the message.
+    pub fn read_message(
+        &mut self,
+        payload: &[u8],
+        offset: u64,
+        is_shown: bool,
+        witness: &str,
+    ) -> MessageId {
+        let id = payload.first_chunk().expect("a payload starts with its id");
+        let id = MessageId::from_le_bytes(*id);
+        self.stored(id, offset);
+        self.ended(self.messages[id].transaction, is_shown, witness);
+        id
+    }
+
+    pub fn read_reached(&mut self, partition: u32, offset: u64) {
+        let read = self.read_up_to.entry(partition).or_default();
+        *read = offset.max(*read);
+    }
+
+    pub fn read_so_far(&self, partition: u32) -> u64 {
+        self.read_up_to.get(&partition).copied().unwrap_or(0)
     }
 
     /// Damages a sealed segment of each partition on a disk, so that committed reads meet a hole and its repair.
@@ -154,12 +170,24 @@ impl Ledger {
         }
     }
 
-    /// The last transaction whose offset a fetch that starts now has to see.
-    pub fn last_committed_offset(&self) -> Option<TransactionId> {
-        self.with_offsets
+    /// Of the transactions that commit an offset, the last one that a fetch has to see if it starts now.
+    pub fn last_committed(&self, with_offsets: &[TransactionId]) -> Option<TransactionId> {
+        with_offsets
             .iter()
             .copied()
             .rfind(|id| self.outcomes[*id] == Outcome::Committed)
+    }
+
+    /// A fetch that had to see the offset of the transaction `due` returned that of `found`.
+    pub fn offset_fetched(&mut self, due: Option<TransactionId>, found: Option<TransactionId>) {
+        require!(
+            Atomicity,
+            found >= due,
+            "the committed offset is from transaction {found:?}, but {due:?} had committed"
+        );
+        if let Some(transaction) = found {
+            self.ended(transaction, true, "the committed offset");
+        }
     }
 
     /// Checks that a replica's whole log, from `start` on, has every committed message.

@@ -15,8 +15,13 @@ use crate::world::Host;
 /// Nothing expires in a run, unless a node trusts a wrong clock.
 const SETTINGS: [(&str, &str); 2] = [("segment_bytes", "64KiB"), ("retention_ms", "7d")];
 
-pub async fn create_topic(actor: Actor, topic: Topic, disks: BTreeMap<Host, SimDisk>) {
-    let new = NewTopic {
+pub async fn create_topic(
+    actor: Actor,
+    topic: Topic,
+    disks: BTreeMap<Host, SimDisk>,
+    max_producers: Option<usize>,
+) {
+    let mut new = NewTopic {
         name: topic.name,
         partitions: topic.partitions,
         replication: topic.replication,
@@ -24,6 +29,10 @@ pub async fn create_topic(actor: Actor, topic: Topic, disks: BTreeMap<Host, SimD
             .map(|(key, value)| (key.into(), value.into()))
             .into(),
     };
+    if let Some(bytes) = topic.max_batch_bytes {
+        new.settings
+            .insert("max_batch_bytes".into(), bytes.to_string());
+    }
     let created = actor.client.admin().create_topic(new).await;
     let topic = created
         .unwrap_or_else(|error| violated!(Liveness, "a healthy cluster creates no topic: {error}"));
@@ -37,7 +46,8 @@ pub async fn create_topic(actor: Actor, topic: Topic, disks: BTreeMap<Host, SimD
         let hosts = created.replicas.iter().map(|replica| Host(replica.node_id));
         let voters: BTreeMap<_, _> = hosts.map(|host| (host, disks[&host].clone())).collect();
         note!("{partition} is Raft group {id} on {:?}", voters.keys());
-        actor.model().logs.insert(id, Log::new(partition, voters));
+        let log = Log::new(partition, voters, max_producers);
+        actor.model().logs.insert(id, log);
     }
 }
 

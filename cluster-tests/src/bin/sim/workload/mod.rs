@@ -2,6 +2,7 @@
 
 pub mod admin;
 mod consumer_groups;
+pub mod kafka;
 pub mod operator;
 mod readers;
 pub mod transactions;
@@ -45,6 +46,13 @@ pub enum Role {
     /// Everything about transactions.
     Transactor,
     Operator(operator::Operator),
+    /// Behaves as Java's, librdkafka's or franz-go's idempotent producer.
+    KafkaProducer,
+    /// Producers that write one record each.
+    KafkaVisitors,
+    KafkaConsumer,
+    KafkaGroupMember,
+    KafkaTransactor,
 }
 
 impl Role {
@@ -60,12 +68,25 @@ impl Role {
             Self::Operator(operator) => operator.run(&actor).await,
             Self::Trimmer => admin::trim(&actor).await,
             Self::Transactor => Box::pin(transactions::run(&actor)).await,
+            Self::KafkaProducer => Box::pin(kafka::producer::produce(&actor)).await,
+            Self::KafkaVisitors => Box::pin(kafka::producer::visit(&actor)).await,
+            Self::KafkaConsumer => Box::pin(kafka::consumer::consume(&actor)).await,
+            Self::KafkaGroupMember => Box::pin(kafka::group::member(&actor)).await,
+            Self::KafkaTransactor => Box::pin(kafka::transactions::run(&actor)).await,
         }
     }
 
     /// Whether it runs until it is cancelled. The others return when the workload is over.
     pub fn is_endless(self) -> bool {
-        matches!(self, Self::Consumer | Self::GroupMember)
+        self == Self::Consumer || self.is_group_member()
+    }
+
+    pub fn is_group_member(self) -> bool {
+        matches!(self, Self::GroupMember | Self::KafkaGroupMember)
+    }
+
+    pub fn is_transactor(self) -> bool {
+        matches!(self, Self::Transactor | Self::KafkaTransactor)
     }
 }
 
@@ -88,6 +109,7 @@ pub struct Shared {
 pub struct Actor {
     id: usize,
     client: Client,
+    nodes: Vec<Host>,
     rng: Rng,
     shared: Rc<Shared>,
     network: Arc<Mutex<Network>>,
@@ -123,6 +145,7 @@ impl Actor {
             id: shared.actors.replace(shared.actors.get() + 1),
             client: Client::connect_with(&servers, options, Arc::new(interface))
                 .expect("valid addresses"),
+            nodes: world.nodes(),
             rng,
             shared: Rc::clone(shared),
             network: Arc::clone(&world.network),

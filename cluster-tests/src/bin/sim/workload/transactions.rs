@@ -13,11 +13,11 @@ use imprint_client::{
 use imprint_proto::batch::ProducerStamp;
 
 use super::{Actor, DEADLINE, sleep};
-use crate::check::Invariant::{Atomicity, Liveness};
+use crate::check::Invariant::Liveness;
 use crate::check::transactions::{Ledger, TransactionId};
-use crate::history::{note, require, violated};
+use crate::history::{note, violated};
 
-const TOPIC: &str = "x";
+pub(super) const TOPIC: &str = "x";
 const PARTITIONS: [u32; 2] = [0, 1];
 const GROUP: &str = "transactional";
 /// The transactional ids.
@@ -384,12 +384,7 @@ impl Workload<'_> {
         let Ok(nodes) = self.replicas(partition).await else {
             return;
         };
-        let seen = self
-            .ledger()
-            .read_up_to
-            .get(&partition)
-            .copied()
-            .unwrap_or(0);
+        let seen = self.ledger().read_so_far(partition);
         let from = rng.pick(&[
             Position::First,
             Position::Last(5),
@@ -409,7 +404,8 @@ impl Workload<'_> {
         if self.ledger().with_offsets.is_empty() {
             return Ok(());
         }
-        let due = self.ledger().last_committed_offset();
+        let with_offsets = self.ledger().with_offsets.clone();
+        let due = self.ledger().last_committed(&with_offsets);
         let offsets = match self.actor.client.groups().committed(GROUP, &[]).await {
             Err(error) if error.reason() == Some("GROUP_NOT_FOUND") => Vec::new(),
             offsets => offsets?,
@@ -417,15 +413,7 @@ impl Workload<'_> {
         let found = offsets
             .first()
             .and_then(|offset| offset.metadata.parse().ok());
-        require!(
-            Atomicity,
-            found >= due,
-            "the committed offset is from transaction {found:?}, but {due:?} had committed"
-        );
-        if let Some(transaction) = found {
-            self.ledger()
-                .ended(transaction, true, "the committed offset");
-        }
+        self.ledger().offset_fetched(due, found);
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use tokio::task::JoinHandle;
 use super::drive::{DATA_DIR, Drive};
 use super::process::{Process, running_host, set_running_host};
 use super::seams::SimClock;
-use super::{CLIENT_PORT, Host, Interface, Millis, Rng, now};
+use super::{CLIENT_PORT, Host, Interface, KAFKA_PORT, Millis, Rng, now};
 use crate::check::Invariant;
 use crate::history::{note, violated};
 
@@ -79,6 +79,7 @@ pub struct Machine {
     pub drive: Arc<Drive>,
     pub clock: Arc<SimClock>,
     config: NodeConfig,
+    settings: Settings,
     interface: Interface,
     rng: Rng,
     running: Option<Running>,
@@ -113,6 +114,14 @@ fn config(host: Host, seeds: &[Host]) -> NodeConfig {
     config
 }
 
+fn settings(host: Host, max_producers: Option<usize>) -> Settings {
+    let kafka = format!("{host}:{KAFKA_PORT}");
+    let cap = max_producers.map(|cap| cap.to_string());
+    let mut pairs = vec![("storage.wal_bytes", "64KiB"), ("kafka.listeners", &kafka)];
+    pairs.extend(cap.as_deref().map(|cap| ("limits.max_producers", cap)));
+    Settings::from_pairs(&pairs).expect("valid settings")
+}
+
 /// No simulated fault entitles a node to exit.
 fn exited(reason: &str) {
     if let Some(host) = running_host() {
@@ -122,12 +131,12 @@ fn exited(reason: &str) {
 
 async fn serve(
     config: NodeConfig,
+    settings: Settings,
     seams: Seams,
     started: oneshot::Sender<Internals>,
     sigterm: Arc<Notify>,
 ) {
     let failed = |error: &NodeError| exited(&with_causes(error));
-    let settings = Settings::from_pairs(&[("storage.wal_bytes", "64KiB")]).expect("a valid size");
     let node = match Node::start_with(config, settings, seams).await {
         Ok(node) => node,
         Err(error) => return failed(&error),
@@ -145,7 +154,12 @@ async fn serve(
 }
 
 impl Machine {
-    pub(super) fn new(interface: Interface, seeds: &[Host], rng: Rng) -> Self {
+    pub(super) fn new(
+        interface: Interface,
+        seeds: &[Host],
+        max_producers: Option<usize>,
+        rng: Rng,
+    ) -> Self {
         let drive = Arc::new(Drive::new(rng.fork()));
         // The meta store is in memory. Without its directory, a restart would look like a restore from a backup.
         let meta = Path::new(DATA_DIR).join("meta");
@@ -160,6 +174,7 @@ impl Machine {
             drive,
             clock: Arc::default(),
             config: config(interface.host, seeds),
+            settings: settings(interface.host, max_producers),
             interface,
             rng,
             running: None,
@@ -284,6 +299,7 @@ impl Machine {
         let (tell_started, started) = oneshot::channel();
         let main = serve(
             self.config.clone(),
+            self.settings.clone(),
             seams,
             tell_started,
             Arc::clone(&sigterm),

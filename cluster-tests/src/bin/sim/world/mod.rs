@@ -24,6 +24,7 @@ pub use seams::{Millis, Rng, make_deterministic, now};
 pub use sockets::Interface;
 
 pub const CLIENT_PORT: u16 = 7460;
+pub const KAFKA_PORT: u16 = 9092;
 
 const SHORTEST_STEP: Millis = 2;
 /// Also the most that stepping adds to a packet's or a disk job's latency.
@@ -59,7 +60,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(founders: u64, spares: u64, rng: &Rng) -> Self {
+    pub fn new(founders: u64, spares: u64, max_producers: Option<usize>, rng: &Rng) -> Self {
         let network = Arc::new(Mutex::new(Network::new(rng.fork())));
         let hosts: Vec<Host> = (1..=founders + spares).map(Host).collect();
         let machine = |&host: &Host| {
@@ -71,7 +72,12 @@ impl World {
                 seeds.retain(|seed| *seed != host);
                 network.lock().power_on(host);
             }
-            Machine::new(Interface { host, network }, &seeds, rng.fork())
+            Machine::new(
+                Interface { host, network },
+                &seeds,
+                max_producers,
+                rng.fork(),
+            )
         };
         Self {
             machines: hosts.iter().map(machine).collect(),

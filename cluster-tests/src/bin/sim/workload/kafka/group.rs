@@ -1,0 +1,281 @@
+//! Members of a classic consumer group that reads all topics (I13).
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, Bytes};
+use kafka_protocol::ResponseError::{self, *};
+use kafka_protocol::messages::consumer_protocol_assignment::TopicPartition;
+use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
+use kafka_protocol::messages::leave_group_request::MemberIdentity;
+use kafka_protocol::messages::offset_commit_request::{
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::sync_group_request::SyncGroupRequestAssignment;
+use kafka_protocol::messages::{
+    ConsumerProtocolAssignment, ConsumerProtocolSubscription, GroupId, HeartbeatRequest,
+    JoinGroupRequest, JoinGroupResponse, LeaveGroupRequest, OffsetCommitRequest, SyncGroupRequest,
+};
+use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
+
+use super::client::{Client, Key};
+use super::consumer::Cursor;
+use super::{text, topic_name, unexpected};
+use crate::check::Partition;
+use crate::check::groups::CommitOutcome;
+use crate::history::note;
+use crate::workload::{Actor, sleep};
+use crate::world::Millis;
+
+const GROUP: &str = "classic";
+const COORDINATOR: Key = Key::Group(GROUP);
+const SESSION_TIMEOUT_MS: i32 = 1500;
+const REBALANCE_TIMEOUT_MS: i32 = 1000;
+/// Long enough to lose the membership.
+const STALL: Millis = 3500;
+
+struct Member<'a> {
+    actor: &'a Actor,
+    client: Client<'a>,
+    /// Empty until the coordinator has given one.
+    id: StrBytes,
+    instance_id: Option<StrBytes>,
+    generation: i32,
+}
+
+/// Joins, reads and commits. Now and then it stalls, leaves, or restarts without leaving.
+pub async fn member(actor: &Actor) {
+    let mut member = Member {
+        actor,
+        client: Client::new(actor),
+        id: StrBytes::default(),
+        instance_id: actor.rng.one_in(3).then(|| actor.to_string().into()),
+        generation: -1,
+    };
+    loop {
+        sleep(actor.rng.within(1..200)).await;
+        match member.session().await {
+            Ok(()) | Err(UnknownMemberId | FencedInstanceId) => member.id = StrBytes::default(),
+            Err(RebalanceInProgress | IllegalGeneration | MemberIdRequired) => {}
+            Err(error) => unexpected(actor, "a request of a group member", error),
+        }
+    }
+}
+
+/// Version 0 of a message of the consumer protocol.
+fn encode(message: &impl Encodable) -> Bytes {
+    let mut bytes = vec![0_u8, 0];
+    message.encode(&mut bytes, 0).expect("fields of version 0");
+    bytes.into()
+}
+
+/// A static member keeps its assignment under a new member id.
+fn name(id: &StrBytes, instance_id: Option<&StrBytes>) -> String {
+    instance_id.unwrap_or(id).to_string()
+}
+
+impl Member<'_> {
+    /// One generation. It ends with `Ok` if the consumer closes or crashes.
+    async fn session(&mut self) -> Result<(), ResponseError> {
+        let (actor, rng) = (self.actor, &self.actor.rng);
+        let joined = self.join().await?;
+        let mut cursors = Vec::new();
+        for partition in self.sync(&joined).await? {
+            cursors.push(self.resume(partition).await);
+        }
+        while actor.is_over() || !rng.one_in(30) {
+            self.poll(&mut cursors).await;
+            let stalls = !actor.is_over() && rng.one_in(12);
+            if stalls {
+                note!("{actor} stalls");
+                sleep(STALL).await;
+            }
+            if stalls || rng.one_in(3) {
+                self.commit(&cursors).await?;
+            }
+            if let Err(error) = self.heartbeat().await {
+                if error == RebalanceInProgress {
+                    self.commit(&cursors).await?;
+                }
+                return Err(error);
+            }
+        }
+        if rng.one_in(2) {
+            self.commit(&cursors).await?;
+            self.leave().await?;
+        }
+        note!("{actor} ends its membership");
+        Ok(())
+    }
+
+    async fn join(&mut self) -> Result<JoinGroupResponse, ResponseError> {
+        let partitions = self.actor.model().partitions();
+        let mut topics: Vec<_> = partitions.iter().map(|one| text(&one.topic)).collect();
+        topics.dedup();
+        let subscription = ConsumerProtocolSubscription::default().with_topics(topics);
+        let protocol = JoinGroupRequestProtocol::default()
+            .with_name(text("random"))
+            .with_metadata(encode(&subscription));
+        let request = JoinGroupRequest::default()
+            .with_group_id(GroupId(text(GROUP)))
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance_id.clone())
+            .with_session_timeout_ms(SESSION_TIMEOUT_MS)
+            .with_rebalance_timeout_ms(REBALANCE_TIMEOUT_MS)
+            .with_protocol_type(text("consumer"))
+            .with_protocols(vec![protocol]);
+        let answer = self
+            .client
+            .ask_coordinator(COORDINATOR, &request, |response| response.error_code)
+            .await;
+        if matches!(answer.error, None | Some(MemberIdRequired)) {
+            self.id = answer.response.member_id.clone();
+        }
+        answer.error.map_or(Ok(()), Err)?;
+        self.generation = answer.response.generation_id;
+        note!("{} joined generation {}", self.actor, self.generation);
+        self.actor.model().group.joined(self.generation);
+        Ok(answer.response)
+    }
+
+    /// The group leader gives each partition to a random member.
+    fn assign(&self, joined: &JoinGroupResponse) -> Vec<SyncGroupRequestAssignment> {
+        if joined.leader != self.id || joined.skip_assignment {
+            return Vec::new();
+        }
+        let mut model = self.actor.model();
+        let mut assignments = vec![ConsumerProtocolAssignment::default(); joined.members.len()];
+        for partition in model.partitions() {
+            let owner = &mut assignments[self.actor.rng.index(joined.members.len())];
+            owner.assigned_partitions.push(
+                TopicPartition::default()
+                    .with_topic(topic_name(&partition.topic))
+                    .with_partitions(vec![partition.index as i32]),
+            );
+        }
+        let members = joined.members.iter().zip(&assignments);
+        let assignments = members.map(|(member, assignment)| {
+            let name = name(&member.member_id, member.group_instance_id.as_ref());
+            let bytes = encode(assignment);
+            model.group.assigned(self.generation, name, bytes.clone());
+            SyncGroupRequestAssignment::default()
+                .with_member_id(member.member_id.clone())
+                .with_assignment(bytes)
+        });
+        assignments.collect()
+    }
+
+    async fn sync(&mut self, joined: &JoinGroupResponse) -> Result<Vec<Partition>, ResponseError> {
+        let request = SyncGroupRequest::default()
+            .with_group_id(GroupId(text(GROUP)))
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance_id.clone())
+            .with_generation_id(self.generation)
+            .with_protocol_type(joined.protocol_type.clone())
+            .with_protocol_name(joined.protocol_name.clone())
+            .with_assignments(self.assign(joined));
+        let answer = self
+            .client
+            .ask_coordinator(COORDINATOR, &request, |response| response.error_code)
+            .await;
+        answer.error.map_or(Ok(()), Err)?;
+        let (mut model, mut bytes) = (self.actor.model(), answer.response.assignment);
+        let name = name(&self.id, self.instance_id.as_ref());
+        model.group.synced(self.generation, name, bytes.clone());
+        let version = bytes.get_i16();
+        let assignment =
+            ConsumerProtocolAssignment::decode(&mut bytes, version).expect("a leader encoded it");
+        let partitions = assignment.assigned_partitions.iter().map(|one| {
+            let log = model.log_named(&one.topic, one.partitions[0] as u32);
+            log.partition.clone()
+        });
+        Ok(partitions.collect())
+    }
+
+    async fn resume(&mut self, partition: Partition) -> Cursor {
+        let due = self.actor.model().group.last_commit(&partition);
+        let committed = self.client.committed_offset(GROUP, &partition).await;
+        let (offset, epoch) = committed.as_ref().map_or((0, -1), |found| {
+            (found.committed_offset as u64, found.committed_leader_epoch)
+        });
+        note!("{} {partition} resumes at {offset}", self.actor);
+        let commit = committed.and_then(|found| found.metadata?.parse().ok());
+        let model = self.actor.model();
+        model.group.fetched(&partition, due, commit, offset);
+        Cursor::new(partition, offset, epoch)
+    }
+
+    async fn poll(&mut self, cursors: &mut [Cursor]) {
+        sleep(if cursors.is_empty() { 300 } else { 50 }).await;
+        for cursor in cursors {
+            let offsets = cursor.poll(&mut self.client).await;
+            self.actor.log(&cursor.partition).delivered.extend(offsets);
+        }
+    }
+
+    async fn heartbeat(&mut self) -> Result<(), ResponseError> {
+        let request = HeartbeatRequest::default()
+            .with_group_id(GroupId(text(GROUP)))
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance_id.clone())
+            .with_generation_id(self.generation);
+        let answer = self
+            .client
+            .ask_coordinator(COORDINATOR, &request, |response| response.error_code);
+        answer.await.error.map_or(Ok(()), Err)
+    }
+
+    /// Each offset's metadata is the commit's number in the model.
+    async fn commit(&mut self, cursors: &[Cursor]) -> Result<(), ResponseError> {
+        if cursors.is_empty() {
+            return Ok(());
+        }
+        let offsets = cursors.iter().map(|one| (one.partition.id, one.offset));
+        let offsets: BTreeMap<_, _> = offsets.collect();
+        let (actor, generation) = (self.actor, self.generation);
+        note!("{actor} commits {offsets:?} in generation {generation}");
+        let commit = actor.model().group.begin_commit(generation, offsets);
+        let topics = cursors.iter().map(|cursor| {
+            let offset = OffsetCommitRequestPartition::default()
+                .with_partition_index(cursor.partition.index as i32)
+                .with_committed_offset(cursor.offset as i64)
+                .with_committed_leader_epoch(cursor.epoch)
+                .with_committed_metadata(Some(commit.to_string().into()));
+            OffsetCommitRequestTopic::default()
+                .with_name(topic_name(&cursor.partition.topic))
+                .with_partitions(vec![offset])
+        });
+        let request = OffsetCommitRequest::default()
+            .with_group_id(GroupId(text(GROUP)))
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance_id.clone())
+            .with_generation_id_or_member_epoch(generation)
+            .with_topics(topics.collect());
+        let answer = self
+            .client
+            .ask_coordinator(COORDINATOR, &request, |response| {
+                let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+                let mut codes = partitions.map(|partition| partition.error_code);
+                codes.find(|code| *code != 0).unwrap_or(0)
+            })
+            .await;
+        let outcome = CommitOutcome {
+            is_accepted: answer.error.is_none(),
+            is_repeated: answer.is_repeated,
+        };
+        actor.model().group.end_commit(commit, outcome);
+        answer.error.map_or(Ok(()), Err)
+    }
+
+    async fn leave(&mut self) -> Result<(), ResponseError> {
+        let member = MemberIdentity::default()
+            .with_member_id(self.id.clone())
+            .with_group_instance_id(self.instance_id.clone());
+        let request = LeaveGroupRequest::default()
+            .with_group_id(GroupId(text(GROUP)))
+            .with_members(vec![member]);
+        let answer = self
+            .client
+            .ask_coordinator(COORDINATOR, &request, |response| response.error_code);
+        answer.await.error.map_or(Ok(()), Err)
+    }
+}

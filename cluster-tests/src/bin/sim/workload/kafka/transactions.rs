@@ -1,0 +1,353 @@
+//! Transactional Kafka producers and a `read_committed` consumer, on the transactional topic (I16).
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kafka_protocol::ResponseError::{self, *};
+use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::txn_offset_commit_request::{
+    TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
+};
+use kafka_protocol::messages::{
+    AddOffsetsToTxnRequest, AddPartitionsToTxnRequest, EndTxnRequest, GroupId,
+    InitProducerIdRequest, TransactionalId, TxnOffsetCommitRequest,
+};
+use kafka_protocol::records::Record;
+
+use super::client::{Client, Key};
+use super::consumer::{Bound, Fetched, Isolation};
+use super::sender::{Identity, Library, Options, Outcome, Sender, Stopped};
+use super::wire::Api;
+use super::{text, topic_name, unexpected};
+use crate::check::Invariant::{Atomicity, KafkaErrors};
+use crate::check::Partition;
+use crate::check::transactions::TransactionId;
+use crate::history::{note, require, violated};
+use crate::workload::transactions::TOPIC;
+use crate::workload::{Actor, sleep};
+
+const GROUP: &str = "kafka-transactional";
+/// They take turns, so that with a small cap they evict each other between transactions.
+const TRANSACTIONAL_IDS: [&str; 3] = ["kafka-a", "kafka-b", "kafka-c"];
+/// The key of a control record: a version, and 0 for an abort.
+const ABORT_MARKER: &[u8] = &[0, 0, 0, 0];
+
+/// The transactions that commit an offset, in order. Its metadata is their id.
+type WithOffsets = RefCell<Vec<TransactionId>>;
+
+pub async fn run(actor: &Actor) {
+    let with_offsets = WithOffsets::default();
+    futures_util::join!(produce(actor, &with_offsets), read(actor));
+    check_offset(&mut Client::new(actor), &with_offsets).await;
+}
+
+fn partitions(actor: &Actor) -> Vec<Partition> {
+    let model = actor.model();
+    let partition = |(id, index): (&u64, u32)| Partition {
+        topic: TOPIC.into(),
+        index,
+        id: *id,
+    };
+    let raft_groups = model.transactions.raft_groups.iter();
+    raft_groups.zip(0..).map(partition).collect()
+}
+
+async fn produce(actor: &Actor, with_offsets: &WithOffsets) {
+    let (mut client, mut producers) = (Client::new(actor), BTreeMap::new());
+    let ids = &TRANSACTIONAL_IDS[..actor.rng.pick(&[1, 3])];
+    while actor.next_turn(1..200).await {
+        let id = actor.rng.pick(ids);
+        let producer = match producers.remove(id) {
+            Some(producer) => Some(producer),
+            None => Producer::init(&mut client, id, None).await.ok(),
+        };
+        if let Some(producer) = producer
+            && let Ok(next) = Box::pin(producer.transact(&mut client, with_offsets)).await
+        {
+            producers.insert(id, next);
+        }
+        if actor.rng.one_in(4) {
+            check_offset(&mut client, with_offsets).await;
+        }
+    }
+}
+
+/// The producer cannot go on, and the application starts a new one.
+struct Fenced;
+
+struct Producer<'a> {
+    actor: &'a Actor,
+    id: &'static str,
+    identity: Identity,
+    senders: Vec<Sender<'a, usize>>,
+    /// A request with an unknown outcome may yet arrive. Without a new epoch it could join or end the next transaction.
+    has_strays: bool,
+}
+
+impl<'a> Producer<'a> {
+    /// With `previous`, the same producer gets a new epoch. Without, a new one fences it.
+    async fn init(
+        client: &mut Client<'a>,
+        id: &'static str,
+        previous: Option<Identity>,
+    ) -> Result<Self, Fenced> {
+        let actor = client.actor;
+        let mut request = InitProducerIdRequest::default()
+            .with_transactional_id(Some(TransactionalId(text(id))))
+            .with_transaction_timeout_ms(actor.rng.pick(&[500, 4000, 4000]));
+        if let Some(previous) = previous {
+            (request.producer_id, request.producer_epoch) = (previous.id, previous.epoch);
+        }
+        let answer = client
+            .ask_coordinator(Key::Transaction(id), &request, |one| one.error_code)
+            .await;
+        check_fenced(actor, "InitProducerId", answer.error)?;
+        let identity = Identity::granted(&answer.response);
+        note!("{actor} has {identity:?} for {id}");
+        let options = Options {
+            library: actor.rng.pick(&[Library::Java, Library::FranzGo]),
+            transactional_id: Some(id),
+            delivery_timeout: Some(3000),
+        };
+        let report = move |message, outcome| {
+            if let Outcome::Stored(Some(offset)) = outcome {
+                actor.model().transactions.stored(message, offset);
+            }
+        };
+        let sender = |partition| Sender::new(actor, options, identity, partition, report);
+        Ok(Self {
+            actor,
+            id,
+            identity,
+            senders: partitions(actor).into_iter().map(sender).collect(),
+            has_strays: false,
+        })
+    }
+
+    /// Runs one transaction, and returns the producer for the next.
+    async fn transact(
+        mut self,
+        client: &mut Client<'a>,
+        with_offsets: &WithOffsets,
+    ) -> Result<Self, Fenced> {
+        let (actor, rng) = (self.actor, &self.actor.rng);
+        let transaction = actor.model().transactions.begin();
+        note!("{actor} begins transaction {transaction} as {}", self.id);
+        let mut is_whole = self.write(client, transaction).await?;
+        if rng.one_in(2) {
+            with_offsets.borrow_mut().push(transaction);
+            self.send_offset(client, transaction).await?;
+        }
+        sleep(rng.pick(&[0, 0, 0, 50, 700])).await;
+        let successor = match rng.one_in(8) {
+            true => Some(Self::init(client, self.id, None).await?),
+            false => None,
+        };
+        if is_whole && rng.one_in(3) {
+            is_whole = self.write(client, transaction).await?;
+        }
+        let commit = is_whole && !rng.one_in(4);
+        if commit && successor.is_none() {
+            actor.model().transactions.request_commit(transaction);
+        }
+        let ended = self.end(client, commit).await;
+        if ended.is_ok() {
+            let ledger = &mut actor.model().transactions;
+            ledger.ended(transaction, commit, "EndTxn");
+        }
+        if let Some(successor) = successor {
+            return Ok(successor);
+        }
+        ended?;
+        if is_whole && !self.has_strays && !self.senders.iter().any(Sender::has_strays) {
+            return Ok(self);
+        }
+        Self::init(client, self.id, Some(self.identity)).await
+    }
+
+    /// Whether all that it sent to a random partition was acknowledged.
+    async fn write(
+        &mut self,
+        client: &mut Client<'_>,
+        transaction: TransactionId,
+    ) -> Result<bool, Fenced> {
+        let (actor, rng) = (self.actor, &self.actor.rng);
+        let index = rng.index(self.senders.len());
+        self.add_partition(client, index as i32).await?;
+        let record = |_| {
+            let (ledger, padding) = (&mut actor.model().transactions, rng.pick(&[0, 500, 5000]));
+            let (message, payload) = ledger.message(transaction, index as u32, padding);
+            (message, payload.into())
+        };
+        let batch = |_| (0..rng.pick(&[1, 2])).map(record).collect();
+        let batches = (0..rng.pick(&[1, 1, 3])).map(batch).collect();
+        match self.senders[index].deliver(client, batches).await {
+            Ok(()) => Ok(true),
+            Err(Stopped::Stuck) => violated!(KafkaErrors, "{actor} is stuck in a transaction"),
+            Err(stopped) => {
+                note!("{actor} must abort transaction {transaction}: {stopped}");
+                Ok(false)
+            }
+        }
+    }
+
+    async fn ask<R: Api>(
+        &mut self,
+        client: &mut Client<'_>,
+        key: Key,
+        request: R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> Result<(), Fenced> {
+        let answer = client.ask_coordinator(key, &request, code).await;
+        self.has_strays |= answer.is_repeated;
+        check_fenced(self.actor, R::NAME, answer.error)
+    }
+
+    fn transactional_id(&self) -> TransactionalId {
+        TransactionalId(text(self.id))
+    }
+
+    async fn add_partition(&mut self, client: &mut Client<'_>, index: i32) -> Result<(), Fenced> {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(TOPIC))
+            .with_partitions(vec![index]);
+        let request = AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(self.transactional_id())
+            .with_v3_and_below_producer_id(self.identity.id)
+            .with_v3_and_below_producer_epoch(self.identity.epoch)
+            .with_v3_and_below_topics(vec![topic]);
+        self.ask(client, Key::Transaction(self.id), request, |response| {
+            response.results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code
+        })
+        .await
+    }
+
+    async fn send_offset(
+        &mut self,
+        client: &mut Client<'_>,
+        transaction: TransactionId,
+    ) -> Result<(), Fenced> {
+        let add = AddOffsetsToTxnRequest::default()
+            .with_transactional_id(self.transactional_id())
+            .with_producer_id(self.identity.id)
+            .with_producer_epoch(self.identity.epoch)
+            .with_group_id(GroupId(text(GROUP)));
+        self.ask(client, Key::Transaction(self.id), add, |one| one.error_code)
+            .await?;
+        let offset = TxnOffsetCommitRequestPartition::default()
+            .with_committed_metadata(Some(transaction.to_string().into()));
+        let topic = TxnOffsetCommitRequestTopic::default()
+            .with_name(topic_name(TOPIC))
+            .with_partitions(vec![offset]);
+        let commit = TxnOffsetCommitRequest::default()
+            .with_transactional_id(self.transactional_id())
+            .with_producer_id(self.identity.id)
+            .with_producer_epoch(self.identity.epoch)
+            .with_group_id(GroupId(text(GROUP)))
+            .with_topics(vec![topic]);
+        self.ask(client, Key::Group(GROUP), commit, |response| {
+            response.topics[0].partitions[0].error_code
+        })
+        .await
+    }
+
+    async fn end(&mut self, client: &mut Client<'_>, commit: bool) -> Result<(), Fenced> {
+        let request = EndTxnRequest::default()
+            .with_transactional_id(self.transactional_id())
+            .with_producer_id(self.identity.id)
+            .with_producer_epoch(self.identity.epoch)
+            .with_committed(commit);
+        self.ask(client, Key::Transaction(self.id), request, |response| {
+            response.error_code
+        })
+        .await
+    }
+}
+
+fn check_fenced(actor: &Actor, request: &str, error: Option<ResponseError>) -> Result<(), Fenced> {
+    match error {
+        None => Ok(()),
+        Some(ProducerFenced | InvalidProducerEpoch) => Err(Fenced),
+        Some(error) => unexpected(actor, request, error),
+    }
+}
+
+/// The committed offset is that of the last transaction that is known to have committed, or of a later one.
+async fn check_offset(client: &mut Client<'_>, with_offsets: &WithOffsets) {
+    let actor = client.actor;
+    if with_offsets.borrow().is_empty() {
+        return;
+    }
+    let due = actor
+        .model()
+        .transactions
+        .last_committed(&with_offsets.borrow());
+    let committed = client.committed_offset(GROUP, &partitions(actor)[0]).await;
+    let found = committed.and_then(|found| found.metadata?.parse().ok());
+    actor.model().transactions.offset_fetched(due, found);
+}
+
+/// Fetches at the last stable offset, or anywhere before it.
+async fn read(actor: &Actor) {
+    let (mut client, rng) = (Client::new(actor), &actor.rng);
+    while actor.next_turn(1..150).await {
+        let partition = rng.pick(&partitions(actor));
+        let Some(route) = client.route(&partition).await else {
+            continue;
+        };
+        let seen = actor.model().transactions.read_so_far(partition.index);
+        let offset = rng.pick(&[seen, seen, rng.within(0..seen + 1)]);
+        let fetch = client.fetch(&partition, &route, offset, Isolation::Committed);
+        let next = match fetch.await {
+            Some(Fetched::Records(data, records)) => filter(actor, &partition, &data, &records),
+            Some(Fetched::OutOfRange) => {
+                client
+                    .list_offset(&partition, &route, Bound::Earliest)
+                    .await
+            }
+            None => None,
+        };
+        if let Some(next) = next {
+            actor
+                .model()
+                .transactions
+                .read_reached(partition.index, next);
+        }
+    }
+}
+
+/// Decides which records to show, by the consumer's algorithm: a producer's records are hidden from the first offset of an
+/// aborted transaction up to its next abort marker. Returns the offset after the last record.
+fn filter(
+    actor: &Actor,
+    partition: &Partition,
+    data: &PartitionData,
+    records: &[Record],
+) -> Option<u64> {
+    let aborted = data.aborted_transactions.iter().flatten();
+    let mut aborted: BTreeSet<_> = aborted
+        .map(|one| (one.first_offset, one.producer_id.0))
+        .collect();
+    let (mut hidden, stable) = (BTreeSet::new(), data.last_stable_offset);
+    let (first, next) = (records.first()?.offset, records.last()?.offset + 1);
+    let witness = format!("a fetch of {partition} at {first}..{next}");
+    require!(
+        Atomicity,
+        next <= stable,
+        "{witness} passes the last stable offset {stable}"
+    );
+    for record in records {
+        let begun = aborted.extract_if(.., |(first, _)| *first <= record.offset);
+        hidden.extend(begun.map(|(_, producer)| producer));
+        if !record.control {
+            let payload = record.value.as_deref().unwrap_or_default();
+            let is_shown = !hidden.contains(&record.producer_id);
+            let ledger = &mut actor.model().transactions;
+            ledger.read_message(payload, record.offset as u64, is_shown, &witness);
+        } else if record.key.as_deref() == Some(ABORT_MARKER) {
+            hidden.remove(&record.producer_id);
+        }
+    }
+    Some(next as u64)
+}

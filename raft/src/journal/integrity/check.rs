@@ -15,43 +15,43 @@ use crate::journal::scan::walk::Walked;
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
-/// What a check found.
+/// The result of verifying a sealed segment.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Checked {
-    /// First offset of the segment.
     pub base_offset: u64,
-    /// Offset after its last.
+    /// The offset after the segment's last message.
     pub end_offset: u64,
     /// Bytes that were read.
     pub bytes: u64,
-    /// Its digest, if all of it is good.
+    /// The computed digest, if the segment is intact.
     pub digest: Option<SegmentDigest>,
-    /// What is bad, now marked.
+    /// The damaged ranges, which are now marked.
     pub damage: Vec<BadRange>,
 }
 
 /// Digests of sealed segments, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeptDigests {
-    /// Of those that are surely what was sealed.
+    /// The digests that are saved in digest files.
     pub proved: Vec<SegmentDigest>,
-    /// Of those that were not compared with other replicas yet; with hash 0 where nobody has looked.
+    /// The computed digests of segments that were not compared with other replicas yet. The hash is 0 if the segment is
+    /// unchecked.
     pub unproved: Vec<SegmentDigest>,
 }
 
-/// Why a segment was not checked to its end.
+/// Why a segment's check did not finish.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// There is no such segment, or it was trimmed away meanwhile.
+    /// There is no such segment, or it was trimmed or changed during the check.
     #[error("no segment begins at offset {0}")]
     NoSegment(u64),
-    /// It is still written.
+    /// The segment is still the active one.
     #[error("the segment at offset {0} is not sealed")]
     NotSealed(u64),
-    /// The caller's pace ended it.
-    #[error("stopped")]
+    /// The `pace` callback stopped the check, or the replica is being deleted.
+    #[error("the check of the segment was stopped")]
     Stopped,
-    /// The disk, in a way that says nothing of the segment.
+    /// An I/O error that does not indicate damage to the segment.
     #[error("checking a segment")]
     Io(#[from] io::Error),
 }
@@ -60,11 +60,11 @@ pub enum CheckError {
 struct Sealed {
     segment: Arc<Segment>,
     end_offset: u64,
-    /// Count of changes of its file.
+    /// The segment's change count (`Segment::beside`).
     version: u32,
 }
 
-/// Whether a check reads what is in memory, too.
+/// Whether a check bypasses the page cache (`Medium`) or may read from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Source {
     Medium,
@@ -72,14 +72,13 @@ enum Source {
 }
 
 impl Journal {
-    /// Reads a sealed segment past the page cache and checks all of it. `pace` is told how many bytes are about to be read,
-    /// may wait, and says whether to go on. Marks what is bad. Blocks.
+    /// Verifies a whole sealed segment, bypassing the page cache, and marks any damage. `pace` throttles the reads. Blocks.
     pub fn check_segment(&self, base_offset: u64, pace: Pace<'_>) -> Result<Checked, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
         self.check_from(Source::Medium, &sealed, pace)
     }
 
-    /// The good runs of a sealed segment and the bad ranges between them. Marks nothing. Blocks; reads everything.
+    /// Lists a sealed segment's valid and damaged ranges, without marking any. Blocks; reads the whole segment.
     pub fn survey(&self, base_offset: u64) -> Result<Vec<Piece>, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
         let (segment, end) = (&sealed.segment, sealed.end_offset);
@@ -87,15 +86,14 @@ impl Journal {
         Ok(surveyed.pieces)
     }
 
-    /// The digest of a sealed segment as its digest file has it: what it held when it was last checked in full. `None` if
-    /// there is no such file.
+    /// A sealed segment's digest from its digest file; `None` if there is no usable one.
     pub fn known_digest(&self, base_offset: u64) -> Option<SegmentDigest> {
         let sealed = self.sealed_segment(base_offset).ok()?;
         let kept = self.kept_digest(&sealed.segment, sealed.end_offset)?;
         Some(kept.as_segment_digest())
     }
 
-    /// What can't be read tells nothing, as if it weren't there.
+    /// Reads a segment's digest file. An unreadable one counts as missing.
     fn kept_digest(&self, segment: &Segment, end_offset: u64) -> Option<SealedDigest> {
         let of = (self.group, segment.name.base_offset, end_offset);
         SealedDigest::read(
@@ -107,7 +105,8 @@ impl Journal {
         .ok()?
     }
 
-    /// Whether a walk over a segment's headers found what was sealed there, as far as headers tell.
+    /// Compares the length and timestamps from a header scan with the segment's digest. A segment without one is recorded as
+    /// unproved.
     pub(in crate::journal) fn hold_against_sealed(
         &self,
         segment: &Segment,
@@ -131,8 +130,8 @@ impl Journal {
         Err(ReadError::Corrupt(foreign(segment, end_offset, what)))
     }
 
-    /// What is known of sealed segments from the one at `from_offset` on, at most `max` of them; damaged ones are left out. Blocks:
-    /// reads a small file for each.
+    /// The digests of up to `max` undamaged sealed segments that begin at or after `from_offset`. Blocks: reads a small file
+    /// for each.
     pub fn kept_digests(&self, from_offset: u64, max: usize) -> KeptDigests {
         let segments = self.segments().into_iter();
         let is_whole = |base: u64| self.damage.of_segment(base).is_empty();
@@ -155,8 +154,8 @@ impl Journal {
         kept
     }
 
-    /// Marks a sealed segment whose every batch checks as not the one that belongs here: other replicas agree on other
-    /// bytes. Blocks.
+    /// Marks a sealed segment as foreign and deletes its digest. For a segment whose batches are valid, but differ from those
+    /// that the other replicas agree on. Blocks.
     pub fn mark_foreign(&self, base_offset: u64) -> Result<(), CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
         let what = "differs from a majority of the replicas: an old or foreign copy";
@@ -165,7 +164,7 @@ impl Journal {
         self.conclude(&sealed, None, None, vec![range])
     }
 
-    /// Marks a sealed segment whose good parts turned out not to be those that were sealed. Blocks.
+    /// Marks a sealed segment as foreign, because a repair that reused its valid batches did not match the digest. Blocks.
     pub(in crate::journal) fn mark_unlike(
         &self,
         found: &SealedDigest,
@@ -176,8 +175,8 @@ impl Journal {
         self.conclude(&sealed, None, None, vec![range])
     }
 
-    /// What is bad of a segment that somebody failed to read, now marked; nothing if it is good by now. Blocks; reads
-    /// everything.
+    /// Checks a whole segment after a failed read. Returns the damage that is now marked; empty if the segment is intact or the
+    /// check fails. Blocks.
     pub(in crate::journal) fn check_again(&self, base_offset: u64) -> Vec<BadRange> {
         match self.check_segment(base_offset, &mut |_| true) {
             Ok(checked) => checked.damage,
@@ -188,7 +187,7 @@ impl Journal {
         }
     }
 
-    /// The digest of a freshly sealed segment, in the background.
+    /// Verifies a newly sealed segment and writes its digest, in the background.
     pub(in crate::journal) fn digest_sealed(self: &Arc<Self>, segment: &Arc<Segment>) {
         let (journal, base) = (Arc::clone(self), segment.name.base_offset);
         self.io.offload.run(Box::new(move || {
@@ -202,7 +201,7 @@ impl Journal {
         }));
     }
 
-    /// Removes what is beside a segment that goes.
+    /// Deletes the sidecars and in-memory damage marks of a segment that is being removed.
     pub(in crate::journal) fn forget_beside(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.beside.lock();
         *version += 1;
@@ -211,7 +210,7 @@ impl Journal {
         Companion::remove_all(self.io.disk.as_ref(), &segment.path())
     }
 
-    /// Removes what is beside a segment that will be written again, but for marks of what is kept of it.
+    /// Prepares a truncated segment for new writes: deletes its derived sidecars, and saves its remaining damage marks.
     pub(in crate::journal) fn uncover(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.beside.lock();
         *version += 1;
@@ -329,7 +328,7 @@ impl Journal {
         survey_paced(file.as_ref(), &order, pace)
     }
 
-    /// A file that can't even be opened is damage, unless it went in good order meanwhile.
+    /// Marks a missing or unreadable segment as damaged, unless it was trimmed or replaced meanwhile.
     fn check_lost(&self, sealed: &Sealed, error: &io::Error) -> Result<Checked, CheckError> {
         let range = lost_range(&sealed.segment, sealed.end_offset, error);
         self.conclude(sealed, None, None, vec![range.clone()])?;
@@ -342,8 +341,8 @@ impl Journal {
         })
     }
 
-    /// Marks, or unmarks and keeps the digest, unless the segment is another one by now. Only what was sealed in this run is sure
-    /// to be right; see [`crate::journal::integrity::proof`].
+    /// Records a check's result, unless the segment changed meanwhile: marks the damage, or clears the marks and keeps the
+    /// digest. Only a segment sealed in this run gets its digest file at once; see [`crate::journal::integrity::proof`].
     fn conclude(
         &self,
         sealed: &Sealed,
@@ -353,7 +352,7 @@ impl Journal {
     ) -> Result<(), CheckError> {
         let segment = &sealed.segment;
         let base_offset = segment.name.base_offset;
-        // Who changes the file holds this lock, so what is written beside it is still true of it.
+        // Any change to the segment file takes this lock, so the sidecars written here still match it.
         let version = segment.beside.lock();
         let there = {
             let inner = self.inner.lock();
@@ -376,11 +375,11 @@ impl Journal {
         let marked = self.damage.of_segment(base_offset);
         let was_foreign = marked.iter().any(|range| range.kind == DamageKind::Foreign);
         if was_foreign && known.is_none() {
-            // Nothing here can tell whether it is the right content by now.
+            // Without a digest, a local check can't clear a foreign mark.
             return Ok(());
         }
         if let Some((found, from)) = found {
-            // Not known if the file could not be opened at the start.
+            // The length is still unknown if the file was unreadable at start-up.
             segment.with(|body| body.len = found.bytes);
             let sealed_now = from == Source::Cache && !self.is_unproved(segment);
             match known {
@@ -396,7 +395,7 @@ impl Journal {
     }
 }
 
-/// The digest of a segment of which nothing is bad.
+/// The digest from a survey; `None` if the segment is empty or has any damage.
 pub(in crate::journal) fn sealed_digest(
     group: u64,
     base_offset: u64,
@@ -418,7 +417,7 @@ pub(in crate::journal) fn sealed_digest(
     })
 }
 
-/// Whether the good parts of a damaged segment are not those that were sealed, as far as its ends tell.
+/// Whether a damaged segment's first or last batch is valid, but has another timestamp than the digest records.
 fn has_other_stamps(surveyed: &Surveyed, sealed: &SealedDigest) -> bool {
     let first = surveyed.good().next();
     let first = first.filter(|run| run.from_offset == sealed.base_offset);
@@ -435,7 +434,7 @@ pub(crate) fn unlike(found: &SealedDigest, kept: &SealedDigest) -> String {
     )
 }
 
-/// A whole segment of which nothing is trusted.
+/// A range that marks the whole segment as foreign.
 fn foreign(segment: &Segment, end_offset: u64, found: String) -> BadRange {
     BadRange::whole(
         segment.path(),

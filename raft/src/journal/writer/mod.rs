@@ -26,12 +26,12 @@ use super::{Done, Inner, Journal, LogPos, failed_before};
 use crate::disk::{DiskFile, OpenMode};
 use crate::statelog::Record;
 
-/// Plans work when all before it is done; may change the log in memory.
+/// Runs when all earlier work is done, and returns the work to do next. May change the log in memory.
 pub(super) type Plan = Box<dyn FnOnce(&Arc<Journal>) -> io::Result<Vec<Work>> + Send>;
-/// Works on files.
+/// A file operation that runs in queue order.
 pub(super) type OnDisk = Box<dyn FnOnce(&Journal) -> io::Result<()> + Send>;
 
-/// One thing to do, in the order of the queue.
+/// An item in the writer's queue.
 pub(super) enum Work {
     /// Write a batch.
     Write {
@@ -39,37 +39,37 @@ pub(super) enum Work {
         pos: u64,
         batch: StampedBatch,
     },
-    /// Seal the active segment, if there is one, and make the next.
+    /// Seal the active segment, if there is one, and create the next.
     Roll {
         seal: Option<Arc<Segment>>,
         create: Arc<Segment>,
     },
-    /// Have records synced in the state log.
+    /// Append records to the state log, and wait for their sync.
     State(Vec<Record>),
-    /// Work on files.
+    /// Run a file operation.
     Disk(OnDisk),
-    /// Decide what to do next; put in front of the queue.
+    /// Compute more work, which goes to the front of the queue.
     Plan(Plan),
-    /// Everything before is synced, up to this place and offset.
+    /// Once all earlier work is synced, advance the synced position to `upto` and `offset`, and call `done`.
     Done {
         upto: Option<LogPos>,
         offset: u64,
         done: Done,
     },
-    /// Everything before is done: tell.
+    /// Call back once all earlier work is done.
     Tell(Done),
 }
 
-/// What waits for the job.
+/// The writer's pending work.
 #[derive(Default)]
 pub(super) struct Queue {
     work: VecDeque<Work>,
     /// Bytes of batches that are not synced.
     pub unsynced_bytes: u64,
     running: bool,
-    /// What found no space and is to be done again before anything else.
+    /// The step that found the disk full. It is retried before anything else.
     parked: Option<Step>,
-    /// Bytes of recent sync groups, a moving average.
+    /// A moving average of the bytes per group commit.
     group_bytes: u64,
 }
 
@@ -88,7 +88,7 @@ impl Queue {
     }
 }
 
-/// What the job does next.
+/// The writer's next action: one or more adjacent queue items, merged.
 enum Step {
     Write(Run),
     Roll {
@@ -101,7 +101,7 @@ enum Step {
     Finish(Vec<Finished>),
 }
 
-/// Somebody to tell.
+/// A callback to run when a step is durable.
 enum Finished {
     Synced {
         upto: Option<LogPos>,
@@ -119,7 +119,7 @@ impl Finished {
     }
 }
 
-/// Batches that lie back to back in one segment, and who waits for them.
+/// A group commit: contiguous batches of one segment, and the callbacks that wait for their sync.
 struct Run {
     segment: Arc<Segment>,
     pos: u64,
@@ -247,7 +247,7 @@ impl Inner {
 }
 
 impl Journal {
-    /// Starts the job unless it runs. Called without locks.
+    /// Starts the writer job unless it is running. The caller must hold no lock, because the job may run inline.
     pub(super) fn start(self: &Arc<Self>) {
         {
             let mut inner = self.inner.lock();
@@ -282,7 +282,7 @@ impl Journal {
         }
     }
 
-    /// Queues work and has it done. A failed or closed journal tells everybody in it.
+    /// Queues work and starts the writer. If the journal has failed, the work's callbacks get the error instead.
     pub(super) fn enqueue(self: &Arc<Self>, work: Vec<Work>) {
         let refused = {
             let mut inner = self.inner.lock();
@@ -300,7 +300,7 @@ impl Journal {
         }
     }
 
-    /// Queues work and waits for it.
+    /// Queues work and waits until it is done.
     pub(super) async fn perform(self: &Arc<Self>, mut work: Vec<Work>) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
         work.push(Work::Tell(Box::new(move |result| drop(tell.send(result)))));
@@ -308,7 +308,7 @@ impl Journal {
         told.await.unwrap_or_else(|_| Err(failed_before("stopped")))
     }
 
-    /// The job: exactly one runs, or waits for the state log, while the queue says `running`.
+    /// The writer job. While `running` is set, exactly one exists: running, or waiting for the state log or disk space.
     fn work(self: Arc<Self>) {
         while !self.share_sync() {
             let step = self.inner.lock().next_step(self.cfg.sync_group_bytes);
@@ -348,7 +348,7 @@ impl Journal {
         }
     }
 
-    /// Has records synced; the job goes on when they are.
+    /// Appends records to the state log. Its callback restarts the writer job once they are synced.
     fn hand_over(self: &Arc<Self>, records: Vec<Record>, finished: Vec<Finished>) {
         let journal = Arc::clone(self);
         let then = move |result: io::Result<()>| {
@@ -361,7 +361,7 @@ impl Journal {
         self.state.append(records, Box::new(then));
     }
 
-    /// Leaves a step that found no space to be done when there is disk space. The job ends here, and goes on from the gate.
+    /// Parks a step that found the disk full, and ends the job. The space gate restarts it when there may be space.
     fn park(self: &Arc<Self>, step: Step, error: &io::Error) {
         let ends = {
             let mut inner = self.inner.lock();
@@ -374,13 +374,13 @@ impl Journal {
         tracing::debug!(group = self.group, %error, "the journal is waiting for disk space");
         let journal = Arc::clone(self);
         self.io.space.wait(self.group, move || journal.run_job());
-        // Asked to stop waiting in between: the one who asked found nobody.
+        // If `stop_waiting` was called since the check above, it found no waiter to wake, so wake this one now.
         if self.inner.lock().stop_waiting {
             self.io.space.retry_one(self.group);
         }
     }
 
-    /// Ends without a failure of the disk: everybody is told, the process goes on.
+    /// Fails the journal and all pending work because the disk is full. Unlike `fail`, this does not end the process.
     fn give_up(self: &Arc<Self>, error: &io::Error) {
         let reason = format!("closed while waiting for disk space: {error}");
         let (_, parked, work) = self.take_all(&reason);
@@ -389,13 +389,13 @@ impl Journal {
         tell_all(work, &reason);
     }
 
-    /// From now on nothing waits for disk space: what finds none fails, and so does what waits already.
+    /// Stops waiting for disk space: a write that is waiting fails now, and so do later ones that find the disk full.
     pub fn stop_waiting(self: &Arc<Self>) {
         self.inner.lock().stop_waiting = true;
         self.io.space.retry_one(self.group);
     }
 
-    /// Whether something that was appended has found no disk space, and all that came later waits after it.
+    /// Whether the writer is waiting for disk space, which holds up all later appends.
     pub(crate) fn waits_for_room(&self) -> bool {
         self.inner.lock().queue.parked.is_some()
     }
@@ -443,7 +443,7 @@ impl Journal {
         self.finish(run.finished, run.batches.last());
     }
 
-    /// Writes, a second time if the reserve made room.
+    /// Writes a run's batches. On a full disk it retries once if releasing the reserve file frees space.
     fn write_run(&self, run: &Run) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.active_file(&run.segment)?;
         {
@@ -477,7 +477,7 @@ impl Journal {
         Ok(file)
     }
 
-    /// Tells everybody whose entries are synced, after moving the marks.
+    /// Advances the synced position, shrinks the tail cache, and runs the callbacks of the synced entries.
     fn finish(self: &Arc<Self>, finished: Vec<Finished>, written: Option<&StampedBatch>) {
         if self.io.has_failed() {
             return tell(finished, "the disk has failed");
@@ -512,7 +512,7 @@ impl Journal {
         }
         let disk = self.io.disk.as_ref();
         let create_new = || match disk.open(&create.path(), OpenMode::CreateNew) {
-            // Somebody removed the directory of a running node; see `names`.
+            // The directory was deleted while the node was running; see `names`.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 disk.create_dir_all(&self.dir)?;
                 disk.open(&create.path(), OpenMode::CreateNew)
@@ -524,7 +524,7 @@ impl Journal {
         self.io.disk.sync_dir(&self.dir)
     }
 
-    /// Cuts the zeros off the end. The segment's bytes are final then.
+    /// Truncates the preallocated zeros and syncs the segment, whose bytes are then final.
     fn seal(&self, segment: &Arc<Segment>) -> io::Result<()> {
         segment.extent.lock().closed = true;
         let file = self.active_file(segment)?;
@@ -538,7 +538,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Final: everybody who waits is told, everybody who comes is refused.
+    /// Fails the journal for good and reports a fatal error. All pending and later work gets the error.
     fn fail(self: &Arc<Self>, reason: &str, finished: Vec<Finished>) {
         let (first, parked, work) = self.take_all(reason);
         if first {
@@ -549,7 +549,8 @@ impl Journal {
         tell_all(work, reason);
     }
 
-    /// Notes the failure; gives whether it is the first, and all who wait.
+    /// Marks the journal as failed and empties the queue. Returns whether this is the first failure, the parked step's
+    /// callbacks, and the queued work.
     fn take_all(&self, reason: &str) -> (bool, Vec<Finished>, VecDeque<Work>) {
         let taken = {
             let mut inner = self.inner.lock();

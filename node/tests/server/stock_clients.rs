@@ -352,8 +352,27 @@ async fn grpcurl_shows_error_details_and_comments() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python"]
-async fn the_python_example_stores_each_message_once_in_the_partition_of_its_key() {
-    let (nodes, _) = with_topic(3).await;
+async fn the_python_example_stores_each_message_once_and_reads_only_committed_ones() {
+    let (nodes, client) = with_topic(3).await;
+    let set = [("transactions".to_owned(), "true".to_owned())].into();
+    let updated = client.admin().update_topic("t", set, Vec::new()).await;
+    updated.expect("transactions are on");
+    let producer = client.transactional_producer("x", Default::default());
+    let mut producer = producer.await.expect("a producer");
+    for payload in ["committed", "aborted"] {
+        let message = imprint_client::NewMessage {
+            key: Some(b"k"),
+            payload: payload.as_bytes(),
+            ..Default::default()
+        };
+        let topic = producer.topic("t").await.expect("a topic");
+        let delivery = topic.send(message).await.expect("accepted");
+        delivery.wait().await.expect("stored");
+        if payload == "committed" {
+            producer.commit().await.expect("committed");
+        }
+    }
+    producer.close().await.expect("aborted");
     let stubs = tempfile::tempdir().expect("dir");
     let python = async |args: &[&str]| {
         let mut command = Command::new("python3");
@@ -393,6 +412,9 @@ async fn the_python_example_stores_each_message_once_in_the_partition_of_its_key
             stored += 1;
         }
     }
-    assert_eq!(stored, 20);
+    assert_eq!(stored, 21);
+    // No marker and no aborted message.
+    let messages = printed.lines().filter(|line| !line.contains("duplicate="));
+    assert_eq!(messages.count(), stored, "{printed}");
     nodes.cluster.shutdown().await;
 }

@@ -64,6 +64,15 @@ impl Budget {
         self.limit
     }
 
+    /// How large a reply should become that holds `own` bytes of this budget, if its size is free to choose.
+    ///
+    /// Each takes a quarter of what the others leave of the first half. So replies shrink as readers are added, and the second half is
+    /// reached only when they are all small.
+    pub(crate) fn reply_bytes(&self, own: u64) -> u64 {
+        let others = self.used().saturating_sub(own);
+        ((self.limit / 2).saturating_sub(others) / 4).max(self.limit / 512)
+    }
+
     /// Takes `bytes` if they fit. More than the whole budget fits only when nothing is in use, so
     /// that one large request is slow rather than impossible.
     pub fn take(self: &Arc<Self>, bytes: u64) -> Option<Permit> {

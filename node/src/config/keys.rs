@@ -473,7 +473,7 @@ pub const KEYS: &[Key] = &[
         "limits.slow_reader",
         duration(100 * MS, 3600 * SECOND),
         "10s",
-        "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER.",
+        "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER. A Kafka connection is closed then, if over half of limits.read_bytes is in use.",
     ),
     key(
         "kafka.listeners",

@@ -112,8 +112,9 @@ fn byte_count(bytes: i32) -> usize {
 /// Reads until there is enough, a partition has failed, or the wait is over.
 async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
     let (limits, budget) = (call.core.limits(), call.core.read_budget());
+    let sizes = call.core.node.batch_sizes;
     let until = Instant::now() + millis(request.max_wait_ms).min(limits.max_wait);
-    let max_bytes = byte_count(request.max_bytes).min(limits.max_poll_bytes as usize);
+    let mut max_bytes = byte_count(request.max_bytes).min(limits.max_poll_bytes as usize);
     let (mut total, mut held) = (0, budget.take_anyway(0));
     let mut read_in_vain = 0;
     loop {
@@ -123,12 +124,14 @@ async fn fill(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
             if !cursor.should_read() {
                 continue;
             }
+            max_bytes = max_bytes.min(budget.reply_bytes(total as u64) as usize);
             let space = cursor
                 .max_bytes
                 .saturating_sub(cursor.records.len())
                 .min(max_bytes.saturating_sub(total));
             // Never wait for the budget while holding a part of it.
-            let most = limits.max_batch_bytes.max(space as u64);
+            let topic = &cursor.hosted.found.topic.settings;
+            let most = sizes.stored(topic).bytes.max(space as u64);
             if total > 0 && budget.used() + most > budget.limit() {
                 return;
             }

@@ -8,6 +8,7 @@ mod groups;
 mod log;
 mod producers;
 mod sizes;
+mod slow_readers;
 mod transactions;
 
 use bytes::{Buf, Bytes};

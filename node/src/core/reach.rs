@@ -1,9 +1,12 @@
 //! Which majorities this node reaches. A Raft leader that has lost its majority still calls itself leader, so every view that names
 //! a leader checks here.
 
-use super::local::LocalNode;
+use super::{Found, local::LocalNode};
 use crate::controller::{ControllerState, PartitionRecord};
 use imprint_proto::ids::NodeId;
+use std::time::Duration;
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 
 impl LocalNode {
     /// Whether most of a partition's voters are up.
@@ -15,6 +18,20 @@ impl LocalNode {
         let nodes = partition.replicas.iter().map(|replica| replica.node_id);
         let voters = nodes.filter(|node| !state.is_adding(partition, *node));
         self.reaches_most(voters.map(NodeId))
+    }
+
+    /// Completes once a partition has had no majority at two checks in a row.
+    pub(crate) async fn majority_lost(&self, found: &Found) {
+        let mut misses = 0;
+        while misses < 2 {
+            tokio::time::sleep(CHECK_EVERY).await;
+            let state = self.controller();
+            let partition = found.current(&state).unwrap_or(found.partition());
+            misses = match self.reaches_majority_of(&state, partition) {
+                true => 0,
+                false => misses + 1,
+            };
+        }
     }
 
     /// Whether the cluster may be working without this node. It then cannot tell which nodes are up, nor who leads.

@@ -8,7 +8,7 @@ use super::{
     retries::{PartitionKey, Retries},
 };
 use crate::{
-    backend::{Lane, Proposed, Replica},
+    backend::{Lane, ProposeError, Proposed, Replica},
     core::routing::lookup::Found,
     failure::Failure,
     permits::{AppendPermit, Wanted},
@@ -158,13 +158,21 @@ impl Pipeline {
             shared.failed.store(true, Ordering::Release);
             produce.append_failure(error)
         })?;
-        let topic_id = found.topic.topic_id;
+        let found = found.clone();
         // A task of its own, so that the permit is released with the outcome, whether or not the client reads or stays.
         Ok(tokio::spawn(async move {
-            let outcome = outcome.await;
+            // Responses are in order, so waiting for the deadline would hold up the connection's other partitions.
+            let outcome = tokio::select! {
+                biased;
+                outcome = outcome => outcome,
+                () = produce.node.majority_lost(&found) => {
+                    let detail = "the partition lost its majority".to_owned();
+                    Err(ProposeError::Unknown { detail, deadline: false })
+                }
+            };
             shared.failed.fetch_or(outcome.is_err(), Ordering::Release);
             drop(permit);
-            produce.record_outcome(outcome, topic_id, bytes, messages, proposed_at)
+            produce.record_outcome(outcome, found.topic.topic_id, bytes, messages, proposed_at)
         }))
     }
 

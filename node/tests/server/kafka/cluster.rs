@@ -200,3 +200,47 @@ async fn the_documented_versions_are_the_advertised_ones() {
         "run this test once with UPDATE_DOCS=1"
     );
 }
+
+/// A batch that waited for its deadline would hold up the responses for all other partitions on its connection.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_in_flight_is_answered_when_its_partition_loses_its_majority() {
+    let mut broker = Broker::start_configured(3, &[("balance.leaders", "false")], |config| {
+        config.limits.max_deadline = 10 * PATIENCE;
+    })
+    .await;
+    let pair = NewTopic {
+        name: "t".into(),
+        partitions: 1,
+        replication: 2,
+        ..NewTopic::default()
+    };
+    let pair = broker
+        .client
+        .admin()
+        .create_topic(pair)
+        .await
+        .expect("created");
+    let (leader, _) = produce_at_leader(&broker, &mut broker.connect().await, 0).await;
+    let mut nodes = pair.partitions[0]
+        .replicas
+        .iter()
+        .map(|replica| replica.node_id);
+    let follower = nodes
+        .find(|node| *node != leader as u64)
+        .expect("two replicas");
+    let mut wire = broker.connect_to(leader).await;
+    let request = produce_request("t", 0, batch(&[record(0, b"v")])).with_timeout_ms(i32::MAX);
+    let first_error = async {
+        loop {
+            wire.send(9, &request).await;
+            if let (code @ 1.., _) = wire.acknowledgement(9).await {
+                return code;
+            }
+        }
+    };
+    let follower = broker.cluster.nodes.remove(follower as usize - 1);
+    let (code, _) = tokio::join!(first_error, follower.shutdown());
+    assert!(matches!(code, 6 | 7), "{code}");
+    let partition = describe(&mut wire, "t").await.partitions.remove(0);
+    assert_eq!((partition.error_code, partition.leader_id.0), (5, -1));
+}

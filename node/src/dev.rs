@@ -258,7 +258,7 @@ async fn dev(
     secured: Option<&Secured>,
 ) -> ExitCode {
     let started = Instant::now();
-    let mut stop = match StopSignals::listen() {
+    let mut stop = match StopSignals::listen_as_command() {
         Ok(stop) => stop,
         Err(error) => return complain(&format!("can't install signal handlers: {error}")),
     };

@@ -1,4 +1,4 @@
-//! The threads and the allocator of an `imprint` process.
+//! The threads, the allocator and the inherited signals of an `imprint` process.
 
 use std::{io, num::NonZero};
 use tokio::runtime::{Builder, Runtime};
@@ -40,5 +40,16 @@ pub(crate) fn tune_allocator() {
             libc::mallopt(libc::M_TRIM_THRESHOLD, 32 << 20);
             libc::mallopt(libc::M_ARENA_MAX, arenas);
         }
+    }
+}
+
+/// Whether the command was started by `nohup` or the like. Listening for the signal would undo that.
+#[allow(unsafe_code, reason = "a signal's disposition has no safe wrapper")]
+pub(crate) fn ignores_hangup() -> bool {
+    // SAFETY: `sigaction` is plain data for which zeros are valid, and without a new action the call only writes to it.
+    unsafe {
+        let mut current: libc::sigaction = std::mem::zeroed();
+        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0
+            && current.sa_sigaction == libc::SIG_IGN
     }
 }

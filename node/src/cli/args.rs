@@ -81,7 +81,7 @@ pub enum Format {
 pub enum Command {
     /// Run a node
     Serve(crate::serve::ServeArgs),
-    /// Run a whole cluster on loopback in one process
+    /// Run a whole cluster in one process, by default on loopback
     Dev(crate::dev::DevCommand),
     /// Create, list, describe, change, trim and delete topics
     Topic(TopicArgs),

@@ -2,6 +2,7 @@
 
 use super::args::{Format, GlobalArgs};
 use super::exit::CliError;
+use crate::runtime::ignores_hangup;
 use imprint_client::{Admin, Client, ClientOptions, Security};
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -102,16 +103,5 @@ async fn received(kind: SignalKind) {
     match signal(kind) {
         Ok(mut signals) => drop(signals.recv().await),
         Err(_) => std::future::pending().await,
-    }
-}
-
-/// Whether the command was started by `nohup` or the like. Listening for the signal would undo that.
-#[allow(unsafe_code, reason = "a signal's disposition has no safe wrapper")]
-fn ignores_hangup() -> bool {
-    // SAFETY: `sigaction` is plain data for which zeros are valid, and without a new action the call only writes to it.
-    unsafe {
-        let mut current: libc::sigaction = std::mem::zeroed();
-        libc::sigaction(libc::SIGHUP, std::ptr::null(), &raw mut current) == 0
-            && current.sa_sigaction == libc::SIG_IGN
     }
 }

@@ -323,7 +323,7 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
         ),
         imprint_client::CONNECTION_LOST => &format!(
             "a write may have taken effect, so check before retrying. If this persists, check that {server} is a client port \
-             (default 7460), not a peer port (7461) or an HTTP port (7462)"
+             (default 7460), not a peer port (7461), an HTTP port (7462) or a Kafka port (9092)"
         ),
         imprint_client::NO_ANSWER => {
             "`imprint cluster status` shows whether enough nodes are up; a write may still take effect, so check before retrying"

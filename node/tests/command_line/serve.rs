@@ -5,6 +5,7 @@ use imprint_node::{config::ServeArgs, dev};
 use rustix::process::{Pid, Signal, kill_process};
 use std::fs::{self, File};
 use std::net::TcpStream;
+use std::os::{fd::OwnedFd, unix::net::UnixStream};
 use std::path::Path;
 use std::process::Child;
 use std::time::{Duration, Instant};
@@ -142,14 +143,52 @@ fn a_node_whose_log_fails_loses_only_log_lines() {
     }
 }
 
+/// A socket whose writes fail until its other end is read, and that end.
+fn full_socket() -> (UnixStream, UnixStream) {
+    let (mut log, reader) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    for size in [1024, 1] {
+        while log.write(&[b'\n'; 1024][..size]).is_ok() {}
+    }
+    (log, reader)
+}
+
 #[test]
 fn a_node_whose_log_is_not_read_serves_and_stops() {
-    let (log, _unread) = std::os::unix::net::UnixStream::pair().unwrap();
-    log.set_nonblocking(true).unwrap();
-    while (&log).write(&[b'\n'; 1024]).is_ok() {}
+    let (log, _unread) = full_socket();
     log.set_nonblocking(false).unwrap();
-    let log = std::os::fd::OwnedFd::from(log);
-    Served::start(imprint(&["serve"]).stderr(log)).assert_works_and_stops();
+    Served::start(imprint(&["serve"]).stderr(OwnedFd::from(log))).assert_works_and_stops();
+}
+
+#[test]
+fn a_log_that_works_again_says_that_lines_were_lost() {
+    let (log, mut reader) = full_socket();
+    let node = Served::start(imprint(&["serve"]).stderr(OwnedFd::from(log)));
+    until("lost lines are counted", || node.has_lost_lines());
+    reader.set_nonblocking(true).unwrap();
+    let mut read = Vec::new();
+    until("the loss is logged", || {
+        node.signal(Signal::HUP);
+        // It ends with `WouldBlock`.
+        let _ = reader.read_to_end(&mut read);
+        String::from_utf8_lossy(&read).contains("log lines were lost audit=0 other=")
+    });
+}
+
+#[test]
+fn dev_cleans_up_after_sighup() {
+    // The test itself may run under nohup. A child gets the default action for a signal that its parent handles.
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let _entered = runtime.enter();
+    let _handled = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
+    let temporary = TempDir::new().unwrap();
+    let mut dev = imprint(&["dev", "--ephemeral", "--nodes", "1"]);
+    dev.env("TMPDIR", temporary.path()).stderr(closed_pipe());
+    let mut child = dev.stdout(Stdio::piped()).spawn().unwrap();
+    child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+    kill_process(Pid::from_child(&child), Signal::HUP).unwrap();
+    assert_eq!(child.wait().unwrap().code(), Some(0));
+    assert_eq!(fs::read_dir(&temporary).unwrap().count(), 0);
 }
 
 #[test]

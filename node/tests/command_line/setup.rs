@@ -195,5 +195,5 @@ fn dev_listens_on_a_chosen_kafka_port_and_advertises_another_address() {
     assert!(servers.unwrap().unwrap().starts_with("localhost:"));
     let broker = [&b"\0\x09localhost"[..], &4660_i32.to_be_bytes()[..]].concat();
     assert_eq!(metadata.unwrap()[16..], broker);
-    assert_says(&mistaken.unwrap(), 4, "Kafka port");
+    assert_says(&mistaken.unwrap(), 4, "or a Kafka port (9092)");
 }

@@ -8,10 +8,10 @@ use imprint_proto::ids::NodeId;
 use super::codec::{GroupStateMessage, GroupStateReply};
 use crate::rpc::{CallOptions, Class, PeerTable, methods};
 
-/// Groups that one question names at most.
+/// The most Raft groups in one request.
 const GROUPS_PER_QUESTION: usize = 512;
 
-/// What a node says of groups, in their order; `None` if it doesn't answer in time.
+/// Asks `node` for the state of its replicas of `groups`. `None` if the node is unknown or the call fails.
 pub(super) async fn ask_group_state(
     peers: &PeerTable,
     node: NodeId,
@@ -28,7 +28,8 @@ pub(super) async fn ask_group_state(
     envelope::decode(reply.ok()?).ok()
 }
 
-/// Asks for each group the nodes given. What each node says of groups, in the order in which they stand there.
+/// Queries the nodes listed for each Raft group, in parallel. Returns the node, the group ids and the reply of each request
+/// that succeeded.
 pub(super) async fn ask_group_states(
     peers: &PeerTable,
     questions: &BTreeMap<u64, Vec<NodeId>>,

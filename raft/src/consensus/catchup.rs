@@ -29,12 +29,12 @@ const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
 /// An entry that stays uncommitted for this long shows that the in-sync replicas are not enough.
 const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// See the module's text.
+/// A byte rate limit that the catch-up reads of a node share.
 #[derive(Debug)]
 pub(crate) struct CatchUpLimit {
     /// 0: no limit.
     bytes_per_second: AtomicU64,
-    /// When everything read so far is paid for.
+    /// When the bytes charged so far will have been worked off at the configured rate.
     paid_at: Mutex<Option<Instant>>,
 }
 
@@ -46,7 +46,7 @@ impl CatchUpLimit {
         })
     }
 
-    /// Waits until all that was read is paid for.
+    /// Waits until the rate allows another read.
     pub(crate) async fn ready(&self) {
         loop {
             let paid_at = *self.paid_at.lock();
@@ -66,7 +66,7 @@ impl CatchUpLimit {
         }
     }
 
-    /// Notes that so many bytes were read.
+    /// Charges a completed read against the limit, which delays the next read.
     pub(crate) fn charge(&self, bytes: u64) {
         let rate = self.bytes_per_second.load(Ordering::Relaxed);
         if rate == 0 {
@@ -76,7 +76,7 @@ impl CatchUpLimit {
         let mut paid_at = self.paid_at.lock();
         let now = Instant::now();
         let from = paid_at.map_or(now, |at| at.max(now));
-        // A price beyond the clock's end is a configuration of about no bytes at all.
+        // Overflows only with an absurdly low rate. The charge is then dropped.
         *paid_at = from
             .checked_add(Duration::from_micros(micros))
             .or(Some(from));
@@ -135,7 +135,8 @@ impl QuorumWatch {
         None
     }
 
-    /// openraft does not say which replica a read is for.
+    /// Whether a live learner, and no live voter, lacks the entry at `index`. openraft does not say which replica a read is
+    /// for.
     fn only_learners_need(&self, index: u64) -> bool {
         let metrics = self.metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
@@ -184,7 +185,8 @@ impl QuorumWatch {
         })
     }
 
-    /// A replica can be in sync on a live node and still acknowledge nothing: it is closed, or its disk is full.
+    /// Whether an entry has stayed uncommitted for [`STALLED_AFTER`]. A replica can be in sync on a live node and still
+    /// acknowledge nothing, because it is closed or its disk is full.
     fn is_stalled(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let committed = metrics.local_committed.as_ref().map(|id| id.index);
         let is_pending = |(index, _): &(u64, Instant)| Some(*index) > committed;

@@ -2,7 +2,7 @@
 //!
 //! Every message is one envelope. AppendEntries is written by hand into parts, so that a batch's
 //! blob is shared with the journal's cache instead of copied; the result is byte for byte what the
-//! envelope's own encoder would give for [`AppendMessage`] (a test holds the two together).
+//! envelope's own encoder would give for [`AppendMessage`] (a test compares the two).
 
 use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::batch::StampedBatch;
@@ -48,7 +48,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// AppendEntries: to which replica of which group, from which leadership, after which entry.
+    /// An AppendEntries request. `group` and `replica` identify the recipient, and `vote` the leader and its term.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct AppendMessage: version 0, compat 0 {
         group: u64,
@@ -68,7 +68,7 @@ imprint_proto::envelope! {
         result: u8,
         log_id: Option<LogIdWire>,
         vote: Option<VoteWire>,
-        /// The leader may delay commit notices. False: it sends them at once, as an old leader always does.
+        /// True if the leader may delay commit notices to this follower. Older leaders ignore this and send them at once.
         #[since(1)]
         has_no_readers: bool = false,
     }
@@ -97,7 +97,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Tells a follower to campaign at once.
+    /// A leadership transfer (TimeoutNow): replica `to` should campaign at once.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct TransferMessage: version 0, compat 0 {
         group: u64,
@@ -123,7 +123,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Groups that their leader wants to put to sleep.
+    /// Asks a follower's node to quiesce these idle Raft groups.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct QuiesceMessage: version 0, compat 0 {
         groups: Vec<QuiesceItem>,
@@ -131,7 +131,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// One group to put to sleep, if the follower stands at exactly this vote and entry.
+    /// One Raft group to quiesce, provided that the follower's vote and last entry equal `vote` and `last`.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct QuiesceItem: version 0, compat 0 {
         group: u64,
@@ -150,7 +150,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Asks whether a node has opened its replicas of some groups.
+    /// Asks a node for the state of its replicas of these Raft groups.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct GroupStateMessage: version 0, compat 0 {
         groups: Vec<u64>,
@@ -158,26 +158,26 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Per group of the request, in its order: whether a replica is open there.
+    /// The reply to [`GroupStateMessage`]. `open`, `suspect` and `voted_terms` have one element per requested group, in order.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct GroupStateReply: version 3, compat 0 {
         open: Vec<bool>,
-        /// Whether the replica there may lack what it acknowledged. Empty: an old node, which never says so and counts as
-        /// sound; an old reader takes each replica for sound too, as it did before.
+        /// Whether the replica may have lost acknowledged entries. Older nodes omit this, and their replicas count as not
+        /// suspect.
         #[since(1)]
         suspect: Vec<bool> = Vec::new(),
-        /// The term of the last vote that the node gave in the group, if it knows of all the votes that its replica ever gave;
-        /// 0: none. Empty: an old node, which vouches for nothing; an old reader asks for nothing of the kind.
+        /// The term of the replica's last vote, or 0 if it never voted. `None` if the node cannot know, as after a volume
+        /// replacement. Older nodes omit this, which counts as unknown.
         #[since(2)]
         voted_terms: Vec<Option<u64>> = Vec::new(),
-        /// Those of the groups whose replica there may not lead. An old node names none; asked to lead it refuses if it may not. An
-        /// old reader asks all the same.
+        /// Ids of the requested groups whose replica is not open or should not lead. Older nodes omit and ignore this; an
+        /// unfit replica still refuses the leadership transfer itself.
         #[since(3)]
         unfit: Vec<u64> = Vec::new(),
     }
 }
 
-/// The kinds of [`EntryWire`]: pinned, never reused.
+/// Values of `EntryWire::kind`. They are part of the wire format and must never change or be reused.
 mod entry_kind {
     pub const BLANK: u8 = 0;
     pub const DATA: u8 = 1;
@@ -195,7 +195,7 @@ pub(crate) enum CodecError {
     Envelope(#[from] EnvelopeError),
     #[error("found entry {index}, expected entry {expected}")]
     OutOfPlace { index: u64, expected: u64 },
-    #[error("index {0} is the last there is: nothing can follow it")]
+    #[error("index {0} is the highest possible, so no entry can follow it")]
     LastIndex(u64),
     #[error("entry {index} has kind {kind}, which this version doesn't know")]
     UnknownEntryKind { index: u64, kind: u8 },
@@ -293,7 +293,7 @@ pub(crate) fn encode_append(
         .collect::<Result<Vec<_>, _>>()?;
     let entries_len: usize = bodies.iter().map(|b| ENTRY_PREFIX + b.len()).sum();
 
-    // The head ends with the count of entries, four bytes: it is patched, with the outer size.
+    // `head` ends with a four-byte entry count of zero. Rewrite that count and the envelope's size.
     let mut parts = PartsWriter::new(head.len() + ENTRY_PREFIX);
     let body_len = head.len() - ENVELOPE_HEADER + entries_len;
     parts.put(&head[..2]);
@@ -409,7 +409,7 @@ impl PartsWriter {
     }
 }
 
-/// Turns a received message into openraft's request; every batch is checked on the way.
+/// Converts a received message to openraft's request, validating the entry indexes and every batch.
 pub(crate) fn append_request(
     message: AppendMessage,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
@@ -428,7 +428,7 @@ pub(crate) fn append_request(
     })
 }
 
-/// Entries follow one another, the first one the entry before them: whoever works with them counts on it.
+/// Checks that the entry indexes are consecutive and start right after `prev`. openraft and the journal rely on that.
 fn check_places(prev: Option<&LogIdWire>, entries: &[EntryWire]) -> Result<(), CodecError> {
     let after = |index: u64| index.checked_add(1).ok_or(CodecError::LastIndex(index));
     let mut expected = prev.map_or(Ok(0), |prev| after(prev.index))?;

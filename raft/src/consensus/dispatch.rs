@@ -27,16 +27,16 @@ use super::snapshot::Snap;
 use super::types::{AppRecord, Entry, StoredMembership, decode_membership};
 use crate::rpc::{ConnInfo, Replier, methods, status};
 
-/// Lanes kept before closed ones are swept out, at least; a sweep doubles what was left.
+/// The smallest number of append queues that triggers a sweep of closed ones.
 const LANES_BEFORE_SWEEP: usize = 64;
 
-/// Hands Raft messages to the groups of a node.
+/// Routes incoming Raft messages to this node's replicas.
 pub struct RaftDispatcher {
     groups: Arc<Groups>,
     lanes: Mutex<Lanes>,
 }
 
-/// One lane per connection and group. Those of connections that ended are closed, and swept out now and then.
+/// The append queues, by connection id and Raft group id. Closed queues are swept out whenever the map has doubled in size.
 struct Lanes {
     open: BTreeMap<(u64, u64), Lane>,
     sweep_at: usize,
@@ -52,7 +52,6 @@ impl Lanes {
 }
 
 impl RaftDispatcher {
-    /// A dispatcher into `groups`.
     pub fn new(groups: Arc<Groups>) -> Self {
         RaftDispatcher {
             groups,
@@ -63,7 +62,7 @@ impl RaftDispatcher {
         }
     }
 
-    /// Takes a request if its method is one of Raft's, else gives it back. Never blocks; must be
+    /// Handles a request if `method` is a Raft or repair method, and otherwise returns it as the error. Never blocks. Must be
     /// called in arrival order.
     pub fn dispatch(
         &self,
@@ -302,7 +301,7 @@ impl RaftDispatcher {
         match envelope::decode::<GroupStateMessage>(payload) {
             Ok(message) => {
                 let (groups, ids) = (&self.groups, message.groups.iter());
-                // Who asks may miss its leader.
+                // The sender may be looking for a quiesced leader, so wake the groups that this node leads.
                 let asked = ids.clone().filter_map(|id| groups.get(*id));
                 asked.for_each(|group| group.show_leader());
                 let answer = GroupStateReply {

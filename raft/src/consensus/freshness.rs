@@ -24,19 +24,19 @@ use super::group::Group;
 use super::types::TypeConfig;
 use crate::rpc::PeerTable;
 
-/// A replica has readers for this long after the last one.
+/// A replica counts as having readers for this long after the last read.
 const READERS_STAY: Duration = Duration::from_secs(2);
 
-/// What a follower heard of its leader.
+/// Tracks when a follower was last up to date with its leader, and when it last had a reader.
 #[derive(Debug, Default)]
 pub(crate) struct Heard(Mutex<HeardState>);
 
 #[derive(Debug, Default)]
 struct HeardState {
-    /// It was up to date then.
+    /// The last time at which this replica was known to be up to date.
     up_to_date: Option<Instant>,
-    /// Committed up to this index, as the leader said then, and not applied yet when last looked. Not replaced by what the
-    /// leader says later: under load there is always something newer.
+    /// A commit index (plus one) from the leader that is not applied yet, and when it arrived. Newer ones do not replace it,
+    /// or a follower under load would never reach it.
     awaited: Option<(u64, Instant)>,
     /// When a reader last asked for the high watermark.
     read: Option<Instant>,
@@ -46,7 +46,7 @@ impl Heard {
     fn note(&self, committed: u64, applied: u64, now: Instant) {
         let mut state = self.0.lock();
         state.look(applied);
-        // Known to be behind. A delayed append with an older commit point does not change that.
+        // Already known to lag. A delayed append with an older commit index does not change that.
         if state.awaited.is_some() {
             return;
         }
@@ -72,12 +72,13 @@ impl HeardState {
     }
 }
 
-/// One more than the index, so that 0 is nothing.
+/// The index plus one, or 0 for `None`.
 fn next_index(id: Option<&super::types::LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }
 
-/// Until a leader has committed an entry of its own term, its commit point may be behind its predecessor's.
+/// Whether the entry is from `term`. Until a leader commits an entry of its own term, its commit index may lag its
+/// predecessor's.
 fn is_of_term(id: Option<&super::types::LogId>, term: u64) -> bool {
     id.is_some_and(|id| id.leader_id.term == term)
 }
@@ -93,7 +94,8 @@ impl Group {
         self.keeps_state || read.is_some_and(|read| read.elapsed() < READERS_STAY)
     }
 
-    /// Notes what a message of a leader says about the commit point, if it is the leader that this replica follows.
+    /// Records the commit index of an AppendEntries request, if it comes from the current leader and names an entry of the
+    /// current term.
     pub(crate) fn note_heard(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let applied = {
             let metrics = self.raft().metrics();
@@ -109,14 +111,14 @@ impl Group {
         self.heard.note(committed, applied, Instant::now());
     }
 
-    /// Whether it has followed a leader since it was opened, and applied what that one said was committed.
+    /// Whether this replica has caught up with a leader's commit index at least once since it was opened.
     pub(super) fn has_been_up_to_date(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let applied = next_index(metrics.last_applied.as_ref());
         self.heard.up_to_date(applied).is_some()
     }
 
-    /// How long ago this replica last knew that it was up to date; zero on a leader that reaches a quorum, more than that on every
-    /// other replica. `None`: not since it was opened.
+    /// How long ago this replica last knew that it was up to date. Zero only on a leader that reaches a quorum. `None` if
+    /// unknown: the replica knows no leader, or has not been up to date since it was opened.
     pub fn staleness(&self, peers: &PeerTable) -> Option<Duration> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -145,7 +147,7 @@ impl Group {
     }
 }
 
-/// Since when a majority of each voter set, this replica included, has answered.
+/// The latest time since which a majority of each voter set, counting this replica, has answered a ping.
 fn majority_heard(
     metrics: &RaftMetrics<TypeConfig>,
     peers: &PeerTable,

@@ -3,7 +3,7 @@
 //! Invariants:
 //! * A proposal is answered at most once, and an answer of "not leader" means that nothing was
 //!   appended. Whatever else goes wrong after the hand-over to openraft is an unknown outcome.
-//! * The commit point never falls while the replica is open.
+//! * The high watermark never falls while the replica is open.
 //! * A sleeping (quiesced) group is woken before it is written to or read linearizably.
 
 use std::sync::Arc;
@@ -38,7 +38,7 @@ use crate::rpc::PeerTable;
 
 pub(crate) type GroupRaft = Raft<TypeConfig, GroupMachine>;
 
-/// What a committed proposal got.
+/// The result of a committed proposal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proposed {
     /// Offset of the first message.
@@ -51,29 +51,29 @@ pub struct Proposed {
     pub epoch: u64,
     /// The state machine's answer; empty for data groups.
     pub reply: Bytes,
-    /// Nothing was appended: the batch had been stored there before.
+    /// True if the batch was a producer's retry and was not stored again. The offsets and the timestamp are the original's.
     pub duplicate: bool,
 }
 
-/// Why a proposal has no result.
+/// Why a proposal failed.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// Nothing was appended; ask the leader.
+    /// Nothing was appended. Retry at the leader.
     #[error("this replica is not the leader; leader: {leader:?}")]
     NotLeader { leader: Option<NodeId> },
-    /// Nothing was appended: the next offset is another than the one asked for.
+    /// The batch was not stored: the log's next offset is not the expected one.
     #[error("expected the next offset to be {expected}, it is {next}")]
     OffsetMismatch { expected: u64, next: u64 },
-    /// Nothing was appended: the batch's producer may not store it.
+    /// The batch was not stored: it failed the idempotent producer checks.
     #[error(transparent)]
     Producer(ProducerRefusal),
-    /// Nothing was appended: the append refused the batch.
+    /// The batch or trim was rejected for the given reason, and had no effect.
     #[error("the append refused the batch: {0}")]
     Refused(String),
-    /// Nothing was appended: a trim may only take what is committed.
+    /// Nothing was appended: only committed offsets can be trimmed.
     #[error("can't trim up to offset {upto}: the committed offsets are {start}..{commit}")]
     TrimAboveCommit { upto: u64, start: u64, commit: u64 },
-    /// Nothing was appended: the disk has no room for data.
+    /// Nothing was appended: the disk is full.
     #[error("the disk is full")]
     NoRoom,
     /// The batch may or may not be in the log.
@@ -95,7 +95,7 @@ pub enum LinearizeError {
     Failed(String),
 }
 
-/// One replica.
+/// This node's replica of one Raft group.
 pub struct Group {
     pub(crate) id: u64,
     pub(crate) replica: u64,
@@ -108,24 +108,24 @@ pub struct Group {
     pub(super) heartbeats: Arc<Semaphore>,
     pub(super) heard: Heard,
     pub(super) installing: Installing,
-    /// The log is kept short by snapshots of the state, not by trims.
+    /// True if the group has a state machine, so that snapshots compact its log instead of trims.
     pub(super) keeps_state: bool,
     pub(super) files: Arc<SnapshotFiles>,
     pub(super) keeper: KeeperTask,
     pub(super) assigned: Arc<Assigned>,
-    /// Whether it may lead.
+    /// The reasons, if any, why this replica must not lead.
     pub(crate) fitness: Fitness,
-    /// Set when a leader's log was found to contradict what is committed here.
+    /// Set when a leader's log contradicts an entry that is committed here.
     pub(crate) forked: AtomicBool,
-    /// Why damage of its log could not be repaired when that was tried last.
+    /// Why the last repair attempt failed; empty if none did.
     pub(crate) unrepaired: parking_lot::Mutex<String>,
-    /// What its leader lacks itself, so that this replica can't go on.
+    /// Why replication is blocked on an entry that is damaged at the leader; empty if it is not.
     pub(super) held_up: parking_lot::Mutex<String>,
-    /// Where replicas hold different bytes.
+    /// Segments whose bytes differ between replicas, with no majority.
     pub(super) disputes: parking_lot::Mutex<Disputes>,
-    /// What reads do that meet damage.
+    /// Whether a log read that hits damage fails or waits for the repair.
     pub(crate) on_damage: watch::Sender<OnDamage>,
-    /// How to open it again after a repair.
+    /// The spec for reopening this replica. Taken by the task that closes it for a repair.
     pub(crate) again: parking_lot::Mutex<Option<super::groups::GroupSpec>>,
 }
 
@@ -141,7 +141,7 @@ impl std::fmt::Debug for Group {
 /// The message id of a state machine command that is accepted on a full disk.
 pub const RESERVE_COMMAND_ID: u128 = u128::MAX;
 
-/// How often a proposal is retried after the lease was renewed for it.
+/// The most retries of a proposal that openraft rejected because the leader lease had expired.
 const LEASE_RETRIES: u32 = 3;
 
 impl Group {
@@ -150,23 +150,20 @@ impl Group {
         self.id
     }
 
-    /// This replica's id.
     pub fn replica_id(&self) -> u64 {
         self.replica
     }
 
-    /// The replica's log.
     pub fn journal(&self) -> &Arc<Journal> {
         &self.journal
     }
 
-    /// Whether Raft has stopped here though nobody has closed the replica.
+    /// Whether openraft's core has stopped, normally because of a fatal error.
     pub fn has_stopped(&self) -> bool {
         self.raft.metrics().borrow_watched().running_state.is_err()
     }
 
-    /// Why damage of its log could not be repaired when that was tried last, or why its leader can't bring it on; nothing if
-    /// nothing of the kind is known.
+    /// Why the last repair failed, or else why replication is blocked on damage at the leader. Empty if neither applies.
     pub fn unrepaired(&self) -> String {
         let unrepaired = self.unrepaired.lock().clone();
         match unrepaired.is_empty() {
@@ -179,7 +176,7 @@ impl Group {
         *self.unrepaired.lock() = reason;
     }
 
-    /// Whether this entry is in the log here.
+    /// Whether the local log contains this entry or has been purged past it.
     pub(crate) fn holds(&self, id: &LogId) -> bool {
         let pos = log_pos(id);
         let purged = self.journal.purged();
@@ -190,7 +187,7 @@ impl Group {
         &self.raft
     }
 
-    /// The node of the leader that this replica knows of.
+    /// The current leader's node, as far as this replica knows.
     pub fn leader(&self) -> Option<NodeId> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -233,30 +230,30 @@ impl Group {
         self.sleep.is_asleep()
     }
 
-    /// First offset that isn't committed, as this replica knows.
+    /// The high watermark: the first offset that this replica does not know to be committed.
     pub fn commit_offset(&self) -> u64 {
         *self.commit.borrow()
     }
 
-    /// A view of the commit point that can be awaited.
+    /// Subscribes to the high watermark. Also counts as a reader, so that the leader sends commit notices without delay.
     pub fn watch_commit(&self) -> watch::Receiver<u64> {
         self.note_reader();
         self.commit.clone()
     }
 
-    /// Waits until the commit point is above `offset`; false when the deadline came first or the
-    /// replica closed.
+    /// Waits until the high watermark is above `offset`. False if the deadline passes or the replica closes first.
     pub async fn wait_commit_above(&self, offset: u64, deadline: Instant) -> bool {
         let mut commit = self.watch_commit();
         let wait = commit.wait_for(|point| *point > offset);
         matches!(tokio::time::timeout_at(deadline, wait).await, Ok(Ok(_)))
     }
 
-    /// Waits until some replica leads, as this one knows, and gives its node.
+    /// Waits until this replica knows a leader, and returns the leader's node. `None` if the deadline passes or Raft stops
+    /// first.
     pub async fn wait_leader(&self, deadline: Instant) -> Option<NodeId> {
         let mut metrics = self.raft.metrics();
         loop {
-            // A vote names the leader before the membership says where it lives.
+            // The leader's replica id may be known before the membership entry that names its node arrives.
             if let Some(node) = self.leader() {
                 return Some(node);
             }
@@ -265,9 +262,9 @@ impl Group {
         }
     }
 
-    /// Appends a batch and waits until it is committed. One that its producer sent before is answered as then.
+    /// Appends a batch and waits until it is committed. An idempotent producer's retry gets the original offsets.
     ///
-    /// The caller owns the deadline; when it passes, the batch may still be committed later.
+    /// If the deadline passes, the batch may still be committed later.
     pub async fn propose(
         &self,
         batch: AdmittedBatch,
@@ -290,7 +287,7 @@ impl Group {
         proposed(epoch, messages, applied)
     }
 
-    /// What is certain without asking the log, so that repeats don't make it grow.
+    /// The outcome, if committed producer state already decides it. This keeps retries from adding entries to the log.
     pub(super) fn known_outcome(
         &self,
         batch: &AdmittedBatch,
@@ -301,16 +298,17 @@ impl Group {
             Judgement::Refused(why) => Some(Err(ProposeError::Producer(why))),
             Judgement::Repeat(stored) => {
                 let repeat = repeated(self.epoch(), messages, stored);
-                // Known to be committed a moment before it can be read here.
+                // The producer table learns of a commit just before the high watermark moves. Acknowledge only readable
+                // offsets.
                 (repeat.last_offset < self.commit_offset()).then_some(Ok(repeat))
             }
         }
     }
 
-    /// Lets everything below `upto` go, on all replicas, and gives the first offset that is kept: at least `upto`. What was
-    /// trimmed before stays so. Whole segments are deleted; reads below the start are refused at once.
+    /// Advances the start offset to `upto` on all replicas, and returns the new start offset, which may already have been
+    /// higher. Only whole segments are deleted, but reads below the start offset fail at once.
     ///
-    /// The caller owns the deadline; when it passes, the trim may still happen.
+    /// If the deadline passes, the trim may still happen.
     pub async fn trim(&self, upto: u64, deadline: Instant) -> Result<u64, ProposeError> {
         if self.keeps_state {
             let reason = "this log is compacted by snapshots and cannot be trimmed".into();
@@ -339,7 +337,7 @@ impl Group {
         }
     }
 
-    /// Makes segments end by other settings from here on, on all replicas.
+    /// Replicates new segment roll settings, which apply to later batches on all replicas.
     pub async fn change_roll(
         &self,
         settings: RollSettings,
@@ -350,8 +348,8 @@ impl Group {
             .map(drop)
     }
 
-    /// Has all replicas remember up to `max` producers. Appends an entry only once that makes a difference. Every node must
-    /// support logical version 4.
+    /// Limits the producer table to `max` producers on all replicas. Appends an entry only once the limit makes a difference.
+    /// Every node must support logical version 4.
     pub async fn limit_producers(
         &self,
         max: std::num::NonZeroU32,
@@ -364,12 +362,12 @@ impl Group {
         Ok(())
     }
 
-    /// The settings that the next batch is appended under here.
+    /// The segment roll settings that apply to this replica's next batch.
     pub fn roll_settings(&self) -> RollSettings {
         self.journal.roll_settings()
     }
 
-    /// Has a record committed and applied here; gives the term that it was written in.
+    /// Proposes a record and waits until it is applied here. Returns the entry's term and the result of applying it.
     async fn write(
         &self,
         record: impl Fn() -> AppRecord,
@@ -414,14 +412,14 @@ impl Group {
         }
     }
 
-    /// Stops the Raft tasks; those that wait for a repair stop waiting.
+    /// Stops the Raft tasks. Log reads that are waiting for a repair fail.
     pub(crate) async fn stop(&self) {
         self.on_damage.send_replace(OnDamage::Stop);
-        // What waits for room would hold up the core.
+        // A write that waits for disk space would block the shutdown of openraft's core.
         self.journal.stop_waiting();
         // A core that panicked has stopped too.
         let _ = self.raft.shutdown().await;
-        // A snapshot may still be written by a thread that nobody waits for any more.
+        // A blocking thread may still be writing a snapshot for a cancelled task. Wait for it.
         let files = Arc::clone(&self.files);
         let _ = offloaded(self.journal.io(), move || files.close()).await;
     }
@@ -474,7 +472,7 @@ pub(super) fn proposed(
                 })
             }
             Ok(other) => ProposeError::Refused(format!("{other:?}")),
-            Err(e) => ProposeError::Refused(format!("an outcome that can't be read: {e}")),
+            Err(e) => ProposeError::Refused(format!("the recorded reason can't be decoded: {e}")),
         }),
         other => Err(no_outcome(&other)),
     }

@@ -1,17 +1,16 @@
-//! AppendEntries as they come in: one ordered, pipelined queue per connection and group.
+//! Incoming AppendEntries: one ordered, pipelined queue per connection and Raft group.
 //!
-//! The transport hands requests over in arrival order and must not be blocked; openraft takes a
-//! stream of requests and answers in order. A lane joins the two: a queue, a task that runs the
-//! stream, and the repliers waiting first in, first out.
+//! The transport delivers requests in arrival order and must not be blocked; openraft takes a stream of requests and answers
+//! in order. A [`Lane`] joins the two: a queue, a task that feeds the stream, and the pending replies in request order.
 //!
 //! Invariants:
-//! * A lane's requests reach openraft in arrival order, and each is answered exactly once.
-//! * When openraft ends a stream early (a conflict, a higher vote), the requests that were already
-//!   queued after it are refused: their predecessor was. Later ones go through a new stream.
-//! * Memory is bounded by the transport's in-flight caps, since a replier holds its permit.
-//! * A lane that has been idle for [`LANE_IDLE`] ends, so dead connections leave nothing behind.
+//! * A queue's requests reach openraft in arrival order, and each is answered exactly once.
+//! * When openraft ends a stream early (a conflict, a higher vote), the requests already fed to that stream are rejected too.
+//!   Later ones go through a new stream.
+//! * Memory is bounded by the transport's in-flight limits, since a pending reply holds its permit.
+//! * A queue that has been idle for [`LANE_IDLE`] ends, so dead connections leave nothing behind.
 //!
-//! Heartbeats bypass the lanes: see [`answer_heartbeat`].
+//! Heartbeats bypass the queues: see [`answer_heartbeat`].
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
@@ -27,7 +26,7 @@ use super::group::Group;
 use super::types::{TypeConfig, log_pos};
 use crate::rpc::{Replier, status};
 
-/// How long a lane without requests lives on.
+/// An append queue's task ends after this long without a request.
 const LANE_IDLE: Duration = Duration::from_secs(10);
 
 /// Heartbeats that a replica accepts while its disk is stuck: 25 s of them by default. It refuses further ones.
@@ -35,7 +34,7 @@ pub(super) const PENDING_HEARTBEATS: usize = 256;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
-/// The sending end of a lane.
+/// The append queue of one connection and replica. A task feeds its requests to openraft in order.
 #[derive(Clone)]
 pub(crate) struct Lane {
     queue: mpsc::UnboundedSender<(Request, Replier)>,
@@ -43,7 +42,7 @@ pub(crate) struct Lane {
 }
 
 impl Lane {
-    /// Starts the task of a lane into `group`.
+    /// Creates a queue for `group` and spawns its task.
     pub(crate) fn open(group: Arc<Group>) -> Lane {
         let (queue, requests) = mpsc::unbounded_channel();
         let into = Arc::downgrade(&group);
@@ -51,12 +50,12 @@ impl Lane {
         Lane { queue, into }
     }
 
-    /// Whether it leads into this very opening of a replica. One that was closed for its repair is another one afterwards.
+    /// Whether the queue feeds this instance of the replica. Reopening a replica after a repair creates a new instance.
     pub(crate) fn leads_into(&self, group: &Arc<Group>) -> bool {
         std::ptr::eq(self.into.as_ptr(), Arc::as_ptr(group))
     }
 
-    /// Queues a request; gives it back when the lane has ended meanwhile.
+    /// Queues a request, or returns it if the queue's task has ended.
     pub(crate) fn push(
         &self,
         request: Request,
@@ -127,7 +126,8 @@ async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, 
     }
 }
 
-/// Refuses a request that contradicts what is committed here: see [`Group::check_fork`].
+/// Passes the request through, unless it contradicts an entry committed here ([`Group::check_fork`]). Then replies with an
+/// error.
 fn unless_forked(
     group: &Group,
     (request, reply): (Request, Replier),
@@ -145,7 +145,7 @@ fn unless_forked(
     None
 }
 
-/// Feeds one openraft stream until it ends or the lane falls idle.
+/// Feeds requests to one openraft stream until the stream ends or the queue goes idle.
 async fn run_stream(
     group: &Arc<Group>,
     first: (Request, Replier),
@@ -153,7 +153,7 @@ async fn run_stream(
 ) {
     let mut waiting = VecDeque::from([first.1]);
     let (feed, feed_rx) = mpsc::unbounded_channel();
-    // A closed feed shows in the results below.
+    // If the stream has already ended, `results` reports that below.
     let _ = feed.send(first.0);
     let input = futures_util::stream::unfold(feed_rx, |mut rx| async move {
         rx.recv().await.map(|request| (request, rx))
@@ -186,7 +186,7 @@ async fn run_stream(
     drain_after_end(waiting);
 }
 
-/// Answers one request; false when the stream is over.
+/// Replies to one request. Returns false if the stream has ended.
 fn answer(
     group: &Group,
     result: Option<Result<StreamResult, openraft::errors::Fatal<TypeConfig>>>,
@@ -212,8 +212,7 @@ fn answer(
     }
 }
 
-/// Requests behind the one that ended the stream: their predecessor was refused, so they are too.
-/// The leader, told of the conflict, starts over from there.
+/// Rejects the requests queued after the one that ended the stream. The leader resends their entries.
 fn drain_after_end(mut waiting: VecDeque<Replier>) {
     for reply in waiting.drain(..) {
         reply.error(

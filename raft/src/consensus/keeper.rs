@@ -16,19 +16,19 @@ use super::machine::GroupMachine;
 use super::snapshot::Place;
 use super::types::{TypeConfig, log_id};
 
-/// How long a snapshot may take before it is asked for again, or left for the next turn.
+/// How long to wait for a snapshot to be built, and then for openraft's core to report it.
 const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
-/// Snapshots taken in one turn: more only if the log grows as fast as they are written.
+/// The most snapshots in one run. More than one is needed only if the log grows as fast as they are written.
 const SNAPSHOTS_PER_TURN: usize = 4;
 
-/// Ends the task when the replica goes.
+/// The handle of a replica's snapshot task. Dropping it aborts the task.
 pub(super) struct KeeperTask {
     task: JoinHandle<()>,
     machine: GroupMachine,
 }
 
 impl KeeperTask {
-    /// Has it look now: the log begins later than it did.
+    /// Wakes the task, for example after the start offset has advanced.
     pub(super) fn note_due(&self) {
         self.machine.note_due();
     }
@@ -40,7 +40,7 @@ impl Drop for KeeperTask {
     }
 }
 
-/// Starts the task.
+/// Spawns the snapshot task, which runs once immediately.
 pub(super) fn spawn(raft: GroupRaft, machine: GroupMachine) -> KeeperTask {
     machine.note_due();
     let keeper = Keeper {
@@ -59,7 +59,7 @@ struct Keeper {
 }
 
 impl Keeper {
-    /// Until the core stops.
+    /// Runs until openraft's core stops.
     async fn run(self) {
         loop {
             self.machine.wait_due().await;
@@ -77,7 +77,7 @@ impl Keeper {
             let mut built = self.machine.watch_built();
             built.mark_unchanged();
             self.raft.trigger().snapshot().await?;
-            // Asked again below if it was not taken, since another was on its way.
+            // openraft ignores the trigger while another snapshot is being built. The next iteration then triggers again.
             let _ = tokio::time::timeout(SNAPSHOT_PATIENCE, built.changed()).await;
         }
         match self.machine.purge_target() {
@@ -95,11 +95,11 @@ impl Keeper {
         let known = self.raft.wait(Some(SNAPSHOT_PATIENCE));
         let known = known.metrics(|m| m.snapshot >= wanted, "the core knows the snapshot");
         if known.await.is_err() {
-            // Not yet: the next turn tries again. A stopped core ends the task there.
+            // The next run tries again, or ends the task if the core has stopped.
             return Ok(());
         }
         if self.machine.keeps_state() && journal.trim(target.next_offset).await.is_err() {
-            // The journal has failed and told so.
+            // The journal has already reported its failure.
             return Ok(());
         }
         self.raft.trigger().purge_log(target.pos.index).await

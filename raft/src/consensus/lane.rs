@@ -1,10 +1,10 @@
 //! Pipelined proposals: one proposer has many in flight, and they are stored in submission order.
 //!
-//! [`Group::propose`] waits for each outcome and retries after renewing the lease. A lane submits without waiting, so a
+//! [`Group::propose`] waits for each outcome and retries after renewing the lease. A [`Lane`] submits without waiting, so a
 //! proposal must not be retried after its successors, nor may they be stored without it.
 //!
 //! Invariants:
-//! * All proposals of a lane belong to one term; once that term is over, they append nothing.
+//! * All proposals of a pipeline belong to one term; once that term is over, they append nothing.
 //! * Once a proposal is rejected, so are all later ones: see [`Row`].
 
 use std::sync::Arc;
@@ -23,45 +23,46 @@ use super::group::{Group, ProposeError, Proposed, propose_error, proposed};
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
 use crate::journal::Row;
 
-/// See the module's text.
+/// A proposal pipeline: submits batches to the leader without waiting for commits, and keeps them in order.
+///
+/// A pipeline belongs to one term. Once a proposal is rejected, no later one is stored.
 pub struct Lane {
     group: Arc<Group>,
     term: u64,
     row: Row,
 }
 
-/// A proposal that is on its way; its outcome can be awaited whenever it suits. Dropping it gives up the answer, not the
-/// proposal.
+/// A submitted proposal whose outcome can be awaited later. Dropping this does not cancel the proposal.
 pub enum Submitted {
-    /// It had been stored before.
+    /// A producer's retry of a batch that is already committed.
     Known(Proposed),
-    /// It has been handed over.
+    /// In flight in openraft.
     UnderWay {
-        /// What openraft will say.
+        /// Receives openraft's result.
         answer: OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>,
         /// Messages in the batch.
         messages: u32,
-        /// How long the outcome may be awaited.
+        /// When [`Submitted::outcome`] stops waiting.
         deadline: Instant,
     },
 }
 
-/// What a replica can do with a proposal of a certain leadership.
+/// Whether this replica still leads in a given term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Standing {
-    /// Take it.
+    /// It leads and holds the lease.
     Leads,
-    /// Take it once a majority has been heard again: the group slept, or a voter was slow.
+    /// It leads, but must renew its lease before proposing: the group was quiesced, or a voter was slow.
     LeaseRanOut,
-    /// Nothing any more.
+    /// It no longer leads in that term.
     Over { leader: Option<NodeId> },
 }
 
 impl Group {
-    /// Begins to propose in order, if this replica leads.
+    /// Opens a proposal pipeline for the current term.
     ///
     /// # Errors
-    /// [`ProposeError::NotLeader`].
+    /// [`ProposeError::NotLeader`] if this replica is not the leader.
     pub fn lane(self: &Arc<Self>) -> Result<Lane, ProposeError> {
         let (leads, term) = {
             let metrics = self.raft().metrics();
@@ -90,22 +91,22 @@ impl Group {
                 };
             }
         }
-        // It may lead again, in another term: no hint then.
+        // If this replica leads again in a later term, do not name it as the leader to retry at.
         let leader = self.leader().filter(|_| !self.is_leader());
         Standing::Over { leader }
     }
 }
 
 impl Lane {
-    /// Whether the leadership that it began in goes on, as far as this replica knows.
+    /// Whether this replica still leads in the pipeline's term, as far as it knows.
     pub fn is_open(&self) -> bool {
         !matches!(self.group.standing(self.term), Standing::Over { .. })
     }
 
-    /// Submits a batch. Waits only where leadership has to be renewed first.
+    /// Submits a batch without waiting for its commit. May wait to renew the leader lease.
     ///
     /// # Errors
-    /// Nothing was appended, and nothing submitted later will be.
+    /// The batch was not appended, and no later batch of this pipeline will be.
     pub async fn submit(
         &mut self,
         batch: AdmittedBatch,
@@ -115,10 +116,10 @@ impl Lane {
         let messages = batch.message_count();
         let known = self.group.known_outcome(&batch);
         if let Some(Ok(stored)) = known {
-            // It is in the log, and what comes behind it may follow.
+            // A committed duplicate takes no position in the pipeline, so later batches may follow.
             return Ok(Submitted::Known(stored));
         }
-        // Taken in any case: without it the rest of the row is void.
+        // Take the position before any check can fail: the gap then makes the journal reject all later batches.
         let turn = self.row.next_turn();
         if let Some(Err(refused)) = known {
             return Err(refused);
@@ -160,10 +161,10 @@ impl Lane {
 }
 
 impl Submitted {
-    /// Waits until the batch is committed, at most until the deadline that it was submitted with.
+    /// Waits until the batch is committed, or until the deadline given to [`Lane::submit`].
     ///
     /// # Errors
-    /// As of [`Group::propose`].
+    /// The same as for [`Group::propose`].
     pub async fn outcome(self) -> Result<Proposed, ProposeError> {
         let (answer, messages, deadline) = match self {
             Self::Known(stored) => return Ok(stored),
@@ -179,7 +180,9 @@ impl Submitted {
                 proposed(epoch, messages, response.data)
             }
             Ok(Ok(Err(error))) => Err(propose_error(RaftError::APIError(error))),
-            Ok(Err(_)) => Err(ProposeError::Stopped("it gave no answer".into())),
+            Ok(Err(_)) => Err(ProposeError::Stopped(
+                "Raft dropped the proposal without a result".into(),
+            )),
             Err(_) => Err(ProposeError::Unknown("the deadline passed".into())),
         }
     }

@@ -1,16 +1,16 @@
-//! openraft's state machine: what happens when an entry is committed here.
+//! openraft's state machine: applies committed entries.
 //!
-//! For a data group the log is the state, so applying means moving the commit point and answering
-//! the proposer. A group with a state of its own (the controller's) puts it behind [`Machine`].
+//! For a data partition the log is the state, so applying means advancing the high watermark and answering the proposer. A
+//! Raft group with state of its own, such as the controller, implements [`Machine`].
 //!
 //! Invariants:
-//! * The commit point moves before the proposer is answered, so that a poll on this node sees what
-//!   was acknowledged. A trim is durable here before its proposer is answered.
-//! * A data group resumes at the durable committed mark; a group with state replays from its
-//!   snapshot. Neither is ever ahead of the synced journal.
-//! * A snapshot file that is ahead of the journal is one whose installation a crash cut off: it is
-//!   finished before Raft looks at the log.
-//! * A file that can't be used leads to a longer replay, or to a refusal that names it.
+//! * The high watermark advances before the proposer is answered, so that a poll on this node sees what was acknowledged. A
+//!   trim is durable here before its proposer is answered.
+//! * A data partition resumes at its saved commit position; a state machine replays from its snapshot. Neither is ever ahead
+//!   of the synced journal.
+//! * A snapshot file that is ahead of the journal is an installation that a crash interrupted. It is completed before Raft
+//!   reads the log.
+//! * An unusable snapshot file leads to a longer replay, or to an error that names the file.
 
 use std::io;
 use std::path::PathBuf;
@@ -33,29 +33,28 @@ use super::types::{
 use crate::disk::offloaded;
 use crate::journal::{Journal, LogPos};
 
-/// A replicated state beside the log. Calls come from one task, in log order.
+/// A replicated state machine. Calls come from one task, in log order.
 pub trait Machine: Send + Sync + 'static {
-    /// False when the log itself is the state: then a restart resumes at the committed mark.
+    /// False if the log itself is the state. A restart then resumes at the saved commit position instead of replaying.
     fn keeps_state(&self) -> bool {
         true
     }
 
-    /// A machine in its first state, seen by whoever sees this one: for a replica that is closed for
-    /// a repair and opened again.
+    /// Returns a machine in its initial state that shares this one's observers. Used to reopen a replica after a repair.
     fn fresh(&self) -> Box<dyn Machine>;
 
-    /// Applies one committed batch. Must be deterministic and must not fail: what can't be applied
-    /// is answered with an error in the reply.
+    /// Applies one committed batch and returns the proposer's reply. Must be deterministic and must not fail: report an
+    /// invalid command in the reply.
     fn apply(&mut self, batch: &StampedBatch) -> Bytes;
 
-    /// The whole state as versioned bytes.
+    /// Serializes the whole state in a versioned format.
     fn snapshot(&self) -> Bytes;
 
-    /// Replaces the state; the text says why the bytes were refused.
+    /// Replaces the state with a snapshot, or returns why the snapshot is invalid.
     fn restore(&mut self, snapshot: Bytes) -> Result<(), String>;
 }
 
-/// A data group: nothing beside the log.
+/// The state machine of a data partition, which has no state besides its log.
 #[derive(Debug, Default)]
 pub struct NoMachine;
 
@@ -81,14 +80,14 @@ impl Machine for NoMachine {
     }
 }
 
-/// When a group with a state takes the next snapshot: as soon as its log has grown by one of these since the last one.
+/// A state machine is snapshotted once the log has grown by either amount since the last snapshot.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SnapshotEvery {
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
 }
 
-/// Why a state can't be resumed.
+/// Why a state machine cannot be restored at open.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ResumeError {
     #[error("snapshot {} can't be used: {reason}", path.display())]
@@ -108,9 +107,9 @@ struct Core {
     state: Mutex<MachineState>,
     commit: watch::Sender<u64>,
     files: Arc<SnapshotFiles>,
-    /// Where the newest snapshot cuts the log, for those who wait for it.
+    /// The last entry that the newest snapshot covers.
     built: watch::Sender<Option<LogPos>>,
-    /// There may be something to do for the keeper.
+    /// Wakes the snapshot task.
     due: Notify,
     keeps_state: bool,
     every: SnapshotEvery,
@@ -127,7 +126,7 @@ struct MachineState {
     rolled: bool,
 }
 
-/// What was applied since the last snapshot.
+/// The bytes and entries applied since the last snapshot.
 #[derive(Debug, Default)]
 struct Grown {
     bytes: u64,
@@ -135,7 +134,8 @@ struct Grown {
 }
 
 impl GroupMachine {
-    /// Resumes where the disk says. `commit` is the group's commit point, an offset; it is set to where the state resumes.
+    /// Restores the state machine from the snapshot files and the journal. Sets `commit`, the high watermark, to the offset at
+    /// which it resumes.
     pub(crate) async fn open(
         journal: &Arc<Journal>,
         machine: Box<dyn Machine>,
@@ -181,18 +181,18 @@ impl GroupMachine {
         Ok(machine)
     }
 
-    /// A data group goes on at its committed mark, with the membership up to there.
+    /// Resumes a data partition at its saved commit position, with the membership as of that entry.
     async fn resume_data(&self, found: Found) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
         if let Some((_, snap)) = found.good.first() {
             self.finish_install(snap).await?;
-            // Retention may have deleted every batch.
+            // Retention may have deleted every batch, so the last timestamp must come from the snapshot.
             journal.note_stamp(snap.last_stamp_us);
         }
         let committed = journal.committed().max(journal.purged());
         let reader = Arc::clone(journal);
         let offset = offloaded(journal.io(), move || match committed {
-            // What is trimmed was committed, and may be damaged for good.
+            // The next entry is trimmed and may be damaged beyond repair. Use the start offset: all below it is committed.
             Some(pos) if reader.begins_behind(pos.index.saturating_add(1)) => Ok(None),
             Some(pos) => reader.offset_after(pos.index),
             None => Ok(None),
@@ -210,7 +210,8 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// A group with a state goes on at the newest snapshot that the log reaches back to, or at the log's beginning.
+    /// Restores the newest usable snapshot that the log continues from. Without one, replay starts at the beginning of the
+    /// log, which is an error if the log has been purged.
     async fn resume_state(&self, found: Found) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
         let purged = journal.purged();
@@ -247,7 +248,7 @@ impl GroupMachine {
         Ok(())
     }
 
-    /// Does what is missing of a snapshot's installation: nothing, unless a crash cut it off.
+    /// Completes a snapshot installation that a crash interrupted. Harmless if the installation had finished.
     async fn finish_install(&self, snap: &Snap) -> io::Result<()> {
         let journal = &self.0.journal;
         let at = log_pos(&snap.last);
@@ -298,7 +299,7 @@ impl GroupMachine {
         self.on_disk(move || files.write_before(&snap)).await
     }
 
-    /// Writes files: waits where there is no room, so that a full disk stops no replica.
+    /// Runs a file write, waiting for disk space if needed, so that a full disk does not stop the replica.
     async fn on_disk(
         &self,
         write: impl Fn() -> io::Result<()> + Send + Sync + 'static,
@@ -308,7 +309,7 @@ impl GroupMachine {
         journal.io().patiently(journal.group(), write, ends).await
     }
 
-    /// A trim is durable here before it is answered; then the log's keeper looks what can go.
+    /// Makes the trim durable before its proposer is answered, then wakes the snapshot task to purge.
     async fn apply_trim(&self, id: LogId, upto: u64) -> io::Result<Applied> {
         let upto = upto + u64::from(crate::planted::Bug::TrimTooFar.is_planted());
         self.0.journal.trim(upto).await?;
@@ -335,7 +336,7 @@ impl GroupMachine {
                 state.next_offset = batch.next_offset();
                 state.last_stamp_us = batch.base_timestamp();
                 state.grown.bytes += batch.len();
-                // If it was appended before the keeper saw the roll entry, the old segment is still there.
+                // The old segment still exists if this batch was appended before the snapshot task saw the roll entry.
                 if std::mem::take(&mut state.rolled) {
                     self.note_due();
                 }
@@ -353,7 +354,7 @@ impl GroupMachine {
                 Applied::None
             }
             EntryPayload::Normal(AppRecord::Void(outcome)) => Applied::Voided(outcome.clone()),
-            // Trimmed, or it would have been waited for.
+            // Only trimmed entries arrive as `Damaged`; the log reader waits for the repair of all others.
             EntryPayload::Normal(AppRecord::Damaged) => {
                 self.raise_commit(self.0.journal.start_offset());
                 Applied::None
@@ -366,7 +367,7 @@ impl GroupMachine {
         applied
     }
 
-    /// The state as it is now, and where.
+    /// A snapshot of the state machine at its last applied entry. `None` if nothing is applied.
     pub(super) fn snap_of_state(&self) -> Option<Snap> {
         let state = self.0.state.lock();
         let last = state.applied?;
@@ -381,7 +382,7 @@ impl GroupMachine {
         })
     }
 
-    /// The cut of a data group, or the state of any other.
+    /// Builds a snapshot: of the state machine if there is one, or else of the point where the retained log starts.
     async fn snap(&self) -> io::Result<Option<Snap>> {
         if self.0.keeps_state {
             return Ok(self.snap_of_state());
@@ -393,17 +394,17 @@ impl GroupMachine {
             .transpose()
     }
 
-    /// Waits for the keeper's next turn.
+    /// Waits until the snapshot task is woken.
     pub(super) async fn wait_due(&self) {
         self.0.due.notified().await;
     }
 
-    /// Has the keeper look whether there is something to do.
+    /// Wakes the snapshot task.
     pub(super) fn note_due(&self) {
         self.0.due.notify_one();
     }
 
-    /// Whether a snapshot would let something go.
+    /// Whether a snapshot is due: the log has grown enough, or a data partition's snapshot point has advanced.
     pub(super) fn wants_snapshot(&self) -> bool {
         let newest = self.0.files.newest().map(|place| place.pos);
         let state = self.0.state.lock();
@@ -415,7 +416,7 @@ impl GroupMachine {
         self.0.journal.cut_pos(applied) > newest
     }
 
-    /// Up to where the log may be purged: see [`super::snapshot`].
+    /// How far the log may be purged. A state machine keeps the log after its older snapshot, in case the newest is damaged.
     pub(super) fn purge_target(&self) -> Option<Place> {
         if self.0.keeps_state {
             self.0.files.before()
@@ -424,12 +425,12 @@ impl GroupMachine {
         }
     }
 
-    /// Where the newest snapshot file cuts the log, to be awaited.
+    /// Subscribes to the position of the newest snapshot file.
     pub(super) fn watch_built(&self) -> watch::Receiver<Option<LogPos>> {
         self.0.built.subscribe()
     }
 
-    /// The snapshot's files, to be closed when the replica has stopped.
+    /// The snapshot files, which the caller must close when the replica stops.
     pub(super) fn files(&self) -> Arc<SnapshotFiles> {
         Arc::clone(&self.0.files)
     }
@@ -477,7 +478,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         Ok(())
     }
 
-    /// Unless forced, only where a snapshot says more than the last one.
+    /// Declines unless a snapshot is due or forced.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<GroupMachine> {
         (force || self.wants_snapshot()).then(|| self.clone())
     }
@@ -520,7 +521,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         if let Some(snap) = good.find(|snap| Some(log_pos(&snap.last)) >= purged) {
             return Ok(Some(snap.into_openraft()));
         }
-        // What the files held can be told anew.
+        // No usable file. Rebuild the snapshot if the log was purged or a file is damaged.
         if purged.is_none() && !lost {
             return Ok(None);
         }
@@ -542,7 +543,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupMachine {
                 snapshot: Bytes::new(),
             });
         };
-        // A snapshot is never ahead of what a power cut would leave of the log.
+        // Sync the log first, so that a power cut cannot leave the snapshot ahead of it.
         self.0.journal.drain().await?;
         self.write(snap.clone()).await?;
         self.0.state.lock().grown = Grown::default();

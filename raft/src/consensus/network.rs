@@ -39,18 +39,18 @@ use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
-/// AppendEntries in flight to one follower at a time (overload: at most 8 of 1 MiB).
+/// The most AppendEntries requests in flight to one follower. Each carries up to 1 MiB, or one larger batch.
 const APPENDS_IN_FLIGHT: usize = 8;
 
-/// How long a follower may take over an append or a snapshot, on top of the time for sending it.
+/// How long a follower may take to process an append or a snapshot, in addition to the transfer time.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The slowest link that replication waits for: 1 Mbit/s. The transport detects a dead one by itself, and much sooner.
+/// The slowest link that replication timeouts allow for: 1 Mbit/s. The transport detects a dead link much sooner.
 const SLOWEST_BYTES_PER_MS: usize = 125;
 
-/// Makes the networks of one group.
+/// Creates the RPC clients through which one replica reaches the other members of its Raft group.
 pub(crate) struct GroupNetwork {
     pub(crate) group: u64,
-    /// Shared by all Raft groups of the node.
+    /// Limits the pre-votes in flight across all Raft groups of the node.
     pub(crate) pre_votes: Arc<Semaphore>,
     pub(crate) peers: Arc<PeerTable>,
 }
@@ -77,7 +77,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
     }
 }
 
-/// The way to one replica.
+/// The RPC client for one remote replica.
 #[derive(Clone)]
 pub(crate) struct ReplicaNetwork {
     group: u64,
@@ -85,13 +85,13 @@ pub(crate) struct ReplicaNetwork {
     node: NodeId,
     peers: Arc<PeerTable>,
     pre_votes: Arc<Semaphore>,
-    /// The connection that appends take.
+    /// The connection for appends: urgent for heartbeats, bulk otherwise.
     class: Class,
 }
 
 impl ReplicaNetwork {
-    /// Dispatches at once; the returned future only waits. So calls go out in the order they are
-    /// made, however their futures are polled.
+    /// Starts the call at once; the returned future only waits for the reply. Calls therefore go out in the order in which
+    /// they are made, however their futures are polled.
     fn start(
         &self,
         method: u32,
@@ -118,7 +118,8 @@ impl ReplicaNetwork {
         }
     }
 
-    /// Waits for its turn, then dispatches with a timeout that follows the bytes to be sent. The returned future gives the reply.
+    /// Waits until the peer's bulk connection admits the request, then sends it with a timeout that grows with the bytes
+    /// queued. The returned future yields the reply.
     async fn replicate(
         &self,
         method: u32,
@@ -133,7 +134,7 @@ impl ReplicaNetwork {
         self.start(method, parts, self.class, REPLICATION_TIMEOUT + sending)
     }
 
-    /// As [`Self::replicate`].
+    /// Sends AppendEntries through [`Self::replicate`], and reports the reply's latency to `feedback`.
     async fn start_append(
         self,
         request: AppendEntriesRequest<TypeConfig>,
@@ -236,7 +237,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        // A dead node would only tie up permits, and the controller never waits.
+        // Calls to a dead node take no permit, because they would only tie permits up. The controller's never wait for one.
         let _permit = if self.group != 0 && self.peers.is_alive(self.node) {
             let turn = tokio::time::timeout(option.hard_ttl() / 4, self.pre_votes.acquire());
             Some(

@@ -28,13 +28,13 @@ const NOTICE_LINGER: Duration = Duration::from_millis(10);
 /// A stream is busy after this many appends in a row, each within [`BUSY_GAP`] of the one before.
 const BUSY_APPENDS: u32 = 16;
 const BUSY_GAP: Duration = Duration::from_millis(100);
-/// An append with fewer bytes of batches is small.
+/// An append with fewer batch bytes than this counts as small.
 const SMALL_BYTES: u64 = 64 << 10;
-/// A follower is near from a reply this fast, its sync included, until one as slow as [`FAR`].
+/// A follower counts as near once it replies this fast, sync included, and until a reply takes [`FAR`] or longer.
 const NEAR: Duration = Duration::from_millis(1);
 const FAR: Duration = Duration::from_millis(20);
 
-/// What the replies of one stream have shown; clones share it.
+/// The follower's state as learned from its replies on one replication stream. Clones share it.
 #[derive(Clone, Default)]
 pub(super) struct Feedback(Arc<Mutex<Follower>>);
 
@@ -55,7 +55,8 @@ impl Feedback {
     }
 }
 
-/// openraft's requests, each when it should be sent. openraft builds a request when it is polled, from all entries so far.
+/// Wraps openraft's request stream and delays requests to coalesce them. openraft builds each request when polled, from all
+/// entries appended so far.
 pub(super) struct Paced<S> {
     input: Fuse<S>,
     feedback: Feedback,

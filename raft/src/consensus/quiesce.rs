@@ -37,19 +37,18 @@ use super::group::Group;
 use super::groups::Groups;
 use crate::rpc::{CallOptions, Class, PeerEvent, methods};
 
-/// How often idle groups are looked for.
+/// The interval of the periodic sweep, which quiesces idle groups among other upkeep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The idle time before sleep on a crowded node.
 const CROWDED_QUIESCE_AFTER: Duration = Duration::from_millis(300);
-/// How old a synced or committed mark may get before it is on disk. Nothing is written when there
-/// are no new marks.
+/// How often changed synced offsets and commit positions are flushed to the state log.
 const MARKS_INTERVAL: Duration = Duration::from_millis(100);
-/// How many groups one message puts to sleep at most.
+/// The most Raft groups that one sweep quiesces.
 const GROUPS_PER_MESSAGE: usize = 512;
 
 impl Groups {
-    /// Sends heartbeats, puts idle groups to sleep, fails over when a leader's node dies, and makes the marks of
-    /// all groups durable in time. Runs until the peer table closes; spawn it once.
+    /// Runs the node's Raft timers: sends heartbeats, quiesces idle groups, fails over when a leader's node dies, and flushes
+    /// synced offsets and commit positions. Runs until the peer table closes; spawn it once.
     pub async fn run(self: Arc<Self>) {
         let mut events = self.peers.subscribe();
         let mut asking = tokio::task::JoinSet::new();
@@ -80,7 +79,7 @@ impl Groups {
                     self.share_tail_caches();
                 }
                 _ = sweep.tick() => {
-                    // Asking the followers takes a while; marks and events don't wait for it.
+                    // The sweep waits for other nodes, so it runs in its own task, one at a time.
                     while asking.try_join_next().is_some() {}
                     if asking.is_empty() {
                         let groups = Arc::clone(&self);
@@ -97,7 +96,8 @@ impl Groups {
         }
     }
 
-    /// Takes memory from sleeping replicas, and from those above an equal share, before the node's budget is used up.
+    /// When the node's tail cache budget is nearly used up, evicts from quiesced replicas first, then from those above an
+    /// equal share.
     fn share_tail_caches(&self) {
         let Some(target) = self.io.tails.eviction_target() else {
             return;
@@ -145,7 +145,8 @@ impl Groups {
         }
     }
 
-    /// Has the leaders heard that are missed by replicas that may not campaign.
+    /// Wakes the quiesced leaders that local replicas are waiting for and cannot wake by campaigning. Querying the group's
+    /// state makes its leader send a heartbeat.
     async fn call_leaders(&self) {
         let missing = self.all().into_iter().filter(|group| group.misses_leader());
         let questions: BTreeMap<u64, Vec<NodeId>> = missing
@@ -173,7 +174,7 @@ impl Groups {
         }
         let refused = self.ask_followers(&idle, crowded).await;
         for (group, item) in &idle {
-            // Asked again: a write may have come in between.
+            // Check again: a write may have arrived while the followers were being asked.
             let unchanged = group
                 .settled(crowded)
                 .is_some_and(|now| now.last == item.last);
@@ -183,7 +184,7 @@ impl Groups {
         }
     }
 
-    /// Asks every follower's node; gives the groups that some follower would not sleep for.
+    /// Asks the followers to quiesce. Returns the Raft groups in which a follower refused or did not answer.
     async fn ask_followers(&self, idle: &[(Arc<Group>, QuiesceItem)], skip_dead: bool) -> Vec<u64> {
         let mut by_node: BTreeMap<NodeId, Vec<QuiesceItem>> = BTreeMap::new();
         for (group, item) in idle {
@@ -227,7 +228,7 @@ impl Groups {
             .collect()
     }
 
-    /// The follower's side: sleeps if it stands where the leader says.
+    /// Handles a leader's quiesce request. Each follower sleeps only if its vote and last entry match the leader's.
     pub(crate) fn on_quiesce(&self, message: QuiesceMessage) -> QuiesceReply {
         let asleep = message
             .groups
@@ -242,7 +243,7 @@ impl Groups {
 }
 
 impl Group {
-    /// Whether it waits for a leader that nothing would wake.
+    /// Whether this replica may not campaign and has not caught up with a leader since it opened. Its leader may be quiesced.
     fn misses_leader(&self) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
@@ -251,7 +252,7 @@ impl Group {
             && !self.has_been_up_to_date(&metrics)
     }
 
-    /// Wakes a group that sleeps and is led from here, and has its leader heard.
+    /// If this replica is a quiesced leader, wakes it and sends a heartbeat.
     pub(super) fn show_leader(&self) {
         if self.is_asleep() && self.is_leader() {
             self.wake();
@@ -259,7 +260,8 @@ impl Group {
         }
     }
 
-    /// What the group would sleep at: it leads, and every member holds all of a committed log.
+    /// The quiesce request for this group, if this replica leads and the whole log is applied here and matched by every
+    /// member. With `skip_dead`, unreachable members are ignored as long as a quorum is reachable.
     fn settled(&self, skip_dead: bool) -> Option<QuiesceItem> {
         let metrics = self.raft().metrics();
         let m = metrics.borrow_watched();
@@ -289,7 +291,7 @@ impl Group {
                 && m.last_applied == Some(item.last.log_id())
                 && m.last_log_index == Some(item.last.index)
         };
-        // Only a node that is alive now will be reported dead.
+        // Sleep only if the leader's node is alive now. Otherwise no `Down` event would come to wake this replica.
         let watched = self.leader().is_some_and(|node| self.peers.is_alive(node));
         if same && watched && item.replica == self.replica {
             self.fall_asleep(Duration::ZERO);

@@ -1,4 +1,4 @@
-//! What all replicas of a node have in common: timing, limits, and how openraft is set up for them.
+//! Timing and limits that all replicas of a node share, and the openraft configuration derived from them.
 
 use std::time::Duration;
 
@@ -11,22 +11,22 @@ use super::integrity::scrub::ScrubConfig;
 pub struct GroupsConfig {
     /// A leader's heartbeat interval for groups that aren't asleep.
     pub heartbeat_interval: Duration,
-    /// A follower campaigns after a random time between these two without its leader.
+    /// A follower campaigns after hearing from no leader for a random time between this and `election_timeout_max`.
     pub election_timeout_min: Duration,
     pub election_timeout_max: Duration,
     /// A leader puts a group to sleep after this long without a write.
     pub quiesce_after: Duration,
     /// Bytes of each group's newest batches kept in memory.
     pub tail_cache_bytes: u64,
-    /// How fast sealed segments are read again.
+    /// The pace at which sealed segments are reread to detect corruption.
     pub scrub: ScrubConfig,
-    /// Bytes a second that are read from the disk for replicas that lag, all groups together; 0 is no limit. At the tail
-    /// nothing is read from the disk, and nothing limited.
+    /// The limit on disk reads for lagging replicas, summed over all groups; 0 means no limit. Reads near the end of a log are
+    /// not limited.
     pub catch_up_bytes_per_second: u64,
-    /// A group with a state takes a snapshot when its log has grown by this many bytes: about what a start replays in a
-    /// fraction of a second.
+    /// A state machine is snapshotted when its log has grown by this many bytes. The default replays in a fraction of a
+    /// second.
     pub snapshot_after_bytes: u64,
-    /// As `snapshot_after_bytes`, for many small entries: their cost at a start is per entry.
+    /// A state machine is also snapshotted after this many entries, because replaying small entries has a cost per entry.
     pub snapshot_after_entries: u64,
 }
 
@@ -46,23 +46,24 @@ impl Default for GroupsConfig {
     }
 }
 
-/// What openraft is told. The test below names what safety rests on.
+/// Builds openraft's configuration. The test below lists the settings that safety depends on.
 pub(super) fn raft_config(config: &GroupsConfig) -> Config {
     let ms = |d: Duration| d.as_millis() as u64;
     Config {
         cluster_name: "imprint".into(),
-        // `leadership::heartbeat` sends the heartbeats. What is left of this setting is the timeout of each one, and so the
-        // longest round trip: as long as openraft allows. A fifth of it is the resolution of the election timer.
+        // `leadership::heartbeat` sends the heartbeats, so this only sets their timeout, and with it the longest usable round
+        // trip. It is as long as openraft allows. A fifth of it is the resolution of the election timer.
         heartbeat_interval: ms(config.election_timeout_min)
             .saturating_sub(1)
             .max(ms(config.heartbeat_interval)),
         enable_heartbeat: false,
-        // It would take a quiesced leader for one without a quorum, and silence it as it wakes: see `leadership::heartbeat`.
+        // The probe would treat a quiesced leader as having lost its quorum, and silence it as it wakes.
+        // `leadership::heartbeat` handles quorum loss instead.
         quorum_loss_probe_interval: None,
         election_timeout_min: ms(config.election_timeout_min),
         election_timeout_max: ms(config.election_timeout_max),
         snapshot_policy: SnapshotPolicy::Never,
-        // Purging follows a trim only, never a snapshot.
+        // openraft must not purge by itself after a snapshot. The snapshot task in `keeper` decides how far to purge.
         max_in_snapshot_log_to_keep: u64::MAX,
         // Unused: `membership::change` waits for learners itself.
         replication_lag_threshold: u64::MAX,
@@ -71,9 +72,9 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
         // A restarted leader must be elected again: resuming its term could give an acknowledged
         // log id to another entry.
         enable_leader_restore: Some(false),
-        // A replica that lost what it had acknowledged (rot in its last moments before a kill, or a
-        // repair that began it anew) is brought up to date again. A wiped disk never gets this far:
-        // its identity is refused. What a quorum accepted stays accepted.
+        // Lets the leader resend entries to a replica that lost acknowledged ones, through corruption just before a crash or a
+        // repair that reset its log. Committed entries stay committed. A wiped disk never gets this far: its identity is
+        // rejected.
         allow_log_reversion: Some(true),
         broadcast_submitted_on_append: Some(true),
         // Sizes buffers for statistics that are compiled out.

@@ -1,16 +1,17 @@
-//! Snapshot files of one group: the newest and the one before it.
+//! A replica's snapshot files: the newest and the previous one.
 //!
-//! A snapshot tells where the log may be cut and what is known there; a group with a state beside the log adds that state.
-//! The log is purged up to the older of the two files only (a group of data has nothing in the file that its log doesn't tell,
-//! so there it is the newest), so a damaged newest file costs a longer replay and nothing else.
+//! A snapshot records the last entry that it covers, with the membership, roll settings and producer table, and the state
+//! machine's state if there is one. A state machine's log is purged only up to the previous snapshot, so a damaged newest
+//! file only costs a longer replay. A data partition's snapshot can be rebuilt from its journal, so its log is purged up to
+//! the newest.
 //!
 //! Invariants:
-//! * A file is written aside, synced and renamed; what a crash leaves is the old or the new one.
-//! * A file that doesn't check is never deleted, and never a reason to delete something else: it is set aside in `quarantine/`
-//!   when a good one takes its place.
-//! * A good newest file becomes the older one; a damaged one never does.
+//! * A file is written under a temporary name, synced and renamed, so a crash never leaves a partial one.
+//! * An invalid file is never deleted, and never causes anything else to be deleted. It is moved to `quarantine/` when a
+//!   valid one replaces it.
+//! * A valid newest file becomes the previous one; a damaged one never does.
 //!
-//! It must not know openraft's engine, or what a state means.
+//! This module must not know openraft's engine, or what a state machine's bytes mean.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -34,24 +35,24 @@ pub(crate) type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 pub(crate) type SnapshotMetaOf = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
 imprint_proto::envelope! {
-    /// A snapshot file: the cut, the membership at the cut, and a [`SnapshotBody`].
+    /// A snapshot file: the last entry covered, the membership as of that entry, and an encoded [`SnapshotBody`] in `state`.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct SnapshotRecord: version 1, compat 0 {
         last: Option<LogIdWire>,
         membership_at: Option<LogIdWire>,
         membership: Bytes,
         state: Bytes,
-        /// Whose file it is. The last number of all: nobody's, since it is on its way, or an old node has written it. An old reader
-        /// takes every group's.
+        /// The Raft group that owns the file. `u64::MAX` matches any group: in a snapshot sent between nodes, or written by an
+        /// older node. Older readers do not check this.
         #[since(1)]
         group: u64 = u64::MAX,
-        /// A [`ClusterMark`]; 0 as above.
+        /// The owner's [`ClusterMark`]. 0 matches any cluster, in the same cases as for `group`.
         #[since(1)]
         cluster: u64 = 0,
     }
 }
 
-/// Whose a snapshot file is.
+/// The Raft group and cluster that a snapshot file belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Owner {
     pub(crate) group: u64,
@@ -79,7 +80,7 @@ impl Owner {
 }
 
 imprint_proto::envelope! {
-    /// What openraft carries as a snapshot's data.
+    /// The snapshot data that openraft transfers, without its metadata.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct SnapshotBody: version 1, compat 0 {
         next_offset: u64,
@@ -87,33 +88,33 @@ imprint_proto::envelope! {
         settings_at: Option<LogIdWire>,
         settings: Bytes,
         machine: Bytes,
-        /// What producers wrote, up to the cut at least. Empty: nobody did; an old reader never meets another one, since no
-        /// producer writes before every node knows of them.
+        /// The encoded producer table, as of the snapshot's last entry or later. Empty if no idempotent producer has written.
+        /// Older readers only ever see it empty, because such producers are enabled only once every node supports them.
         #[since(1)]
         producers: Bytes = Bytes::new(),
     }
 }
 
-/// Why the bytes of a snapshot are not understood.
+/// Why a snapshot cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SnapshotError {
-    #[error("it fails validation: {0}")]
+    #[error("the snapshot fails validation: {0}")]
     Envelope(#[from] envelope::EnvelopeError),
     #[error("{0}")]
     Membership(#[from] super::types::MembershipError),
-    #[error("it does not say where the log is cut")]
+    #[error("the snapshot has no valid last log index")]
     NoPlace,
-    #[error("its table of producers: {0}")]
+    #[error("the snapshot's producer table is invalid: {0}")]
     Producers(#[from] producers::record::TableError),
-    #[error("it is another group's, or another cluster's")]
+    #[error("the snapshot belongs to another Raft group or cluster")]
     Foreign,
-    #[error("it holds a state, and a log alone was asked for")]
+    #[error("the snapshot holds state machine data, so the log can't be reset to it")]
     HasState,
     #[error("{0}")]
     Unreadable(#[from] io::Error),
 }
 
-/// A snapshot that was understood, but for the machine's state.
+/// A decoded snapshot. The state machine's bytes stay opaque.
 #[derive(Debug, Clone)]
 pub(crate) struct Snap {
     pub(crate) last: LogId,
@@ -127,7 +128,7 @@ pub(crate) struct Snap {
 }
 
 impl Snap {
-    /// From what openraft hands over.
+    /// Decodes and validates a snapshot from openraft's metadata and data.
     pub(crate) fn received(meta: &SnapshotMetaOf, body: Bytes) -> Result<Self, SnapshotError> {
         let body: SnapshotBody = envelope::decode(body)?;
         producers::record::check(&body.producers)?;
@@ -135,7 +136,7 @@ impl Snap {
             Some(at) => Some((log_pos(&at.log_id()), RollSettings::decode(body.settings)?)),
             None => None,
         };
-        // The log goes on behind it, so the last index of all is no place either.
+        // The log continues after the snapshot, so index `u64::MAX` is invalid too.
         let last = meta.last_log_id.filter(|last| last.index < u64::MAX);
         Ok(Snap {
             last: last.ok_or(SnapshotError::NoPlace)?,
@@ -165,7 +166,7 @@ impl Snap {
         Self::received(&meta, record.state)
     }
 
-    /// Of a log of data: what its journal says.
+    /// Builds a data partition's snapshot from its journal's snapshot point.
     pub(crate) fn of_cut(cut: Cut) -> Result<Self, SnapshotError> {
         let membership = match cut.membership {
             Some((pos, bytes)) => {
@@ -187,7 +188,7 @@ impl Snap {
         })
     }
 
-    /// What the journal has to do to begin here.
+    /// The snapshot point that the journal installs to start its log after this snapshot.
     pub(crate) fn cut(&self) -> Cut {
         let membership = self.membership.log_id().as_ref().map(|at| {
             let bytes = encode_membership(self.membership.membership());
@@ -249,7 +250,7 @@ impl Snap {
     }
 }
 
-/// A snapshot's bytes, as in its file.
+/// Encodes a snapshot in the file format, without an owner, for sending to another node.
 pub(crate) fn encode_snapshot(snapshot: &SnapshotOf) -> Bytes {
     let meta = &snapshot.meta;
     envelope::encode_checked(&SnapshotRecord {
@@ -262,7 +263,7 @@ pub(crate) fn encode_snapshot(snapshot: &SnapshotOf) -> Bytes {
     })
 }
 
-/// The tables of producers in a group's snapshot files, those that can be read. Blocks.
+/// The non-empty producer tables in a replica's readable snapshot files, newest first. Blocks.
 pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: Owner) -> Vec<Bytes> {
     let read = |name: &&str| read_file(disk, &dir.join(name)).ok();
     let files = [NEWEST, BEFORE].iter().filter_map(read);
@@ -271,7 +272,7 @@ pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: Owner) -> Vec<
     tables.filter(|table| !table.is_empty()).collect()
 }
 
-/// Takes the tables of producers out of a group's snapshot files. Blocks.
+/// Rewrites a replica's valid snapshot files without their producer tables. Blocks.
 pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     for name in [NEWEST, BEFORE] {
         let path = dir.join(name);
@@ -292,7 +293,8 @@ pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Where a log of data may begin anew, from a leader's snapshot. A state is not to be had this way.
+/// Decodes a leader's snapshot into the point to which a data partition's log can be reset. Fails if the snapshot has state
+/// machine data.
 pub(crate) fn start_cut(snapshot: Bytes) -> Result<StartCut, SnapshotError> {
     let snap = Snap::from_file(snapshot, Owner::NOBODY)?;
     if !snap.machine.is_empty() {
@@ -307,32 +309,33 @@ pub(crate) fn start_cut(snapshot: Bytes) -> Result<StartCut, SnapshotError> {
     })
 }
 
-/// Where a snapshot cuts the log.
+/// The last entry that a snapshot covers, and the offset after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Place {
     pub(crate) pos: LogPos,
     pub(crate) next_offset: u64,
 }
 
-/// A file that can't be used.
+/// A snapshot file that is unreadable, invalid or foreign.
 #[derive(Debug)]
 pub(crate) struct Damaged {
     pub(crate) path: PathBuf,
     pub(crate) reason: SnapshotError,
 }
 
-/// What is in the directory: good snapshots, the newest first, and files that can't be used.
+/// A replica's snapshot files: the valid ones, newest first, and the unusable ones.
 #[derive(Debug, Default)]
 pub(crate) struct Found {
     pub(crate) good: Vec<(PathBuf, Snap)>,
     pub(crate) damaged: Vec<Damaged>,
 }
 
-/// The newest snapshot of a group, in its directory.
+/// The file name of a replica's newest snapshot.
 pub(crate) const NEWEST: &str = "snapshot";
 const BEFORE: &str = "snapshot.before";
 
-/// The two files. All calls but [`SnapshotFiles::newest`] and [`SnapshotFiles::before`] block.
+/// A replica's newest and previous snapshot files. All methods but [`SnapshotFiles::newest`] and [`SnapshotFiles::before`] do
+/// blocking I/O or wait for it.
 #[derive(Debug)]
 pub(crate) struct SnapshotFiles {
     disk: Arc<dyn Disk>,
@@ -341,12 +344,12 @@ pub(crate) struct SnapshotFiles {
     kept: Mutex<Kept>,
 }
 
-/// What is known to be good on the disk.
+/// The positions of the snapshot files that are known to be valid.
 #[derive(Debug, Default)]
 struct Kept {
     newest: Option<Place>,
     before: Option<Place>,
-    /// The replica has stopped: its files may have another owner.
+    /// The replica has stopped, and a reopened one may own the files now.
     closed: bool,
 }
 
@@ -369,12 +372,12 @@ impl SnapshotFiles {
         }
     }
 
-    /// Where the newest good file cuts the log.
+    /// The position of the newest snapshot, if its file is valid.
     pub(crate) fn newest(&self) -> Option<Place> {
         self.kept.lock().newest
     }
 
-    /// Where the older good file cuts the log.
+    /// The position of the previous snapshot, if its file is valid.
     pub(crate) fn before(&self) -> Option<Place> {
         self.kept.lock().before
     }
@@ -415,7 +418,8 @@ impl SnapshotFiles {
         })
     }
 
-    /// Makes this the newest one; what was newest becomes the older one. Nothing is done if there is a newer one already.
+    /// Writes `snap` as the newest snapshot, and keeps the former newest as the previous one. Does nothing unless `snap` is
+    /// newer.
     pub(crate) fn write(&self, snap: &Snap) -> io::Result<()> {
         let mut kept = self.kept.lock();
         kept.check_open()?;
@@ -438,12 +442,12 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Waits for a write that is under way; later ones are refused.
+    /// Waits for a write in flight, and makes later writes fail.
     pub(crate) fn close(&self) {
         self.kept.lock().closed = true;
     }
 
-    /// Makes this the older one too: for a log that begins at it, no older one is of use.
+    /// Writes `snap` as the previous snapshot too. An older one is useless once the log starts at `snap`.
     pub(crate) fn write_before(&self, snap: &Snap) -> io::Result<()> {
         let mut kept = self.kept.lock();
         kept.check_open()?;
@@ -456,7 +460,7 @@ impl SnapshotFiles {
         Ok(())
     }
 
-    /// Moves a file that can't be used out of the way, if there is one.
+    /// Moves an unusable snapshot file to quarantine, if it exists.
     fn set_aside(&self, path: &Path, name: &str) -> io::Result<()> {
         if !self.disk.exists(path)? {
             return Ok(());

@@ -23,7 +23,7 @@ use super::types::{AppRecord, Entry, TypeConfig};
 use crate::disk::SpaceLevel;
 
 impl Group {
-    /// Whether ordinary batches are refused here.
+    /// Whether this replica refuses ordinary batches for lack of disk space.
     pub(crate) fn has_no_room(&self) -> bool {
         let gate = &self.journal.io().space;
         match self.keeps_state {
@@ -33,7 +33,8 @@ impl Group {
         }
     }
 
-    /// Whether a batch may use the disk reserve. What ends a transaction may, since a trim cannot pass an open one.
+    /// Whether a batch is accepted even on a full disk. Batches that end a transaction are, because a trim cannot pass an open
+    /// one.
     pub(super) fn may_use_reserve(
         &self,
         marker: Option<Marker>,
@@ -42,7 +43,8 @@ impl Group {
         marker.is_some() || self.keeps_state && frames.all(|frame| frame.id == RESERVE_COMMAND_ID)
     }
 
-    /// Why this follower refuses a request, if it does. The leader treats that as an unreachable replica, and retries.
+    /// Why this follower rejects an append for lack of disk space, if it does. The leader treats the follower as unreachable,
+    /// and retries.
     pub(super) fn space_refusal(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
@@ -51,7 +53,7 @@ impl Group {
         if gate.level() == SpaceLevel::Enough {
             return None;
         }
-        // A new leader probes with batches that are here already.
+        // Ignore batches that are already in the log: a new leader resends them to find the match index.
         let is_new = |entry: &&Entry| self.needs_space(entry) && !self.holds(&entry.log_id);
         let first = request.entries.iter().find(is_new)?.log_id.index;
         let is_committed = request.leader_commit.is_some_and(|id| first <= id.index);
@@ -59,7 +61,7 @@ impl Group {
             let is_needed = !is_committed && !gate.is_exhausted() && self.quorum_lacks_space();
             return (!is_needed).then_some("the disk is full");
         }
-        // It may be the entry that makes this replica a voter.
+        // Never pause on a membership entry: it may promote this learner to a voter.
         let is_membership = |entry: &Entry| matches!(entry.payload, EntryPayload::Membership(_));
         let pauses = is_committed
             && !self.keeps_state
@@ -82,7 +84,7 @@ impl Group {
         members.filter_map(|(id, node, votes)| votes.then_some((id, node)))
     }
 
-    /// Whether the other voters that are up and have enough space are no majority.
+    /// Whether the other voters that are alive and have enough disk space fall short of a majority.
     fn quorum_lacks_space(&self) -> bool {
         let gate = &self.journal.io().space;
         let (with_space, without): (Vec<_>, Vec<_>) = self.voters().partition(|(id, node)| {

@@ -7,8 +7,8 @@
 //! * A vote or a truncation waits for the appends before it, so that storage I/O is one sequence.
 //! * `purge` records a position and deletes nothing that no trim has passed: openraft calls it up to
 //!   a snapshot's last entry right after an install.
-//! * openraft hands an append over that follows on a snapshot whose installation is still in progress:
-//!   it waits here.
+//! * openraft may submit an append that follows a snapshot whose installation is still in progress.
+//!   That append waits here.
 //! * Opening reads no sealed segment: terms come from the control log.
 //! * What is reported as committed is never ahead of the journal: the journal clamps it at open.
 
@@ -34,21 +34,21 @@ use crate::journal::{Journal, LogPos, StoredEntry, VoteRecord};
 /// The most that one AppendEntries carries, unless a single batch is larger. Bytes.
 pub(crate) const APPEND_ENTRIES_MAX_BYTES: u64 = 1 << 20;
 
-/// What a read does that meets damage: openraft takes a failed read for the end of the replica.
+/// How a log read handles a damaged range. openraft stops the replica on any read error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OnDamage {
-    /// Fails: while the replica starts, so that it is repaired first.
+    /// Fail. Used during start-up, so that the replica is repaired before it opens.
     Fail,
     /// Waits for the repair.
     Wait,
-    /// Fails: the replica stops.
+    /// Fail, because the replica is stopping.
     Stop,
 }
 
-/// The most that is read at once to be applied, unless a single batch is larger. Bytes.
+/// The most bytes read at once for applying, unless a single batch is larger.
 const APPLY_READ_MAX_BYTES: u64 = 1 << 20;
 
-/// Trimmed entries that are passed over at once.
+/// The most trimmed entries that one read skips.
 const PASSED_AT_A_TIME: u64 = 1024;
 
 /// Log storage and log reader of one group; clones share the journal.
@@ -60,7 +60,8 @@ pub(crate) struct LogStore {
     /// Set once Raft runs on this store.
     quorum: Arc<OnceLock<QuorumWatch>>,
     installing: Installing,
-    /// Until openraft has found the terms; see [`LogStore::placeholder`].
+    /// While true, single-entry reads of batches return a [`LogStore::placeholder`]. Cleared once openraft has loaded the
+    /// terms.
     opening: Arc<AtomicBool>,
 }
 
@@ -81,19 +82,19 @@ impl LogStore {
         }
     }
 
-    /// For a log that is the state itself: nothing in it is applied again at the start, so openraft only looks for terms
-    /// and memberships there, and the batches need not be read.
+    /// Avoids reading batches while openraft starts. For data partitions, which replay nothing: openraft then needs only the
+    /// terms and memberships.
     pub(crate) fn without_replay(self) -> Self {
         self.opening.store(true, Ordering::Release);
         self
     }
 
-    /// Ends what [`LogStore::without_replay`] began, if openraft did not look for terms.
+    /// Ends the mode set by [`LogStore::without_replay`].
     pub(crate) fn set_open(&self) {
         self.opening.store(false, Ordering::Release);
     }
 
-    /// Lets the catch-up limit give way to the quorum.
+    /// Lets reads bypass the catch-up limit whenever the quorum needs a lagging replica.
     pub(crate) fn watch_quorum(&self, quorum: QuorumWatch) {
         self.quorum.get_or_init(|| quorum);
     }
@@ -105,7 +106,7 @@ impl LogStore {
         }
     }
 
-    /// Reads entries, or the first of them; waits where they are damaged until they are repaired or trimmed.
+    /// Reads `from..to`, or a prefix of it. On damage, waits for a repair or a trim if [`OnDamage`] says so.
     async fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let mut damage = self.journal.watch_damage();
         let mut on_damage = self.on_damage.clone();
@@ -129,7 +130,8 @@ impl LogStore {
         }
     }
 
-    /// What is trimmed and damaged nobody can repair, and nobody needs: the batches' places stand for them.
+    /// Reads a trimmed range of a damaged log, with `Damaged` placeholders for the batches. Trimmed batches cannot be repaired
+    /// and are not needed.
     async fn pass_over(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let to = to
             .min(self.journal.first_index_kept())
@@ -147,7 +149,8 @@ impl LogStore {
         Ok(passed)
     }
 
-    /// Reads for a follower: near the end at once, since producers may wait for it; far behind as fast as the node's limit says.
+    /// Reads entries for replication. Reads near the log end are not throttled, since producers may be waiting. Older ones
+    /// obey the catch-up limit, and uncached reads for learners obey the move throttle.
     async fn read_for_peer(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         if let Some(entries) = self.journal.read_cached(from, to, max_bytes) {
             return to_entries(entries);
@@ -174,9 +177,9 @@ impl LogStore {
         Ok(entries)
     }
 
-    /// Reads entries; of one that is damaged it gives the place alone. A new leader looks for the last entry that a follower has by
-    /// sending some: where those were damaged, and it waited for their repair, nothing could be written meanwhile.
-    /// Nor is anything given that may not be this log's.
+    /// Reads entries, but returns a `Damaged` placeholder for a batch that is damaged or in an unverified, possibly foreign
+    /// segment. Waiting for the repair instead would block writes, because a new leader finds each follower's match index by
+    /// sending entries.
     async fn read_or_name(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let proved = self.journal.proved_upto(from);
         if let Some(pos) = self.journal.data_pos(from).filter(|_| proved <= from) {
@@ -185,7 +188,7 @@ impl LogStore {
         let to = to.min(proved.max(from.saturating_add(1)));
         let mut read = read_entries(&self.journal, from, to, max_bytes).await;
         if read.is_err() && self.journal.is_damaged() {
-            // What stands before the damage is as good as ever.
+            // The first entry may lie before the damage, so try it alone.
             read = read_entries(&self.journal, from, from.saturating_add(1), max_bytes).await;
         }
         match (read, self.journal.data_pos(from)) {
@@ -195,7 +198,7 @@ impl LogStore {
         }
     }
 
-    /// What stands for a batch while openraft opens: it asks for one entry to learn its term. A blank of the same place says
+    /// While openraft starts, it reads single entries only to learn their terms. A blank entry with the same log id answers
     /// that without reading a segment, which may be damaged.
     fn placeholder(&self, from: u64, to: u64) -> Option<Entry> {
         let one = from.checked_add(1) == Some(to);
@@ -225,7 +228,7 @@ pub(super) fn data_bytes(entry: &Entry) -> u64 {
     }
 }
 
-/// How many installations of snapshots are under way in a group; clones share it.
+/// Counts a replica's snapshot installations in progress. Clones share the count.
 #[derive(Clone, Debug)]
 pub(crate) struct Installing(Arc<watch::Sender<usize>>);
 
@@ -234,19 +237,19 @@ impl Installing {
         Installing(Arc::new(watch::Sender::new(0)))
     }
 
-    /// One more, until what is returned is dropped.
+    /// Counts one installation until the guard is dropped.
     pub(crate) fn begin(&self) -> InstallingGuard {
         self.0.send_modify(|count| *count += 1);
         InstallingGuard(self.clone())
     }
 
     async fn wait_for_none(&self) {
-        // The sender lives as long as this does.
+        // Cannot fail: `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
 
-/// See [`Installing::begin`].
+/// Counts as one snapshot installation in progress until dropped.
 pub(crate) struct InstallingGuard(Installing);
 
 impl Drop for InstallingGuard {
@@ -257,7 +260,7 @@ impl Drop for InstallingGuard {
     }
 }
 
-/// Reads entries without blocking the runtime: from the cached tail, else on the offload.
+/// Reads entries without blocking the runtime: from the tail cache, or else in a blocking job.
 pub(crate) async fn read_entries(
     journal: &Arc<Journal>,
     from: u64,
@@ -281,7 +284,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             return Ok(vec![entry]);
         }
         let mut entries = self.read(from, to, u64::MAX).await?;
-        // A piece ends where what is trimmed does.
+        // A read can stop early at the end of a trimmed range, but openraft expects the whole range.
         while let Some(last) = entries.last().map(RaftEntry::log_id)
             && last.index + 1 < to
             && self.journal.last() > Some(log_pos(&last))
@@ -296,7 +299,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
-    /// In pieces: what a replica that was away has to apply may be larger than its memory.
+    /// Reads in chunks, because the backlog that a lagging replica must apply may not fit in memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -418,8 +421,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        // The only bound on what waits for a slow disk: openraft's core waits here, and so do its
-        // proposers and the leader's replication stream.
+        // The only backpressure from a slow disk: openraft's core waits here, and so do its proposers and the leader's
+        // replication stream.
         self.journal.wait_for_room().await;
         let entries: Result<Vec<_>, _> = entries.into_iter().map(to_journal).collect();
         let entries = entries.map_err(io::Error::other)?;

@@ -5,17 +5,17 @@
 
 use tokio::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-/// Groups share this many turns, so that ids that come and go leave nothing behind.
+/// The number of lock stripes. Raft groups share them, so that deleted groups leave no locks to clean up.
 const TURNS: u64 = 64;
 
-/// See the module's text.
+/// Striped locks that serialize opening, closing and dropping each replica.
 #[derive(Debug)]
 pub(super) struct Turns {
     all: RwLock<()>,
     shared: Vec<Mutex<()>>,
 }
 
-/// Held while a replica changes.
+/// Held while a replica is opened, closed or dropped.
 pub(super) type Turn<'a> = (RwLockReadGuard<'a, ()>, MutexGuard<'a, ()>);
 
 impl Default for Turns {
@@ -28,15 +28,15 @@ impl Default for Turns {
 }
 
 impl Turns {
-    /// The turn to change the replica of one group.
+    /// Locks the replica of `group`.
     pub async fn of(&self, group: u64) -> Turn<'_> {
         let all = self.all.read().await;
-        // Below the number of turns, which fits.
+        // The remainder is below `TURNS`, so the cast is lossless.
         let shared = &self.shared[(group % TURNS) as usize];
         (all, shared.lock().await)
     }
 
-    /// The turn to stop all of them.
+    /// Locks all replicas, for shutdown.
     pub async fn of_all(&self) -> RwLockWriteGuard<'_, ()> {
         self.all.write().await
     }

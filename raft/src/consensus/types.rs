@@ -1,7 +1,7 @@
 //! The types that openraft is instantiated with, and their translation to the journal's.
 //!
-//! A normal entry exists in memory as one of [`AppRecord`]'s variants. `Admitted` is born in a
-//! proposal and dies in the journal's append; only the other variants can be encoded for a peer,
+//! A normal entry exists in memory as one of [`AppRecord`]'s variants. `Admitted` exists only from a
+//! proposal until the journal's append; only the other variants can be encoded for a peer,
 //! so an unstamped batch can't leave the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,10 +34,9 @@ pub(crate) type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<TypeCon
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type GroupMembership = Membership<u64, ReplicaNode>;
 
-/// Where a replica lives: the payload of an openraft node.
+/// The node that hosts a replica, as recorded in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaNode {
-    /// The node's id.
     pub node_id: u64,
     /// The node's internal RPC address when the membership was written. A hint: the peer table
     /// knows the current one.
@@ -50,9 +49,9 @@ impl fmt::Display for ReplicaNode {
     }
 }
 
-/// What a normal entry carries.
+/// The payload of a Raft entry that is neither blank nor a membership.
 pub enum AppRecord {
-    /// A checked batch that the leader's append will stamp.
+    /// A validated batch. The leader's append assigns its offset and timestamp.
     Admitted {
         batch: AdmittedBatch,
         expected_offset: Option<u64>,
@@ -60,14 +59,14 @@ pub enum AppRecord {
     },
     /// A batch as it is stored, replicated and polled.
     Stamped(StampedBatch),
-    /// The place of a batch that is damaged at the leader. A follower that holds it needs no more: that is all that a new leader
-    /// wants to know. Never appended.
+    /// A placeholder for a batch that the leader cannot serve. It lets a follower that already has the entry confirm the
+    /// match. Never appended.
     Damaged,
-    /// A proposal that the append refused, with the encoded outcome in its place.
+    /// A proposal that the append refused, replaced by its encoded outcome. Also carries changes of the producer limit.
     Void(Bytes),
     /// Everything below this offset may be deleted.
     Trim { upto: u64 },
-    /// From here on segments end by these settings.
+    /// New segment roll settings, which apply to later batches.
     Settings(RollSettings),
 }
 
@@ -97,7 +96,7 @@ impl fmt::Debug for AppRecord {
     }
 }
 
-/// What applying an entry answers to its proposer.
+/// The result of applying an entry, as returned to its proposer.
 #[derive(Debug)]
 pub enum Applied {
     /// A control entry without an answer.
@@ -112,7 +111,7 @@ pub enum Applied {
     },
     /// The append refused the batch; the encoded outcome says why.
     Voided(Bytes),
-    /// The log begins here now, durably on this replica.
+    /// The log's start offset after a trim, which is durable on this replica.
     Trimmed { start_offset: u64 },
 }
 
@@ -143,7 +142,7 @@ pub(crate) fn log_pos(id: &LogId) -> LogPos {
 }
 
 imprint_proto::envelope! {
-    /// A group's membership as it stands in the control log and in AppendEntries.
+    /// A Raft membership as encoded in the control log and in AppendEntries.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct MembershipRecord: version 0, compat 0 {
         configs: Vec<Vec<u64>>,
@@ -179,7 +178,7 @@ pub(crate) fn encode_membership(membership: &GroupMembership) -> Bytes {
     envelope::encode(&MembershipRecord { configs, nodes })
 }
 
-/// A membership that can't be understood.
+/// Why a membership record is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MembershipError {
     #[error("the membership record can't be decoded: {0}")]
@@ -212,12 +211,12 @@ pub(crate) fn decode_membership(bytes: Bytes) -> Result<GroupMembership, Members
     Membership::new(configs, nodes).map_err(|e| MembershipError::Inconsistent(e.to_string()))
 }
 
-/// An entry without its contents was about to be appended.
+/// An attempt to append an [`AppRecord::Damaged`] placeholder.
 #[derive(Debug, thiserror::Error)]
 #[error("entry {0} came without its batch, which is damaged at the leader")]
 pub(crate) struct NoContents(LogPos);
 
-/// What the journal is to append for an entry that openraft hands over.
+/// Converts an openraft entry to the journal's form for appending.
 pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, NoContents> {
     let pos = log_pos(&entry.log_id());
     Ok(match entry.payload {
@@ -247,7 +246,7 @@ fn control(pos: LogPos, kind: ControlKind) -> NewEntry {
     NewEntry::Control { pos, kind }
 }
 
-/// The entry that openraft sees for what the journal holds.
+/// Converts a stored entry to openraft's form.
 pub(crate) fn from_journal(stored: StoredEntry) -> Result<Entry, MembershipError> {
     let (pos, payload) = match stored {
         StoredEntry::Data { pos, batch } => (pos, EntryPayload::Normal(AppRecord::Stamped(batch))),

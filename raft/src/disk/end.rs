@@ -12,7 +12,7 @@ use super::Offload;
 
 pub(super) type LastWords = Box<dyn Fn(Option<u64>, &str) + Send + Sync>;
 
-/// How long a failed disk may take to keep the last words; as long again is waited for those of others.
+/// How long to wait for a failure to be recorded, and then again for other threads that are recording theirs.
 const LAST_WORDS_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -28,18 +28,18 @@ impl End {
         self.failed.load(Ordering::Acquire)
     }
 
-    /// The first caller is heard, later ones are not.
+    /// Sets the callback that records a failure. Only the first call has an effect.
     pub fn set_last_words(&self, words: LastWords) {
-        // Two registries on one disk can only be a test's; the first one's groups are as good.
+        // Only tests put two registries on one disk, and there either callback will do.
         let _ = self.last_words.set(words);
     }
 
-    /// From here on nothing is acknowledged.
+    /// Marks the disk as failed. Nothing is acknowledged afterwards.
     pub fn note(&self) {
         self.failed.store(true, Ordering::Release);
     }
 
-    /// Has the last words said, and returns when nobody speaks any more or time is up.
+    /// Records the failure, then waits until other threads have recorded theirs or the timeout passes.
     pub fn come(self: &Arc<Self>, offload: &dyn Offload, group: Option<u64>, what: &str) {
         if self.last_words.get().is_none() {
             return;
@@ -52,13 +52,13 @@ impl End {
             self.quiet.notify_all();
             return;
         }
-        // Time being up is as good an end.
+        // The process ends whether or not the wait times out.
         let _ = self
             .quiet
             .wait_while_for(&mut speaking, |speaking| *speaking > 0, LAST_WORDS_WAIT);
     }
 
-    /// Elsewhere and with a limit: the disk may hang.
+    /// Runs the callback as a blocking job and waits with a timeout, because the disk may hang.
     fn speak(self: &Arc<Self>, offload: &dyn Offload, group: Option<u64>, what: &str) {
         let (end, what) = (Arc::clone(self), what.to_owned());
         let (tell, told) = std::sync::mpsc::channel();
@@ -66,11 +66,11 @@ impl End {
             if let Some(words) = end.last_words.get() {
                 words(group, &what);
             }
-            // Nobody listens any more when it took too long.
+            // The receiver is gone if the wait timed out.
             let _ = tell.send(());
         }));
         offload.before_blocking();
-        // An offload that never ran it says nothing either.
+        // Best effort: carry on if the job times out or never runs.
         let _ = told.recv_timeout(LAST_WORDS_WAIT);
     }
 }

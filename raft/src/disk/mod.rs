@@ -50,58 +50,58 @@ pub enum OpenMode {
     Write,
     /// The file must not exist yet.
     CreateNew,
-    /// The file is made if it is not there, and emptied if it is.
+    /// The file is created if missing, and emptied otherwise.
     Truncate,
 }
 
-/// Tells one file or directory from another, whatever its name is now. Means something only while a handle on the file is open.
+/// Identifies a file or directory across renames, by device and inode. Reliable only while the file is open.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileId {
     device: u64,
     node: u64,
 }
 
-/// One file system.
+/// The file system operations that storage uses, so that tests can replace them.
 pub trait Disk: Send + Sync + fmt::Debug + 'static {
-    /// Opens a file.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>>;
-    /// Makes a directory and all above it, and syncs every directory that got a new name.
+    /// Creates a directory and its missing ancestors, durably.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Makes a directory in one that is there, durably. Nothing is done if there is one of that name.
+    /// Creates a directory in an existing parent, durably. Succeeds if it already exists.
     fn create_dir(&self, path: &Path) -> io::Result<()>;
     /// Names in a directory, sorted, without their path.
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
-    /// Gives a file or directory another name, replacing a file that has it.
+    /// Renames a file or directory, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
-    /// Removes a file's name.
+    /// Unlinks a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and everything in it.
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
-    /// Makes the names in a directory durable.
+    /// Makes earlier creations, renames and removals in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Whether a file or directory has this name. An unreadable parent is an error, never "no".
+    /// Whether a file or directory exists at `path`. An unreadable parent is an error, never `false`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
-    /// Whether an ordinary file has this name: no directory, no pipe, no link to what isn't there.
+    /// Whether `path` is a regular file, as opposed to a directory, a pipe or a dangling link.
     fn is_file(&self, path: &Path) -> io::Result<bool> {
         Ok(self.exists(path)? && self.list(path).is_err())
     }
-    /// Which file has this name, if one has: that of an open [`DiskFile`], unless somebody took the name away from it.
+    /// The id of the file at `path`, if any. Comparing it with [`DiskFile::id`] shows whether an open file was moved or
+    /// replaced.
     fn file_id(&self, path: &Path) -> io::Result<Option<FileId>>;
     /// A file's length, without opening it.
     fn file_len(&self, path: &Path) -> io::Result<u64>;
-    /// Takes an exclusive lock on a file, made if need be; `WouldBlock` if another process or caller has it.
+    /// Locks a file exclusively, creating it if needed. Fails with `WouldBlock` if it is already locked.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>>;
-    /// As [`Disk::lock`], of a file that is there, for who writes nothing: also where nothing may be written.
+    /// As [`Disk::lock`], for read-only callers. The file must exist, and the file system may be read-only.
     fn lock_to_read(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         self.lock(path)
     }
-    /// Room on the file system that holds this file or directory.
+    /// The free and total space of the file system that holds `path`.
     fn space(&self, path: &Path) -> io::Result<Space>;
 }
 
 /// One open file. All methods take `&self` and positions, so any number of threads may share it.
 pub trait DiskFile: Send + Sync + fmt::Debug {
-    /// Reads at `pos` until `buf` is full or the file ends; returns how many bytes that were.
+    /// Reads at `pos` until `buf` is full or the file ends. Returns the number of bytes read.
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize>;
     /// As [`DiskFile::read_at`], into a new buffer of up to `len` bytes.
     fn read_to_vec(&self, len: usize, pos: u64) -> io::Result<Vec<u8>> {
@@ -110,37 +110,35 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
         buf.truncate(got);
         Ok(buf)
     }
-    /// Up to `len` bytes at `pos` from the page cache, without blocking. `None` if it has none, or the system can't tell.
+    /// Reads up to `len` bytes at `pos` from the page cache, without blocking. `None` if they are not cached or that is
+    /// unsupported.
     fn read_cached(&self, _len: usize, _pos: u64) -> Option<Vec<u8>> {
         None
     }
-    /// Writes all parts one after the other from `pos` on.
+    /// Writes `parts` consecutively, starting at `pos`.
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()>;
     /// Makes the contents durable, with the metadata that is needed to read them back.
     fn sync_data(&self) -> io::Result<()>;
     /// Makes the contents and all metadata durable.
     fn sync_all(&self) -> io::Result<()>;
-    /// Cuts the file, or extends it with zeros. Durable with the next sync.
+    /// Truncates the file, or extends it with zeros. Durable after the next sync.
     fn set_len(&self, len: u64) -> io::Result<()>;
-    /// Asks that what is in memory of the file and is on the medium already be read from there the next time. What was not
-    /// written yet stays. A disk without a cache does nothing.
+    /// Asks the system to drop the file's clean pages from the page cache, so that the next read comes from the device. Dirty
+    /// pages stay. The default does nothing.
     fn drop_cached(&self) -> io::Result<()> {
         Ok(())
     }
-    /// Which file this is.
     fn id(&self) -> io::Result<FileId>;
     /// Length in bytes.
     fn len(&self) -> io::Result<u64>;
-    /// Whether the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
-    /// Keeps room for so many bytes from `pos` on, which nobody else can take, and leaves the file's length as it is. A disk that can't
-    /// does nothing.
+    /// Reserves disk space for `bytes` at `pos` without changing the file's length. Does nothing where that is unsupported.
     fn keep_room(&self, _pos: u64, _bytes: u64) -> io::Result<()> {
         Ok(())
     }
-    /// Takes up room for this many bytes, by writing zeros where the file system knows no shorter way.
+    /// Extends the file to `len` bytes of allocated disk space, by writing zeros if the file system has no faster way.
     fn allocate(&self, len: u64) -> io::Result<()> {
         extend_with_zeros(self, len)
     }
@@ -160,7 +158,7 @@ pub(crate) fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io
     Ok(())
 }
 
-/// What is said where a node's data directory is not in its place any more.
+/// The error text for a data directory that was removed, moved or replaced under a running node.
 pub fn moved_away(data: &Path) -> String {
     format!(
         "{}: the data directory was removed, moved or replaced while the node was running; put it back before the next start",
@@ -171,38 +169,38 @@ pub fn moved_away(data: &Path) -> String {
 /// Held for as long as the owner may use the directory; released when dropped.
 pub trait DirLock: Send + Sync + fmt::Debug {}
 
-/// What a failed write or sync calls, once per log: the process is expected to say why and to exit.
+/// Called with the reason after a write or sync has failed. It is expected to report the failure and exit the process.
 pub type FatalHook = Arc<dyn Fn(&str) + Send + Sync>;
 
-/// What the storage modules need from outside.
+/// The disk, blocking pool and clock of a node, and the state that all its logs share.
 #[derive(Clone)]
 pub struct Io {
-    /// The file system.
     pub disk: Arc<dyn Disk>,
     /// Where blocking work runs.
     pub offload: Arc<dyn Offload>,
-    /// Wall-clock time for stamps.
+    /// The wall clock for batch timestamps.
     pub clock: Arc<dyn Clock>,
     /// Called when a write or sync failed; see [`FatalHook`].
     pub on_fatal: FatalHook,
     /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
-    /// The memory of all tail caches.
+    /// The memory budget of all tail caches.
     pub(crate) tails: Arc<TailBudget>,
-    /// What the disk is busy with.
+    /// Disk counters and the operations in flight.
     pub watch: Arc<DiskWatch>,
-    /// Whether there is disk space on it, and who waits for some.
+    /// The free space level, and the writes that wait for disk space.
     pub space: Arc<SpaceGate>,
-    /// The data directory, once the node has it.
+    /// The data directory, once [`Io::has_home`] has set it.
     home: Arc<OnceLock<Home>>,
-    /// Whose data it holds, once the node has joined a cluster.
+    /// Set once the node has joined a cluster.
     cluster: Arc<OnceLock<ClusterMark>>,
-    /// What became of it.
+    /// Whether a write or sync has failed, and the callback that records the failure.
     end: Arc<End>,
 }
 
 impl Io {
-    /// Bundles the three seams and watches the disk; a fatal error is only logged until [`Io::with_fatal_hook`] says otherwise.
+    /// Wraps `disk` in a [`WatchedDisk`]. A fatal error does not exit the process until [`Io::with_fatal_hook`] sets a hook
+    /// that does.
     pub fn new(disk: Arc<dyn Disk>, offload: Arc<dyn Offload>, clock: Arc<dyn Clock>) -> Self {
         let disk = WatchedDisk::over(disk, Arc::clone(&clock));
         let (watch, home) = (Arc::clone(disk.watch()), Arc::clone(disk.home()));
@@ -221,9 +219,10 @@ impl Io {
         }
     }
 
-    /// Says that the data directory is there. From now on nobody makes it, and nothing in another one that took its place is made,
-    /// renamed or removed: where somebody moved it away it is whole, and what is written in its old place would be missing there. The
-    /// first call counts.
+    /// Registers the existing data directory. Only the first call has an effect.
+    ///
+    /// The directory is never recreated afterwards, and if another takes its path, nothing is created, renamed or removed in
+    /// that one. A directory that was moved away is consistent, and would lack anything written at its old path.
     pub fn has_home(&self, data: &Path) {
         let _ = self.home.set(Home {
             path: data.to_owned(),
@@ -231,23 +230,23 @@ impl Io {
         });
     }
 
-    /// Whether the data directory was removed, moved or replaced since. Blocks for a moment.
+    /// Whether the data directory was removed, moved or replaced since [`Io::has_home`]. Blocks briefly.
     pub fn has_lost_home(&self) -> bool {
         let home = self.home.get();
         home.is_some_and(|home| home.is_lost(self.disk.as_ref()))
     }
 
-    /// Says which cluster the node belongs to. The first call counts: it belongs to no second one.
+    /// Records the node's cluster. Only the first call has an effect.
     pub fn has_joined(&self, cluster_id: [u8; 16]) {
         let _ = self.cluster.set(ClusterMark::of(cluster_id));
     }
 
-    /// What small files of this node are marked with.
+    /// The cluster mark for this node's sidecar files; 0 before it has joined.
     pub fn cluster(&self) -> ClusterMark {
         self.cluster.get().copied().unwrap_or_default()
     }
 
-    /// Bounds what stays open after use.
+    /// Replaces the cache of open segments, to set its limits.
     #[must_use]
     pub fn with_warm_files(mut self, warm: WarmFiles) -> Self {
         self.warm = Arc::new(warm);
@@ -261,16 +260,16 @@ impl Io {
         self
     }
 
-    /// Replaces what is called after a failed write or sync.
+    /// Sets the hook that is called after a failed write or sync.
     #[must_use]
     pub fn with_fatal_hook(mut self, hook: FatalHook) -> Self {
         self.on_fatal = hook;
         self
     }
 
-    /// Reports a failed write or sync: it is logged, the last words are written if that takes no longer than a moment, then
-    /// the hook decides. From here on nothing is acknowledged. `group` is the one whose file failed, if it was one's. Called
-    /// without locks.
+    /// Reports a failed write or sync, after which nothing is acknowledged. Logs the failure, runs the [`Io::set_last_words`]
+    /// callback with a timeout, then calls `on_fatal`. `group` is the Raft group that owns the failed file, if any. The caller
+    /// must hold no locks.
     pub fn fatal(&self, group: Option<u64>, what: &str) {
         self.end.note();
         tracing::error!(
@@ -286,14 +285,14 @@ impl Io {
         self.end.has_failed()
     }
 
-    /// Has `words` called, with the group and the reason, before the hook of a failed write or sync. May block. The first
-    /// caller is heard, later ones are not.
+    /// Sets the fatal hook that records a failed write or sync before `on_fatal` exits the process. It gets the Raft group and
+    /// the reason, and may block. Only the first call has an effect.
     pub fn set_last_words(&self, words: impl Fn(Option<u64>, &str) + Send + Sync + 'static) {
         self.end.set_last_words(Box::new(words));
     }
 
-    /// Does a write that harms nothing when it is done again: where there is no disk space it waits for some. Any other failure is
-    /// final for the process. Once `ends` says so, a failure of either kind is the caller's alone.
+    /// Runs an idempotent write, retrying while it waits for disk space. Any other failure is fatal to the process. Once
+    /// `ends` returns true, every error is simply returned.
     pub async fn patiently(
         &self,
         group: u64,
@@ -306,13 +305,13 @@ impl Io {
             let (io, job) = (self.clone(), Arc::clone(&write));
             self.offload.run(Box::new(move || {
                 let written = io.space.with_reserve(io.disk.as_ref(), || job());
-                // Nobody hears it when the waiting task was cancelled.
+                // The receiver is gone if the waiting task was cancelled.
                 let _ = tell.send(written);
             }));
             let written = told.await;
             let written = written.unwrap_or_else(|_| Err(io::Error::other("the job did not run")));
             let Err(error) = written else { return Ok(()) };
-            // Whoever ends has closed what was to be written: that says nothing of the disk.
+            // A caller that is stopping has closed its files, so the error does not indicate a disk failure.
             if ends() {
                 return Err(error);
             }
@@ -326,15 +325,16 @@ impl Io {
             tracing::debug!(group, %error, "a write is waiting for disk space");
             let (wake, woken) = tokio::sync::oneshot::channel();
             self.space.wait(group, move || {
-                // Nobody hears it when the waiting task was cancelled.
+                // The receiver is gone if the waiting task was cancelled.
                 let _ = wake.send(());
             });
-            // A gate that is gone lets nobody wait.
+            // A dropped waiter ends the wait too.
             let _ = woken.await;
         }
     }
 
-    /// Replaces a small file, with the help of the reserve where there is no disk space. Any other failure is final for the process.
+    /// Replaces a small file atomically, freeing the reserve file if the disk is full. Errors other than a full disk are fatal
+    /// to the process.
     pub fn replace_file(&self, group: Option<u64>, path: &Path, parts: &[&[u8]]) -> io::Result<()> {
         let disk = self.disk.as_ref();
         let replace = || replace_file(disk, path, parts);
@@ -373,7 +373,7 @@ pub fn read_exact_at(file: &dyn DiskFile, buf: &mut [u8], pos: u64) -> io::Resul
 /// Bytes that [`in_parts`] reads at a time.
 const PART_BYTES: usize = 1 << 20;
 
-/// Gives a range of a file part by part, each with its position. Stops at the first error, its own or the reader's.
+/// Reads `range` in chunks and calls `each` with every chunk and its position. Stops at the first error from either.
 pub(crate) fn in_parts(
     file: &dyn DiskFile,
     range: std::ops::Range<u64>,
@@ -400,7 +400,7 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Reads a whole small file, if it is there. One that goes meanwhile is not there.
+/// Reads a whole small file, or returns `None` if it does not exist.
 pub fn read_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     match read_file(disk, path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -408,8 +408,8 @@ pub fn read_if_there(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> 
     }
 }
 
-/// As [`read_if_there`], for a file that is rebuilt where it is missing: a directory or a pipe with its name is not it, and who writes
-/// the file puts it in its place. Not for marks of what a node may not do: what has such a name might have been one.
+/// As [`read_if_there`], but a directory or pipe at `path` also counts as missing. Use this only for files that are rebuilt
+/// when missing, never for markers that restrict the node: the path may once have held such a marker.
 pub fn read_if_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     match read_if_there(disk, path) {
         Err(_) if !disk.is_file(path)? => Ok(None),
@@ -417,7 +417,8 @@ pub fn read_if_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Bytes>> {
     }
 }
 
-/// Removes a file, if it is there, and says whether it was: a directory with its name is not it. The caller syncs the directory.
+/// Removes the file at `path`, if any, and returns whether there was one. Leaves a directory alone. The caller syncs the
+/// parent.
 pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     let is_there = disk.exists(path)? && disk.list(path).is_err();
     if is_there {
@@ -426,8 +427,7 @@ pub fn remove_if_there(disk: &dyn Disk, path: &Path) -> io::Result<bool> {
     Ok(is_there)
 }
 
-/// Replaces a small file so that a crash leaves the old or the new contents: written aside, synced, renamed, directory
-/// synced.
+/// Replaces a small file atomically: writes and syncs a temporary file, renames it, and syncs the directory.
 pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[&[u8]]) -> io::Result<()> {
     let mut aside = path.as_os_str().to_owned();
     aside.push(".new");
@@ -445,7 +445,7 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, parts: &[&[u8]]) -> io::Result
     disk.sync_dir(parent(path)?)
 }
 
-/// Somebody has made a directory where a file belongs. It keeps what is in it, under another name.
+/// Renames a directory that occupies a file's path to `<path>.no-file-<n>`, keeping its contents.
 fn move_directory_away(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     for n in 1.. {
         let mut away = path.as_os_str().to_owned();
@@ -459,7 +459,7 @@ fn move_directory_away(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The directory that a path lies in.
+/// The parent directory of `path`, or an `InvalidInput` error if it has none.
 pub fn parent(path: &Path) -> io::Result<&Path> {
     path.parent().ok_or_else(|| {
         io::Error::new(

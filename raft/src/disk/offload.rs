@@ -1,6 +1,6 @@
 //! Where blocking disk work runs.
 //!
-//! Who calls [`Offload::run`] holds no lock: an offload may run the job before it returns.
+//! Callers of [`Offload::run`] must hold no lock: an offload may run the job before it returns.
 
 use std::io;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use super::Io;
 
 /// Runs blocking jobs away from the caller's task.
 pub trait Offload: Send + Sync + 'static {
-    /// Runs `job` soon, maybe before this returns. Jobs may run at once beside each other.
+    /// Runs `job`, possibly before this returns. Jobs may run concurrently.
     fn run(&self, job: Box<dyn FnOnce() + Send>);
 
-    /// Called in a job: waits, so that background reading leaves room for others. Does nothing where jobs run inline.
+    /// Sleeps inside a job, to throttle background reads. Does nothing where jobs run inline.
     fn pause(&self, _time: Duration) {}
 
     /// Called before a thread blocks until another job has run. A single-threaded offload runs its queued jobs here.
@@ -43,7 +43,7 @@ impl Offload for RealOffload {
     }
 }
 
-/// Runs every job on the spot: for simulation, where the order of things must depend on nothing but the seed.
+/// Runs every job on the calling thread, for simulations whose order of events must depend only on the seed.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct InlineOffload;
 
@@ -53,7 +53,7 @@ impl Offload for InlineOffload {
     }
 }
 
-/// Runs blocking work and waits for what it gives; an error if the work ended without giving anything.
+/// Runs `work` as a blocking job and returns its result. Fails if the job panics or is dropped.
 pub async fn offloaded<T: Send + 'static>(
     io: &Io,
     work: impl FnOnce() -> T + Send + 'static,

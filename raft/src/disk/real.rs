@@ -11,17 +11,17 @@ use std::sync::Arc;
 
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
 
-/// Attempts to remove a directory to which files are added.
+/// The most attempts to remove a directory while files are being added to it.
 const REMOVALS: usize = 16;
 
-/// Files of the machine, by positioned reads and writes.
+/// The operating system's file system, accessed with positioned reads and writes.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct RealDisk;
 
 #[derive(Debug)]
 struct RealFile(File);
 
-/// The lock goes when the files are closed, also when the process dies.
+/// The locks are released when the files are closed, including when the process dies.
 #[derive(Debug)]
 struct RealLock(#[expect(dead_code, reason = "held for their locks alone")] Vec<File>);
 
@@ -31,7 +31,7 @@ fn named<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
     result.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
 }
 
-/// A pipe has no content that could be read at a position: it is as good as an empty file.
+/// Rejects a pipe or other special file with `UnexpectedEof`, as if it were empty: it cannot be read by position.
 fn no_pipe(file: File) -> io::Result<File> {
     let kind = file.metadata()?.file_type();
     if kind.is_file() || kind.is_dir() {
@@ -43,8 +43,8 @@ fn no_pipe(file: File) -> io::Result<File> {
     ))
 }
 
-/// Locks a file and the directory that it lies in: somebody who takes the file for a leftover and removes it does not let a
-/// second process in. A file system that can't lock a directory has to do with the file.
+/// Locks a file and its directory, so that deleting the lock file does not let a second process in. Where directories cannot
+/// be locked, locks only the file.
 fn exclusive(path: &Path, file: File) -> io::Result<Box<dyn DirLock>> {
     let taken = || {
         let what = format!("{}: another process holds it", path.display());
@@ -77,7 +77,7 @@ impl Disk for RealDisk {
             OpenMode::CreateNew => drop(options.create_new(true)),
             OpenMode::Truncate => drop(options.create(true).truncate(true)),
         }
-        // Somebody may have put a pipe or a socket in a file's place: nothing waits for its other end.
+        // Opening must not block if a pipe or a socket has taken the file's place.
         options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
         let file = named(path, options.open(path).and_then(no_pipe))?;
         Ok(Arc::new(RealFile(file)))
@@ -130,7 +130,7 @@ impl Disk for RealDisk {
         loop {
             tries += 1;
             match fs::remove_dir_all(path) {
-                // Somebody who was at work in it has added a file meanwhile.
+                // A concurrent job created a file in the directory. Try again.
                 Err(error)
                     if error.kind() == io::ErrorKind::DirectoryNotEmpty && tries < REMOVALS => {}
                 removed => return named(path, removed),
@@ -177,7 +177,7 @@ impl Disk for RealDisk {
                 .open(path),
         )?;
         let lock = exclusive(path, file.try_clone()?)?;
-        // For people only: whoever is refused can say who has it.
+        // The process id is only for diagnostics, so errors are ignored.
         let _ = file
             .set_len(0)
             .and_then(|()| file.write_all_at(std::process::id().to_string().as_bytes(), 0));
@@ -186,7 +186,7 @@ impl Disk for RealDisk {
 
     fn lock_to_read(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
         let mut options = OpenOptions::new();
-        // As above: a pipe has no other end.
+        // Opening must not block if a pipe has taken the file's place.
         options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
         exclusive(path, named(path, options.read(true).open(path))?)
     }
@@ -200,7 +200,7 @@ impl Disk for RealDisk {
     }
 }
 
-/// How many parts one system call takes; more are written by several calls.
+/// The most buffers passed to one `pwritev` call.
 const PARTS_PER_CALL: usize = 512;
 
 /// Writes `parts` with as few calls as the system allows; returns the position after them.

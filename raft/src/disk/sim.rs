@@ -2,14 +2,14 @@
 //!
 //! # What does it model?
 //!
-//! * A file has its contents as the running system sees them and a durable state; writes and cuts are pending between the
-//!   two until the file is synced. A sync of one file says nothing of another.
+//! * A file has its contents as the running system sees them and a durable state; writes and truncations are pending
+//!   until the file is synced. A sync of one file says nothing of another.
 //! * A directory's names are durable after `sync_dir` of that directory. Changes of names are kept in order: after a crash
 //!   a prefix of them is there, as on a journalling file system. Making a directory is durable at once.
 //! * [`SimDisk::crash`] is a power cut: [`Loss`] says what happens to what was pending. Handles and locks from before are
 //!   dead, every call on them fails.
 //! * [`SimDisk::power_off_at`] makes every change from the n-th on fail, so that a test can stop a program between any two
-//!   of them. Reads go on: a dead machine's reads tell nobody anything.
+//!   of them. Reads still succeed, since they change nothing.
 //!
 //! Everything is kept in ordered maps and drawn from the caller's seed: the same calls give the same disk.
 
@@ -23,33 +23,33 @@ use parking_lot::Mutex;
 
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
 
-/// What a power cut does to changes that were not synced.
+/// How a power cut treats unsynced changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// All of them are gone.
+    /// All are lost.
     DropAll,
-    /// Any of them may have reached the disk, each by itself.
+    /// Each write survives or is lost independently.
     KeepSome,
-    /// As `KeepSome`, and a write may have reached it in part, by sectors.
+    /// As `KeepSome`, and a write may be torn at sector boundaries.
     Tear,
-    /// All of them reached the disk: the process died, the machine did not.
+    /// All survive.
     KeepAll,
 }
 
 /// The kinds of calls that a fault hook sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
-    /// `open`, in a mode that makes or empties the file.
+    /// `open` in a mode that creates or empties the file.
     Create,
-    /// `open` of what is there.
+    /// `open` of an existing file, `list`, `exists` or `space`.
     Open,
-    /// `file_len`: the length alone, without opening.
+    /// `file_len` or `file_id`.
     Stat,
-    /// A positioned read.
+    /// A positioned read, or `len`.
     Read,
     /// A positioned write.
     Write,
-    /// `set_len`.
+    /// `set_len` or `allocate`.
     SetLen,
     /// `sync_data` or `sync_all`.
     Sync,
@@ -70,7 +70,7 @@ impl Call {
 /// Decides whether a call fails.
 pub type FaultHook = Box<dyn FnMut(Call, &Path) -> Option<io::Error> + Send>;
 
-/// The disk; clones are the same disk.
+/// An in-memory disk that loses unsynced changes in a simulated power cut. Clones share the same disk.
 #[derive(Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
@@ -107,7 +107,7 @@ struct Node {
     now: Vec<u8>,
     durable: Vec<u8>,
     pending: Vec<Change>,
-    /// Room taken up without contents.
+    /// The length set by `allocate`, which stores no bytes.
     allocated: u64,
 }
 
@@ -180,7 +180,7 @@ fn apply_change(contents: &mut Vec<u8>, change: &Change) {
     }
 }
 
-/// A small generator of its own, so that a seed gives the same crash for ever.
+/// A local splitmix64 generator, so that a seed gives the same crash whatever the versions of dependencies.
 struct Draw(u64);
 
 impl Draw {
@@ -196,7 +196,7 @@ impl Draw {
         self.next() & 1 == 1
     }
 
-    /// Below `bound`, which is not zero.
+    /// A random number below `bound`, which must not be zero.
     fn below(&mut self, bound: usize) -> usize {
         usize::try_from(self.next() % bound as u64).unwrap_or(0)
     }
@@ -214,7 +214,7 @@ fn survivors(pending: &[Change], loss: Loss, draw: &mut Draw) -> Vec<Change> {
     }
 }
 
-/// What is left of one change: all, nothing, or some sectors of a write.
+/// Picks the part of a change that survives a power cut: all, nothing, or some sectors of a write.
 fn tear(change: &Change, draw: &mut Draw) -> Vec<Change> {
     match (draw.below(3), change) {
         (0, _) => Vec::new(),
@@ -308,12 +308,12 @@ impl SimDisk {
         Self::default()
     }
 
-    /// A power cut and the machine's return. Files and locks that were open are dead.
+    /// Simulates a power cut and a reboot. Open files and locks become invalid.
     pub fn crash(&self, seed: u64, loss: Loss) {
         self.state.lock().cut_power(loss, &mut Draw(seed));
     }
 
-    /// The process dies and the machine stays up. Open files and locks are dead; unsynced changes stay visible and unsynced.
+    /// Simulates a process crash. Open files and locks become invalid; unsynced changes stay visible and unsynced.
     pub fn kill_process(&self) {
         let mut state = self.state.lock();
         state.locks.clear();
@@ -333,7 +333,7 @@ impl SimDisk {
         }
     }
 
-    /// How many changes (creates, writes, cuts, syncs, renames, removals) were asked for so far.
+    /// The number of changes attempted so far: creates, writes, truncations, syncs, renames and removals.
     pub fn changes(&self) -> u64 {
         self.state.lock().changes
     }
@@ -358,12 +358,12 @@ impl SimDisk {
         self.state.lock().open_files
     }
 
-    /// A disk that lies: syncs succeed and make nothing durable. For positive controls.
+    /// Makes syncs succeed without making anything durable, to check that a test detects data loss.
     pub fn ignore_syncs(&self, lies: bool) {
         self.state.lock().lies = lies;
     }
 
-    /// What [`Disk::space`] says from now on. Writes fail for want of room only if a fault hook makes them.
+    /// Sets the result of [`Disk::space`]. Writes fail for lack of space only if a fault hook makes them.
     pub fn set_space(&self, space: Space) {
         self.state.lock().space = Some(space);
     }
@@ -378,7 +378,7 @@ impl SimDisk {
         Ok(state.node(id)?.durable.clone())
     }
 
-    /// Flips all bits of one byte, on the medium and in the cache. The file has to have it.
+    /// Inverts the byte at `pos` in both the durable and the cached contents. Fails if `pos` is past the end.
     pub fn rot(&self, path: &Path, pos: u64) -> io::Result<()> {
         let len = self.contents(path)?.len() as u64;
         if pos >= len {
@@ -393,7 +393,7 @@ impl SimDisk {
         })
     }
 
-    /// Changes a file's contents behind everybody's back, on the medium and in the cache.
+    /// Applies `change` to both the durable and the cached contents of a file, bypassing fault hooks and counters.
     pub fn rewrite(&self, path: &Path, change: impl Fn(&mut Vec<u8>)) -> io::Result<()> {
         let mut state = self.state.lock();
         let id = *state.names.get(path).ok_or_else(|| not_found(path))?;
@@ -410,7 +410,7 @@ impl SimDisk {
         Ok(state.node(id)?.now.clone())
     }
 
-    /// All files.
+    /// The paths of all files, sorted.
     pub fn files(&self) -> Vec<PathBuf> {
         self.state.lock().names.keys().cloned().collect()
     }

@@ -22,30 +22,30 @@ use tokio::sync::Notify;
 
 use super::Disk;
 
-/// Room on one file system.
+/// The free and total space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
     /// Bytes that this process may still write.
     pub free_bytes: u64,
-    /// Bytes of the file system as a whole.
+    /// The size of the file system.
     pub total_bytes: u64,
 }
 
-/// How short of room a disk is. Pinned numbers, also between nodes.
+/// How short of space a disk is. The numbers are sent between nodes and must not change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 #[repr(u8)]
 pub enum SpaceLevel {
-    /// Room enough.
+    /// At or above the soft floor.
     #[default]
     Enough = 0,
-    /// Below the soft floor: no new data is asked for.
+    /// Below the soft floor: the node should be given no new data.
     Low = 1,
-    /// Below the hard floor, or a write has found no space: no data is appended.
+    /// Below the hard floor, or a write failed for lack of space: new messages are refused.
     Full = 2,
 }
 
 impl SpaceLevel {
-    /// From its number; one that this version doesn't know is the worst.
+    /// Decodes a level. Unknown numbers count as `Full`.
     pub fn from_number(number: u8) -> Self {
         match number {
             0 => Self::Enough,
@@ -54,7 +54,7 @@ impl SpaceLevel {
         }
     }
 
-    /// As people read it.
+    /// The level's name for display.
     pub fn name(self) -> &'static str {
         match self {
             Self::Enough => "enough",
@@ -64,7 +64,7 @@ impl SpaceLevel {
     }
 }
 
-/// Whether a call failed for want of disk space, or in the owner's quota.
+/// Whether the error means a full disk or an exceeded disk quota.
 pub fn is_no_space(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -72,13 +72,13 @@ pub fn is_no_space(error: &io::Error) -> bool {
     )
 }
 
-/// What data leaves of a full disk, for votes, trims, markers, the controller's log and the next start. Without those, nothing
-/// could be deleted.
+/// The bytes that message data leaves free on a full disk, for votes, trims, markers, the controller's log and the next start.
+/// Without them nothing could be deleted.
 pub const LEFT_BYTES: u64 = 2 << 20;
 
 type Waiter = Box<dyn FnOnce() + Send>;
 
-/// See the module's text. One per node.
+/// Tracks a node's free space level, and parks the writes that wait for disk space.
 #[derive(Default)]
 pub struct SpaceGate {
     level: AtomicU8,
@@ -94,24 +94,23 @@ pub struct SpaceGate {
 
 #[derive(Default)]
 struct Inner {
-    /// The reserve file, while it may be there.
+    /// The path of the reserve file, until a full disk frees it.
     reserve: Option<PathBuf>,
     waiting: Vec<(u64, Waiter)>,
     short_nodes: BTreeSet<NodeId>,
 }
 
 impl SpaceGate {
-    /// What the one who watches has found last, or what a failed write has shown since.
+    /// The level that the disk monitor last set, or `Full` if a write has failed for lack of space since.
     pub fn level(&self) -> SpaceLevel {
         SpaceLevel::from_number(self.level.load(Ordering::Acquire))
     }
 
-    /// True when no data may be appended.
     pub fn is_full(&self) -> bool {
         self.level() == SpaceLevel::Full
     }
 
-    /// Sets the level; for the one who watches.
+    /// Called by the disk monitor.
     pub fn set_level(&self, level: SpaceLevel) {
         self.level.store(level as u8, Ordering::Release);
     }
@@ -121,12 +120,12 @@ impl SpaceGate {
         self.is_full() && self.exhausted.load(Ordering::Acquire)
     }
 
-    /// For the monitor: from here on, only what frees space is appended.
+    /// Called by the disk monitor. While the disk is full and exhausted, replicas append only entries needed to free space.
     pub fn set_exhausted(&self, exhausted: bool) {
         self.exhausted.store(exhausted, Ordering::Release);
     }
 
-    /// For the monitor: the nodes that have reported less than enough space.
+    /// Called by the disk monitor with the nodes that report `Low` or `Full`.
     pub fn set_short_nodes(&self, nodes: BTreeSet<NodeId>) {
         self.inner.lock().short_nodes = nodes;
     }
@@ -135,7 +134,7 @@ impl SpaceGate {
         self.inner.lock().short_nodes.contains(&node)
     }
 
-    /// Completes [`SpaceGate::news`] once that much more data is written.
+    /// Completes [`SpaceGate::news`] after `bytes` more bytes of data are written. 0 disables this.
     pub fn wake_after(&self, bytes: u64) {
         self.until_news.store(bytes, Ordering::Relaxed);
     }
@@ -150,34 +149,34 @@ impl SpaceGate {
         }
     }
 
-    /// Somebody watches from now on and calls [`SpaceGate::retry`]: writers may wait.
+    /// Declares that a disk monitor will call [`SpaceGate::retry`], which allows writers to wait for space.
     pub fn attend(&self) {
         self.attended.store(true, Ordering::Release);
     }
 
-    /// Tells of the reserve file, which is there.
+    /// Registers an existing reserve file, which is deleted to free space when a write finds the disk full.
     pub fn set_reserve(&self, path: PathBuf) {
         self.inner.lock().reserve = Some(path);
     }
 
-    /// True while the reserve file is there.
+    /// Whether a reserve file is registered and has not been freed.
     pub fn has_reserve(&self) -> bool {
         self.inner.lock().reserve.is_some()
     }
 
-    /// How many writes have found no space.
+    /// How many writes have failed for lack of space.
     pub fn hits(&self) -> u64 {
         self.hits.load(Ordering::Relaxed)
     }
 
-    /// A write has found no space: the level is "full" from now on, the reserve is freed. True if it was there, so that the
-    /// same write may work now.
+    /// Records that a write failed for lack of space: sets the level to `Full` if a monitor is running, and deletes the
+    /// reserve file. True if that freed space, so that a retry may succeed.
     pub fn hit(&self, disk: &dyn Disk) -> bool {
         self.hits.fetch_add(1, Ordering::Relaxed);
         self.set_exhausted(true);
         if self.attended.load(Ordering::Acquire) && !self.is_full() {
             self.set_level(SpaceLevel::Full);
-            // Only the first of them is news: those who wait try again when the watcher looks, not as fast as they can.
+            // Wake the monitor only on the change to `Full`. Otherwise waiting writers would retry in a busy loop.
             self.news.notify_one();
         }
         let reserve = self.inner.lock().reserve.take();
@@ -194,7 +193,7 @@ impl SpaceGate {
         }
     }
 
-    /// Runs a write that harms nothing when it is tried again; frees the reserve for a second try.
+    /// Runs an idempotent write. If the disk is full, frees the reserve file and tries once more.
     pub fn with_reserve<T>(
         &self,
         disk: &dyn Disk,
@@ -206,8 +205,8 @@ impl SpaceGate {
         }
     }
 
-    /// As [`SpaceGate::with_reserve`], for a write of so many bytes of data into `dir`: once the disk is known to be full, data
-    /// leaves [`LEFT_BYTES`] of it.
+    /// As [`SpaceGate::with_reserve`], for `bytes` of message data in `dir`. While the level is `Full`, fails if the write
+    /// would leave less than [`LEFT_BYTES`] free.
     pub fn with_room<T>(
         &self,
         disk: &dyn Disk,
@@ -225,14 +224,14 @@ impl SpaceGate {
         })
     }
 
-    /// Whether `error` is a lack of room that may pass, so that a writer may leave its work here instead of failing. Once the
-    /// gate is closed it gives up, which is no failure of the disk either.
+    /// Whether `error` is a full disk and a monitor is running, so that the writer may wait instead of failing. If the gate is
+    /// closed the writer gives up, which is not a disk failure either.
     pub fn may_pass(&self, error: &io::Error) -> bool {
         is_no_space(error) && self.attended.load(Ordering::Acquire)
     }
 
-    /// Leaves work to be tried again when there may be disk space. It runs at once if the gate was closed meanwhile: then it has to
-    /// give up. `key` is for [`SpaceGate::retry_one`].
+    /// Parks `waiter` until there may be disk space. If the gate is closed, `waiter` runs at once and must give up. `key` is
+    /// for [`SpaceGate::retry_one`].
     pub fn wait(&self, key: u64, waiter: impl FnOnce() + Send + 'static) {
         let waiter: Waiter = Box::new(waiter);
         let mut inner = self.inner.lock();
@@ -243,7 +242,7 @@ impl SpaceGate {
         inner.waiting.push((key, waiter));
     }
 
-    /// How many wait for disk space.
+    /// The number of parked writes.
     pub fn waiting(&self) -> usize {
         self.inner.lock().waiting.len()
     }
@@ -253,13 +252,13 @@ impl SpaceGate {
         self.inner.lock().waiting.iter().any(|(of, _)| *of == key)
     }
 
-    /// Lets everybody who waits try again. They wait anew if there is still no disk space.
+    /// Wakes all parked writes. They park again if the disk is still full.
     pub fn retry(&self) {
         let waiting = std::mem::take(&mut self.inner.lock().waiting);
         waiting.into_iter().for_each(|(_, waiter)| waiter());
     }
 
-    /// Lets those of one key try again.
+    /// Wakes the writes parked under `key`.
     pub fn retry_one(&self, key: u64) {
         let mut inner = self.inner.lock();
         let (these, others) = std::mem::take(&mut inner.waiting)
@@ -271,7 +270,7 @@ impl SpaceGate {
         these.into_iter().for_each(|(_, waiter)| waiter());
     }
 
-    /// Ends all waiting, now and later: the node stops.
+    /// For shutdown: wakes all parked writes, and parks no more.
     pub fn close(&self) {
         {
             let _inner = self.inner.lock();
@@ -280,12 +279,12 @@ impl SpaceGate {
         self.retry();
     }
 
-    /// Whether the waiting has ended for good.
     pub fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
 
-    /// Completes when, since the last call, a write has found no space or [`SpaceGate::wake_after`] was due.
+    /// Completes when a failed write has raised the level to `Full`, or the count of [`SpaceGate::wake_after`] is reached. An
+    /// event since the last call counts.
     pub async fn news(&self) {
         self.news.notified().await;
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Counts bytes. Entries that are not synced can't be evicted, so they may exceed the limit.
+/// Counts the bytes in all tail caches. Unsynced entries cannot be evicted, so usage may exceed the limit.
 #[derive(Debug)]
 pub(crate) struct TailBudget {
     limit: u64,
@@ -25,12 +25,13 @@ impl TailBudget {
         self.used.fetch_sub(bytes, Relaxed);
     }
 
-    /// Bytes above the limit, which the cache that has just grown evicts.
+    /// The bytes above the limit. A cache that has just grown evicts this much.
     pub fn excess(&self) -> u64 {
         self.used.load(Relaxed).saturating_sub(self.limit)
     }
 
-    /// What background eviction aims at, if more is in use. It leaves headroom for partitions that become busy.
+    /// The target of background eviction, 7/8 of the limit, if usage exceeds it. The headroom is for partitions that become
+    /// busy.
     pub fn eviction_target(&self) -> Option<u64> {
         let target = self.limit - self.limit / 8;
         (self.used.load(Relaxed) > target).then_some(target)

@@ -1,14 +1,13 @@
 //! The cache of open segments: one least-recently-used list for all logs of a node.
 //!
-//! A thing that is read now and then keeps a file open and something in memory that makes the next read cheap. How many do,
-//! and how many bytes they hold in memory, is bounded here for the whole node, so that neither grows with the number of
-//! logs. What falls over a bound is told to cool down and opens itself again when it is read next.
+//! A segment that was read recently keeps its file open and its index in memory. The cache bounds both for the whole node, so
+//! that neither grows with the number of logs. An evicted segment reopens its file at the next read.
 //!
-//! * The list never keeps anything alive: a thing that is dropped closes its file by itself, its place goes at the latest
-//!   when a bound is reached.
-//! * The one used last always stays, whatever its size.
-//! * [`Cooling::cool_down`] is called without the list's lock. It may find the thing in use again: the worst that follows
-//!   is one more opening.
+//! * The list holds weak references. A dropped segment closes its own file, and its entry is removed at the latest when a
+//!   limit is exceeded.
+//! * The most recently used entry is never evicted, whatever its size.
+//! * [`Cooling::cool_down`] is called without the list's lock, so the segment may be in use again by then. At worst, that
+//!   costs one more open.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,20 +16,20 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-/// Files that stay open unless said otherwise.
+/// The default limit on open files in the cache.
 pub const DEFAULT_WARM_FILES: usize = 128;
-/// Bytes of indexes that stay in memory unless said otherwise: what 128 segments of 256 MiB need.
+/// The default limit on cached index bytes: enough for 128 segments of 256 MiB.
 pub const DEFAULT_WARM_BYTES: u64 = 16 << 20;
 
-/// Something that can close its file and forget what it can read again.
+/// An entry of the open-file LRU cache: it can close its file and drop data that it can reload.
 pub trait Cooling: Send + Sync {
-    /// Where the list notes its place; nobody else touches it.
+    /// The entry's position in the LRU order. Only [`WarmFiles`] may change it.
     fn place(&self) -> &AtomicU64;
-    /// Closes and forgets.
+    /// Called on eviction: closes the file and drops the cached data.
     fn cool_down(&self);
 }
 
-/// See the module's text.
+/// A node-wide LRU cache that bounds the number of open segment files and the memory of their indexes.
 pub struct WarmFiles {
     max_files: usize,
     max_bytes: u64,
@@ -39,7 +38,7 @@ pub struct WarmFiles {
 
 #[derive(Default)]
 struct List {
-    /// By place; the greatest was used last.
+    /// By LRU position; the highest was used last.
     warm: BTreeMap<u64, Entry>,
     last_place: u64,
     bytes: u64,
@@ -74,7 +73,7 @@ impl List {
 }
 
 impl WarmFiles {
-    /// At most `max_files` things stay warm, and fewer if they hold more than `max_bytes` together.
+    /// Creates a cache of at most `max_files` entries that hold at most `max_bytes` of memory together.
     pub fn new(max_files: usize, max_bytes: u64) -> Self {
         Self {
             max_files,
@@ -83,19 +82,18 @@ impl WarmFiles {
         }
     }
 
-    /// Files that may stay open.
     pub fn max_files(&self) -> usize {
         self.max_files
     }
 
-    /// Things that are warm, and the bytes that they hold in memory.
+    /// The number of cached entries, and the bytes of memory that they hold.
     pub fn usage(&self) -> (usize, u64) {
         let mut list = self.list.lock();
         list.drop_dead();
         (list.warm.len(), list.bytes)
     }
 
-    /// Notes that a thing was just used and what it holds in memory; cools down what is over a bound.
+    /// Marks `thing` as most recently used and holding `bytes` of memory, then evicts the oldest entries while over a limit.
     pub fn touch(&self, thing: &Arc<impl Cooling + 'static>, bytes: u64) {
         let cold = {
             let mut list = self.list.lock();

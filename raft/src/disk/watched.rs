@@ -1,7 +1,7 @@
 //! Instruments a disk: operations in flight, sync latency, bytes read and written. [`super::Io`] wraps every disk in it.
 //!
-//! It adds the file's name to every error. It also removes the "no space" error kind from a failed sync, so that nobody retries
-//! it like a write: the file's state is unknown.
+//! The wrapper adds the file's path to the errors of writes and syncs. It also removes the "no space" error kind from a failed
+//! sync, so that nobody retries it like a write: the file's state is unknown.
 //!
 //! Times come from the monotonic clock. This module must not know how a slow sync is handled.
 
@@ -18,23 +18,23 @@ use parking_lot::Mutex;
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space, is_no_space};
 use crate::seams::Clock;
 
-/// A change that is in flight.
+/// A write, sync or other modifying disk operation that is in flight.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingChange {
     /// The file or directory.
     pub path: PathBuf,
-    /// What is done to it.
+    /// The operation, such as "write" or "sync".
     pub what: &'static str,
-    /// For how long it has been.
+    /// How long the operation has been running.
     pub pending: Duration,
 }
 
-/// What was done so far.
+/// A disk's cumulative counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct DiskCounts {
-    /// Syncs of files and directories that returned.
+    /// Completed syncs of files and directories, including failed ones.
     pub syncs: u64,
-    /// Changes of any kind that failed.
+    /// Failed modifying operations of any kind.
     pub failures: u64,
     /// Bytes written to files.
     pub written_bytes: u64,
@@ -44,10 +44,10 @@ pub struct DiskCounts {
 
 type SyncObserver = Box<dyn Fn(Duration) + Send + Sync>;
 
-/// What is known of a disk's work. Shared by the disk and those who watch it.
+/// A disk's counters and operations in flight, shared between the disk and its monitors.
 pub struct DiskWatch {
     clock: Arc<dyn Clock>,
-    /// Changes in flight, the oldest first: their number and when they began, microseconds.
+    /// Operations in flight by sequence number, so oldest first: start time in microseconds, operation and path.
     pending: Mutex<Pending>,
     syncs: AtomicU64,
     failures: AtomicU64,
@@ -61,7 +61,7 @@ pub struct DiskWatch {
 #[derive(Default)]
 struct Pending {
     next: u64,
-    /// Bounded by the threads that can be inside of the disk at once.
+    /// Bounded by the number of threads that do disk I/O at once.
     changes: BTreeMap<u64, (u64, &'static str, Arc<Path>)>,
 }
 
@@ -90,7 +90,6 @@ impl DiskWatch {
         })
     }
 
-    /// What was done so far.
     pub fn counts(&self) -> DiskCounts {
         let get = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         DiskCounts {
@@ -101,13 +100,13 @@ impl DiskWatch {
         }
     }
 
-    /// Has every sync's duration told. The first caller is heard, later ones are not.
+    /// Reports the duration of every sync to `observer`. Only the first call has an effect.
     pub fn observe_syncs(&self, observer: impl Fn(Duration) + Send + Sync + 'static) {
-        // A second observer would be another node on the same disk: the first one's counts are as good.
+        // A second observer would be another node on the same disk, and either one will do.
         let _ = self.on_sync.set(Box::new(observer));
     }
 
-    /// Does a change, with everything noted about it.
+    /// Runs a modifying operation, tracking it while in flight and counting a failure.
     fn change<T>(
         &self,
         path: &Arc<Path>,
@@ -156,7 +155,7 @@ impl fmt::Debug for DiskWatch {
     }
 }
 
-/// See the module's text.
+/// A [`Disk`] wrapper that records operations in flight, sync latency and byte counts in a [`DiskWatch`].
 #[derive(Debug, Clone)]
 pub struct WatchedDisk {
     inner: Arc<dyn Disk>,
@@ -168,19 +167,19 @@ pub struct WatchedDisk {
 #[derive(Debug)]
 pub(super) struct Home {
     pub path: PathBuf,
-    /// What it is told from another one by; `None` if the disk doesn't say.
+    /// The directory's id when it was registered; `None` if the disk reported none.
     pub id: Option<FileId>,
 }
 
 impl Home {
-    /// Whether it is gone, or another directory has its place. A disk that doesn't say has not lost it.
+    /// Whether the directory was removed, moved or replaced. False if the disk cannot tell.
     pub fn is_lost(&self, disk: &dyn Disk) -> bool {
         self.id.is_some() && disk.file_id(&self.path).is_ok_and(|now| now != self.id)
     }
 }
 
 impl WatchedDisk {
-    /// Puts a watch before `inner`.
+    /// Wraps `inner`, timing its operations with `clock`.
     pub fn over(inner: Arc<dyn Disk>, clock: Arc<dyn Clock>) -> Self {
         Self {
             inner,
@@ -189,12 +188,12 @@ impl WatchedDisk {
         }
     }
 
-    /// The directory that must not be made or taken for another one, once it is set; see [`super::Io::has_home`].
+    /// The data directory, which must not be recreated or replaced once [`super::Io::has_home`] has set it.
     pub(super) fn home(&self) -> &Arc<OnceLock<Home>> {
         &self.home
     }
 
-    /// Refuses what would be changed in a directory that somebody put in the data directory's place.
+    /// Fails if `path` is under the data directory and that directory was removed, moved or replaced.
     fn check_home(&self, path: &Path) -> io::Result<()> {
         let home = self.home.get().filter(|home| path.starts_with(&home.path));
         match home.filter(|home| home.is_lost(self.inner.as_ref())) {
@@ -215,7 +214,6 @@ impl WatchedDisk {
         Ok(())
     }
 
-    /// What is known of its work.
     pub fn watch(&self) -> &Arc<DiskWatch> {
         &self.watch
     }
@@ -308,7 +306,8 @@ impl Disk for WatchedDisk {
 struct WatchedFile {
     inner: Arc<dyn DiskFile>,
     path: Arc<Path>,
-    /// The system reports a failure once per handle, and a journal shares its handle with checkpoints.
+    /// Makes a sync failure permanent. The system reports it only once per handle, and a journal shares its handle with
+    /// checkpoints.
     sync_failed: Mutex<bool>,
     watch: Arc<DiskWatch>,
 }

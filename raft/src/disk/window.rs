@@ -9,7 +9,7 @@ pub(crate) const SCAN_BYTES: usize = 256 << 10;
 /// The unit in which unreadable parts of a file are skipped, in bytes.
 const BLOCK: usize = 4096;
 
-/// See the module's text.
+/// A read-ahead buffer for scanning a file.
 #[derive(Debug, Default)]
 pub(crate) struct Window<'a> {
     /// `None` if `buf` is the whole content.
@@ -139,7 +139,7 @@ pub(crate) fn scan_len(at: u64, end: u64) -> usize {
     SCAN_BYTES.min(usize::try_from(end.saturating_sub(at)).unwrap_or(SCAN_BYTES))
 }
 
-/// Whether an error says that the medium or the file is bad, not that the process lacks something for the moment.
+/// Whether an error means a bad device or file, as opposed to a temporary shortage such as of file descriptors.
 pub(crate) fn is_lost(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
@@ -156,7 +156,7 @@ pub(crate) fn is_lost(error: &io::Error) -> bool {
     by_number || by_kind
 }
 
-/// `None` in place of an error that [`is_lost`].
+/// Turns an error for which [`is_lost`] is true into `Ok(None)`.
 pub(crate) fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if is_lost(&error) => Ok(None),

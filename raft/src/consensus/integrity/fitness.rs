@@ -17,22 +17,22 @@ use crate::rpc::PeerTable;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum Unfit {
-    /// Something in its log can't be read, and others may lead.
+    /// Its log has a damaged range, and another replica may be able to lead.
     Hole = 1,
-    /// A write or sync failed in the run before: it may lack what it once acknowledged.
+    /// A write or sync failed in an earlier run, or its log was reset, so it may lack acknowledged entries.
     Suspect = 2,
-    /// Its volume took the place of one that was lost, and it was not brought on yet.
+    /// Its volume replaced a lost one, and it has not caught up yet.
     Renewed = 4,
     /// Its node is shutting down.
     Stopping = 8,
 }
 
-/// The reasons that hold now.
+/// The [`Unfit`] reasons that currently apply, as a bit set.
 #[derive(Debug, Default)]
 pub(crate) struct Fitness(AtomicU8);
 
 impl Fitness {
-    /// Adds or takes back a reason; says whether the replica is fit now.
+    /// Sets or clears a reason. Returns true if no reason is left.
     fn set(&self, reason: Unfit, holds: bool) -> bool {
         let bit = reason as u8;
         let before = if holds {
@@ -57,7 +57,7 @@ impl Fitness {
 }
 
 impl Group {
-    /// Adds or takes back a reason not to lead.
+    /// Sets or clears a reason not to lead, and enables elections only if none is left.
     pub(crate) fn set_unfit(&self, reason: Unfit, holds: bool) {
         let fit = self.fitness.set(reason, holds);
         self.raft.runtime_config().elect(fit);
@@ -68,13 +68,12 @@ impl Group {
         self.set_unfit(Unfit::Stopping, true);
     }
 
-    /// Whether to complete a transfer that the leader has begun. A stopping replica does, and then hands over in turn: the old
-    /// leader already takes no writes, so a refusal would stall the group for a lease.
+    /// Whether this replica accepts a leadership transfer that has already begun. A stopping replica does, and then transfers
+    /// again: the old leader already rejects writes, so a refusal would stall the group for one lease.
     pub(crate) fn completes_transfer(&self) -> bool {
         self.fitness.is_fit_except(Unfit::Stopping) && !self.journal.is_damaged()
     }
 
-    /// Whether this reason not to lead holds.
     pub(crate) fn is_unfit(&self, reason: Unfit) -> bool {
         self.fitness.has(reason)
     }
@@ -84,7 +83,7 @@ impl Group {
         self.fitness.is_fit()
     }
 
-    /// To whom a leader may hand over: the other living voters, each with the index up to which it has this log, the furthest first.
+    /// Candidates for a leadership transfer: the other voters on live nodes, each with its match index, highest first.
     pub fn successors(&self, peers: &PeerTable) -> Vec<(NodeId, u64)> {
         let metrics = self.raft.metrics();
         let replication = metrics.borrow_watched().replication.clone();
@@ -103,7 +102,8 @@ impl Group {
         others
     }
 
-    /// Whether it is worth handing the lead to. One with a hole may campaign where nobody else leads, and is no better than another.
+    /// Whether this replica is a good target for a leadership transfer. One with a damaged log is not, although it may
+    /// campaign when there is no leader.
     pub(crate) fn should_lead(&self) -> bool {
         self.may_lead() && !self.journal.is_damaged()
     }

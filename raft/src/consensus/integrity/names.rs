@@ -19,12 +19,12 @@ use crate::datadir::FORMATION;
 use crate::disk::{Io, moved_away, offloaded, read_if_file};
 use crate::{identity, version_mark};
 
-/// How often the files that are written are looked for.
+/// How often to check that the data directory and the files in active use still exist.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
-/// With every so many looks the sealed ones are looked for, too.
+/// Sealed segments are checked only once in this many rounds.
 const LOOKS_PER_LIST: u64 = 5;
 
-/// Files that only a start reads, with what they held when they were seen last. They are replaced, and never removed.
+/// The last seen contents of the files that only start-up reads. The node never removes them, so a missing one is rewritten.
 #[derive(Default)]
 struct SmallFiles([Option<Bytes>; 3]);
 
@@ -36,7 +36,7 @@ impl SmallFiles {
             let path = data.join(name);
             let there = match read_if_file(io.disk.as_ref(), &path) {
                 Ok(there) => there,
-                // Nothing tells that it is gone.
+                // A read error does not prove that the file is gone.
                 Err(_) => continue,
             };
             if let (None, Some(bytes)) = (&there, &*held) {
@@ -45,7 +45,7 @@ impl SmallFiles {
                     "the file was removed or moved and is being rewritten; leave the files of a running node alone"
                 );
                 if let Err(error) = io.replace_file(None, &path, &[bytes]) {
-                    tracing::warn!(path = %path.display(), %error, "it could not be written");
+                    tracing::warn!(path = %path.display(), %error, "could not rewrite the missing file");
                 }
                 continue;
             }
@@ -55,7 +55,7 @@ impl SmallFiles {
 }
 
 impl Groups {
-    /// Looks until the node stops; spawn it once.
+    /// Checks periodically for removed or moved files and restores them. Runs until the node stops; spawn it once.
     pub async fn watch_names(self: Arc<Self>) {
         let mut small = self.keep_small(SmallFiles::default()).await;
         for look in 1_u64.. {
@@ -90,7 +90,7 @@ impl Groups {
             for journal in journals {
                 let lost = journal.writes_without_name();
                 let vanished = match lost {
-                    // Who took one may have taken others.
+                    // If the active segment was removed, sealed ones may have been too.
                     Ok(lost) if lost || sealed_too => journal.mark_vanished(),
                     _ => Ok(0),
                 };
@@ -108,7 +108,8 @@ impl Groups {
             nameless
         });
         for journal in looked.await.unwrap_or_default() {
-            // It takes its turn behind writes, which may wait for room: nobody else has to wait with them.
+            // This queues after writes that may be waiting for disk space. The timeout keeps it from delaying the other
+            // checks.
             let named = tokio::time::timeout(LOOK_EVERY, journal.name_again());
             if let Ok(Err(error)) = named.await {
                 // A failed write has ended the process, or the journal is closed.

@@ -23,23 +23,23 @@ use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
 use crate::journal::{CheckError, SegmentDigest};
 
-/// How soon segments that could not be compared are compared again.
+/// The interval between rounds that compare unverified and disputed segments.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
 const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
-/// Segments that are compared at once.
+/// The most segments in one comparison, and the most disputed segments that a replica tracks.
 const COMPARED_AT_ONCE: usize = 256;
 
-/// What other replicas say of one segment.
+/// The hashes that other replicas report for one segment.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 struct Heard {
-    /// Hashes of those that have their digest.
+    /// From replicas that have a saved digest.
     proved: Vec<u64>,
-    /// Of those that have none yet; 0: not looked at.
+    /// From replicas without a saved digest. 0 if the replica has not hashed the segment yet.
     unproved: Vec<u64>,
 }
 
 impl Groups {
-    /// Proves segments until the node stops; spawn it once.
+    /// Verifies segments without a digest against the other replicas. Runs until the node stops; spawn it once.
     pub async fn prove(self: Arc<Self>) {
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
@@ -47,7 +47,7 @@ impl Groups {
         }
     }
 
-    /// Checks the segments without a digest, and holds them against the other replicas'.
+    /// Runs one round: hashes the segments without a digest, and compares them and the disputed ones with the other replicas.
     pub(crate) async fn prove_segments(&self) {
         for group in self.in_turn() {
             let unproved = group.journal().unproved();
@@ -68,13 +68,13 @@ impl Groups {
         }
     }
 
-    /// What is in an unproved segment, if all of it is good.
+    /// The digest of an unverified segment, computed on first use. `None` if the segment is damaged or cannot be read.
     async fn look_at(&self, group: &Arc<Group>, base: u64) -> Option<SegmentDigest> {
         let found = group.journal().found_digest(base);
         if found.is_some() {
             return found;
         }
-        // Also where nothing else is read again.
+        // Segments must be verified even when the scrub is disabled.
         let rate = match self.config.scrub.bytes_per_second {
             0 => ScrubConfig::default().bytes_per_second,
             rate => rate,
@@ -82,7 +82,7 @@ impl Groups {
         self.check_segment(group, base, rate).await
     }
 
-    /// Holds good segments, which are in order, against those of the others.
+    /// Compares local digests, sorted by offset, with those of the other replicas, and acts on each result.
     pub(crate) async fn compare(&self, group: &Arc<Group>, own: &[SegmentDigest]) {
         let Some(first) = own.first() else {
             return;
@@ -141,17 +141,17 @@ impl Groups {
     }
 }
 
-/// Segments of which the replicas hold different bytes while no majority agrees.
+/// Segments whose bytes differ between replicas, with no majority.
 #[derive(Debug, Default)]
 pub(crate) struct Disputes {
-    /// Their first offsets; as many as are compared at once.
+    /// Base offsets, at most [`COMPARED_AT_ONCE`].
     bases: BTreeSet<u64>,
-    /// When it was logged last.
+    /// When a dispute was last logged.
     said: Option<Instant>,
 }
 
 impl Group {
-    /// First offsets of segments of which the replicas hold different bytes while no majority agrees.
+    /// Base offsets of the segments whose bytes differ between replicas, with no majority.
     pub fn disputed(&self) -> Vec<u64> {
         let mut disputes = self.disputes.lock();
         if disputes.bases.is_empty() {
@@ -167,7 +167,7 @@ impl Group {
         disputes.bases.iter().copied().collect()
     }
 
-    /// It is found again and again, and logged now and then.
+    /// Records a disputed segment. Every round finds it again, so the error is logged at most once per [`SAY_AGAIN_AFTER`].
     fn dispute(&self, base: u64) {
         let mut disputes = self.disputes.lock();
         if disputes.bases.len() < COMPARED_AT_ONCE {
@@ -185,19 +185,19 @@ impl Group {
     }
 }
 
-/// What the replicas' digests of one segment say of one's own.
+/// The result of comparing a local segment's hash with the other replicas' hashes.
 #[derive(Debug, PartialEq, Eq)]
 enum Vote {
-    /// Nobody differs, or only replicas that are outvoted themselves.
+    /// No replica differs, or those that differ are outvoted.
     Same,
-    /// What most hold is something else.
+    /// Other replicas agree on different bytes, and outvote the local copy.
     Outvoted,
     Unclear,
-    /// Too few were heard, or some have not looked yet.
+    /// Too few replicas answered, or some have not hashed the segment yet.
     Early,
 }
 
-/// How many hold the same, and how many of the others at most agree with each other.
+/// Returns how many of `others` equal `own`, and the size of the largest set that agrees on a different hash.
 fn count(own: u64, others: &[u64]) -> (usize, usize) {
     let agree = |digest: u64| others.iter().filter(|other| **other == digest).count();
     let differing = others.iter().filter(|other| **other != own);
@@ -207,7 +207,7 @@ fn count(own: u64, others: &[u64]) -> (usize, usize) {
     )
 }
 
-/// For a segment that has its digest.
+/// The verdict on a segment that has a saved digest.
 fn vote(own: u64, others: &Heard, replicas: usize) -> Vote {
     let (same, differ) = count(own, &others.proved);
     if differ == 0 || same + 1 > replicas / 2 {
@@ -219,7 +219,7 @@ fn vote(own: u64, others: &Heard, replicas: usize) -> Vote {
     }
 }
 
-/// For one that has none yet, once most replicas were heard.
+/// The verdict on a segment without a saved digest. Call only after enough replicas for a majority have answered.
 fn first_vote(own: u64, others: &Heard) -> Vote {
     let (same, differ) = match others.proved.is_empty() {
         false => count(own, &others.proved),

@@ -14,10 +14,10 @@ use crate::consensus::group::Group;
 use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError};
 use crate::journal::Journal;
 
-/// The wait between two tries.
+/// The delay before a failed open is retried.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Replicas that did not open, and when that is tried again.
+/// Replicas that failed to reopen, each with the time of its next attempt.
 #[derive(Default)]
 pub(crate) struct Missed(Mutex<BTreeMap<u64, (Instant, GroupSpec)>>);
 
@@ -35,14 +35,14 @@ impl Missed {
 }
 
 impl Groups {
-    /// Opens a replica that nobody else would try to open again.
+    /// Opens a replica, and schedules a retry if that fails. For replicas whose original caller will not try again.
     pub(crate) async fn open_for_sure(
         &self,
         spec: GroupSpec,
     ) -> Result<Arc<Group>, OpenGroupError> {
         let group = spec.group_id;
         let _turn = self.turns.of(group).await;
-        // Opening would create it again, without its votes.
+        // The replica was dropped meanwhile. Opening it would recreate it without its votes.
         if self.assigned.own(group) != Some(spec.replica_id) {
             let reason = "the replica was removed".to_owned();
             return Err(OpenGroupError::Raft { group, reason });
@@ -58,20 +58,20 @@ impl Groups {
         opened
     }
 
-    /// Tries those again whose time has come. Called every now and then.
+    /// Retries the failed opens that are due. Called periodically.
     pub(crate) async fn open_missed(&self) {
         for spec in self.missed.take_due() {
             let group = spec.group_id;
             if let Err(error) = self.open_for_sure(spec).await {
-                tracing::warn!(group, %error, "a replica did not open again");
+                tracing::warn!(group, %error, "could not reopen a replica");
             }
         }
     }
 
-    /// Closes a group whose active segment is damaged, so that it is repaired like one that did not open.
+    /// Closes and reopens a replica, so that recovery runs and any damage in its active segment goes to repair.
     pub(crate) async fn close_for_repair(&self, group: &Arc<Group>) -> Result<(), String> {
-        // Without the mark of a clean stop: the next opening looks at all of the active segment. What a journal has given up, because
-        // it waited for room, nobody was told to be there.
+        // Drain without recording a clean shutdown, so that the next open checks the whole active segment. Unless the disk
+        // failed, an error means that writes waiting for disk space were dropped; those were never acknowledged.
         self.reopen_after(group, async |journal| match journal.drain().await {
             Err(_) if !journal.io().has_failed() => Ok(()),
             drained => drained,
@@ -79,18 +79,19 @@ impl Groups {
         .await
     }
 
-    /// Closes a group, changes its journal, and opens it again, or has it repaired. It is opened too where the change fails.
+    /// Stops a replica, runs `change` on its journal, and reopens the replica even if `change` fails. A replica that turns out
+    /// to be damaged goes to repair, which is not an error.
     pub(crate) async fn reopen_after(
         &self,
         group: &Arc<Group>,
         change: impl AsyncFnOnce(&Arc<Journal>) -> std::io::Result<()>,
     ) -> Result<(), String> {
         let spec = group.again.lock().take();
-        let spec = spec.ok_or("it is being closed already")?;
+        let spec = spec.ok_or("the replica is already being closed")?;
         let changed = {
             let _turn = self.turns.of(group.id).await;
             if self.assigned.own(group.id) != Some(group.replica) {
-                return Err("it was removed".to_owned());
+                return Err("the replica was removed".to_owned());
             }
             self.open.write().remove(&group.id);
             group.stop().await;

@@ -18,23 +18,23 @@ use crate::disk::offloaded;
 use crate::journal::{SegmentDigest, SegmentInfo};
 use crate::meta::MetaStore;
 
-/// Where the round stands: group and offset, then when it began.
+/// The meta store key of the scrub's [`Cursor`].
 const CURSOR_KEY: &[u8] = b"scrub/cursor";
-/// The pause when there is nothing to read, and between two looks at a round that is done.
+/// The pause when no segment is left to scrub in this round.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
-/// Slower than this nothing is read, however much time there would be. Bytes a second.
+/// The slowest pace in bytes per second, unless the configured rate is lower.
 const MIN_RATE: u64 = 256 << 10;
-/// Read at a time of what was written last. Bytes.
+/// Bytes per read when checking a log's tail after a clean shutdown.
 const PIECE_BYTES: u64 = 1 << 20;
-/// A node that stops waits no longer than this for the scrub.
+/// The longest uninterrupted sleep of a scrub job, so that the job does not delay shutdown.
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
-/// How fast the scrub may go.
+/// The pace of the scrub, which rereads sealed segments to detect corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ScrubConfig {
-    /// Never more than this. 0 switches the scrub off.
+    /// The maximum read rate. 0 disables the scrub.
     pub bytes_per_second: u64,
-    /// Every sealed segment is read within this time.
+    /// The target time for one pass over all sealed segments.
     pub interval: Duration,
 }
 
@@ -84,18 +84,17 @@ impl Cursor {
     }
 }
 
-/// Bytes a second so that `total` is read in four fifths of the interval, within the bounds.
+/// The bytes per second that read `total` in 80% of the interval, raised to [`MIN_RATE`] and capped at the configured rate.
 fn rate(total: u64, config: &ScrubConfig) -> u64 {
     let seconds = (config.interval.as_secs() * 4 / 5).max(1);
     (total / seconds).max(MIN_RATE).min(config.bytes_per_second)
 }
 
-/// How long reading `bytes` takes at a rate.
 fn time_for(bytes: u64, rate: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
 }
 
-/// Whether anybody waits for a piece of blocking work; not any more once this is dropped, as when a node stops.
+/// A flag that turns false on drop, which cancels a blocking job when its task is dropped.
 struct Wanted(Arc<AtomicBool>);
 
 impl Default for Wanted {
@@ -110,7 +109,7 @@ impl Drop for Wanted {
     }
 }
 
-/// Waits in a blocking job, for as long as the job is wanted; says whether it still is.
+/// Sleeps for `time` in a blocking job, returning early once `is_wanted` is false. Returns `is_wanted()`.
 fn pause_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: Duration) -> bool {
     let mut left = time;
     while is_wanted() && !left.is_zero() {
@@ -122,7 +121,8 @@ fn pause_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: D
 }
 
 impl Groups {
-    /// The open replicas, each looked up in its turn. Slow work must not hold the others: a deleted one would keep its files open.
+    /// Iterates over the open replicas, looking each up only when it is reached. Holding them all during slow work would keep
+    /// the files of a deleted replica open.
     pub(super) fn in_turn(&self) -> impl Iterator<Item = Arc<Group>> {
         let ids: Vec<u64> = self.open.read().keys().copied().collect();
         ids.into_iter().filter_map(|id| self.get(id))
@@ -158,7 +158,7 @@ impl Groups {
         }
     }
 
-    /// After a clean stop a log opens without a look at the batches that were written last. They are looked at here, once.
+    /// Checks, once, the newest batches of each log, which the open after a clean shutdown does not read.
     pub(crate) async fn read_unread_tails(&self) {
         for group in self.in_turn() {
             let Some(unread) = group.journal().take_unread() else {
@@ -168,7 +168,7 @@ impl Groups {
             while at < unread.end && self.get(group.id()).is_some() {
                 let journal = Arc::clone(group.journal());
                 let read = offloaded(self.io(), move || journal.read_for_repair(at, PIECE_BYTES));
-                // Damage was marked by the reader; a log that was trimmed or cut meanwhile has no such offset.
+                // On an error, either the journal has marked the damage, or the offset was trimmed or truncated meanwhile.
                 let Ok(Ok(batches)) = read.await else { break };
                 let Some(last) = batches.last() else { break };
                 at = last.batch.next_offset();
@@ -190,7 +190,7 @@ impl Groups {
         let kept = offloaded(self.io(), move || store.get(CURSOR_KEY)).await;
         let kept = match kept {
             Ok(Ok(kept)) => kept,
-            // Losing the place costs reading some segments again.
+            // Losing the cursor only restarts the round.
             Ok(Err(_)) | Err(_) => None,
         };
         let start = Cursor {
@@ -210,7 +210,7 @@ impl Groups {
         }
     }
 
-    /// The first sealed segment at or behind the cursor.
+    /// The first sealed segment at or after the cursor.
     fn next_segment(&self, cursor: &Cursor) -> Option<(Arc<Group>, SegmentInfo)> {
         self.all()
             .into_iter()
@@ -243,7 +243,8 @@ impl Groups {
         }
     }
 
-    /// The digest of a segment, if all of it is good.
+    /// Reads and validates a sealed segment at `rate` bytes per second. Returns its digest, or `None` if it is damaged or the
+    /// check did not finish.
     pub(crate) async fn check_segment(
         &self,
         group: &Arc<Group>,
@@ -255,7 +256,7 @@ impl Groups {
         let wanted = Wanted::default();
         let still = Arc::clone(&wanted.0);
         let check = offloaded(self.io(), move || {
-            // A deleted file takes up space for as long as it is open.
+            // Stop if the segment is deleted: its file uses disk space for as long as it is open.
             let is_wanted = || still.load(Ordering::Relaxed) && journal.has_segment(base);
             let mut pace = |bytes| pause_while(is_wanted, &offload, time_for(bytes, rate));
             journal.check_segment(base, &mut pace)
@@ -270,7 +271,7 @@ impl Groups {
                 }
                 return checked.digest;
             }
-            // Trimmed meanwhile, or the node stops.
+            // The segment was trimmed meanwhile, or the node is stopping.
             Ok(Err(error)) => {
                 tracing::debug!(group = group.id(), base, %error, "a segment was not scrubbed")
             }

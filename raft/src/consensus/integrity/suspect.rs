@@ -38,17 +38,17 @@ use crate::journal::LogPos;
 const MARKER: &str = "suspect";
 
 imprint_proto::envelope! {
-    /// The marker's contents.
+    /// The contents of the `suspect` marker file.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct SuspectRecord: version 0, compat 0 {
-        /// What failed, for people.
+        /// A description of the failure, for logs.
         failed: String,
         groups: Vec<SuspectTail>,
     }
 }
 
 imprint_proto::envelope! {
-    /// Where a group's log ended when the process did.
+    /// The log end of one suspect replica at the time of the failure.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct SuspectTail: version 0, compat 0 {
         group: u64,
@@ -58,32 +58,33 @@ imprint_proto::envelope! {
     }
 }
 
-/// What is known of one suspect group.
+/// The log end that a suspect replica must reach before it is trusted again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Tail {
     end_offset: u64,
     end: LogPos,
-    /// Most voters are suspect: this one campaigns and votes although it is.
+    /// A majority of voters is suspect, so this replica votes and campaigns anyway.
     lifted: bool,
 }
 
-/// Later than any: where no place in the log can be named, none is passed.
+/// Stands for an unknown log position. It compares greater than every real one, so no applied term exceeds it.
 const NO_PLACE: LogPos = LogPos {
     term: u64::MAX,
     index: 0,
 };
 
-/// The suspect groups of this run.
+/// This node's suspect replicas, mirrored in the marker file.
 pub(crate) struct Suspects {
     path: PathBuf,
     failed: String,
     tails: Mutex<BTreeMap<u64, Tail>>,
-    /// What this run's last words name; held while they are written, since several files may fail at once.
+    /// The log ends recorded after disk failures in this run. Locked while the marker is written, because several files may
+    /// fail at once.
     named: Mutex<BTreeMap<u64, SuspectTail>>,
 }
 
 impl Suspects {
-    /// Reads the marker of the run before. `all` gives every group that something is kept of.
+    /// Loads the marker that the previous run left. If it is unreadable, every Raft group that `all` returns is suspect.
     pub(crate) fn load(io: &Io, data_dir: &Path, all: impl Fn() -> Vec<u64>) -> Self {
         let path = data_dir.join(MARKER);
         let (failed, tails) = match read(io, &path) {
@@ -107,7 +108,7 @@ impl Suspects {
         }
     }
 
-    /// Whether a group is suspect in this run, lifted or not.
+    /// Whether the replica is suspect, even if it has been allowed to vote again.
     pub(crate) fn has(&self, group: u64) -> bool {
         self.tails.lock().contains_key(&group)
     }
@@ -116,9 +117,10 @@ impl Suspects {
         self.tails.lock().get(&group).copied()
     }
 
-    /// A group's log is about to begin anew: it lacks what it had until it reaches this offset. Blocks.
+    /// Durably marks a replica as suspect before its log is reset. It stays suspect until its log reaches `end_offset`.
+    /// Blocks.
     pub(crate) fn begins_anew(&self, io: &Io, group: u64, end_offset: u64) -> io::Result<()> {
-        // The offset alone decides.
+        // The term and index of the log end are unknown, so only the offset counts.
         let tail = Tail {
             end_offset,
             end: NO_PLACE,
@@ -143,7 +145,7 @@ impl Suspects {
         }
     }
 
-    /// Takes a group out, and the marker away when it was the last. Blocks.
+    /// Removes a replica from the marker, and deletes the marker if none is left. Blocks.
     fn clear(&self, io: &Io, group: u64) -> io::Result<()> {
         let left: Vec<SuspectTail> = {
             let mut tails = self.tails.lock();
@@ -164,7 +166,7 @@ impl Suspects {
 }
 
 impl Tail {
-    /// The marker could not be read. No log ends there.
+    /// The log end of every replica when the marker is unreadable.
     const UNKNOWN: Tail = Tail {
         end_offset: u64::MAX,
         end: NO_PLACE,
@@ -217,8 +219,8 @@ fn write(io: &Io, path: &Path, failed: String, groups: Vec<SuspectTail>) -> io::
 }
 
 impl Groups {
-    /// The last words of a process whose disk failed: which tails are suspect. Blocks, at best effort. `group` is the one whose
-    /// file failed; without one it was the state log, and all are concerned.
+    /// Writes the suspect marker before the process exits on a disk failure. `group` owns the failed file; `None` marks all
+    /// open replicas, as when the state log fails. Best effort. Blocks.
     pub(crate) fn mark_suspect(&self, group: Option<u64>, failed: &str) {
         let concerned = self
             .all()
@@ -235,7 +237,7 @@ impl Groups {
                 end: open.journal.last().unwrap_or_default(),
                 lifted: false,
             };
-            // What it has not got back since the disk failed before is still missing.
+            // A replica that is still suspect from an earlier failure must also reach that earlier log end.
             let before = self.suspects.get(open.id);
             let tail = before.map_or(now, |before| before.or_later(now));
             named.insert(open.id, tail.to_wire(open.id));
@@ -246,14 +248,15 @@ impl Groups {
         }
     }
 
-    /// A replica was opened: it is unfit if the run before left it suspect.
+    /// Stops a newly opened replica from voting and campaigning if it is suspect.
     pub(crate) fn doubt(&self, group: &Group) {
         if self.suspects.has(group.id) {
             group.set_unfit(Unfit::Suspect, true);
         }
     }
 
-    /// Looks whether suspect replicas can be trusted again. Called every now and then.
+    /// Trusts the suspect replicas that have caught up, and lets one vote again if most of its voters are suspect. Called
+    /// periodically.
     pub(crate) async fn look_at_suspects(&self) {
         for group in self.all() {
             let Some(tail) = self.suspects.get(group.id) else {
@@ -276,7 +279,7 @@ impl Groups {
         let (io, suspects, id) = (self.io.clone(), Arc::clone(&self.suspects), group.id);
         let cleared = offloaded(&self.io, move || suspects.clear(&io, id)).await;
         if let Err(error) = cleared.and_then(|done| done) {
-            // It stays suspect for the next start, which costs time and nothing else.
+            // The replica will be suspect again after the next start, which only costs time.
             tracing::warn!(%error, "the marker of the failed disk could not be changed");
         }
         group.set_unfit(Unfit::Suspect, false);
@@ -311,7 +314,8 @@ impl Groups {
 }
 
 impl Group {
-    /// Whether this replica holds all that it had when its disk failed, or all that was ever committed.
+    /// Whether this replica has recovered: it has applied and synced either its log up to `tail` or an entry of a later term.
+    /// If `tail` is unknown, it must lead or have caught up with a leader.
     fn is_past(&self, tail: Tail) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();

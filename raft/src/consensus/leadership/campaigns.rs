@@ -4,17 +4,18 @@
 
 use crate::consensus::Groups;
 
-/// Replicas without a leader whose election timers run at a time. An expired timer fires as soon as it runs again.
+/// The most leaderless replicas whose election timers run at once. A paused timer that has expired fires when it resumes.
 const TIMERS: usize = 48;
-/// Pre-vote requests in flight from one node.
+/// The most pre-vote requests that a node has in flight.
 pub(crate) const PRE_VOTES_IN_FLIGHT: usize = 32;
 
 impl Groups {
-    /// Gives the next replicas their turn. Called twice per minimum election timeout, with `round` counting up.
+    /// Runs the election timers of the next [`TIMERS`] leaderless replicas and pauses the others, except the controller's and
+    /// those of sole voters. Called twice per minimum election timeout, with `round` counting up.
     pub(crate) fn rotate_election_timers(&self, round: usize) {
         let mut waiting = self.all();
         waiting.retain(|group| group.awaits_election());
-        // Nodes begin at different places, so that they rarely campaign in the same Raft group.
+        // Each node starts at a different position, so that two rarely campaign in the same Raft group.
         let first = round
             .wrapping_mul(TIMERS)
             .wrapping_add(self.node_id.0 as usize * waiting.len() / 3);

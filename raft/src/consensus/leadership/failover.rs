@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep};
 use crate::consensus::types::{TypeConfig, Vote};
 use crate::consensus::{Group, Groups};
 
-/// The length of a turn in the first round, besides its round trips: time to sync a vote. It grows each round.
+/// Each candidate's time slot in the first round, excluding round trips: enough to sync a vote. It grows each round.
 const FIRST_TURN: Duration = Duration::from_millis(20);
 
-/// Elections that start together, and the time until the next ones.
+/// Elections start in waves of this many, [`WAVE_INTERVAL`] apart.
 const WAVE: usize = 16;
 const WAVE_INTERVAL: Duration = Duration::from_millis(40);
 
@@ -45,7 +45,7 @@ impl Groups {
 impl Group {
     async fn replace_leader(self: Arc<Self>, old: Vote, delay: Duration) {
         let leader = old.leader_id.voted_for;
-        // A transfer to any other replica does nothing here but end the lease.
+        // A transfer request that names another replica as its target only ends this follower's leader lease.
         let end_lease = TransferLeaderRequest::new(old, leader, None);
         if leader == self.replica || self.raft.handle_transfer_leader(end_lease).await.is_err() {
             return;
@@ -83,8 +83,8 @@ impl Group {
         }
     }
 
-    /// Called with this replica's `answer` to a vote request. If both are candidates of one term and no third voter is in
-    /// reach, the one with the greater log, then id, campaigns again at once.
+    /// Breaks a split vote, given a rival's vote request and this replica's `answer`. If both are candidates in the same term
+    /// and no third voter is reachable, the one with the more up-to-date log, or else the higher id, campaigns again at once.
     pub(crate) async fn resolve_split_vote(
         &self,
         rival: &VoteRequest<TypeConfig>,
@@ -97,23 +97,25 @@ impl Group {
         let is_needed = self.with_metrics(|m| {
             let voters = || m.membership_config.membership().voter_ids();
             let others = voters().filter(|id| *id != self.replica && self.reaches(m, *id));
-            // In a larger group the rival may be winning with voters that only it reaches, and a new term would unseat it.
+            // With more voters reachable, the rival may be winning with their votes, and a new term would depose it.
             others.count() == 1
         });
         if is_split && goes_first && is_needed && self.may_lead() {
-            // A core that has stopped is no candidate.
+            // An error means that the core has stopped, so there is nothing to do.
             let _ = self.raft.trigger().elect(true).await;
         }
     }
 
-    /// How many candidates go before this replica, how many there are, and how long a turn lasts. `None` on a learner.
+    /// This replica's position in the campaign order, the number of candidates, and the time slot of each. `None` on a
+    /// learner.
     fn turns_after(&self, leader: u64) -> Option<(u32, u32, Duration)> {
         let mut voters = self.members();
         voters.retain(|(replica, _, votes)| *votes && *replica != leader);
         let own = voters
             .iter()
             .position(|(replica, ..)| *replica == self.replica)?;
-        // Leaders are placed round robin, so the ids of one node's groups are often that far apart.
+        // Leaders are placed round robin, so the ids of one node's groups often differ by the number of voters. Dividing by
+        // that number makes the rotation differ between them.
         let rotation = self.id / (voters.len() as u64 + 1);
         let before = (own as u64 + rotation) % voters.len() as u64;
         let round_trips = voters

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::Metrics;
 use crate::consensus::{Group, Groups};
 
-/// A node is crowded while it leads more Raft groups than this that are awake.
+/// A node is crowded while it leads more than this many Raft groups that are awake.
 const CROWDED_ABOVE: usize = 32;
 
 impl Groups {
@@ -30,7 +30,8 @@ impl Groups {
         led.nth(CROWDED_ABOVE).is_some()
     }
 
-    /// Called once per heartbeat interval.
+    /// Sends a heartbeat in each awake group that this node leads and whose followers have not answered recently, and resumes
+    /// the election timers of woken replicas. Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self) {
         let recently = match self.is_crowded() {
             true => self.config.election_timeout_max / 4,
@@ -46,7 +47,7 @@ impl Groups {
 }
 
 impl Group {
-    /// Whether a quorum, and every follower within reach, has answered a request that is younger than `age`.
+    /// Whether a quorum, and every reachable follower, has acknowledged a request sent within `age`.
     fn was_acknowledged_within(&self, age: Duration) -> bool {
         self.with_metrics(|m| {
             m.last_quorum_acked.is_some_and(|sent| sent.elapsed() < age)
@@ -89,7 +90,8 @@ impl Group {
         alone || acked.is_some_and(|acked| acked.elapsed() < self.lease() * 3 / 4)
     }
 
-    /// Waits for a quorum to acknowledge a heartbeat, without which openraft takes no proposal; false if none does.
+    /// Sends a heartbeat and waits for a quorum to acknowledge it; openraft rejects proposals without that lease. False on
+    /// timeout, or if this replica no longer leads or reaches a quorum.
     pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
         self.send_heartbeat();
         let deadline = deadline.min(Instant::now() + self.lease());

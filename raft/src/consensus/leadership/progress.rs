@@ -10,7 +10,7 @@ use crate::consensus::Group;
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct ReplicationProgress {
-    /// Entries that are committed.
+    /// The number of committed entries.
     pub committed: u64,
     /// Entries that each other member has acknowledged in this term. Empty on a follower.
     pub matched: BTreeMap<NodeId, u64>,

@@ -14,16 +14,16 @@ use crate::consensus::Group;
 use crate::consensus::asking::ask_group_state;
 use crate::consensus::types::{TypeConfig, Vote};
 
-/// openraft's ticks are switched under this lock, and are on only in [`Phase::Awake`].
+/// A replica's quiescence state. openraft's timer ticks are switched only under this lock, and run only in [`Phase::Awake`].
 #[derive(Debug)]
 pub(crate) struct Sleep(Mutex<State>);
 
 #[derive(Debug)]
 struct State {
     phase: Phase,
-    /// The last write, linearizable read or vote.
+    /// When the replica last had a write, a linearizable read or a vote request.
     active: Instant,
-    /// The last sign of the leader; `None` once it is suspected.
+    /// When the leader was last heard from, or assumed alive on waking. `None` at first and once the leader is suspected.
     leader_seen: Option<Instant>,
 }
 
@@ -58,7 +58,7 @@ impl Sleep {
 }
 
 impl Group {
-    /// Goes to sleep unless it was active within `idle`.
+    /// Quiesces the replica unless it was active within `idle`.
     pub(crate) fn fall_asleep(&self, idle: Duration) {
         let mut state = self.sleep.0.lock();
         if state.active.elapsed() >= idle {
@@ -82,8 +82,8 @@ impl Group {
         slept
     }
 
-    /// Wakes for an append, unless it is a heartbeat that the leader sent while it was putting the group to sleep: nothing would
-    /// follow that one, and this replica would campaign.
+    /// Wakes the replica for an AppendEntries request. Ignores a late heartbeat sent while the leader was quiescing the group:
+    /// no further heartbeat would follow, and this replica would campaign.
     pub(crate) fn wake_for_append(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let (vote, applied) = self.with_metrics(|m| (m.vote, m.last_applied));
         let is_news =
@@ -111,7 +111,7 @@ impl Group {
         }
     }
 
-    /// The leader's vote, if this replica believes that leader healthy and so refuses `candidate` a pre-vote. This stands in for
+    /// Returns the current vote if the leader seems healthy, in which case `candidate` is refused a pre-vote. This replaces
     /// openraft's lease where sleep has expired it, or a false suspicion has disabled it for the rest of the term.
     pub(crate) fn loyal_to(&self, candidate: u64) -> Option<Vote> {
         let seen = self.sleep.0.lock().leader_seen?;
@@ -122,7 +122,8 @@ impl Group {
         })
     }
 
-    /// Wakes without loyalty to the leader, and with the election timer off: failover campaigns, after `delay`.
+    /// Wakes the replica and stops refusing pre-votes on the leader's behalf. The election timer stays off for `delay` plus
+    /// one lease, while failover runs the election.
     pub(super) fn suspect_leader(&self, delay: Duration) {
         let mut state = self.sleep.0.lock();
         let now = Instant::now();

@@ -16,8 +16,9 @@ use crate::consensus::group::{Group, GroupRaft};
 use crate::consensus::types::Vote;
 
 impl Group {
-    /// Asks the replica on `node` to take over, and returns once the request is queued. False, with writes undisturbed, if this
-    /// replica is not the leader, or if that one may not campaign or does not catch up within the maximum election timeout.
+    /// Transfers leadership to the voter on `node`, and returns once the request is queued. Returns false, without disturbing
+    /// writes, if this replica is not the leader, or if the target may not lead or does not catch up within the maximum
+    /// election timeout.
     pub async fn transfer_leader(&self, node: NodeId) -> bool {
         let mut members = self.members().into_iter();
         let Some((target, ..)) = members.find(|(_, at, voter)| *at == node && *voter) else {
@@ -46,10 +47,11 @@ impl Group {
         state.is_some_and(|state| state.unfit.is_empty())
     }
 
-    /// Waits until `target` has what is committed now. It waits by itself for the entries in flight.
+    /// Waits up to one lease for `target` to reach the current commit index. The target itself waits for the entries in
+    /// flight.
     async fn catches_up(&self, target: u64) -> bool {
         let committed = self.with_metrics(|m| m.cluster_committed);
-        // A stopped core shows below.
+        // If the core has stopped, the wait below returns false.
         let _ = self.raft.trigger().reset_backoff([target]).await;
         self.decided(Instant::now() + self.lease(), |m| {
             match m.replication.as_ref().and_then(|all| all.get(&target)) {
@@ -61,7 +63,8 @@ impl Group {
     }
 }
 
-/// Steps down by casting the vote that the target never asked for. An ordinary election follows, which this replica may win.
+/// If the transfer has not completed within `timeout`, steps down by granting the target a vote that it never requested. An
+/// ordinary election follows, which this replica may win.
 async fn end_failed_transfer(raft: GroupRaft, group: u64, vote: Vote, timeout: Duration) {
     let wait = raft.wait(Some(timeout));
     let over = wait.metrics(

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 
 use crate::consensus::{GroupSpec, Groups};
 
-/// By group id, from the first attempt to open a replica until it is dropped.
+/// Replica assignments by Raft group id, each kept from the first attempt to open the local replica until it is dropped.
 #[derive(Debug, Default)]
 pub(crate) struct Assigned(RwLock<BTreeMap<u64, Assignment>>);
 

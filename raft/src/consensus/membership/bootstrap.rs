@@ -21,11 +21,11 @@ use crate::consensus::group::Group;
 use crate::consensus::types::ReplicaNode;
 use crate::rpc::PeerTable;
 
-/// The wait between two rounds of asking; doubles up to [`ASK_INTERVAL_MAX`].
+/// The delay between two polls of the other members. Doubles up to [`ASK_INTERVAL_MAX`].
 const ASK_INTERVAL: Duration = Duration::from_millis(5);
 const ASK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// New Raft groups without a leader on one node, and how long each counts as one.
+/// The most new Raft groups that await their first leader at once on a node. Each counts for at most [`FOUNDING_TIME`].
 const FOUNDING_AT_A_TIME: usize = 32;
 const FOUNDING_TIME: Duration = Duration::from_millis(500);
 
@@ -59,7 +59,8 @@ pub(crate) struct Bootstrap {
 }
 
 impl Bootstrap {
-    /// Waits for the others, then initialises the group unless somebody else has.
+    /// Sleeps for `delay`, waits until a majority of the members are open, then writes the initial membership unless another
+    /// member already has.
     pub(crate) async fn run(self, delay: Duration) {
         let mut interval = ASK_INTERVAL;
         tokio::time::sleep(delay).await;

@@ -44,7 +44,7 @@ impl Goal {
     }
 }
 
-/// How far a membership change got.
+/// The result of [`Group::reconfigure`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Reconfigured {
@@ -77,7 +77,7 @@ enum Step {
     Transfer,
 }
 
-/// `None` when the goal is reached.
+/// The next step from `current` towards `goal`, or `None` if the goal is reached.
 fn next_step(current: &GroupMembership, goal: &Goal, leader: u64) -> Option<Step> {
     let configs = current.get_joint_config();
     let target: ReplicaIds = goal.voters.iter().copied().collect();
@@ -121,7 +121,7 @@ fn refused(error: impl ToString) -> ReconfigureError {
 }
 
 impl Group {
-    /// The term in which this replica leads.
+    /// The current term, if this replica is the leader.
     pub fn leader_term(&self) -> Option<u64> {
         self.with_metrics(|m| (m.state == openraft::ServerState::Leader).then_some(m.current_term))
     }
@@ -133,7 +133,7 @@ impl Group {
         })
     }
 
-    /// On the leader, an estimate of the log's bytes that a replica has, from its share of the entries.
+    /// On the leader, estimates how many bytes of the log `replica` has, from the fraction of entries that it has matched.
     pub fn replicated_bytes(&self, replica: u64) -> u64 {
         let (matched, first, last) = self.with_metrics(|m| {
             let matched = m.replication.as_ref().and_then(|all| *all.get(&replica)?);
@@ -225,7 +225,8 @@ impl Group {
         read.await.ok()?
     }
 
-    /// Every promoted learner, and a majority of the new voters, must be in sync, or writes would stall.
+    /// Waits briefly for the new voters to catch up, and returns the node of one that still blocks the promotion. Every
+    /// promoted learner and a majority of the new voters must be in sync, or writes would stall.
     async fn lagging_voter(&self, current: &GroupMembership, goal: &Goal) -> Option<NodeId> {
         let committed = self.with_metrics(|m| m.local_committed);
         let voters: ReplicaIds = current.voter_ids().collect();

@@ -46,14 +46,14 @@ use crate::journal::{Journal, VoteRecord};
 const MARKER: &str = "renewed";
 
 imprint_proto::envelope! {
-    /// The marker's contents.
+    /// The contents of the `renewed` marker file.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct RenewedRecord: version 0, compat 0 {
-        /// Groups below this may have had a replica on the lost volume.
+        /// Raft groups with an id below this may have had a replica on the lost volume.
         below: u64,
-        /// Groups that were opened but not brought on yet.
+        /// Groups whose other voters have reported their terms, and whose replica has not caught up yet.
         begun: Vec<RenewedGroup>,
-        /// Groups that are as any other again.
+        /// Groups whose replica has caught up, or was never on the lost volume.
         done: Vec<u64>,
     }
 }
@@ -67,33 +67,33 @@ imprint_proto::envelope! {
     }
 }
 
-/// Why a volume can't take a lost one's place now.
+/// Why a volume replacement could not begin.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewError {
     #[error("{}: {source}", path.display())]
     Io { path: PathBuf, source: io::Error },
 }
 
-/// What is left to do for a group.
+/// A replica's progress through volume replacement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// It is as any other.
+    /// Not affected, or finished.
     None,
-    /// The other voters have to be asked.
+    /// The other voters must still report their terms.
     Ask,
-    /// They have been: the highest term that one of them had voted in.
+    /// Catching up. Holds the highest term that the other voters reported.
     Begun(u64),
 }
 
-/// The marker, and the groups that wait for the other voters.
+/// The state of this node's volume replacement: the marker file, and the replicas that wait for the other voters.
 pub(crate) struct Renewal {
     path: PathBuf,
     /// Held while the file is written.
     writing: Mutex<()>,
-    /// As it is on the disk.
+    /// The marker as stored on disk; `None` if this volume replaced no other.
     marker: Mutex<Option<Marker>>,
     waiting: Mutex<BTreeMap<u64, Waiting>>,
-    /// Whether it is known what this volume is.
+    /// Set by [`Groups::begin`], once it is known whether this volume is a replacement.
     begun: AtomicBool,
 }
 
@@ -106,12 +106,12 @@ struct Marker {
 
 struct Waiting {
     spec: GroupSpec,
-    /// For people.
+    /// What the replica is waiting for, as shown to operators.
     state: String,
 }
 
 impl Renewal {
-    /// Reads the marker. One that can't be read is an error: what this volume may do without it isn't known.
+    /// Loads the marker. An unreadable marker is an error, because the node could not tell which replicas may vote.
     pub(crate) fn load(io: &Io, data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(MARKER);
         let marker = read_if_there(io.disk.as_ref(), &path)?;
@@ -125,7 +125,6 @@ impl Renewal {
         })
     }
 
-    /// Where the marker lies.
     pub(crate) fn path(data_dir: &Path) -> PathBuf {
         data_dir.join(MARKER)
     }
@@ -140,12 +139,12 @@ impl Renewal {
         }
     }
 
-    /// Whether this volume can't say which votes its replica of a group has given.
+    /// Whether the replica of `group` may have cast votes on the lost volume and has not caught up yet.
     pub(crate) fn concerns(&self, group: u64) -> bool {
         self.stage(group) != Stage::None
     }
 
-    /// Changes the marker, durably before anybody sees it. Blocks.
+    /// Updates the marker on disk, and only then in memory. Blocks.
     fn change(&self, io: &Io, change: impl FnOnce(&mut Marker)) -> io::Result<()> {
         let _one_at_a_time = self.writing.lock();
         let mut next = self.marker.lock().clone().unwrap_or_default();
@@ -159,7 +158,7 @@ impl Renewal {
         self.waiting.lock().remove(&group);
     }
 
-    /// The groups that wait, with what they wait for.
+    /// The id and status text of each Raft group that waits for the other voters.
     pub(crate) fn describe(&self) -> Vec<(u64, String)> {
         let waiting = self.waiting.lock();
         let texts = waiting.iter().map(|(id, w)| (*id, w.state.clone()));
@@ -209,12 +208,14 @@ fn encode(marker: &Marker) -> Vec<u8> {
 }
 
 impl Groups {
-    /// Says what this volume is, before any group is opened: the one that its node has always had, or one in the place of a lost
-    /// one that may have held replicas of all groups below `lost_below`. Durable before it returns; what was said once stays.
-    /// Before this, the node vouches for no vote.
+    /// Declares whether this volume replaces a lost one. Call this before opening any replica; until then the node reports its
+    /// vote terms as unknown.
+    ///
+    /// With `lost_below`, the lost volume may have held a replica of any Raft group with a lower id. That is durable on
+    /// return, and later calls do not change it.
     ///
     /// # Errors
-    /// With [`RenewError::Io`] no group may be opened.
+    /// After [`RenewError::Io`], no replica may be opened.
     pub async fn begin(&self, lost_below: Option<u64>) -> Result<(), RenewError> {
         let known = self.renewal.marker.lock().is_some();
         if let Some(below) = lost_below.filter(|_| !known) {
@@ -252,7 +253,7 @@ impl Groups {
         offloaded(&self.io, move || renewal.change(&io, change)).await?
     }
 
-    /// Keeps a group back whose other voters have to be asked first.
+    /// Returns `spec` if the replica may open now. Otherwise keeps it until the other voters have reported their terms.
     pub(crate) fn hold_back(&self, spec: GroupSpec) -> Result<GroupSpec, OpenGroupError> {
         let group = spec.group_id;
         if self.renewal.stage(group) != Stage::Ask {
@@ -269,7 +270,8 @@ impl Groups {
         })
     }
 
-    /// Step 2 of the module's head, before Raft starts.
+    /// On a replaced volume, saves a vote for nobody in the term after the highest reported one, so that the replica rejects
+    /// leaders of earlier terms. Must run before Raft starts.
     pub(crate) async fn take_term(&self, journal: &Arc<Journal>) -> io::Result<()> {
         let Stage::Begun(voted) = self.renewal.stage(journal.group()) else {
             return Ok(());
@@ -286,14 +288,15 @@ impl Groups {
         journal.save_vote(vote).await
     }
 
-    /// A replica was opened: it is unfit until it was brought on.
+    /// Marks a newly opened replica on a replaced volume as unfit until it has caught up.
     pub(crate) fn doubt_renewed(&self, group: &Group) {
         if self.renewal.concerns(group.id) {
             group.set_unfit(Unfit::Renewed, true);
         }
     }
 
-    /// Asks for what is waited for, opens what can be, and trusts what was brought on. Called every now and then.
+    /// Advances volume replacement: queries the other voters, opens the replicas whose voters have all answered, and clears
+    /// those that have caught up. Called periodically.
     pub(crate) async fn look_at_renewed(self: &Arc<Self>) {
         self.ask_voters().await;
         let begun = self.all().into_iter();
@@ -361,7 +364,7 @@ impl Groups {
         }
     }
 
-    /// The terms of the last votes, by node and group.
+    /// Asks the given nodes for the terms of their last votes. Returns the known ones by node and Raft group.
     async fn answers(
         &self,
         questions: &BTreeMap<u64, Vec<NodeId>>,
@@ -374,7 +377,8 @@ impl Groups {
         terms.collect()
     }
 
-    /// The term of the last vote that this node gave in a group; `None` if it can't be known.
+    /// The term of this node's last vote in `group`, or 0 if it never voted. `None` if a volume replacement may have lost
+    /// votes.
     pub(crate) fn voted_term(&self, group: u64) -> Option<u64> {
         if self.renewal.concerns(group) || !self.renewal.begun.load(Ordering::Acquire) {
             return None;
@@ -387,7 +391,7 @@ impl Groups {
     }
 }
 
-/// The highest term that the others have voted in, or who is still to say.
+/// The highest term in which one of `others` has voted, or a status text that says why it is not known.
 fn highest(
     answers: &BTreeMap<(NodeId, u64), u64>,
     group: u64,
@@ -416,7 +420,7 @@ fn highest(
 }
 
 impl Group {
-    /// Whether a leader of a later term has brought this replica on.
+    /// Whether this replica knows a leader, and has applied and synced an entry of a term above `voted_term`.
     fn brought_above(&self, voted_term: u64) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();
@@ -428,12 +432,12 @@ impl Group {
         applied.term > voted_term && synced.is_some_and(|synced| synced >= applied)
     }
 
-    /// Whether its log is still being brought on after its volume was lost: it says nothing about the group yet.
+    /// Whether this replica is still catching up after a volume replacement. Until then its log must not serve reads.
     pub fn is_renewing(&self) -> bool {
         self.is_unfit(Unfit::Renewed)
     }
 
-    /// How far it was brought on, for people.
+    /// The progress of catching up, as shown to operators.
     pub(crate) fn renewal_state(&self) -> String {
         let next = self.journal.next_offset();
         let state =
@@ -444,7 +448,8 @@ impl Group {
         }
     }
 
-    /// Whether this replica must not vote now.
+    /// Whether this replica must refuse votes. On a replaced volume it still votes if it has exactly one peer, which has every
+    /// committed entry and cannot be elected otherwise.
     pub(crate) fn may_not_vote(&self) -> bool {
         self.is_unfit(Unfit::Suspect)
             || (self.is_unfit(Unfit::Renewed) && self.assigned.others(self.id).len() != 1)

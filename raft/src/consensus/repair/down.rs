@@ -19,22 +19,22 @@ use crate::disk::replace_file;
 use crate::journal::{BadRange, Journal, Mend, RepairBatch, Rescue};
 use crate::statelog::Record;
 
-/// A group that waits for its repair.
+/// A replica that is offline until its damaged log is repaired.
 pub(crate) struct Down {
     pub group: u64,
     pub patient: Patient,
-    /// How to open it again; taken while that is tried.
+    /// The spec for reopening the replica. Taken when it is reopened.
     spec: Mutex<Option<GroupSpec>>,
-    /// Why it is still down, for people.
+    /// Why the replica is still offline, as shown to operators.
     state: Mutex<String>,
 }
 
-/// What of a group is there while it is down.
+/// Access to the damaged log of an offline replica.
 #[derive(Clone)]
 pub(crate) enum Patient {
-    /// Its journal did not open.
+    /// The journal failed to open, so its files are read directly.
     Rescue(Arc<Rescue>),
-    /// Its journal is open, but Raft could not start over a hole in it.
+    /// The journal opened, but the replica could not start because of a damaged range.
     Journal(Arc<Journal>),
 }
 
@@ -46,7 +46,7 @@ impl Patient {
         }
     }
 
-    /// Its first kept offset and its end.
+    /// The log's start offset and end offset.
     pub(crate) fn offsets(&self) -> (u64, u64) {
         match self {
             Self::Rescue(rescue) => (rescue.start_offset(), rescue.end_offset()),
@@ -54,7 +54,7 @@ impl Patient {
         }
     }
 
-    /// Good batches for another replica. Blocks.
+    /// Reads intact batches for another replica's repair. Blocks.
     pub(crate) fn read(
         &self,
         from_offset: u64,
@@ -68,7 +68,7 @@ impl Patient {
         }
     }
 
-    /// What has to be filled. Blocks.
+    /// Begins the repair of each damaged or missing segment. Blocks.
     fn mends(&self) -> Result<Vec<Mend>, String> {
         match self {
             Self::Rescue(rescue) => rescue.mends().map_err(text),
@@ -88,7 +88,7 @@ impl Patient {
     }
 }
 
-/// Whether the segment that is written has damage: it can't be mended while the journal is open.
+/// Whether the active segment is damaged. It cannot be repaired while the journal is open.
 fn is_damaged_where_written(journal: &Journal) -> bool {
     let segments = journal.segments();
     let active = segments.last().filter(|segment| !segment.sealed);
@@ -100,13 +100,13 @@ fn is_damaged_where_written(journal: &Journal) -> bool {
     })
 }
 
-/// A group that is down, for people.
+/// The status of a replica that is out of service, for operators.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DownGroup {
     pub group: u64,
-    /// What is missing or bad.
+    /// The missing or corrupt ranges of its log.
     pub ranges: Vec<BadRange>,
-    /// What is being done about it, or why nothing helps yet.
+    /// What the replica is waiting for, or why its repair has failed so far.
     pub state: String,
 }
 
@@ -116,7 +116,7 @@ impl Down {
             group: spec.group_id,
             patient,
             spec: Mutex::new(Some(spec)),
-            state: Mutex::new("it will be fetched from another replica".to_owned()),
+            state: Mutex::new("the damaged data will be fetched from another replica".to_owned()),
         })
     }
 
@@ -133,16 +133,17 @@ impl Down {
     }
 }
 
-/// What a leader's word changed.
+/// The effect of acting on the leader's verdict about a range that no replica could serve.
 enum Heeded {
-    /// The log is another one now: what else is damaged is to be looked for anew.
+    /// The log was truncated or reset, so any remaining damage must be found again.
     OtherLog,
-    /// The damaged range was trimmed; the others are still wanted.
+    /// The damaged range was trimmed. Other damaged ranges still need repair.
     NotWanted,
 }
 
 impl Groups {
-    /// One try to bring a group up again; true when it is open or open to a next try at once.
+    /// Makes one attempt to repair and reopen an offline replica. True if it opened or made progress, so that no back-off is
+    /// needed.
     pub(crate) async fn raise(&self, down: &Arc<Down>) -> bool {
         let sources = Sources {
             group: down.group,
@@ -152,14 +153,14 @@ impl Groups {
         if let Patient::Journal(journal) = &down.patient
             && is_damaged_where_written(journal)
         {
-            // Opened again, it is looked at as a whole and repaired like any log that did not open.
+            // Reopening runs recovery on the whole active segment, and sends the log to repair as one that failed to open.
             if let Err(error) = journal.drain().await {
                 tracing::warn!(group = down.group, %error, "a damaged journal did not close");
             }
             return self.reopen(down).await;
         }
         match self.fill_all(down, &sources).await {
-            // Each opening may find the next thing that is damaged: that is progress, and no reason to wait.
+            // Each open may find further damage. A repaired segment still counts as progress.
             Ok(mended) => self.reopen(down).await || mended > 0,
             Err(reason) => {
                 tracing::warn!(group = down.group, %reason, "a damaged group stays down");
@@ -169,7 +170,7 @@ impl Groups {
         }
     }
 
-    /// Gives how many segments were mended.
+    /// Fetches the damaged ranges, and returns how many segments were repaired in whole or in part.
     async fn fill_all(&self, down: &Arc<Down>, sources: &Sources) -> Result<usize, String> {
         let mut mended = 0;
         let patient = down.patient.clone();
@@ -182,7 +183,9 @@ impl Groups {
                 }
                 (mend, Filled::Stuck(stuck)) => {
                     if self.keep_fetched(mend).await? {
-                        // With that this replica can give others more, and they this one; and a log is only cut where all before is good.
+                        // Keep the partial repair and start over. This replica can now serve the others more, which may
+                        // unblock their repairs and then its own. A log may also be truncated only where everything before is
+                        // intact.
                         return Ok(mended + 1);
                     }
                     match self.heed(down, sources, stuck).await? {
@@ -200,7 +203,7 @@ impl Groups {
         kept.map_err(text)?.map_err(text)
     }
 
-    /// Does what a leader's word allows, or says why nothing can be done.
+    /// Trims, truncates or resets the log as the leader's verdict allows. Without a verdict, returns why the repair is stuck.
     async fn heed(
         &self,
         down: &Arc<Down>,
@@ -214,7 +217,7 @@ impl Groups {
                     self.follow_trim(down.group, start_offset).await?;
                     return Ok(Heeded::NotWanted);
                 }
-                // Nothing of it is left elsewhere: it begins anew, or is cut, as below.
+                // No other replica has the range. Drain the journal before its files are reset or truncated below.
                 Word::Trimmed { .. } | Word::NeverCommitted { .. } => {
                     journal.drain().await.map_err(text)?;
                 }
@@ -251,7 +254,7 @@ impl Groups {
                 self.with_rescue(down, move |rescue| {
                     let suspected = suspects.begins_anew(&io, group, end_offset);
                     suspected.map_err(text)?;
-                    // The snapshot first, as when a leader sends it: the log begins behind it then.
+                    // Write the snapshot before moving the log's start, in the same order as a snapshot installation.
                     replace_file(&*io.disk, &dir.join(NEWEST), &[&snapshot]).map_err(text)?;
                     rescue.move_start(cut).map_err(text)
                 })
@@ -262,7 +265,7 @@ impl Groups {
         }
     }
 
-    /// The leader's log begins behind the damage: so does this one from the next opening on.
+    /// Records the leader's start offset, which is past the damage. It takes effect at the next open.
     async fn follow_trim(&self, group: u64, start_offset: u64) -> Result<(), String> {
         tracing::warn!(
             group,
@@ -276,7 +279,7 @@ impl Groups {
         self.state.append_synced(vec![start]).await.map_err(text)
     }
 
-    /// Changes the files of a group that is down, on a fresh look at them.
+    /// Rescans an offline replica's files, and runs `change` on them in a blocking job.
     async fn with_rescue(
         &self,
         down: &Down,
@@ -308,7 +311,7 @@ impl Groups {
                 );
                 true
             }
-            // What is still damaged has registered the group as down again.
+            // If damage remains, the open has registered the replica as offline again.
             Err(error) => {
                 tracing::warn!(group = down.group, %error, "a repaired group did not open");
                 false

@@ -17,33 +17,32 @@ use crate::disk::Io;
 use crate::disk::offloaded;
 use crate::journal::{Mend, RepairBatch, Wanted};
 
-/// How a try to fill a hole ended.
+/// The result of an attempt to fetch a damaged range.
 #[derive(Debug)]
 pub(crate) enum Filled {
-    /// Nothing is missing any more.
+    /// The whole range was fetched.
     Whole,
-    /// Nobody could give what is wanted next.
+    /// No replica could serve the next missing batch.
     Stuck(Stuck),
 }
 
-/// What nobody could give.
+/// A range that no replica could serve, and the replicas' answers.
 #[derive(Debug)]
 pub(crate) struct Stuck {
     pub wanted: Wanted,
-    /// What a leader said.
     pub word: Word,
-    /// What each replica said, for people.
+    /// Why each replica could not help, as shown to operators.
     pub heard: Vec<(NodeId, String)>,
 }
 
-/// A leader's word on what is wanted.
+/// A confirmed leader's verdict on a missing range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Word {
-    /// No leader answered, or it could not tell.
+    /// No confirmed leader answered, or its answer decides nothing.
     None,
-    /// Its log has something else there, or has ended: what stood here was never committed.
+    /// The leader's log has a different entry there, or ends earlier, so the missing entries were never committed.
     NeverCommitted { leader: NodeId },
-    /// Its log begins above what is wanted next.
+    /// The leader's log starts after the first missing offset.
     Trimmed {
         leader: NodeId,
         start_offset: u64,
@@ -51,10 +50,11 @@ pub(crate) enum Word {
     },
 }
 
-/// Fills as much as the replicas can give. With [`Ask::WithWord`] leaders confirm their lead, which costs them a round trip.
+/// Fetches as much of the damaged range as the other replicas can serve. With [`Ask::WithWord`] a leader also confirms its
+/// leadership, which costs it a round trip.
 ///
 /// # Errors
-/// The mend could not be written.
+/// A blocking job did not run, or the repair could not be restarted after a majority contradicted the local batches.
 pub(crate) async fn fill(
     io: &Io,
     mut mend: Mend,
@@ -81,7 +81,7 @@ pub(crate) async fn fill(
             let given = answer.pieces.len();
             let taken;
             (mend, taken) = take(io, mend, answer.pieces).await?;
-            // Somebody's segment may begin earlier than what was asked for: from there on, then.
+            // A peer's segment may start before the requested offset. The repair then restarts from that earlier offset.
             let begins_earlier = mend.wanted().is_some_and(|now| now.offset < wanted.offset);
             progress = taken.count > 0 || begins_earlier;
             contradictions += usize::from(!progress && given > 0 && mend.is_contradicted());
@@ -122,7 +122,7 @@ pub(crate) async fn fill(
     Ok((mend, Filled::Whole))
 }
 
-/// The batches from an offset on that most of all replicas hold alike.
+/// The longest run of batches from `offset` that is identical on a majority of replicas, unverified segments included.
 async fn held_alike(sources: &Sources, offset: u64) -> Vec<RepairBatch> {
     let mut given = Vec::with_capacity(sources.nodes.len());
     for node in sources.in_order() {
@@ -146,14 +146,14 @@ fn most_hold(given: Vec<Vec<RepairBatch>>, replicas: usize) -> Vec<RepairBatch> 
         .unwrap_or_default()
 }
 
-/// What a mend took of an answer.
+/// How many of the offered batches a repair accepted.
 struct Taken {
     count: usize,
-    /// Why it did not take the next one.
+    /// Why the next batch was rejected, if one was.
     refused: Option<String>,
 }
 
-/// Offers batches to a mend, which writes those that it takes.
+/// Offers `batches` to the repair in order, until it rejects one or is complete. Accepted batches are written.
 async fn take(io: &Io, mut mend: Mend, batches: Vec<RepairBatch>) -> Result<(Mend, Taken), String> {
     let offered = offloaded(io, move || {
         let mut taken = Taken {
@@ -177,12 +177,12 @@ async fn take(io: &Io, mut mend: Mend, batches: Vec<RepairBatch>) -> Result<(Men
     offered.await.map_err(|error| error.to_string())
 }
 
-/// What an answer says about whether `wanted` was ever committed; only a leader's answer says anything.
+/// The verdict on `wanted` that a reply implies. `None` unless the reply is from a confirmed leader and is conclusive.
 fn word_of(wanted: &Wanted, leader: NodeId, answer: &LogPieces) -> Option<Word> {
     if !answer.leads {
         return None;
     }
-    // What it can still give begins in the middle of a hole, where nothing here could tell its place.
+    // The leader's log starts past the first missing offset, so its batches cannot be joined to the local ones.
     if answer.start_offset > wanted.offset && answer.pieces.is_empty() {
         return Some(Word::Trimmed {
             leader,

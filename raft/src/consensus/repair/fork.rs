@@ -21,11 +21,11 @@ use crate::disk::offloaded;
 use crate::journal::{LogPos, RepairBatch};
 
 impl Group {
-    /// Whether a leader's append contradicts what is committed here; `places` are those that it names, in order, and `term` is the
-    /// leader's.
+    /// Whether an append from the leader of `term` contradicts an entry committed here. If so, flags the replica for repair.
+    /// `places` are the request's previous entry and its entries, in order.
     pub(crate) fn check_fork(&self, term: u64, places: impl Iterator<Item = LogPos>) -> bool {
         if self.journal.vote().is_some_and(|vote| vote.term > term) {
-            // A leader of the past; openraft refuses it.
+            // The request is from a stale leader, which openraft rejects.
             return false;
         }
         let Some(theirs) = self.journal.committed_otherwise(places) else {
@@ -46,7 +46,7 @@ impl Group {
 }
 
 impl Groups {
-    /// Cuts a replica's log where it parts from the leader's, and opens it again.
+    /// Truncates the log where it diverges from the leader's, and reopens the replica. True on success.
     pub(super) async fn end_fork(&self, group: &Arc<Group>) -> bool {
         match self.cut_at_fork(group).await {
             Ok(()) => true,
@@ -67,7 +67,7 @@ impl Groups {
         );
         let last = last.map(|pos| pos.index);
         self.reopen_after(group, async |journal| {
-            // Somebody was told that it is stored.
+            // These entries were acknowledged, so quarantine a copy before truncating them.
             journal.drain().await?;
             let log = Arc::clone(journal);
             let aside = move || log.set_aside_after(last);
@@ -90,7 +90,8 @@ impl Groups {
         Err("no leader could confirm its leadership".to_owned())
     }
 
-    /// The last batch that stands in both logs. All before it are the same then, by the rules of Raft.
+    /// Finds by binary search the last batch that both logs share. By Raft's log matching property, all earlier entries match
+    /// too.
     async fn last_in_common(
         &self,
         group: &Group,
@@ -123,7 +124,7 @@ impl Groups {
         Ok(last)
     }
 
-    /// The batch of this replica that holds an offset.
+    /// Reads the local batch that contains `offset`.
     async fn own_batch(&self, group: &Group, offset: u64) -> Result<RepairBatch, String> {
         let journal = Arc::clone(&group.journal);
         let read = offloaded(self.io(), move || journal.read_for_repair(offset, 1)).await;

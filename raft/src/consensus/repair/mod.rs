@@ -3,15 +3,15 @@
 //! | what is damaged | what the replica does meanwhile | how it ends |
 //! |---|---|---|
 //! | a range of a sealed segment | votes and serves the rest; transfers leadership, does not campaign | the range is fetched, the segment rewritten and swapped in |
-//! | what must be there of the active segment, or a whole segment | the group is down here; what is good of it serves others | fetched, then opened |
+//! | synced data of the active segment, or a whole segment | is down, but serves its intact data | fetched, then opened |
 //! | the same, but the leader never had it | down | truncated there: it was never committed |
 //! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |
 //! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`fork`] |
-//! | what nobody has any more | down, or with a hole; alarm | an operator decides, offline |
-//! | nothing, but Raft has stopped over something | says so | reopened, with back-off |
-//! | nothing, but the disk is full of what is trimmed elsewhere | takes no data | trimmed here too: see [`room`] |
+//! | a range that no replica has | down, or open with a damaged range; raises an alarm | an operator decides, offline |
+//! | nothing, but Raft has stopped on an error | reports it | reopened, with back-off |
+//! | nothing, but the disk is full of data that the leader has trimmed | takes no data | trimmed here too: see [`room`] |
 //!
-//! Why may any replica fill a hole, not only a leader? The control log, which is intact, says which term and index stand at
+//! Why may any replica supply the data, not only a leader? The control log, which is intact, says which term and index stand at
 //! each offset. Two logs that agree on the term and index of an entry agree on its bytes, committed or not.
 //!
 //! This module must not know how a segment looks on disk.
@@ -49,31 +49,31 @@ use crate::journal::{Mend, MendError};
 use fill::{Filled, fill};
 use sources::Ask;
 
-/// How often damage is looked for and failed repairs are considered again.
+/// How often to check for replicas that need repair.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// Repairs at a time on one node: each holds a batch of a megabyte and writes a segment.
+/// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
 const REPAIRS_AT_A_TIME: usize = 2;
 /// The wait after a failed repair; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-/// The longest wait where a leader may trim at any moment what fills the disk here.
+/// The longest back-off when freeing disk space. It is short because the leader may trim at any moment.
 const ROOM_AFTER_MAX: Duration = Duration::from_secs(4);
-/// A leader with a hole asks another replica to take over this often.
+/// How often a leader with a damaged log tries to transfer leadership.
 pub(super) const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
-/// How long a replica with a hole leaves it to others to lead. A few elections.
+/// A replica with a damaged log campaigns anyway after this long without a leader: time for a few elections.
 const LEADS_ANYWAY_AFTER: Duration = Duration::from_secs(3);
 
-/// An open replica with a hole.
+/// Leadership tracking for an open replica with a damaged log.
 struct Holed {
-    /// When the group was led last, as far as this replica knows.
+    /// When this replica last knew the group to have a leader.
     led_at: Instant,
     handed_over_at: Option<Instant>,
-    /// Up to which index entries were committed at the look before. Who lacks some of them by now can't take over: it may well lack them
-    /// because of the hole.
+    /// The commit index at the previous check. A successor must have reached it: one that has not may be stuck at the damaged
+    /// range.
     committed: Option<u64>,
 }
 
-/// When a group may be tried again, and how long to wait then.
+/// A Raft group's repair back-off: the time of the next attempt, and the current delay.
 struct Retry {
     at: Instant,
     pause: Duration,
@@ -91,7 +91,7 @@ impl Groups {
         loop {
             look.tick().await;
             while let Some(done) = running.try_join_next() {
-                // A task that was cancelled has no group to report; its entry ends with the node.
+                // A cancelled task reports no group, so its entry in `busy` stays until the node stops.
                 if let Ok((group, repaired, max_pause)) = done {
                     busy.remove(&group);
                     note(&mut retries, group, repaired, max_pause);
@@ -113,8 +113,8 @@ impl Groups {
         }
     }
 
-    /// Sees to it that no replica with a hole leads while another one can. Writes don't need what is in a hole: where all have
-    /// one, or those without lack what was written last, it is better led by such a replica than by none.
+    /// Keeps replicas with a damaged log from leading while another replica can. If all are damaged, or the intact ones lag, a
+    /// damaged leader is better than none: writes do not need the damaged range.
     fn judge_fitness(&self, holed: &mut BTreeMap<u64, Holed>) {
         holed.retain(|group, _| self.get(*group).is_some());
         for group in self.all() {
@@ -150,7 +150,8 @@ impl Groups {
         }
     }
 
-    /// Asks a living voter to take over that may lead and has the log up to the index `needed`. Without one this replica goes on.
+    /// Transfers leadership to a live voter that may lead and has matched index `needed`. Without one, this replica keeps
+    /// leading.
     fn hand_over(&self, group: &Arc<Group>, needed: u64) {
         let others = group.successors(&self.peers).into_iter();
         let others = others.take_while(|(_, reached)| *reached >= needed);
@@ -173,7 +174,7 @@ impl Groups {
     fn work_to_do(&self) -> Vec<Work> {
         let down = self.all_down().into_iter().map(Work::Down);
         let forked = self.all().into_iter().filter(|group| group.is_forked());
-        // After a failed disk all of them stop, and then the process.
+        // After a disk failure every replica stops and the process exits, so none is reopened.
         let goes_on = !self.io().has_failed();
         let stopped = self.all().into_iter();
         let stopped = stopped.filter(|group| goes_on && group.has_stopped());
@@ -198,12 +199,12 @@ impl Groups {
         }
     }
 
-    /// Opens a replica again that has stopped by itself, over something that it could not take from its leader. Never at once a second
-    /// time: it may stop over the same.
+    /// Reopens a replica whose Raft core stopped on an error. Always returns false, so that the caller backs off: the same
+    /// error may stop the replica again.
     async fn open_stopped(&self, group: &Arc<Group>) -> bool {
         tracing::error!(
             group = group.id,
-            "a replica has stopped; it is opened again"
+            "a replica has stopped unexpectedly; reopening it"
         );
         if let Err(reason) = self.close_for_repair(group).await {
             tracing::error!(group = group.id, %reason, "a replica that has stopped did not open");
@@ -211,11 +212,11 @@ impl Groups {
         false
     }
 
-    /// Mends every damaged segment of an open group.
+    /// Repairs every damaged segment of an open replica. True if all succeeded.
     async fn mend_holes(&self, group: &Arc<Group>) -> bool {
         let followed = group.journal().follow_trims().await;
         if let Err(error) = followed {
-            // Its replica stops over the same.
+            // The same error also stops the replica.
             tracing::warn!(group = group.id(), %error, "a damaged log could not be trimmed");
             return false;
         }
@@ -249,9 +250,9 @@ impl Groups {
         all
     }
 
-    /// Mends a segment with what others have, and gives the bytes that were fetched. Where that is not what was sealed here, the
-    /// others are asked one by one: some of them may hold an old or a foreign copy. If most hold the same, the digest here is
-    /// wrong.
+    /// Repairs a segment from the other replicas, and returns the bytes fetched. If the result does not match the segment's
+    /// digest, each replica is tried alone, since some may hold a stale or foreign copy. If a majority holds the same bytes,
+    /// the local digest is wrong and is discarded.
     async fn mend_segment(
         &self,
         group: &Arc<Group>,
@@ -305,7 +306,7 @@ impl Groups {
         }
     }
 
-    /// Swaps a filled segment in; gives the bytes that were fetched for it.
+    /// Replaces the damaged segment with the repaired one, and returns the bytes fetched.
     async fn finish(&self, mend: Mend) -> Result<u64, Unmended> {
         let finished = offloaded(self.io(), move || mend.finish()).await;
         let mended = match finished.map_err(text)? {
@@ -326,15 +327,15 @@ impl Groups {
     }
 }
 
-/// An error as a reason for people, with what caused it.
+/// Formats an error with its chain of causes.
 fn text(error: impl std::error::Error) -> String {
     with_causes(&error)
 }
 
-/// Why a segment was not mended.
+/// Why a segment was not repaired.
 #[derive(Debug, thiserror::Error)]
 enum Unmended {
-    /// The hash of what was put together.
+    /// The rebuilt segment has this hash, which differs from the saved digest.
     #[error("its copy, with hash {0:016x}, does not match the sealed segment's digest")]
     Unlike(u64),
     #[error("{0}")]
@@ -356,7 +357,7 @@ impl From<String> for Unmended {
     }
 }
 
-/// Something to repair.
+/// One repair task.
 enum Work {
     Down(Arc<Down>),
     Holes(Arc<Group>),

@@ -17,18 +17,18 @@ use crate::consensus::groups::Groups;
 use crate::consensus::repair::sources::Ask;
 use crate::disk::offloaded;
 
-/// A trim is a few small writes. One that takes longer than this may stand behind a write that waits for room.
+/// A trim is a few small writes. One that takes longer than this may be queued after a write that waits for disk space.
 const TRIM_WAIT: Duration = Duration::from_secs(1);
 
 impl Group {
-    /// Whether the disk's being full could be this log's fault, and others may know more of what is trimmed.
+    /// Whether this is a running follower on a full disk whose log a trim could shorten.
     pub(super) fn may_make_room(&self) -> bool {
         self.has_no_room() && !self.keeps_state && !self.is_leader() && !self.has_stopped()
     }
 }
 
 impl Groups {
-    /// Trims a log as far as its leader has. True if something may go.
+    /// Trims the log towards the leader's start offset. True if that made progress or should be retried at once.
     pub(super) async fn make_room(&self, group: &Arc<Group>) -> bool {
         let journal = Arc::clone(group.journal());
         let forgotten = offloaded(self.io(), move || journal.forget_beside_trimmed()).await;
@@ -38,7 +38,7 @@ impl Groups {
         let Some(leader) = group.leader().filter(|leader| *leader != self.node_id) else {
             return false;
         };
-        // No batches are wanted, only where the log begins.
+        // Read at `u64::MAX` to get only the leader's start offset, without batches.
         let answer = self
             .sources_of(group)
             .read(leader, u64::MAX, Ask::WithWord)
@@ -63,7 +63,7 @@ impl Groups {
                 tracing::warn!(group = group.id(), %error, "a log on a full disk could not be trimmed");
                 return false;
             }
-            // The next try finds what it waits for.
+            // Probably queued after a write that waits for disk space. The next attempt detects that.
             Err(_) => return true,
         }
         tracing::info!(
@@ -75,7 +75,7 @@ impl Groups {
         true
     }
 
-    /// Gives up what a replica has not written for want of room. True if the replica is to be looked at again at once.
+    /// Reopens the replica, dropping the writes that wait for disk space. True on success.
     async fn open_without_waiting(&self, group: &Arc<Group>) -> bool {
         tracing::info!(
             group = group.id(),

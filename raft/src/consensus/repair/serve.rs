@@ -19,23 +19,23 @@ use crate::consensus::snapshot::encode_snapshot;
 use crate::disk::offloaded;
 use crate::rpc::{Replier, status};
 
-/// The most that one answer carries, unless a single batch is larger. Bytes.
+/// The most batch bytes in one reply, unless a single batch is larger.
 const ANSWER_BYTES: u64 = 1 << 20;
 /// How long a leader may take to confirm that it leads.
 const WORD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Answers that are read at a time; further requests wait for their turn with nothing in hand.
+/// The most repair requests served at once. Further ones wait without holding any batches.
 pub(crate) const ANSWERS_AT_A_TIME: usize = 4;
-/// How long those wait who don't say it.
+/// The timeout assumed for requests from older nodes, which send none.
 const OLD_ASKERS_WAIT: Duration = Duration::from_secs(10);
 
-/// Waits for a turn to read. `None`: nobody waits for the answer any more.
+/// Waits for a permit to serve a request. `None` if the request timed out or its sender no longer waits.
 async fn turn(groups: &Groups, timeout_ms: u32, reply: Replier) -> Option<(Turn<'_>, Replier)> {
     let waits = match timeout_ms {
         0 => OLD_ASKERS_WAIT,
         given => Duration::from_millis(given.into()),
     };
     match timeout(waits, groups.answering.acquire()).await {
-        // It is never closed.
+        // The semaphore is never closed.
         Ok(turn) => reply.is_wanted().then_some((turn.ok()?, reply)),
         Err(_) => {
             let reason = format!("the request timed out after {waits:?} in the queue");
@@ -77,7 +77,7 @@ async fn answer(groups: &Groups, message: ReadLogMessage) -> Result<Vec<Bytes>, 
         let deadline = Instant::now() + WORD_TIMEOUT;
         group.linearize(deadline).await.is_ok()
     };
-    // What the word is about: everything that was appended when it was given.
+    // Read the log end after confirming leadership, so that it covers everything appended until then.
     let (start, end) = (
         group.journal().start_offset(),
         group.journal().next_offset(),
@@ -121,7 +121,7 @@ pub(crate) async fn segment_digests(groups: Arc<Groups>, payload: Bytes, reply: 
     }
 }
 
-/// Answers [`crate::rpc::methods::READ_CUT`]: a leader's snapshot, which for a group without state is where its log begins.
+/// Answers [`crate::rpc::methods::READ_CUT`] with the leader's snapshot. For a data partition, that is where its log starts.
 pub(crate) async fn read_cut(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
     let message: DigestsMessage = match envelope::decode(payload) {
         Ok(message) => message,

@@ -1,7 +1,7 @@
-//! Asking other replicas for what is missing here.
+//! Requests to other replicas for data that is missing here.
 //!
-//! Any replica may be asked: an entry at the place that the own control log expects is the same entry wherever it comes
-//! from. Only a leader that has just confirmed its leadership can say that something was never committed.
+//! Any replica may be asked, because entries with the term and index that the local control log expects are identical
+//! everywhere. Only a leader that has just confirmed its leadership can say that an entry was never committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use super::wire::{
 };
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
-/// The most that is asked for at once, unless one batch is larger. Bytes.
+/// The most bytes requested at once. A reply is larger only if a single batch is.
 const ASK_BYTES: u64 = 1 << 20;
-/// How long one answer may take: it is read from a disk that others use.
+/// The timeout of one request. It is long because the peer reads from a disk that it shares with other work.
 const ASK_TIMEOUT_MS: u32 = 10_000;
 
-/// Why a replica gave nothing.
+/// Why a repair request to another replica failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AskError {
-    #[error("its address isn't known")]
+    #[error("the node's address isn't known")]
     Unknown,
     #[error("{0}")]
     Rpc(#[from] RpcError),
@@ -33,18 +33,18 @@ pub(crate) enum AskError {
     Envelope(#[from] envelope::EnvelopeError),
 }
 
-/// What is asked for besides batches.
+/// The mode of a repair read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ask {
-    /// Nothing.
+    /// Only batches from verified segments.
     Batches,
-    /// Whoever answers also says whether it surely leads.
+    /// As `Batches`, and a leader also confirms its leadership with a quorum.
     WithWord,
-    /// Batches of segments that nothing proves yet, too: for who compares what several give.
+    /// Also batches from unverified segments. The caller must compare several replicas' replies.
     Unproved,
 }
 
-/// The other replicas of one group.
+/// The other replicas of one Raft group, from which a repair fetches data.
 #[derive(Clone)]
 pub(crate) struct Sources {
     pub group: u64,
@@ -53,14 +53,14 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// The living ones first.
+    /// The nodes, live ones first.
     pub(crate) fn in_order(&self) -> Vec<NodeId> {
         let mut nodes = self.nodes.clone();
         nodes.sort_by_key(|node| !self.peers.is_alive(*node));
         nodes
     }
 
-    /// One of them alone.
+    /// A copy that asks only `node`.
     pub(crate) fn only(&self, node: NodeId) -> Self {
         Self {
             nodes: vec![node],
@@ -68,7 +68,7 @@ impl Sources {
         }
     }
 
-    /// Batches from the one that holds `from_offset` on.
+    /// Fetches batches from `node`, starting with the one that contains `from_offset`.
     pub(crate) async fn read(
         &self,
         node: NodeId,
@@ -89,7 +89,7 @@ impl Sources {
         Ok(decode_pieces(self.group, reply)?)
     }
 
-    /// Digests of the sealed segments that a replica has checked.
+    /// Fetches the digests of the sealed segments on `node`, from `from_offset` on.
     pub(crate) async fn digests(
         &self,
         node: NodeId,
@@ -106,7 +106,7 @@ impl Sources {
         Ok(envelope::decode(reply)?)
     }
 
-    /// Where a leader's log begins: its snapshot, encoded and checksummed.
+    /// Fetches the leader's snapshot, encoded and checksummed, which says where its log starts.
     pub(crate) async fn read_cut(&self, leader: NodeId) -> Result<Bytes, AskError> {
         let message = DigestsMessage {
             group: self.group,

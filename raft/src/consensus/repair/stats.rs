@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Counters, changed by repair and scrub.
+/// Live counters of repair and scrub work.
 #[derive(Debug, Default)]
 pub struct RepairStats {
     mended: AtomicU64,
@@ -13,20 +13,20 @@ pub struct RepairStats {
     found: AtomicU64,
 }
 
-/// The counters at one moment.
+/// A copy of the repair and scrub counters at one moment.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RepairCounts {
     /// Segments that were repaired from other replicas or from memory.
     pub segments_repaired: u64,
-    /// Bytes fetched for them.
+    /// Bytes fetched from other replicas for those repairs.
     pub bytes_fetched: u64,
-    /// Tries that did not succeed.
+    /// Failed attempts to repair a segment of an open replica.
     pub failures: u64,
     /// Sealed segments that were re-read.
     pub segments_scrubbed: u64,
     /// Bytes re-read.
     pub bytes_scrubbed: u64,
-    /// Segments that the scrub found damaged.
+    /// Segments found to be corrupt, or outvoted by other replicas' copies.
     pub scrub_findings: u64,
 }
 
@@ -49,7 +49,6 @@ impl RepairStats {
         self.found.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// All of them.
     pub fn counts(&self) -> RepairCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         RepairCounts {

@@ -1,7 +1,6 @@
-//! The messages of repair: pieces of a log asked for by offset, digests of sealed segments, and where a log begins.
+//! The repair messages: batches by offset, digests of sealed segments, and the leader's snapshot.
 //!
-//! A reply to [`ReadLogMessage`] is one envelope with the batches' bytes back to back after it, so that they are neither
-//! copied into a message nor sent twice.
+//! A reply to [`ReadLogMessage`] is one envelope followed by the batches' bytes, so that the batches are not copied into it.
 
 use bytes::Bytes;
 use imprint_proto::batch::{BatchError, StampedBatch};
@@ -10,26 +9,27 @@ use imprint_proto::envelope::{self, EnvelopeError};
 use crate::journal::{LogPos, RepairBatch, SegmentDigest};
 
 imprint_proto::envelope! {
-    /// Asks for batches of a group from the one that holds `from_offset`. With `word` set, a leader first confirms that it
-    /// leads, so that its end tells what was never committed.
+    /// Requests batches, starting with the one that contains `from_offset`. With `word` set, a leader first confirms its
+    /// leadership, which proves that nothing past its log end was committed.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct ReadLogMessage: version 2, compat 0 {
         group: u64,
         from_offset: u64,
         max_bytes: u64,
         word: bool,
-        /// How long the asker waits, in milliseconds. 0: an old one, which waits as long as all did. An old reader reads for
-        /// askers that are gone, too.
+        /// The sender's timeout in milliseconds. 0 from older senders, which used a fixed one. Older receivers ignore this and
+        /// serve expired requests too.
         #[since(1)]
         timeout_ms: u32 = 0,
-        /// Also segments that nothing proves yet, for who compares what several replicas give. An old one gives nothing of those.
+        /// Also return batches from unverified segments; the sender compares several replicas' replies. Older receivers ignore
+        /// this and return none of them.
         #[since(2)]
         unproved: bool = false,
     }
 }
 
 imprint_proto::envelope! {
-    /// One batch that follows: its place in the log, its length, and the first offset of the segment that it lies in.
+    /// Describes one batch after the reply's envelope: its term, index and length, and its segment's base offset.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct PieceWire: version 0, compat 0 {
         term: u64,
@@ -40,7 +40,8 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// The answer: what the replica has, and the batches that follow. `leads`: the replica confirmed just now that it leads.
+    /// The reply to [`ReadLogMessage`]: the replica's offset range and the batches that follow. `leads` is true if the replica
+    /// has just confirmed its leadership.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct ReadLogReply: version 0, compat 0 {
         start_offset: u64,
@@ -56,14 +57,14 @@ imprint_proto::envelope! {
     pub(crate) struct DigestsMessage: version 1, compat 0 {
         group: u64,
         from_offset: u64,
-        /// As in [`ReadLogMessage`].
+        /// The sender's timeout in milliseconds; 0 from older senders.
         #[since(1)]
         timeout_ms: u32 = 0,
     }
 }
 
 imprint_proto::envelope! {
-    /// One sealed segment that was checked: XXH3-64 over its file.
+    /// A sealed segment's offset range and the XXH3-64 hash of its file.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct DigestWire: version 0, compat 0 {
         base_offset: u64,
@@ -73,21 +74,21 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// The answer: in order, at most [`MAX_DIGESTS`].
+    /// The reply to [`DigestsMessage`]: at most [`MAX_DIGESTS`] digests, in offset order.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct DigestsReply: version 1, compat 0 {
         segments: Vec<DigestWire>,
-        /// Segments that were not held against other replicas yet; hash 0: nobody has looked. An old node names none, and those it
-        /// has checked among the others; an old reader takes them for missing.
+        /// Segments not yet compared with other replicas; the hash is 0 if it has not been computed. Older senders omit this
+        /// and list every segment that they have checked in `segments`. Older receivers treat these segments as missing.
         #[since(1)]
         unproved: Vec<DigestWire> = Vec::new(),
     }
 }
 
-/// Digests in one answer.
+/// The most digests in one reply.
 pub(crate) const MAX_DIGESTS: usize = 1024;
 
-/// An answer, checked.
+/// A decoded [`ReadLogReply`] with its validated batches.
 #[derive(Debug)]
 pub(crate) struct LogPieces {
     pub start_offset: u64,
@@ -96,7 +97,7 @@ pub(crate) struct LogPieces {
     pub pieces: Vec<RepairBatch>,
 }
 
-/// Why an answer can't be used.
+/// Why a reply to [`ReadLogMessage`] is invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PiecesError {
     #[error("the answer can't be decoded: {0}")]
@@ -107,7 +108,7 @@ pub(crate) enum PiecesError {
     Batch { index: u64, source: BatchError },
 }
 
-/// The parts of an answer; the batches' memory is shared.
+/// Encodes a [`ReadLogReply`] and its batches as parts, without copying the batches.
 pub(crate) fn encode_pieces(
     start_offset: u64,
     end_offset: u64,
@@ -129,7 +130,7 @@ pub(crate) fn encode_pieces(
     parts
 }
 
-/// Takes an answer apart and checks every batch in it.
+/// Decodes a [`ReadLogReply`] and validates every batch after it.
 pub(crate) fn decode_pieces(group: u64, reply: Bytes) -> Result<LogPieces, PiecesError> {
     let (head, mut rest): (ReadLogReply, Bytes) = envelope::decode_prefix(reply)?;
     let wanted = head
@@ -144,7 +145,7 @@ pub(crate) fn decode_pieces(group: u64, reply: Bytes) -> Result<LogPieces, Piece
     }
     let mut pieces = Vec::with_capacity(head.pieces.len());
     for wire in head.pieces {
-        // The sum is the length of what is there, so each fits.
+        // The lengths were checked to add up to `rest.len()`, so each one fits.
         let len = usize::try_from(wire.bytes)
             .unwrap_or(usize::MAX)
             .min(rest.len());

@@ -1,12 +1,19 @@
 //! Slow links, nodes that move or cannot be dialled, and the time that failover takes.
 
+use std::io::{Read, Write};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use imprint_client::{Client, PollOptions, Position, SendOptions, v1};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, batch_of};
+use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
+use kafka_protocol::messages::fetch_response::PartitionData;
+use kafka_protocol::messages::{ApiKey, FetchRequest, FetchResponse, RequestHeader, TopicName};
+use kafka_protocol::protocol::{Decodable, Encodable};
+use kafka_protocol::records::RecordBatchDecoder;
 use tokio::time::sleep;
 
 const TOPIC: &str = "events";
@@ -124,6 +131,63 @@ async fn a_node_that_cannot_be_dialled_is_not_ready_and_its_readers_get_new_mess
         reply.is_ok_and(|reply| reply.get_ref().next_offset == 1)
     })
     .await;
+}
+
+/// A committed Kafka fetch from offset 0, in the first version that followers serve.
+fn kafka_fetch(cluster: &Cluster, node: u64) -> PartitionData {
+    const VERSION: i16 = 11;
+    let header = RequestHeader::default()
+        .with_request_api_key(ApiKey::Fetch as i16)
+        .with_request_api_version(VERSION);
+    let partition = FetchPartition::default().with_partition_max_bytes(1 << 20);
+    let topic = FetchTopic::default()
+        .with_topic(TopicName(TOPIC.into()))
+        .with_partitions(vec![partition]);
+    let request = FetchRequest::default()
+        .with_isolation_level(1)
+        .with_topics(vec![topic]);
+    let mut frame = Vec::<u8>::new();
+    header.encode(&mut frame, 1).expect("a header");
+    request.encode(&mut frame, VERSION).expect("a request");
+    let mut socket = std::net::TcpStream::connect(cluster.kafka_address(node)).expect("it listens");
+    let sized = [&(frame.len() as u32).to_be_bytes()[..], &frame].concat();
+    socket.write_all(&sized).expect("written");
+    let mut size_and_id = [[0; 4]; 2];
+    socket
+        .read_exact(size_and_id.as_flattened_mut())
+        .expect("a header");
+    let mut body = vec![0; u32::from_be_bytes(size_and_id[0]) as usize - 4];
+    socket.read_exact(&mut body).expect("a response");
+    let mut response = FetchResponse::decode(&mut Bytes::from(body), VERSION).expect("valid");
+    response.responses[0].partitions.remove(0)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_kafka_fetch_that_another_replica_serves_has_that_replicas_high_watermark() {
+    let cluster = Cluster::start_kafka(&[("IMPRINT_BALANCE_LEADERS", "false")]).await;
+    cluster.create_topic(TOPIC, &[]).await;
+    let follower = cluster.follower_of(TOPIC).await;
+    let fetch_until = async |count: usize| {
+        eventually("the follower serves the messages", async || {
+            let fetched = kafka_fetch(&cluster, follower);
+            let batches = RecordBatchDecoder::decode_all(&mut fetched.records.unwrap_or_default());
+            let served = batches.expect("valid batches").len();
+            let bounds = [fetched.high_watermark, fetched.last_stable_offset];
+            assert!(
+                fetched.error_code != 0 || bounds.iter().all(|bound| *bound >= served as i64),
+                "{served} messages, {bounds:?}"
+            );
+            served == count
+        })
+        .await;
+    };
+    send(&cluster.client(), TOPIC, b"old").await;
+    fetch_until(1).await;
+    for node in (1..=3).filter(|node| *node != follower) {
+        cluster.links.block(node, follower);
+    }
+    send(&cluster.client(), TOPIC, b"new").await;
+    fetch_until(2).await;
 }
 
 /// Prints the longest gap between acknowledgements around each of `CLUSTER_TESTS_ROUNDS` kills.

@@ -49,6 +49,8 @@ struct Cursor {
     aborted: BTreeSet<(u64, u64)>,
     /// The commit point before the last read, or the last stable offset for a committed read.
     seen_commit: u64,
+    /// The high watermark and last stable offset of the last read. Another replica may have served it, and be ahead of this one.
+    read_bounds: (u64, u64),
     offset: u64,
     max_bytes: usize,
     records: Vec<u8>,
@@ -224,6 +226,7 @@ impl Cursor {
             redirect: follower_in_rack(call, &hosted, &request.rack_id, offset, context).await,
             commit: replica.watch_commit(),
             seen_commit: 0,
+            read_bounds: (0, 0),
             isolation: match request.isolation_level {
                 0 => Isolation::Uncommitted,
                 _ => Isolation::Committed,
@@ -298,6 +301,10 @@ impl Cursor {
             });
         self.aborted
             .extend(aborted.map(|range| (range.first_offset, range.producer_id)));
+        self.read_bounds = (
+            polled.head.commit_offset,
+            polled.head.stable_offset.unwrap_or(0),
+        );
         self.is_full = !polled.batches.is_empty() && self.offset < self.seen_commit;
         Ok(self.records.len() - start)
     }
@@ -346,14 +353,15 @@ fn respond(slot: Slot) -> PartitionData {
         .replica
         .stable_offset(log.commit)
         .unwrap_or(log.start);
+    let (read_commit, read_stable) = cursor.read_bounds;
     let aborted = cursor.aborted.iter().map(|(first, producer)| {
         AbortedTransaction::default()
             .with_first_offset(*first as i64)
             .with_producer_id((*producer as i64).into())
     });
     PartitionData::default()
-        .with_high_watermark(log.commit as i64)
-        .with_last_stable_offset(stable as i64)
+        .with_high_watermark(log.commit.max(read_commit) as i64)
+        .with_last_stable_offset(stable.max(read_stable) as i64)
         .with_aborted_transactions(Some(aborted.collect()))
         .with_log_start_offset(log.start as i64)
         .with_preferred_read_replica(cursor.redirect.map_or((-1).into(), broker_id))

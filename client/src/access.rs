@@ -8,7 +8,7 @@ use crate::routes::Want;
 use imprint_proto::v1::{self, access_service_client::AccessServiceClient};
 use std::time::Duration;
 
-/// The calls of a [`Client`] that manage users and their rights. Most need `admin` on the cluster.
+/// Manages users, API tokens and ACLs. Most calls need `admin` on the cluster.
 #[derive(Debug, Clone)]
 pub struct Access {
     client: Client,
@@ -35,7 +35,7 @@ macro_rules! call {
 }
 
 impl Client {
-    /// The calls that manage users and their rights.
+    /// Returns a handle for managing users and their rights.
     pub fn access(&self) -> Access {
         Access {
             client: self.clone(),
@@ -45,32 +45,54 @@ impl Client {
 
 impl Access {
     /// Creates a user, who has no rights yet.
+    ///
+    /// # Errors
+    /// `USER_EXISTS`, `ACCESS_LIMIT`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the
+    /// user may have been created: check with [`Access::list_users`].
     pub async fn create_user(&self, request: v1::CreateUserRequest) -> Result<(), ClientError> {
         call!(self, ONCE, create_user, request).map(drop)
     }
 
     /// Changes a user's password or quotas.
+    ///
+    /// # Errors
+    /// `USER_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the change may
+    /// have been applied.
     pub async fn update_user(&self, request: v1::UpdateUserRequest) -> Result<(), ClientError> {
         call!(self, ONCE, update_user, request).map(drop)
     }
 
     /// Deletes a user with their tokens and ACLs.
+    ///
+    /// # Errors
+    /// `USER_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the user may
+    /// have been deleted.
     pub async fn delete_user(&self, name: &str) -> Result<(), ClientError> {
         let request = v1::DeleteUserRequest { name: name.into() };
         call!(self, ONCE, delete_user, request).map(drop)
     }
 
-    /// All users, by name.
+    /// Lists all users, sorted by name.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list_users(&self) -> Result<Vec<v1::User>, ClientError> {
         Ok(call!(self, IDEMPOTENT, list_users, v1::ListUsersRequest {})?.users)
     }
 
     /// This client's user and rights.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse, ClientError> {
         call!(self, IDEMPOTENT, who_am_i, v1::WhoAmIRequest {})
     }
 
     /// Creates an API token. Its secret cannot be retrieved again.
+    ///
+    /// # Errors
+    /// `USER_NOT_FOUND`, `ACCESS_LIMIT`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown,
+    /// a token may have been created; its secret is lost, so revoke it.
     pub async fn create_token(
         &self,
         request: v1::CreateTokenRequest,
@@ -79,23 +101,37 @@ impl Access {
     }
 
     /// Revokes the token with this id.
+    ///
+    /// # Errors
+    /// `TOKEN_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the token may
+    /// have been revoked.
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
         let request = v1::RevokeTokenRequest { id: id.into() };
         call!(self, ONCE, revoke_token, request).map(drop)
     }
 
     /// Grants rights, all or none.
+    ///
+    /// # Errors
+    /// `USER_NOT_FOUND`, `ACCESS_LIMIT`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown,
+    /// the rights may have been granted; repeating the call is safe.
     pub async fn grant(&self, acls: Vec<v1::Acl>) -> Result<(), ClientError> {
         let request = v1::CreateAclsRequest { acls };
         call!(self, IDEMPOTENT, create_acls, request).map(drop)
     }
 
     /// Revokes exactly these ACLs, and returns those that existed.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors). If the outcome is unknown, the ACLs may have been revoked.
     pub async fn revoke(&self, acls: Vec<v1::Acl>) -> Result<Vec<v1::Acl>, ClientError> {
         Ok(call!(self, ONCE, delete_acls, v1::DeleteAclsRequest { acls })?.deleted)
     }
 
-    /// The ACLs of one user, or of all.
+    /// Lists the ACLs of one user, or of all users.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list_acls(&self, user: Option<&str>) -> Result<Vec<v1::Acl>, ClientError> {
         let user = user.unwrap_or_default().to_owned();
         Ok(call!(self, IDEMPOTENT, list_acls, v1::ListAclsRequest { user })?.acls)

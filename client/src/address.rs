@@ -16,7 +16,7 @@ pub enum ConnectError {
     /// An address has none of the accepted forms.
     #[error("server address {address:?} is not of the form host:port, host or http://host:port")]
     BadAddress {
-        /// What was given.
+        /// The rejected address.
         address: String,
     },
 }

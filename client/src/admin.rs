@@ -1,7 +1,7 @@
 //! Administration: topics, the cluster's state, limits, comparison of replicas.
 //!
-//! Any node answers, so these calls go to whichever server responds. Creating and deleting write, and
-//! a lost answer is not asked for again: the caller gets an unknown outcome and can look.
+//! Any node serves these calls. Creating and deleting a topic are not retried after a lost reply: the caller gets an unknown
+//! outcome and can check.
 
 use crate::client::{ALL_THE_TIME, Client, Position};
 use crate::error::ClientError;
@@ -15,7 +15,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// The administrative calls of a [`Client`].
+/// Administers topics, nodes and replica placement. Created by [`Client::admin`].
 #[derive(Debug, Clone)]
 pub struct Admin {
     pub(crate) client: Client,
@@ -24,20 +24,20 @@ pub struct Admin {
 /// A topic to create.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NewTopic {
-    /// 1 to 249 of `[a-zA-Z0-9._-]`.
+    /// The topic's name: 1 to 249 characters of `[a-zA-Z0-9._-]`.
     pub name: String,
     /// Number of partitions, at least 1.
     pub partitions: u32,
-    /// Replicas of each; 0: three, or as many as there are nodes if fewer.
+    /// The replication factor. 0 means three, or the number of nodes if that is lower.
     pub replication: u32,
-    /// Settings by key; see the topic settings in the documentation.
+    /// Topic settings by key, such as `max_batch_bytes` or `transactions`.
     pub settings: HashMap<String, String>,
 }
 
-/// A trim request.
+/// The arguments of [`Admin::trim_topic`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrimTopic {
-    /// The topic.
+    /// The topic's name.
     pub topic: String,
     /// Partitions; empty: all.
     pub partitions: Vec<u32>,
@@ -48,12 +48,12 @@ pub struct TrimTopic {
 }
 
 const READS: Repeat = Repeat::Harmless;
-/// Done twice they change nothing more.
+/// Idempotent writes.
 const REPEATS: Repeat = Repeat::Harmless;
 const WRITES: Repeat = Repeat::Writes(RetryUnknown::No);
 
 impl Client {
-    /// The administrative calls.
+    /// Returns a handle for administering topics and the cluster.
     pub fn admin(&self) -> Admin {
         Admin {
             client: self.clone(),
@@ -63,6 +63,11 @@ impl Client {
 
 impl Admin {
     /// Creates a topic; it is usable when this returns.
+    ///
+    /// # Errors
+    /// `TOPIC_EXISTS`, `NOT_ENOUGH_NODES`, or one of the [common errors](ClientError#common-errors). `NOT_USABLE_YET` means
+    /// that the topic was created but is not ready. If the outcome is unknown, it may have been created: check with
+    /// [`Admin::get_topic`].
     pub async fn create_topic(&self, new: NewTopic) -> Result<v1::Topic, ClientError> {
         let request = v1::CreateTopicRequest {
             name: new.name,
@@ -78,7 +83,10 @@ impl Admin {
         Ok(reply.topic.unwrap_or_default())
     }
 
-    /// One topic.
+    /// A topic's id, settings, partitions and replicas.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn get_topic(&self, name: &str) -> Result<v1::Topic, ClientError> {
         let request = v1::GetTopicRequest {
             name: name.to_owned(),
@@ -94,7 +102,10 @@ impl Admin {
         Ok(reply.topic.unwrap_or_default())
     }
 
-    /// All topics, page after page.
+    /// Lists all topics.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list_topics(&self) -> Result<Vec<v1::Topic>, ClientError> {
         let (mut topics, mut page_token) = (Vec::new(), String::new());
         loop {
@@ -119,6 +130,10 @@ impl Admin {
     }
 
     /// Sets some settings of a topic and resets others to their defaults, atomically.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` for a bad setting, or another of the [common errors](ClientError#common-errors).
+    /// If the outcome is unknown, the settings may have changed; repeating the call is safe.
     pub async fn update_topic(
         &self,
         name: &str,
@@ -143,6 +158,10 @@ impl Admin {
 
     /// Advances the start offset of a topic's partitions and permanently deletes earlier messages. Each partition succeeds
     /// or fails independently.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is
+    /// unknown, messages may have been deleted. Also check each result's `reason`: a failed partition does not fail the call.
     pub async fn trim_topic(
         &self,
         trim: TrimTopic,
@@ -165,6 +184,9 @@ impl Admin {
     }
 
     /// The cluster's logical version, the versions that each node supports, and the state of each feature.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn features(&self) -> Result<v1::FeaturesStatus, ClientError> {
         self.call(
             READS,
@@ -176,6 +198,10 @@ impl Admin {
     }
 
     /// Switches a feature on or off.
+    ///
+    /// # Errors
+    /// `FEATURE_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the feature
+    /// may have been switched; repeating the call is safe.
     pub async fn set_feature(
         &self,
         name: &str,
@@ -196,6 +222,10 @@ impl Admin {
 
     /// Permanently retires the lost volume of a node that is down, so that it can rejoin under its id with an empty data
     /// directory. `dry_run` only reports the result.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND`, `NODE_ALIVE`, `VOLUME_CHANGED`, or one of the [common errors](ClientError#common-errors). If the
+    /// outcome is unknown, the volume may have been retired.
     pub async fn replace_volume(
         &self,
         node_id: u64,
@@ -212,6 +242,10 @@ impl Admin {
     }
 
     /// Deletes a topic and everything in it.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the topic may
+    /// have been deleted: check with [`Admin::get_topic`].
     pub async fn delete_topic(&self, name: &str) -> Result<(), ClientError> {
         let request = v1::DeleteTopicRequest {
             name: name.to_owned(),
@@ -223,7 +257,10 @@ impl Admin {
         Ok(())
     }
 
-    /// Leader, replicas and their positions, per partition.
+    /// The leader, replicas and replica offsets of each partition of a topic.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn describe_partitions(
         &self,
         topic: &str,
@@ -242,7 +279,10 @@ impl Admin {
         Ok(reply.partitions)
     }
 
-    /// The cluster as the answering node sees it; works without a leader.
+    /// The cluster's state as seen by the node that replies. Works without a controller leader.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn status(&self) -> Result<v1::GetStatusResponse, ClientError> {
         let request = v1::GetStatusRequest {};
         let reply = self
@@ -260,6 +300,9 @@ impl Admin {
     }
 
     /// The limits that the cluster enforces.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn limits(&self) -> Result<v1::GetLimitsResponse, ClientError> {
         let request = v1::GetLimitsRequest {};
         self.call(
@@ -271,8 +314,12 @@ impl Admin {
         .await
     }
 
-    /// Compares the replicas of a topic's partitions, or of all if `topic` is empty. The servers read
-    /// everything they compare: `wait` is time for that, on top of the usual deadline.
+    /// Compares the replicas of a topic's partitions, or of all topics if `topic` is empty. The servers read all the data that
+    /// they compare, so `wait` is added to the call's deadline.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). Replicas that differ are reported in the
+    /// result, not as an error.
     pub async fn verify(
         &self,
         topic: &str,

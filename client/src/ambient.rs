@@ -9,7 +9,7 @@
 use std::fmt::Debug;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Source of randomness (message ids, jitter, the first server to try) and of producer time.
+/// The client's environment: its source of randomness (message ids, jitter, the first server to try) and of wall-clock time.
 pub trait Ambient: Debug + Send + Sync + 'static {
     /// A uniformly distributed value.
     fn random_u64(&self) -> u64;
@@ -17,13 +17,13 @@ pub trait Ambient: Debug + Send + Sync + 'static {
     /// Microseconds since the Unix epoch.
     fn wall_micros(&self) -> u64;
 
-    /// The same as of some milliseconds ago at most, where that costs less than the exact time. Default: the exact time.
+    /// Like `wall_micros`, but may lag by a few milliseconds if that is cheaper. Defaults to the exact time.
     fn rough_wall_micros(&self) -> u64 {
         self.wall_micros()
     }
 }
 
-/// The machine's generator and clock.
+/// The default environment: the system's random number generator and clock.
 #[derive(Debug, Default, Clone, Copy)]
 pub struct SystemAmbient;
 

@@ -13,7 +13,7 @@ pub struct Backups {
 }
 
 impl Client {
-    /// The calls for backups and restores. They need the admin right on the cluster.
+    /// Returns a handle for backups and restores. Its calls need `admin` on the cluster.
     pub fn backups(&self) -> Backups {
         Backups {
             client: self.clone(),
@@ -41,12 +41,18 @@ macro_rules! call {
 }
 
 impl Backups {
-    /// The users, the topics and each partition's commit point.
+    /// The users, the topics and each partition's high watermark.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn checkpoint(&self) -> Result<v1::Checkpoint, ClientError> {
         call!(self.get_checkpoint(v1::GetCheckpointRequest {}), Want::Any).await
     }
 
     /// The committed offsets of all consumer groups.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn export_offsets(&self) -> Result<Vec<v1::BackupGroup>, ClientError> {
         let (mut groups, mut partition) = (Vec::new(), 0);
         loop {
@@ -61,6 +67,10 @@ impl Backups {
     }
 
     /// Creates a backup's topics and users in an empty cluster.
+    ///
+    /// # Errors
+    /// `CLUSTER_NOT_EMPTY`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the restore
+    /// may have begun; repeating the call is safe.
     pub async fn begin_restore(
         &self,
         request: v1::BeginRestoreRequest,
@@ -68,7 +78,11 @@ impl Backups {
         call!(self.begin_restore(request), Want::Any).await
     }
 
-    /// Appends stamped batches, and returns the partition's commit point.
+    /// Appends batches with their original offsets and timestamps, and returns the partition's high watermark.
+    ///
+    /// # Errors
+    /// `NOT_RESTORING`, or one of the [common errors](ClientError#common-errors). After any error some of the batches may have
+    /// been stored; repeating the call is safe.
     pub async fn restore_batches(
         &self,
         request: v1::RestoreBatchesRequest,
@@ -82,6 +96,10 @@ impl Backups {
     }
 
     /// Sets committed offsets of a consumer group.
+    ///
+    /// # Errors
+    /// `NOT_RESTORING`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the offsets may
+    /// have been stored; repeating the call is safe.
     pub async fn restore_offsets(
         &self,
         request: v1::RestoreOffsetsRequest,
@@ -92,6 +110,10 @@ impl Backups {
     }
 
     /// Opens the restored topics to clients.
+    ///
+    /// # Errors
+    /// `NOT_RESTORING`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the restore may
+    /// have finished; repeating the call is safe.
     pub async fn finish_restore(&self, backup_id: &str) -> Result<(), ClientError> {
         let request = v1::FinishRestoreRequest {
             backup_id: backup_id.to_owned(),

@@ -22,7 +22,8 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::Request;
 
-/// A handle to a cluster.
+/// A handle to a cluster, from which producers, consumers and admin handles are created. Clones are cheap and share
+/// connections.
 #[derive(Debug, Clone)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -42,29 +43,29 @@ struct Shared {
     send_streams: Arc<Semaphore>,
 }
 
-/// How one append is made.
+/// Options of [`Client::send`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SendOptions {
     /// Refuse (reason `OFFSET_MISMATCH`) unless the batch would get this offset.
     pub expected_offset: Option<u64>,
-    /// What to do when an answer was lost.
+    /// Whether to retry after a lost reply, at the risk of a duplicate. Default: no.
     pub retry_unknown: RetryUnknown,
 }
 
-/// Where a poll starts.
+/// A position in a partition's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Position {
     /// At this offset.
     Offset(u64),
     /// At the first retained offset.
     First,
-    /// This many messages before the commit point; 0 is the commit point.
+    /// This many offsets before the high watermark; 0 is the high watermark.
     Last(u64),
     /// At the first message stamped at or after this server time, microseconds since the Unix epoch.
     Timestamp(u64),
 }
 
-/// How one poll is made.
+/// Options of [`Client::poll`].
 #[derive(Debug, Clone, Copy)]
 pub struct PollOptions {
     /// Bytes of batches wanted; at least one whole batch comes back if there is one. 0: the server's choice.
@@ -75,7 +76,7 @@ pub struct PollOptions {
     pub max_wait: Duration,
     /// Confirm leadership first, so that everything acknowledged earlier is seen.
     pub linearizable: bool,
-    /// Answer from this node's replica.
+    /// Read from the replica on the node with this id.
     pub at_node: Option<u64>,
 }
 
@@ -100,10 +101,13 @@ const MAX_SEND_STREAMS: usize = 64;
 const CUT_OFF_AFTER: Duration = Duration::from_secs(3);
 
 impl Client {
-    /// A client of the cluster that `servers` belong to. Each is `host:port`, `host` (port 7460), `http://host:port`, or a
-    /// comma-separated list of these.
+    /// Creates a client for the cluster that `servers` belong to. Each is `host:port`, `host` (port 7460), `http://host:port`,
+    /// or a comma-separated list of these.
     ///
-    /// Nothing is dialled yet: the first call does, so that a cluster that is still starting is no error.
+    /// Connections are opened by the first call, so the cluster need not be running yet.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if `servers` is empty or an address is malformed.
     pub fn connect<S: AsRef<str>>(
         servers: &[S],
         options: ClientOptions,
@@ -112,6 +116,10 @@ impl Client {
     }
 
     /// As [`Client::connect`], with TLS and credentials. With TLS, a server may also be written `https://host:port`.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if `servers` is empty or an address is malformed. Bad certificates or credentials fail the first call
+    /// instead.
     pub fn connect_secure<S: AsRef<str>>(
         servers: &[S],
         options: ClientOptions,
@@ -123,7 +131,10 @@ impl Client {
         Client::connect_secure_with(servers, options, security, Arc::new(dial))
     }
 
-    /// As [`Client::connect`], over another network.
+    /// As [`Client::connect`], but opens connections through `dial`, for example on a simulated network.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if `servers` is empty or an address is malformed.
     pub fn connect_with<S: AsRef<str>>(
         servers: &[S],
         options: ClientOptions,
@@ -132,7 +143,10 @@ impl Client {
         Client::connect_secure_with(servers, options, Security::default(), dial)
     }
 
-    /// As [`Client::connect_secure`], over another network.
+    /// As [`Client::connect_secure`], but opens connections through `dial`.
+    ///
+    /// # Errors
+    /// [`ConnectError`] if `servers` is empty or an address is malformed.
     pub fn connect_secure_with<S: AsRef<str>>(
         servers: &[S],
         options: ClientOptions,
@@ -183,20 +197,25 @@ impl Client {
         }
     }
 
-    /// What this client was made with.
+    /// The options that this client was created with.
     pub fn options(&self) -> &ClientOptions {
         &self.shared.options
     }
 
-    /// The servers that this client was given.
+    /// The bootstrap servers, as `host:port`.
     pub fn servers(&self) -> impl Iterator<Item = &str> {
         self.shared.routes.servers().iter().map(|server| &**server)
     }
 
-    /// Appends one batch. The batch stays the caller's: it is cheap to clone and can be retried.
+    /// Appends one batch and waits until it is committed.
     ///
-    /// A [`Producer`](crate::Producer) is the better choice for messages: it batches them, keeps many
-    /// batches in flight, and stores each once whatever happens.
+    /// Prefer a [`Producer`](crate::Producer), which batches messages, pipelines the batches and deduplicates retries.
+    ///
+    /// # Errors
+    /// If [`ClientError::outcome`] is [`Unknown`](crate::Outcome::Unknown), the batch may have been stored; that is also true
+    /// if this future is dropped. `DUPLICATE_SEQUENCE` means that an idempotent producer's batch is already stored. Otherwise
+    /// this call stored nothing. Expect `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `BATCH_TOO_LARGE`, `OFFSET_MISMATCH`,
+    /// `QUOTA_EXCEEDED`, `DISK_LOW` and the [common errors](ClientError#common-errors).
     pub async fn send(
         &self,
         topic: &str,
@@ -229,7 +248,13 @@ impl Client {
         Ok(reply)
     }
 
-    /// Reads whole batches.
+    /// Fetches whole batches from one partition. Unlike a [`Consumer`](crate::Consumer), this does not verify or decode them.
+    ///
+    /// # Errors
+    /// `OFFSET_OUT_OF_RANGE` if the position is outside the log; [`ClientError::offsets`] gives the valid range.
+    /// `CLIENT_TOO_OLD` at a transactional batch, unless [`Client::with_isolation`] was used. `NOT_A_REPLICA` if `at_node` has
+    /// no replica. Also `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `STORED_DATA_CORRUPT` and the [common
+    /// errors](ClientError#common-errors).
     pub async fn poll(
         &self,
         topic: &str,
@@ -270,7 +295,11 @@ impl Client {
         Ok(reply)
     }
 
-    /// Start, commit point and end of partitions; of all of the topic's if `partitions` is empty.
+    /// The start offset, high watermark and end offset of the given partitions, or of all if `partitions` is empty.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `NOT_A_REPLICA` if `at_node` has no replica, or one of the [common
+    /// errors](ClientError#common-errors).
     pub async fn offsets(
         &self,
         topic: &str,
@@ -297,6 +326,9 @@ impl Client {
     }
 
     /// A gRPC stub on a connection of its own, with this client's TLS and credentials, for load generators.
+    ///
+    /// # Errors
+    /// `address` does not form a valid URI.
     #[doc(hidden)]
     pub fn raw_log_service(
         &self,

@@ -16,11 +16,11 @@ pub const ERROR_DOMAIN: &str = "imprint";
 pub struct FieldViolation {
     /// Path of the field in the request.
     pub field: String,
-    /// What is wrong with it.
+    /// Why the field was refused.
     pub description: String,
 }
 
-/// The leader that a server pointed to.
+/// The partition leader that a server named in an error.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LeaderHint {
     /// Its node id, 0 if unknown.

@@ -12,21 +12,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 
-/// What a dial yields: bytes both ways.
+/// A bidirectional byte stream, such as a TCP connection.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 
-/// A dialled connection.
+/// A connection opened by a [`Dial`].
 pub type BoxStream = Box<dyn ByteStream>;
 
-/// Opens connections. A dial must end by itself, with an error if the far side does not answer.
+/// Opens the client's connections. Implementations must apply their own connect timeout.
 pub trait Dial: Debug + Send + Sync + 'static {
     /// Connects to `address`, a `host:port`.
+    ///
+    /// # Errors
+    /// Any I/O error. The client treats the server as unreachable, and nothing is sent.
     fn dial(&self, address: &str) -> BoxFuture<'static, io::Result<BoxStream>>;
 }
 
-/// TCP with small segments sent at once.
+/// The default [`Dial`]: TCP with `TCP_NODELAY`.
 #[derive(Debug, Clone, Copy)]
 pub struct TcpDial {
     /// Longest time for name resolution and handshake together.

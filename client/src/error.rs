@@ -1,9 +1,7 @@
-//! The one error of a call, and what may be done about it.
+//! The error type of all calls.
 //!
-//! Why three outcomes? Whether a write happened is the first thing a caller needs to know. `NotSent`
-//! and `Refused` say that it did not; `Unknown` says that nobody here can tell: the request left and
-//! no answer came. Unknown is never turned into either of the others by a retry: a call that had one
-//! unknown attempt stays unknown unless a later attempt succeeded.
+//! A caller first needs to know whether a failed write took effect. `NotSent` and `Refused` mean that it did not; `Unknown`
+//! means that it may have. A call with one unknown attempt stays unknown unless a later attempt succeeds.
 
 use crate::activity::{Diagnosis, HTTP_PORT};
 use crate::details::{Details, FieldViolation, LeaderHint};
@@ -12,18 +10,33 @@ use std::fmt;
 use std::time::Duration;
 use tonic::{Code, ConnectError, Status, TimeoutExpired};
 
-/// Whether the server can have acted on the request.
+/// Whether a failed request may have taken effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// No attempt reached a server.
+    /// No attempt reached a server, so the request had no effect.
     NotSent,
-    /// A server answered that it did not do it.
+    /// A server rejected the request, so it had no effect.
     Refused,
-    /// At least one attempt was sent and not answered.
+    /// The request may have taken effect, or still may: a reply was lost, or the server could not tell.
     Unknown,
 }
 
-/// Why a call failed. Cheap to move and to clone.
+/// Why a call failed, after the client's own retries. Cheap to move and to clone.
+///
+/// Match on [`reason`](Self::reason); `docs/errors.md` lists the server's reasons. After a write, check
+/// [`outcome`](Self::outcome) first: with [`Outcome::Unknown`] the write may have taken effect, whatever the reason, because
+/// an earlier attempt may have succeeded.
+///
+/// # Common errors
+///
+/// Any call to the cluster can fail in these ways:
+///
+/// * [`UNREACHABLE`], [`CONNECTION_LOST`], [`NO_ANSWER`], `NO_LEADER` and other errors that are
+///   [transient](Self::is_transient). The client retries them until its [`deadline`](crate::ClientOptions::deadline), except
+///   that it does not repeat a non-idempotent write of unknown outcome.
+/// * [`TLS_FAILED`], `UNAUTHENTICATED` and `PERMISSION_DENIED`: correct the certificates, credentials or ACLs.
+/// * `INVALID_ARGUMENT`: [`violations`](Self::violations) or the message names the field.
+/// * `FEATURE_INACTIVE`, or the code [`Code::Unimplemented`]: the cluster's version does not support the call.
 #[derive(Clone)]
 pub struct ClientError(Box<Inner>);
 
@@ -34,7 +47,7 @@ struct Inner {
     outcome: Outcome,
     server: String,
     attempts: u32,
-    /// Made on this side; no server said it.
+    /// Whether the client created this error, as opposed to receiving it from a server.
     made_here: bool,
     details: Details,
 }
@@ -43,14 +56,14 @@ struct Inner {
 pub const UNREACHABLE: &str = "UNREACHABLE";
 /// Reason given when a connection broke while a call was in flight.
 pub const CONNECTION_LOST: &str = "CONNECTION_LOST";
-/// Reason given when the time for an attempt was over before an answer came. A server that answers in
-/// time says `DEADLINE_EXCEEDED` (nothing was done) or `OUTCOME_UNKNOWN` instead.
+/// Reason given when an attempt timed out without a reply. A server that notices the deadline first replies
+/// `DEADLINE_EXCEEDED` (nothing was done) or `OUTCOME_UNKNOWN` instead.
 pub const NO_ANSWER: &str = "NO_ANSWER";
 /// Reason given when either side refused the TLS handshake, or only one side uses TLS.
 pub const TLS_FAILED: &str = "TLS_FAILED";
 
 impl ClientError {
-    /// Makes sense of a failed attempt at `server`.
+    /// Classifies the gRPC status of a failed attempt at `server`.
     pub(crate) fn from_status(status: &Status, server: &str) -> ClientError {
         // A status that was made on this side carries the transport's error as its source; one that
         // came from the server has none.
@@ -107,7 +120,7 @@ impl ClientError {
         }))
     }
 
-    /// An error that this side found by itself.
+    /// Creates an error that originates in the client.
     pub(crate) fn local(
         code: Code,
         reason: &str,
@@ -184,7 +197,7 @@ impl ClientError {
         self.0.code
     }
 
-    /// The stable reason, a word in capitals; see `docs/errors.md`.
+    /// The stable reason, such as `TOPIC_NOT_FOUND`. `docs/errors.md` lists the server's reasons.
     pub fn reason(&self) -> Option<&str> {
         self.0.details.reason.as_deref()
     }
@@ -204,12 +217,12 @@ impl ClientError {
         &self.0.server
     }
 
-    /// How often it was tried.
+    /// The number of attempts made.
     pub fn attempts(&self) -> u32 {
         self.0.attempts
     }
 
-    /// Where the server said the leader is.
+    /// The partition's leader, if the server named one.
     pub fn leader(&self) -> Option<&LeaderHint> {
         self.0.details.leader.as_ref()
     }
@@ -224,7 +237,7 @@ impl ClientError {
         &self.0.details.violations
     }
 
-    /// How long the server asks to wait.
+    /// The delay that the server requested before a retry.
     pub fn retry_after(&self) -> Option<Duration> {
         self.0.details.retry_after
     }
@@ -234,7 +247,7 @@ impl ClientError {
         self.0.made_here
     }
 
-    /// Whether the same call may succeed later, its outcome left aside.
+    /// Whether the same call may succeed later. Check [`outcome`](Self::outcome) before repeating a write.
     pub fn is_transient(&self) -> bool {
         match self.code() {
             Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,

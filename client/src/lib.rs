@@ -45,10 +45,9 @@
 //! What this crate must not know: files, Raft, the internal protocol between nodes. It sees the
 //! cluster only through `imprint.v1`.
 //!
-//! Any node answers any call, so routing here is a matter of speed alone (`routes`). What may be
-//! repeated after a failure is a matter of correctness (`retry`, [`Outcome`]): a [`Producer`]'s batches are
-//! numbered, so that the cluster stores a repeated one once. A single [`Client::send`] whose answer was lost
-//! is repeated only if the caller said so ([`RetryUnknown`]).
+//! Any node serves any call, so routing affects only speed. Retries affect correctness (see [`Outcome`]): a [`Producer`]
+//! numbers its batches, so that the cluster stores a retried one once. A single [`Client::send`] whose reply was lost is
+//! retried only if the caller allows it ([`RetryUnknown`]). [`ClientError`] lists the errors that any call can return.
 
 mod access;
 mod activity;

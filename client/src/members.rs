@@ -32,7 +32,10 @@ macro_rules! call {
 }
 
 impl Admin {
-    /// The members, including those that are joining or leaving.
+    /// Lists the cluster's nodes, including those that are joining or leaving.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list_members(&self) -> Result<Vec<v1::ClusterMember>, ClientError> {
         Ok(call!(self.list_members(v1::ListMembersRequest {}))
             .await?
@@ -40,6 +43,10 @@ impl Admin {
     }
 
     /// Allows a node to join. It then starts on an empty data directory, with any members as its seeds.
+    ///
+    /// # Errors
+    /// `MEMBER_EXISTS`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the node may have
+    /// been added; repeating the call is safe.
     pub async fn add_member(
         &self,
         node_id: u64,
@@ -54,7 +61,12 @@ impl Admin {
         call!(self.add_member(request)).await
     }
 
-    /// Starts to move a node's replicas away; the node is removed after that. It may be down.
+    /// Starts moving a node's replicas away, after which the node is removed. The node may be down.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND` (also once the node is removed), `NOT_ENOUGH_NODES`, `QUORUM_AT_RISK`, or one of the [common
+    /// errors](ClientError#common-errors). If the outcome is unknown, the removal may have started; repeating the call is
+    /// safe.
     pub async fn remove_member(
         &self,
         node_id: u64,
@@ -69,6 +81,10 @@ impl Admin {
     }
 
     /// Keeps a node that is leaving, and cancels the moves away from it.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND` if the node is not or no longer a member, or one of the [common errors](ClientError#common-errors). If
+    /// the outcome is unknown, the removal may have been cancelled; repeating the call is safe.
     pub async fn cancel_member_removal(
         &self,
         node_id: u64,
@@ -83,6 +99,10 @@ impl Admin {
     }
 
     /// Starts to move partitions to the given nodes, all or nothing.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `NODE_INELIGIBLE`, `QUORUM_AT_RISK`, or one of the [common
+    /// errors](ClientError#common-errors). If the outcome is unknown, the moves may have started; repeating the call is safe.
     pub async fn move_replicas(
         &self,
         moves: Vec<v1::ReplicaAssignment>,
@@ -93,6 +113,10 @@ impl Admin {
     }
 
     /// Starts to change a topic's replication factor.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `NOT_ENOUGH_NODES`, `QUORUM_AT_RISK`, or one of the [common errors](ClientError#common-errors). If
+    /// the outcome is unknown, the change may have started; repeating the call is safe.
     pub async fn set_replication(
         &self,
         topic: &str,
@@ -108,12 +132,19 @@ impl Admin {
     }
 
     /// The moves in progress, and what blocks them.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list_moves(&self) -> Result<v1::MovesStatus, ClientError> {
         call!(self.list_moves(v1::ListMovesRequest {})).await
     }
 
     /// Returns moving partitions to their original nodes. Empty `partitions` means all of the topic; an empty `topic`
     /// means all moves, and all removals of members.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is
+    /// unknown, the moves may have been cancelled; repeating the call is safe.
     pub async fn cancel_moves(
         &self,
         topic: &str,
@@ -128,7 +159,11 @@ impl Admin {
         call!(self.cancel_moves(request)).await
     }
 
-    /// Limits what each node sends to new replicas; 0 is no limit.
+    /// Limits the rate at which each node sends data to new replicas; 0 means no limit.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` for a rate below the minimum, or another of the [common errors](ClientError#common-errors). If the
+    /// outcome is unknown, the limit may have been set; repeating the call is safe.
     pub async fn set_move_throttle(
         &self,
         bytes_per_second: u64,

@@ -30,6 +30,11 @@ macro_rules! call {
 
 impl Admin {
     /// Grows a topic to `total` partitions, which are usable when this returns. Keys then map to other partitions.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `INVALID_ARGUMENT` if the topic already has `total` partitions or more, or another of the [common
+    /// errors](ClientError#common-errors). `NOT_USABLE_YET` means that the partitions were added but are not ready. If the
+    /// outcome is unknown, they may have been added: check with [`Admin::get_topic`].
     pub async fn add_partitions(
         &self,
         topic: &str,
@@ -46,6 +51,11 @@ impl Admin {
     }
 
     /// Moves a partition's leadership to a node, by default to the in-sync follower that leads the fewest partitions.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `NO_ELIGIBLE_LEADER`, or one of the [common
+    /// errors](ClientError#common-errors). After a transient error such as `LEADERSHIP_NOT_CONFIRMED`, leadership may have
+    /// moved: check with [`Admin::describe_partitions`].
     pub async fn transfer_leader(
         &self,
         topic: &str,
@@ -62,18 +72,28 @@ impl Admin {
         call!(self.transfer_leader(request)).await
     }
 
-    /// Switches automatic leader balance for the whole cluster.
+    /// Turns automatic leader balancing on or off for the whole cluster.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors). If the outcome is unknown, the setting may have changed; repeating the
+    /// call is safe.
     pub async fn set_leader_balance(&self, enabled: bool) -> Result<(), ClientError> {
         let request = v1::SetLeaderBalanceRequest { enabled };
         call!(self.set_leader_balance(request)).await.map(|_| ())
     }
 
     /// The replica moves that would even out nodes and racks. Nothing is changed.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn plan_rebalance(&self) -> Result<v1::RebalancePlan, ClientError> {
         call!(self.plan_rebalance(v1::PlanRebalanceRequest {})).await
     }
 
-    /// Starts the moves of a plan; [`Admin::list_moves`] follows them.
+    /// Starts the moves of a plan. [`Admin::list_moves`] shows their progress.
+    ///
+    /// # Errors
+    /// As for [`Admin::move_replicas`].
     pub async fn apply_rebalance(
         &self,
         plan: v1::RebalancePlan,
@@ -87,7 +107,11 @@ impl Admin {
         self.move_replicas(Vec::from_iter(moves), dry_run).await
     }
 
-    /// Has a node give up its leaderships until it is undrained. Fails with `QUORUM_AT_RISK` unless all drained nodes could stop.
+    /// Makes a node give up its leaderships until it is undrained.
+    ///
+    /// # Errors
+    /// `QUORUM_AT_RISK` unless all drained nodes could stop, `NODE_NOT_FOUND`, or one of the [common
+    /// errors](ClientError#common-errors). If the outcome is unknown, the drain may have started; repeating the call is safe.
     pub async fn drain(&self, node: u64, dry_run: bool) -> Result<v1::DrainStatus, ClientError> {
         self.request_drain(v1::DrainRequest {
             node_id: node,
@@ -98,6 +122,9 @@ impl Admin {
     }
 
     /// As [`Admin::drain`], without the quorum check.
+    ///
+    /// # Errors
+    /// As for [`Admin::drain`], except `QUORUM_AT_RISK`.
     pub async fn force_drain(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
         self.request_drain(v1::DrainRequest {
             node_id: node,
@@ -108,6 +135,9 @@ impl Admin {
     }
 
     /// Whether a node is drained, what it still leads, and what blocks the drain.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn drain_status(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
         self.request_drain(v1::DrainRequest {
             node_id: node,
@@ -125,6 +155,10 @@ impl Admin {
     }
 
     /// Ends or cancels a drain.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the drain may
+    /// have ended; repeating the call is safe.
     pub async fn undrain(&self, node: u64) -> Result<v1::DrainStatus, ClientError> {
         let request = v1::UndrainRequest {
             node_id: node,
@@ -134,6 +168,10 @@ impl Admin {
     }
 
     /// Whether every Raft group keeps a quorum of in-sync replicas without these nodes.
+    ///
+    /// # Errors
+    /// `NODE_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). A quorum at risk is reported in the result,
+    /// not as an error.
     pub async fn can_stop(&self, nodes: &[u64]) -> Result<v1::CanStopResponse, ClientError> {
         let request = v1::CanStopRequest {
             node_ids: nodes.to_vec(),
@@ -142,6 +180,9 @@ impl Admin {
     }
 
     /// Leaders and replicas by node, and the partitions that are leaderless, under-replicated or moving.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn replication_status(&self) -> Result<v1::ReplicationStatus, ClientError> {
         call!(self.get_replication_status(v1::GetReplicationStatusRequest {})).await
     }

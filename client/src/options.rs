@@ -1,4 +1,4 @@
-//! What a caller may choose about a client, with the defaults and why they are so.
+//! The settings of a client, and their defaults.
 
 use crate::ambient::{Ambient, SystemAmbient};
 use std::sync::Arc;
@@ -21,8 +21,8 @@ pub enum RetryUnknown {
 pub struct ClientOptions {
     /// Longest time for one call, over all its attempts. Default 10 s.
     pub deadline: Duration,
-    /// Longest time for one attempt at one server before another one is tried; a long poll's wait is
-    /// added to it. Default 3 s: longer than an election, shorter than a caller's patience.
+    /// Timeout of one attempt at one server, after which another is tried. A long poll's wait is added to it. Default 3 s,
+    /// which outlasts an election.
     pub attempt_timeout: Duration,
     /// Connect timeout. Default 1 s.
     pub connect_timeout: Duration,
@@ -38,7 +38,7 @@ pub struct ClientOptions {
     /// Largest message accepted from a server, in bytes. Default 80 MiB: the largest settable batch
     /// (64 MiB) with room around it.
     pub max_message_bytes: usize,
-    /// Randomness and wall clock.
+    /// The source of randomness and wall-clock time. Default: the system's.
     pub ambient: Arc<dyn Ambient>,
 }
 
@@ -58,7 +58,8 @@ impl Default for ClientOptions {
     }
 }
 
-/// What a reader sees of transactions. It never sees their markers, which leave gaps in the offsets.
+/// The isolation level: which transactional messages a reader sees. Transaction markers are always hidden, and leave gaps in
+/// the offsets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Isolation {

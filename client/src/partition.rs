@@ -7,14 +7,14 @@ use std::sync::Arc;
 /// A partition of a topic. Shown as `orders/3`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TopicPartition {
-    /// The topic.
+    /// The topic's name.
     pub topic: Arc<str>,
-    /// Its number within the topic, from 0.
+    /// The partition's index within the topic, from 0.
     pub partition: u32,
 }
 
 impl TopicPartition {
-    /// The partition of that number in that topic.
+    /// Names a partition, without checking that it exists.
     pub fn new(topic: &str, partition: u32) -> TopicPartition {
         TopicPartition {
             topic: Arc::from(topic),

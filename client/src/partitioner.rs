@@ -33,7 +33,7 @@ pub fn partition_for_key(key: &[u8], partitions: u32) -> u32 {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Partitioner {
-    /// [`partition_for_key`].
+    /// XXH3-64 of the key, as specified at [`partition_for_key`].
     #[default]
     Xxh3,
     /// The default of Kafka's Java client.

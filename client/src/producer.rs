@@ -1,4 +1,4 @@
-//! Appends single messages in batches, each stored once. [`Producer`] tells users what is promised.
+//! The producer: batches messages and stores each once. [`Producer`] documents the guarantees.
 //!
 //! ```text
 //! send ─▶ lane (one per partition): open batch ─▶ full ones ─▶ courier: flight, stream ─▶ leader
@@ -6,17 +6,17 @@
 //!  └────────────── ack (one per batch, read by its messages) ◀────┘
 //! ```
 //!
-//! * `router`: chooses the lane, and replaces all lanes when the topic is re-created.
-//! * `lane`: the callers' side of a partition, under a short lock.
-//! * `courier`: the partition's task; it owns the stream (`link`) and carries out what `flight` decides.
-//! * `flight`: numbers, order, and what a failure means for which batch. No network in there.
+//! * `router`: chooses a message's lane, and replaces all lanes when the topic is re-created.
+//! * `lane`: accumulates one partition's messages into batches, under a short lock.
+//! * `courier`: the partition's sender task. It owns the gRPC stream (`link`) and carries out the decisions of `flight`.
+//! * `flight`: sequence numbers, ordering and retry decisions for in-flight batches. Does no I/O.
 //! * `rebatch`: splits batches that are too large or in the wrong partition.
-//! * `clock`: the times of messages.
-//! * `throttle`: the write quota, and the deadlines that it moves.
-//! * `spare`: memory of answered batches, used again.
-//! * `identity`: id and epochs, for all partitions of a producer.
+//! * `clock`: message timestamps.
+//! * `throttle`: the write quota, and the deadlines that it extends.
+//! * `spare`: a pool of batch buffers.
+//! * `identity`: the producer id and epochs.
 //!
-//! Nothing is done per message but to put it into its batch: no allocation, no wake-up, no answer of its own.
+//! A message costs only the copy into its batch. Allocations, wake-ups and acknowledgements happen per batch.
 
 mod ack;
 mod clock;
@@ -55,13 +55,13 @@ use thiserror::Error;
 use throttle::Throttle;
 use tokio::sync::{Semaphore, TryAcquireError};
 
-/// The user header that carries a message's key: kind raw. Imprint itself has no keys; a key chooses
-/// the partition and travels as this header so that a reader can see it.
+/// The name of the raw user header that carries a message's key. The log has no key field: the producer uses the key to choose
+/// the partition, and stores it in this header for consumers.
 pub const KEY_HEADER: &str = "imprint.key";
 
-/// Kind and length in front of each key and each value of a user header.
+/// Bytes of kind and length that precede each key and each value of a user header.
 const TLV_OVERHEAD_BYTES: usize = 5;
-/// So many headers of a message are gathered without an allocation.
+/// Up to this many headers of a message are collected on the stack.
 const FEW_HEADERS: usize = 8;
 
 /// A producer's delivery guarantee: what happens when an acknowledgement is lost.
@@ -72,7 +72,8 @@ pub enum Guarantee {
     ExactlyOnce,
     /// Messages are retried and may be duplicated. For clusters without idempotent producers.
     AtLeastOnce,
-    /// Messages fail. One batch is in flight at a time, so that no others are in doubt.
+    /// No retry after a lost acknowledgement: the messages fail. One batch is in flight at a time, so only that one is in
+    /// doubt.
     AtMostOnce,
 }
 
@@ -85,7 +86,7 @@ impl Guarantee {
 /// Settings of a [`Producer`].
 #[derive(Debug, Clone)]
 pub struct ProducerOptions {
-    /// What becomes of messages whose answer was lost. Default: retried, stored once.
+    /// The delivery guarantee. Default: [`Guarantee::ExactlyOnce`].
     pub guarantee: Guarantee,
     /// A stable identity across restarts: a new producer fences the previous one of the same name (`PRODUCER_FENCED`).
     /// Default: none. At most 249 bytes; used with [`Guarantee::ExactlyOnce`] only.
@@ -94,19 +95,17 @@ pub struct ProducerOptions {
     pub batch_bytes: u64,
     /// A batch is sent once it holds this many messages. Default 100,000.
     pub batch_messages: u32,
-    /// A batch is sent once its first message has waited this long for others; and at once when somebody waits
-    /// for one of its messages while no other batch is in flight. At most half of `delivery_timeout`. Default 5 ms.
+    /// How long a batch waits for more messages after its first. It is sent earlier if a caller awaits one of its messages
+    /// while no other batch is in flight. Capped at half of `delivery_timeout`. Default 5 ms.
     pub linger: Duration,
-    /// Batches in flight per partition. Their order is kept. Default 5.
+    /// Maximum number of batches in flight per partition. Their order is kept. Default 5.
     pub in_flight: usize,
-    /// Bytes accepted and not yet answered, over all partitions; [`Producer::send`] waits for space. Default
-    /// 32 MiB.
+    /// Maximum bytes of unacknowledged messages, over all partitions. At the limit [`Producer::send`] waits. Default 32 MiB.
     pub buffer_bytes: u32,
-    /// Longest time from the moment a message is accepted to its answer, whatever has to be retried
-    /// meanwhile. Default 30 s.
+    /// Maximum time from accepting a message to reporting its result, including retries. Default 30 s.
     pub delivery_timeout: Duration,
-    /// Whether the first message that fails ends the producer. Then what it stores of a partition has no hole: everything
-    /// after the failed message fails too. Default: no; later messages are stored though an earlier one failed.
+    /// Whether the first failed message stops the producer. All later messages then fail too, so that a partition stores no
+    /// message after a missing one. Default: no.
     pub stop_at_failure: bool,
     /// Supplies the trace context for each message's headers. Default: none.
     pub trace: Option<Arc<dyn TraceSource>>,
@@ -132,15 +131,15 @@ impl Default for ProducerOptions {
 /// A message to append.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NewMessage<'a> {
-    /// The partition; unset: by `key`, or spread in runs of a batch if there is none.
+    /// The target partition. If unset, `key` chooses it; without a key, the producer changes partition after each batch.
     pub partition: Option<u32>,
     /// Chooses the partition (see [`partition_for_key`](crate::partition_for_key)) and travels as the header [`KEY_HEADER`].
     pub key: Option<&'a [u8]>,
-    /// The bytes.
+    /// The message body (Kafka's value).
     pub payload: &'a [u8],
-    /// User headers, beside the key's.
+    /// User headers. The producer adds those for the key and the trace context.
     pub headers: &'a [UserHeader<'a>],
-    /// The trace that it belongs to; unset: what [`ProducerOptions::trace`] says.
+    /// The message's trace context. If unset, [`ProducerOptions::trace`] supplies it.
     pub trace: Option<&'a TraceContext>,
 }
 
@@ -150,29 +149,30 @@ pub enum ProduceError {
     /// The topic has no such partition.
     #[error("partition {partition} does not exist: topic {topic} has {count}")]
     UnknownPartition {
-        /// The topic.
+        /// The topic's name.
         topic: String,
-        /// What was asked for.
+        /// The requested partition.
         partition: u32,
-        /// How many there are.
+        /// The topic's partition count.
         count: u32,
     },
-    /// The message alone breaks a limit; a header or the payload is too large.
+    /// The message is invalid or exceeds a limit, such as the header or batch size. It was not sent.
     #[error("message refused")]
     Message(#[from] BuildError),
-    /// A user header has the name under which producers sign their batches.
+    /// A user header uses the name reserved for the producer id and sequence number. The message was not sent.
     #[error("the user header {PRODUCER_HEADER_KEY} is reserved for idempotent producers")]
     ReservedHeader,
-    /// The batch was not stored, or nobody knows.
+    /// The message's batch failed or timed out, or the producer has stopped. [`ClientError::outcome`] says whether the message
+    /// may have been stored.
     #[error(transparent)]
     Call(#[from] ClientError),
-    /// The runtime that the producer was used on is gone.
+    /// The producer's background task is gone, usually because its runtime shut down. The message may have been stored.
     #[error("the producer has ended")]
     Closed,
 }
 
 impl ProduceError {
-    /// Whether the message can be in the log, or come there: see [`Producer`].
+    /// Whether the message may have been stored, or may still be. Only [`Outcome::Unknown`] leaves that open.
     pub fn outcome(&self) -> Outcome {
         match self {
             ProduceError::Call(error) => error.outcome(),
@@ -182,17 +182,17 @@ impl ProduceError {
     }
 }
 
-/// Where a message was stored. Shown as `offset 17 of partition 3`.
+/// The location of a stored message. Displayed as `offset 17 of partition 3`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Delivered {
-    /// Its partition.
+    /// The partition that holds the message.
     pub partition: u32,
-    /// Its offset. `None` where its answer was lost for so long that the cluster only knows that it is
-    /// stored; the other fields are 0 then.
+    /// The message's offset. `None` if the cluster recognized a retry as a duplicate but no longer knows the offset;
+    /// `timestamp_us` and `epoch` are then 0.
     pub offset: Option<u64>,
-    /// Server time of its batch, microseconds since the Unix epoch.
+    /// Server timestamp of the message's batch, in microseconds since the Unix epoch.
     pub timestamp_us: u64,
-    /// The leader epoch it was stored in.
+    /// The leader epoch in which the message was stored.
     pub epoch: u64,
 }
 
@@ -216,12 +216,18 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Waits for the answer.
+    /// Waits until the message is stored or has failed.
+    ///
+    /// # Errors
+    /// Transient errors have already been retried until [`delivery_timeout`](ProducerOptions::delivery_timeout). If
+    /// [`ProduceError::outcome`] is [`Outcome::Unknown`], the message may have been stored, and sending it again may duplicate
+    /// it. Otherwise it was not stored. After `PRODUCER_FENCED` or `PRODUCER_ENDED` this producer is unusable; [`Producer`]
+    /// lists the other cases.
     pub async fn wait(self) -> Result<Delivered, ProduceError> {
         self.answer().await
     }
 
-    /// The same for who may have to ask again.
+    /// Like [`Delivery::wait`], but borrows, so that a cancelled wait can be repeated.
     pub(crate) async fn answer(&self) -> Result<Delivered, ProduceError> {
         let mut place = self;
         let stored = loop {
@@ -241,12 +247,12 @@ impl Delivery {
     }
 }
 
-/// What came of the batches so far, for callers that don't wait for each message.
+/// Results of all batches so far, for callers that don't await each message.
 #[derive(Debug, Default)]
 struct Tally {
     acknowledged: AtomicU64,
     first_failure: OnceLock<ProduceError>,
-    /// The first one that no flush has told.
+    /// The first failure that `flush` has not returned yet.
     untold: Mutex<Option<ProduceError>>,
 }
 
@@ -258,7 +264,7 @@ impl Tally {
     }
 }
 
-/// What all lanes of a producer have in common.
+/// State shared by all partitions of a producer.
 #[derive(Debug)]
 struct Shared {
     client: Client,
@@ -272,16 +278,16 @@ struct Shared {
     budget: Semaphore,
     spare: Spare,
     throttle: Throttle,
-    /// Counts batches that are complete: messages without key or partition go to this one, modulo the
-    /// partitions.
+    /// Incremented for each completed batch. Modulo the partition count, it chooses the partition for messages without a key.
     spread: AtomicU32,
     tally: Tally,
-    /// Why nothing more can be stored, once that is so.
+    /// The error that stopped the producer. Once it is set, every send fails with it.
     ended: OnceLock<ClientError>,
 }
 
 impl Shared {
-    /// The identity with which a partition starts, or continues after `last`.
+    /// The producer id and epoch for a partition: its first, or the successor of `last`. In a transaction, asking for the
+    /// first also adds the partition to the transaction.
     async fn identity(
         &self,
         partition: u32,
@@ -320,52 +326,51 @@ impl Shared {
 /// # }
 /// ```
 ///
-/// It is made for being shared: `send` takes `&self`, from any number of tasks. Dropping it sends what was
-/// accepted in the background, as long as the runtime lives; [`Producer::close`] is the way to know.
+/// `send` takes `&self`, so any number of tasks can share a producer. After a drop, accepted messages are still sent in the
+/// background while the runtime lives. Use [`Producer::close`] to learn their result.
 ///
-/// # What is promised?
+/// # Guarantees
 ///
 /// For each partition, with [`Guarantee::ExactlyOnce`]:
 ///
-/// 1. What a [`Delivery`] calls stored is in the log once, synced on a majority of replicas.
-/// 2. Messages are stored in the order of their `send` calls, whatever had to be retried.
-/// 3. Every accepted message is answered within [`delivery_timeout`](ProducerOptions::delivery_timeout).
-/// 4. A message that failed is not sent any more. [`ProduceError::outcome`] says whether it can be stored:
-///    with `NotSent` and `Refused` it never will be. With `Unknown` nobody can tell yet: it is in the log, or
-///    may still get there from somewhere on the way, but no later than the next message that this producer
-///    stores in the partition. Once that one is there, a look at the log settles the matter.
+/// 1. A message whose [`Delivery`] succeeds is in the log exactly once, synced on a majority of replicas.
+/// 2. Messages are stored in the order of their `send` calls, even across retries.
+/// 3. Every accepted message gets its result within [`delivery_timeout`](ProducerOptions::delivery_timeout).
+/// 4. A failed message is never sent again. If [`ProduceError::outcome`] is `NotSent` or `Refused`, it will never be stored.
+///    If it is `Unknown`, the message may be in the log or still in transit. It cannot be stored after this producer's next
+///    successful message in the partition, so from then on reading the log settles the question.
 ///
-/// # What happens when something goes wrong?
+/// # Failures
 ///
-/// * *A connection breaks, a server is silent or says "not now", the leader changes*: everything that has no
-///   answer is retried, in order and byte for byte, to whoever leads, until it is answered or its time is
-///   over. The cluster recognises what it has stored already. Meanwhile nothing is sent for the first time.
-/// * *The time is over* while nobody knows whether a batch is stored: its messages fail as `Unknown`, and so do
-///   those of the batches that had been sent after it, at most `in_flight` less one, though their own time
-///   may not be over. They can't be stored without it, and retried they might be stored twice.
+/// * *A connection breaks, a server times out or returns a transient error, or the leader changes*: all unacknowledged batches
+///   are resent to the leader, in order and unchanged, until they are acknowledged or time out. The cluster discards
+///   duplicates. New batches wait meanwhile.
+/// * *A batch times out and may have been stored*: its messages fail as `Unknown`. So do the batches sent after it (at most
+///   `in_flight` - 1), even before their own timeout: they cannot be stored without it, and resending them with new sequence
+///   numbers could duplicate them.
 /// * *`max_batch_bytes` was lowered*: waiting batches are split, and later ones stay within the new limit. A single message
 ///   over the limit fails, and so does a batch that an earlier attempt may have stored.
 /// * *The user's write quota is used up*: the node holds batches back, and messages whose time runs out fail with
 ///   `QUOTA_EXCEEDED`. With [`wait_for_quota`](Producer::wait_for_quota) the producer only slows down.
-/// * *A batch is refused for another permanent reason*: it fails alone.
-/// * *Another producer of the same name* appears: everything fails from then on (`PRODUCER_FENCED`).
-/// * *A message of a named producer fails*, for whatever reason: so does everything after it
-///   (`PRODUCER_ENDED`). To continue, create a new producer, which takes the name over: it can't do that by
-///   itself, since by then the name may be somebody else's.
+/// * *A batch is refused for another permanent reason*: only that batch fails.
+/// * *Another producer takes the same name*: all messages fail from then on (`PRODUCER_FENCED`).
+/// * *A batch of a named producer fails after it got its sequence numbers*: the producer stops, and later messages fail
+///   (`PRODUCER_ENDED`). To continue, create a new producer. The old one does not take the name again by itself, because that
+///   could fence a legitimate successor.
 /// * *The topic is deleted and re-created*: unacknowledged and later messages go to the new topic, partitioned by its
 ///   partition count. A moved message may wait until the timeout of the newest one that moved with it.
 ///
 /// Without a name, later messages are stored even if an earlier one failed. To avoid such gaps, set
 /// [`stop_at_failure`](ProducerOptions::stop_at_failure).
 ///
-/// # How fast is it?
+/// # Performance
 ///
 /// Messages that arrive while batches are in flight share the next batch. Awaiting a delivery sends its batch at once if
 /// nothing is in flight, so a lone caller does not pay the linger. For throughput, await deliveries later or only
 /// [`flush`](Producer::flush).
 ///
-/// Each message carries the time of its `send` call. Beyond some 16,000 a second, sixteen in a row share the time of
-/// their first, which is never older than a tick of the system's clock, 4 ms on most machines.
+/// Each message is timestamped at its `send` call. Above about 16,000 messages per second and partition, runs of 16 messages
+/// share a timestamp, which is at most one clock tick old (4 ms on most machines).
 #[derive(Debug)]
 pub struct Producer {
     shared: Arc<Shared>,
@@ -373,7 +378,10 @@ pub struct Producer {
 }
 
 impl Client {
-    /// A producer to `topic`, which must exist. It asks the cluster for its limits and the topic's.
+    /// Creates a producer for an existing topic, after fetching the topic's partitions and limits.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). Nothing is written.
     pub async fn producer(
         &self,
         topic: &str,
@@ -458,18 +466,24 @@ impl Producer {
         &self.shared.limits
     }
 
-    /// Accepts a message, waiting for space in the buffer if need be.
+    /// Adds a message to its partition's batch, waiting for buffer space if necessary. The returned [`Delivery`] reports
+    /// whether the message was stored.
     ///
-    /// Cancellation safe: a message is either not accepted or accepted whole.
+    /// Cancellation safe: a message is either accepted whole or not at all.
     ///
     /// # Errors
-    /// The message was not accepted, and nothing else is touched by that.
+    /// The message was not accepted and will not be stored. After [`ProduceError::UnknownPartition`],
+    /// [`ProduceError::Message`] or [`ProduceError::ReservedHeader`] the producer remains usable. [`ProduceError::Call`] and
+    /// [`ProduceError::Closed`] mean that it has stopped.
     pub async fn send(&self, message: NewMessage<'_>) -> Result<Delivery, ProduceError> {
         self.send_at(message, None).await
     }
 
     /// As [`send`](Producer::send), with the message's producer time in microseconds since the Unix epoch; `None` is now.
     /// Messages more than 71 minutes apart do not share a batch.
+    ///
+    /// # Errors
+    /// As for [`send`](Producer::send): the message was not accepted and will not be stored.
     pub async fn send_at(
         &self,
         message: NewMessage<'_>,
@@ -489,12 +503,12 @@ impl Producer {
         };
         let trace = trace_of(&message, &shared.options);
         let bytes = frame_bytes(&message, trace.as_deref())?;
-        // A message above the whole buffer waits for all of it and passes alone.
+        // A message larger than the whole buffer waits until the buffer is empty, then takes all of it.
         let cost = u32::try_from(bytes)
             .unwrap_or(u32::MAX)
             .min(shared.options.buffer_bytes.max(1));
         let room = match shared.budget.try_acquire_many(cost) {
-            // Who waits is served first, so this overtakes nobody.
+            // The semaphore is fair, so this does not overtake a waiting sender.
             Ok(room) => room,
             Err(TryAcquireError::Closed) => return Err(ProduceError::Closed),
             Err(TryAcquireError::NoPermits) => {
@@ -515,31 +529,32 @@ impl Producer {
             })
         });
         let delivery = accepted.await?;
-        // Given back when the batch is answered.
+        // The permits are returned when the batch succeeds or fails.
         room.forget();
         Ok(delivery)
     }
 
-    /// Messages known to be stored.
+    /// The number of messages acknowledged so far.
     pub fn acknowledged(&self) -> u64 {
         self.shared.tally.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// The first batch that failed, if one did.
+    /// The error of the first message that was accepted and then failed, if any.
     pub fn first_failure(&self) -> Option<ProduceError> {
         self.shared.tally.first_failure.get().cloned()
     }
 
-    /// Sends everything accepted so far and waits until it is answered.
+    /// Sends all accepted messages without lingering, and waits until each has succeeded or failed.
     ///
     /// # Errors
-    /// The first failure that no flush has told yet, of whatever was accepted before.
+    /// The first failure since the previous flush. Its [`outcome`](ProduceError::outcome) covers only that batch: other
+    /// messages may have been stored or have failed too. Await each [`Delivery`] to tell them apart.
     pub async fn flush(&self) -> Result<(), ProduceError> {
         let mut waiting = Vec::new();
         self.router
             .for_each_lane(|lane| waiting.extend(lane.flush()));
         while let Some(ack) = waiting.pop() {
-            // Failures are in the tally.
+            // Failures are read from the tally below.
             if let Fate::Moved(moved) = ack.wait().await {
                 let firsts = moved.iter().flatten().filter(|place| place.index == 0);
                 waiting.extend(firsts.map(|place| Arc::clone(&place.ack)));
@@ -549,10 +564,11 @@ impl Producer {
         untold.map_or(Ok(()), Err)
     }
 
-    /// Flushes and ends.
+    /// Flushes and closes the producer. `Ok` means that every accepted message is stored.
     ///
     /// # Errors
-    /// The first failure since the producer was made: without one, every message that was accepted is stored.
+    /// The first failure since the producer was created, even if a flush has already returned it. Other messages may have been
+    /// stored, and so may the failed one if its [`outcome`](ProduceError::outcome) is [`Outcome::Unknown`].
     pub async fn close(self) -> Result<(), ProduceError> {
         let flushed = self.flush().await;
         self.first_failure().map_or(flushed, Err)
@@ -584,7 +600,7 @@ fn trace_of<'a>(
     }
 }
 
-/// What a message adds to a batch, at most.
+/// An upper bound on the bytes that a message adds to a batch. Rejects the reserved producer header.
 fn frame_bytes(
     message: &NewMessage<'_>,
     trace: Option<&TraceContext>,
@@ -605,7 +621,7 @@ fn frame_bytes(
     Ok(bytes as u64)
 }
 
-/// Hands on a message's headers, those that the producer adds in front.
+/// Calls `then` with all of a message's headers: key, trace context, then the user's.
 fn with_headers<R>(
     message: &NewMessage<'_>,
     trace: Option<&TraceContext>,

@@ -54,9 +54,12 @@ impl Subscription {
 }
 
 impl Client {
-    /// The first offset stamped at or after a time (microseconds since the Unix epoch, server time), per
-    /// partition; of all of the topic's if `partitions` is empty. Where there is none, the commit point
-    /// stands with `found` unset.
+    /// For each partition, the first offset whose server timestamp is at or after `timestamp_us` (microseconds since the Unix
+    /// epoch). Empty `partitions` means all. If there is no such message, the result has the high watermark and `found` is
+    /// false.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn offsets_for_time(
         &self,
         topic: &str,
@@ -77,11 +80,14 @@ impl Client {
         Ok(reply.offsets)
     }
 
-    /// Where a leader epoch of a partition ended: the last epoch not above the asked one, and the first
-    /// offset of a later one, or the end of the log.
+    /// Finds where a leader epoch ended. Returns the latest epoch at or below `epoch`, and its end offset: the first offset of
+    /// a later epoch, or else the end of the log.
     ///
     /// If an epoch ended below an offset that was read in it, the log was truncated. A [`Consumer`](crate::Consumer) checks
     /// this itself.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn offset_for_epoch(
         &self,
         topic: &str,

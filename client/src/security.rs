@@ -98,6 +98,10 @@ impl fmt::Debug for Tls {
 
 impl Tls {
     /// Trusts the CA certificates in `ca_pem`, or with `None` those of the operating system.
+    ///
+    /// # Errors
+    /// [`TlsError::NoCertificate`] or [`TlsError::Invalid`] for bad PEM data, and [`TlsError::NoSystemRoots`] if the system
+    /// trusts no CA.
     pub fn new(ca_pem: Option<&[u8]>) -> Result<Tls, TlsError> {
         Ok(Tls {
             roots: ca_pem.map_or_else(system_roots, tls::roots)?,
@@ -107,6 +111,10 @@ impl Tls {
     }
 
     /// Presents a client certificate, whose common name is the user's name.
+    ///
+    /// # Errors
+    /// [`TlsError::NoCertificate`], [`TlsError::NoKey`] or [`TlsError::Invalid`] for bad PEM data,
+    /// [`TlsError::UnsupportedKey`], or [`TlsError::KeyMismatch`] if the key does not belong to the certificate.
     pub fn with_identity(mut self, chain_pem: &[u8], key_pem: &[u8]) -> Result<Tls, TlsError> {
         self.identity = Some(tls::identity(chain_pem, key_pem)?);
         Ok(self)

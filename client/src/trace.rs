@@ -11,9 +11,9 @@ use std::io::Write;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// The user header that names trace and span.
+/// The name of the W3C header that carries the trace id and span id.
 pub const TRACEPARENT_HEADER: &str = "traceparent";
-/// The user header with what tracing systems add for themselves.
+/// The name of the W3C header that carries vendor-specific trace data.
 pub const TRACESTATE_HEADER: &str = "tracestate";
 
 /// Bytes of a `traceparent`: version, trace, span and flags in hex, with hyphens between.
@@ -21,7 +21,7 @@ const TRACEPARENT_LEN: usize = 55;
 /// W3C Trace Context has `tracestate` members longer than this dropped first.
 const LONG_MEMBER_BYTES: usize = 128;
 
-/// Trace and span that a message comes from.
+/// A W3C trace context: the trace and span in which a message was produced.
 ///
 /// ```
 /// use imprint_client::TraceContext;
@@ -41,19 +41,19 @@ pub struct TraceContext {
     state: Option<Arc<str>>,
 }
 
-/// A text that is no `traceparent`.
+/// The error for a string that is not a valid `traceparent` value.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error(
     "{given:?} is not a traceparent: 00-, 32 digits of the trace, -, 16 of the span, -, 2 of flags; hex in lower case, \
      neither id zero"
 )]
 pub struct BadTraceparent {
-    /// What was given.
+    /// The rejected string.
     pub given: String,
 }
 
 impl TraceContext {
-    /// A context of these ids; `None` if one of them is zero, which stands for no trace.
+    /// Creates a context. `None` if either id is zero, which W3C Trace Context forbids.
     pub fn new(trace_id: u128, span_id: u64, flags: u8) -> Option<TraceContext> {
         (trace_id != 0 && span_id != 0).then_some(TraceContext {
             trace_id,
@@ -63,21 +63,24 @@ impl TraceContext {
         })
     }
 
-    /// Reads the value of a `traceparent` header. Of later versions than 00 only what 00 has is understood.
+    /// Parses a `traceparent` value. Fields that versions after 00 add are ignored.
+    ///
+    /// # Errors
+    /// [`BadTraceparent`] if the value is malformed or an id is zero.
     pub fn parse(traceparent: &str) -> Result<TraceContext, BadTraceparent> {
         read(traceparent).ok_or_else(|| BadTraceparent {
             given: traceparent.to_owned(),
         })
     }
 
-    /// The same with a `tracestate`. If it exceeds the header limit, whole members are dropped: first those over 128
-    /// bytes, then from the end.
+    /// Adds a `tracestate`. If it exceeds the header limit when sent, whole members are dropped: first those over 128 bytes,
+    /// then from the end.
     pub fn with_state(self, tracestate: &str) -> TraceContext {
         let state = (!tracestate.is_empty()).then(|| Arc::from(tracestate));
         TraceContext { state, ..self }
     }
 
-    /// The context that a message was sent with, from its headers' keys and values.
+    /// Extracts the context from a message's headers. `None` without a valid `traceparent`.
     pub fn of_headers<'a>(
         headers: impl IntoIterator<Item = (&'a [u8], &'a [u8])>,
     ) -> Option<TraceContext> {
@@ -93,17 +96,17 @@ impl TraceContext {
         parent.map(|parent| parent.with_state(state))
     }
 
-    /// The trace.
+    /// The id of the whole trace.
     pub fn trace_id(&self) -> u128 {
         self.trace_id
     }
 
-    /// The span in it that the message comes from.
+    /// The id of the span that produced the message.
     pub fn span_id(&self) -> u64 {
         self.span_id
     }
 
-    /// Whether whoever began the trace records it.
+    /// Whether the `sampled` flag is set.
     pub fn is_sampled(&self) -> bool {
         self.flags & 1 == 1
     }
@@ -201,12 +204,10 @@ fn hex(text: &str, digits: usize) -> Option<u128> {
     fits.then(|| u128::from_str_radix(text, 16).ok())?
 }
 
-/// Tells a producer which trace the message belongs to that is being sent: the seam between this crate
-/// and a program's tracing system.
+/// Connects a producer to the program's tracing system, by supplying the current trace context.
 ///
-/// It is asked in the task that calls [`Producer::send`](crate::Producer::send), once per message that
-/// brings no context itself. With OpenTelemetry it is a few lines around the current context's span; here
-/// with a task's own value:
+/// It is called on the task that calls [`Producer::send`](crate::Producer::send), once for each message without a context of
+/// its own. With OpenTelemetry, return the current span's context. This example uses a task-local value:
 ///
 /// ```
 /// use imprint_client::{ProducerOptions, TraceContext, TraceSource};
@@ -232,7 +233,7 @@ fn hex(text: &str, digits: usize) -> Option<u128> {
 /// # drop(options);
 /// ```
 pub trait TraceSource: Debug + Send + Sync + 'static {
-    /// The context of what runs now; `None` if it is not traced.
+    /// The calling task's trace context; `None` if it is not traced.
     fn current(&self) -> Option<TraceContext>;
 }
 

@@ -8,14 +8,14 @@ use imprint_proto::v1;
 use imprint_proto::v1::transaction_service_client::TransactionServiceClient;
 use std::time::Duration;
 
-/// The calls about transactions of a [`Client`]: for operators, and for programs that build their own batches.
+/// Low-level transaction calls, for operators and for programs that build their own batches.
 #[derive(Debug, Clone)]
 pub struct Transactions {
     client: Client,
 }
 
 impl Client {
-    /// The calls about transactions. To write in one, see [`Client::transactional_producer`].
+    /// Returns a handle for low-level transaction calls. To write transactions, use [`Client::transactional_producer`].
     pub fn transactions(&self) -> Transactions {
         Transactions {
             client: self.clone(),
@@ -41,7 +41,10 @@ macro_rules! call {
 }
 
 impl Transactions {
-    /// All transactional ids, without their partitions.
+    /// Lists all transactional ids, without their partitions.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list(&self) -> Result<Vec<v1::TransactionDescription>, ClientError> {
         let (mut all, mut page_token) = (Vec::new(), String::new());
         loop {
@@ -58,7 +61,10 @@ impl Transactions {
         }
     }
 
-    /// A transactional id's latest transaction.
+    /// Describes a transactional id's latest transaction.
+    ///
+    /// # Errors
+    /// `TRANSACTIONAL_ID_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn describe(&self, id: &str) -> Result<v1::TransactionDescription, ClientError> {
         let request = v1::DescribeTransactionRequest {
             transactional_id: id.to_owned(),
@@ -68,6 +74,10 @@ impl Transactions {
     }
 
     /// Aborts an open transaction without its producer. `number` is from [`Transactions::describe`].
+    ///
+    /// # Errors
+    /// `TRANSACTIONAL_ID_NOT_FOUND`, `INVALID_TRANSACTION_STATE`, or one of the [common errors](ClientError#common-errors). If
+    /// the outcome is unknown, the transaction may have been aborted; repeating the call is safe.
     pub async fn abort(&self, id: &str, number: u64) -> Result<(), ClientError> {
         let request = v1::AbortTransactionRequest {
             transactional_id: id.to_owned(),
@@ -76,7 +86,11 @@ impl Transactions {
         call!(self.client, abort, request).await.map(drop)
     }
 
-    /// Takes over a transactional id: fences its previous producer and aborts what that has open.
+    /// Takes over a transactional id: fences its previous producer and aborts that producer's open transaction.
+    ///
+    /// # Errors
+    /// `TRANSACTION_LIMIT`, `INVALID_ARGUMENT` for a bad id or timeout, or another of the [common
+    /// errors](ClientError#common-errors). If the outcome is unknown, the previous producer may have been fenced.
     pub async fn init(
         &self,
         id: &str,
@@ -94,6 +108,11 @@ impl Transactions {
     }
 
     /// Adds a partition to the producer's transaction, and opens one if none is open.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `TRANSACTIONS_DISABLED`, `TRANSACTION_LIMIT`, `TRANSACTION_ABORTED`, `PRODUCER_FENCED`, or one of
+    /// the [common errors](ClientError#common-errors). If the outcome is unknown, the partition may have been added; repeating
+    /// the call is safe.
     pub async fn add(
         &self,
         producer: &v1::TransactionalIdentity,
@@ -111,6 +130,11 @@ impl Transactions {
     }
 
     /// Adds a consumer group's offsets to the producer's transaction, and opens one if none is open.
+    ///
+    /// # Errors
+    /// `STALE_GENERATION`, `NOT_OWNER` or `UNKNOWN_MEMBER` after a rebalance, `TRANSACTION_ABORTED`, `PRODUCER_FENCED`, or one
+    /// of the [common errors](ClientError#common-errors). If the outcome is unknown, the offsets may have been added. They
+    /// take effect only if the transaction commits.
     pub async fn commit_offsets(
         &self,
         producer: &v1::TransactionalIdentity,
@@ -124,6 +148,11 @@ impl Transactions {
     }
 
     /// Commits or aborts, and returns the identity for the next transaction.
+    ///
+    /// # Errors
+    /// `TRANSACTION_ABORTED`, `PRODUCER_FENCED`, `INVALID_TRANSACTION_STATE`, or one of the [common
+    /// errors](ClientError#common-errors). If the outcome is unknown, the transaction may have ended as requested: repeat the
+    /// same request to find out.
     pub async fn end(
         &self,
         request: v1::EndTransactionRequest,

@@ -1,10 +1,10 @@
-//! Notices that a reader has outlived its log: the cluster was restored from a backup or from copied directories.
+//! Detects that the cluster was restored, from a backup or copied directories, to a point before the reader's position.
 //!
-//! A restore keeps partition ids and reuses leader epochs, so `truncation` cannot see it. Timestamps can: they never decrease
-//! within a partition, and a restore keeps them. If a message before the reader's position is newer than the last one that it
-//! read, the log was cut there and has grown again. A restore that includes everything read is no error.
+//! A restore keeps partition ids and reuses leader epochs, so `truncation` cannot detect it. Timestamps can: they never
+//! decrease within a partition, and a restore keeps them. If a message before the reader's position is newer than the last one
+//! read, the log was cut there and has grown again. A restore that includes everything read is not an error.
 //!
-//! The lookup costs a call, so it is made only after the reader may have reached another process.
+//! The check costs a call, so it runs only after the reader may have reconnected to another server process.
 
 use crate::client::{Client, PollOptions, Position};
 use crate::error::ClientError;
@@ -14,10 +14,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::Code;
 
-/// The longest wait for a call that reading can do without.
+/// Timeout for calls whose failure does not stop reading.
 const OPTIONAL_CALL: Duration = Duration::from_secs(1);
 
-/// The batch before the reader's position.
+/// Timestamp and end offset of the last batch before the reader's position.
 #[derive(Debug, Clone, Copy)]
 struct Anchor {
     timestamp_us: u64,
@@ -27,12 +27,12 @@ struct Anchor {
 #[derive(Debug, Default)]
 pub(super) struct Continuity {
     anchor: Option<Anchor>,
-    /// Whether the anchor has yet to be compared with the log that is served now.
+    /// Set after a reconnect, until the anchor has been checked against the current log.
     pub in_doubt: bool,
 }
 
 impl Continuity {
-    /// Takes note of the last batch read.
+    /// Makes the last batch read the anchor.
     pub fn note(&mut self, batch: &StampedBatch) {
         self.anchor = Some(Anchor {
             timestamp_us: batch.base_timestamp(),
@@ -40,7 +40,7 @@ impl Continuity {
         });
     }
 
-    /// For a reader that starts at the end of the log: takes note of the batch at `last_offset`, if it can be read.
+    /// Makes the batch at `last_offset` the anchor, if it can be read. For a reader that starts at the end of the log.
     pub async fn note_end(
         &mut self,
         client: &Client,
@@ -60,7 +60,8 @@ impl Continuity {
         }
     }
 
-    /// The offsets before the reader's position that hold other messages now, if any. `next` is the batch that was just served.
+    /// The offsets before the reader's position that now hold different messages, if any. `next` is the first batch of the new
+    /// reply.
     pub async fn replaced(
         &mut self,
         client: &Client,
@@ -78,7 +79,7 @@ impl Continuity {
         let lookup = client.offsets_for_time(&partition.topic, &partitions, after);
         let answer = match next {
             Some(_) => lookup.await,
-            // At the end of the log the lookup needs a leader, and nothing is skipped by asking again with the next reply.
+            // The lookup needs a leader. The reply is empty, so the check can safely wait for the next one.
             None => match timeout(OPTIONAL_CALL, lookup).await {
                 Ok(Ok(offsets)) => Ok(offsets),
                 _ => return Ok(None),

@@ -1,4 +1,4 @@
-//! What a read gives: whole batches as they were stored, checked, and the records in them.
+//! Fetch results: verified batches, and the records in them.
 
 use super::ConsumeError;
 use bytes::Bytes;
@@ -11,38 +11,37 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// One reply: whole batches of one partition, and what of them was asked for.
+/// One fetch reply from one partition. [`Fetched::records`] iterates over its messages.
 #[derive(Debug, Clone)]
 pub struct Fetched {
-    /// The partition.
+    /// The partition that was read.
     pub partition: u32,
     /// First retained offset of the partition.
     pub start_offset: u64,
-    /// First offset not committed, as the replica that answered knows.
+    /// The high watermark (first uncommitted offset), as known to the replica that replied.
     pub commit_offset: u64,
     /// The next offset to read.
     pub next_offset: u64,
-    /// Node that answered, 0 if unknown.
+    /// Id of the node that replied; 0 if unknown.
     pub served_by: u64,
-    /// How long ago that node last knew that it was up to date: what was acknowledged since may be
-    /// missing. Zero from a leader.
+    /// Time since that replica last knew that it was up to date. Messages acknowledged since then may be missing. Zero from a
+    /// leader.
     pub staleness: Duration,
-    /// The leader epochs of the batches, oldest first, each with the first offset here that was
-    /// written in it.
+    /// The leader epochs of the batches, oldest first, each with its first offset in this reply.
     pub epochs: Vec<v1::EpochRange>,
     /// Offsets skipped just before these records, because they were trimmed.
     pub skipped: u64,
-    /// The offsets that were asked for.
+    /// The requested offset range.
     pub(super) wanted: Range<u64>,
-    /// The last stable offset for a committed read, else the commit point.
+    /// The last stable offset for a committed read, else the high watermark.
     pub(super) visible_end: u64,
     pub(super) batches: Vec<StampedBatch>,
 }
 
-/// A message as read.
+/// A consumed message, borrowed from its batch.
 #[derive(Debug, Clone, Copy)]
 pub struct Record<'a> {
-    /// Its offset.
+    /// The message's offset in its partition.
     pub offset: u64,
     /// Server time, microseconds since the Unix epoch.
     pub timestamp_us: u64,
@@ -50,12 +49,12 @@ pub struct Record<'a> {
     pub origin_timestamp_us: u64,
     pub(crate) id: u128,
     pub(crate) payload: &'a [u8],
-    /// The undecoded block; see `user_headers`.
+    /// The encoded user headers.
     pub(crate) headers: &'a [u8],
 }
 
 impl<'a> Record<'a> {
-    /// The bytes.
+    /// The message body (Kafka's value).
     pub fn payload(&self) -> &'a [u8] {
         self.payload
     }
@@ -73,7 +72,7 @@ impl<'a> Record<'a> {
 
     /// The same headers as [`Record::headers`], with the kinds of key and value.
     pub fn typed_headers(&self) -> impl Iterator<Item = UserHeaderView<'a>> + use<'a> {
-        // The batch was verified: its headers are well-formed, so none is left out here.
+        // The batch was verified, so every header decodes.
         user_headers::iter(self.headers)
             .map_while(Result::ok)
             .filter(|header| header.key != PRODUCER_HEADER_KEY.as_bytes())
@@ -93,7 +92,7 @@ impl<'a> Record<'a> {
 }
 
 impl Fetched {
-    /// The records asked for, in offset order.
+    /// The records in the requested offset range, in order.
     pub fn records(&self) -> impl Iterator<Item = Record<'_>> {
         self.batches
             .iter()
@@ -101,13 +100,13 @@ impl Fetched {
             .filter(|record| self.wanted.contains(&record.offset))
     }
 
-    /// The batches as stored, without markers and hidden transactions.
-    /// The first may begin before, the last may end after what was asked for.
+    /// The batches as stored, without transaction markers and without transactions that the isolation level hides. The first
+    /// and last may extend beyond the requested offset range.
     pub fn batches(&self) -> &[StampedBatch] {
         &self.batches
     }
 
-    /// The offsets that were asked for; the batches may hold more.
+    /// The requested offset range. The batches may extend beyond it.
     pub(crate) fn wanted(&self) -> Range<u64> {
         self.wanted.clone()
     }
@@ -125,13 +124,13 @@ impl Fetched {
         self.next_offset >= self.visible_end
     }
 
-    /// Whether the position moved. It can without any record, over markers and aborted transactions.
+    /// Whether the position moved. It can move without any record, past markers, aborted transactions or trimmed offsets.
     pub fn has_advanced(&self) -> bool {
         self.next_offset > self.wanted.start || self.skipped > 0
     }
 }
 
-/// All records of a batch.
+/// Iterates over all records of a batch.
 pub fn records_of(batch: &StampedBatch) -> impl Iterator<Item = Record<'_>> {
     let header = batch.header();
     let (base, time, origin) = (
@@ -149,18 +148,18 @@ pub fn records_of(batch: &StampedBatch) -> impl Iterator<Item = Record<'_>> {
     })
 }
 
-/// Where a reply came from and what it answers, for the error that names them.
+/// The request and the server that a reply belongs to, for validation and error messages.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Origin<'a> {
     pub partition: u32,
     pub partition_id: u64,
-    /// The offset that was asked for.
+    /// The requested offset.
     pub from: u64,
     pub server: &'a str,
 }
 
-/// Cuts and checks the batches of a reply: checksums, the partition's number, and that offsets continue
-/// without a gap from the one that was asked for.
+/// Splits a reply into batches and verifies their checksums, their partition id, and that their offsets continue from the
+/// requested one without a gap.
 pub(super) fn checked(
     batches: Bytes,
     origin: Origin<'_>,

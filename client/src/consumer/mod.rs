@@ -1,17 +1,16 @@
-//! Reads a topic's partitions from a position on.
+//! The consumer: reads a topic's partitions from given positions.
 //!
-//! One task per partition reads and checks what it got while the caller works on what came before: one
-//! reply waits, one is in flight. Batches are handed on as they came; walking their records copies
-//! nothing.
+//! One task per partition fetches and verifies the next reply while the caller processes the previous one. Batches are passed
+//! on as received, and iterating over their records copies nothing.
 //!
-//! * Records of a partition come in offset order; only transactions leave gaps. Between partitions there is no order.
-//! * Checksums are verified here, end to end, whatever the network and the servers did.
-//! * *Memory*: at most (partitions + 1) replies are held; `buffer_bytes` over that number is the size
-//!   asked for, though a single batch that is larger still comes whole.
+//! * A partition's records arrive in offset order; only transactions leave gaps. There is no order between partitions.
+//! * Checksums are verified here, end to end.
+//! * At most (partitions + 1) replies are buffered, so the fetch size is `buffer_bytes` divided by that number. A larger batch
+//!   is still returned whole.
 //!
-//! What is where: `reader` is the task of one partition, `readers` all of them; `source` is where
-//! replies come from, `place` which replica gives them; `truncation` and `continuity` see what is no
-//! longer there. What this module must not know: groups, which read through the same `readers`.
+//! `reader` is one partition's task, and `readers` manages the set of them. `source` subscribes or polls, and `place` selects
+//! the replica. `truncation` and `continuity` detect that messages already read have left the log. This module knows nothing
+//! of consumer groups, which build on `readers`.
 
 mod continuity;
 mod error;
@@ -38,7 +37,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-/// Calls in flight when the same is asked of many partitions.
+/// Maximum concurrent calls when querying many partitions.
 const ASK_AT_ONCE: usize = 16;
 
 /// What a consumer does when its next offset is below the log's start offset.
@@ -56,11 +55,11 @@ pub enum OnTrimmed {
 /// Replica selection and fetch sizes.
 #[derive(Debug, Clone)]
 pub struct ReadOptions {
-    /// Which replica answers. Default: any.
+    /// Which replica serves reads. Default: any.
     pub from: ReadFrom,
-    /// Bytes per reply. Default 4 MiB.
+    /// Maximum bytes per reply; a larger batch is still returned whole. Default 4 MiB.
     pub poll_bytes: u32,
-    /// Bytes held at once over all partitions. Default 64 MiB.
+    /// Maximum bytes buffered over all partitions. Default 64 MiB.
     pub buffer_bytes: u32,
     /// Longest wait of one poll at the end of a partition. Default 5 s.
     pub max_wait: Duration,
@@ -77,18 +76,18 @@ impl Default for ReadOptions {
     }
 }
 
-/// What a consumer reads and how.
+/// Settings of a [`Consumer`]: its partitions, and where each starts and ends.
 #[derive(Debug, Clone)]
 pub struct ConsumerOptions {
     /// Partitions to read; empty: all.
     pub partitions: Vec<u32>,
-    /// Where each of them starts, unless `from_each` says otherwise. Default: at the first retained message.
+    /// The start position of partitions not listed in `from_each`. Default: the first retained message.
     pub from: Position,
-    /// Where single partitions start.
+    /// Start positions of individual partitions.
     pub from_each: BTreeMap<u32, Position>,
-    /// Where each of them ends: the first offset not read. A partition that is not named continues forever.
+    /// Exclusive end offsets, by partition. A partition that is not listed is read indefinitely.
     pub until: BTreeMap<u32, u64>,
-    /// What to do about messages that are gone. Default: fail.
+    /// What to do if the next messages were trimmed. Default: fail.
     pub on_trimmed: OnTrimmed,
     /// Replica selection and fetch sizes.
     pub reading: ReadOptions,
@@ -111,11 +110,11 @@ impl Default for ConsumerOptions {
 #[derive(Debug)]
 struct Part {
     partition_id: u64,
-    /// Where the next reply that the caller gets begins.
+    /// The position of the next reply to return to the caller.
     next: Position,
     until: Option<u64>,
     state: State,
-    /// The reply that came while it was paused. Its reader has ended then.
+    /// A reply that arrived while the partition was paused. The reader is stopped while one is held.
     held: Option<Fetched>,
 }
 
@@ -123,7 +122,7 @@ struct Part {
 enum State {
     Reading,
     Paused,
-    /// Read to its end, or failed permanently.
+    /// Read up to `until`, or failed permanently.
     Ended,
 }
 
@@ -135,13 +134,17 @@ pub struct Consumer {
     topic: Arc<str>,
     readers: Readers,
     parts: BTreeMap<u32, Part>,
-    /// Partitions whose held reply comes next.
+    /// Resumed partitions whose held reply must be returned first.
     resumed: VecDeque<u32>,
     on_trimmed: OnTrimmed,
 }
 
 impl Client {
-    /// A consumer of `topic`, which must exist.
+    /// Creates a consumer for an existing topic and starts prefetching.
+    ///
+    /// # Errors
+    /// [`ConsumeError::UnknownPartition`] if `options.partitions` names a partition that does not exist.
+    /// [`ConsumeError::Call`] with `TOPIC_NOT_FOUND` or one of the [common errors](ClientError#common-errors).
     pub async fn consumer(
         &self,
         topic: &str,
@@ -175,7 +178,7 @@ impl Client {
         Ok(consumer)
     }
 
-    /// The cluster-wide number of each of a topic's partitions.
+    /// Maps each partition index of a topic to its cluster-wide partition id.
     pub(crate) async fn partition_ids(
         &self,
         topic: &str,
@@ -190,8 +193,11 @@ impl Client {
     /// The offset after the last message acknowledged before this call, per partition. With
     /// [`Isolation::Committed`](crate::Isolation) it is at most the start of the oldest open transaction.
     ///
-    /// The leaders confirm that they lead, so nothing acknowledged is missed; a partition without a
-    /// leader is an error.
+    /// Each leader confirms its leadership first, so no acknowledged message is missed.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `NO_LEADER` if any of the partitions stays without a leader, or another of
+    /// the [common errors](ClientError#common-errors).
     pub async fn confirmed_ends(
         &self,
         topic: &str,
@@ -220,18 +226,25 @@ impl Client {
 }
 
 impl Consumer {
-    /// The next reply with records, or one that says how far the replica is; `None` when every
-    /// partition is read to its `until`. While all that is left is paused, it waits.
+    /// Waits for the next reply from any partition. A reply may have no records and only report the replica's offsets. Returns
+    /// `None` once every partition has reached its `until` or failed permanently. Keeps waiting while the remaining partitions
+    /// are paused.
     ///
-    /// After a transient failure a later call retries the partition; after a permanent one it is skipped until
-    /// [`Consumer::seek`].
+    /// Cancellation safe: no reply is lost.
     ///
-    /// Cancellation safe: nothing is lost by it.
+    /// # Errors
+    /// Each error concerns one partition. If [`ConsumeError::is_transient`], call again and the partition is retried.
+    /// Otherwise it is no longer read until [`Consumer::seek`]. Handle [`ConsumeError::Truncated`], [`ConsumeError::Replaced`]
+    /// (create a new consumer), and [`ConsumeError::Call`] with `OFFSET_OUT_OF_RANGE` (see [`OnTrimmed`]).
     pub async fn next(&mut self) -> Option<Result<Fetched, ConsumeError>> {
         std::future::poll_fn(|context| self.poll_reply(context)).await
     }
 
     /// Seeks a partition, forwards or backwards. Prefetched replies are dropped.
+    ///
+    /// # Errors
+    /// [`ConsumeError::UnknownPartition`] if this consumer does not read the partition. A position outside the log is reported
+    /// later, by [`Consumer::next`].
     pub fn seek(&mut self, partition: u32, to: Position) -> Result<(), ConsumeError> {
         let part = self.part(partition)?;
         (part.next, part.held) = (to, None);
@@ -246,6 +259,9 @@ impl Consumer {
     }
 
     /// Pauses a partition until [`Consumer::resume`]. At most one of its replies stays buffered.
+    ///
+    /// # Errors
+    /// [`ConsumeError::UnknownPartition`] if this consumer does not read the partition.
     pub fn pause(&mut self, partition: u32) -> Result<(), ConsumeError> {
         let part = self.part(partition)?;
         if part.state == State::Reading {
@@ -255,6 +271,9 @@ impl Consumer {
     }
 
     /// Resumes a paused partition.
+    ///
+    /// # Errors
+    /// [`ConsumeError::UnknownPartition`] if this consumer does not read the partition.
     pub fn resume(&mut self, partition: u32) -> Result<(), ConsumeError> {
         let part = self.part(partition)?;
         if part.state != State::Paused {
@@ -269,8 +288,8 @@ impl Consumer {
         Ok(())
     }
 
-    /// Where the next reply of a partition begins. An offset once something was read; before that, and
-    /// after a seek, the position that was asked for.
+    /// The position of a partition's next reply: an offset after the first reply, and until then the start or seek position.
+    /// `None` if this consumer does not read the partition.
     pub fn position(&self, partition: u32) -> Option<Position> {
         self.parts.get(&partition).map(|part| part.next)
     }
@@ -293,7 +312,7 @@ impl Consumer {
             };
             match read {
                 Read::Done => part.state = State::Ended,
-                // Whatever it is, an error too, comes when it is resumed.
+                // Hold the reply until resume. An error is dropped: the restarted reader meets it again if it persists.
                 Read::Reply(reply, _) if part.state == State::Paused => {
                     part.held = reply.ok();
                     self.readers.stop(&partition);
@@ -310,7 +329,7 @@ impl Consumer {
         }
     }
 
-    /// The reply that a resumed partition was paused with; its reader continues after it.
+    /// Takes the held reply of a resumed partition, and restarts its reader after that reply.
     fn take_held(&mut self) -> Option<Fetched> {
         while let Some(partition) = self.resumed.pop_front() {
             let part = self.parts.get_mut(&partition)?;

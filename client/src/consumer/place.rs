@@ -1,12 +1,10 @@
-//! Which replica a partition is read from.
+//! Selects the replica from which a partition is read.
 //!
-//! A named node is an order: it answers or nobody does. The leader and the nearest replica are wishes:
-//! a node that does not answer in time is skipped for a while, and in the end whoever answers will
-//! do, since all replicas hold the same bytes.
+//! `ReadFrom::Node` is strict: only that node is asked. `Leader` and `Nearest` are preferences: a node that does not reply in
+//! time is skipped for a while, and any replica can serve instead, since all hold the same bytes.
 //!
-//! How is nearness measured? By the round trip of a small call to each node's advertised address, the
-//! shortest of a few on an open connection. Nodes about as near as the nearest one count as equal, and
-//! partitions are spread over them.
+//! Distance is the shortest of a few round trips to a node's advertised address, on an open connection. Nodes about as near as
+//! the nearest count as equal, and partitions are spread over them.
 
 use crate::client::Client;
 use crate::partition::TopicPartition;
@@ -17,61 +15,60 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Which replica answers reads.
+/// Which replica serves a consumer's reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum ReadFrom {
-    /// The one that the asked server finds first, its own if it has one.
+    /// Any replica. The contacted server uses its own if it has one.
     #[default]
     Any,
-    /// The partition's leader, which shows what was acknowledged soonest.
+    /// Prefer the partition's leader, which sees acknowledged messages first.
     Leader,
-    /// The one with the shortest round trip.
+    /// Prefer the replica with the shortest round trip.
     Nearest,
-    /// This node's, and no other.
+    /// Only the replica on the node with this id.
     Node(u64),
 }
 
-/// Where to read next.
+/// The replica selected for a partition's next read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Choice {
-    /// `None`: whoever answers.
+    /// `None` means any replica.
     pub node: Option<u64>,
-    /// Whether somewhere else would do too.
+    /// Whether `node` is only a preference, so that another replica may serve if it fails.
     pub is_wish: bool,
 }
 
-/// How long leaders are taken for granted.
+/// How long partition leaders are cached.
 const LEADERS_KNOWN_FOR: Duration = Duration::from_secs(1);
-/// How long replicas and round trips are.
+/// How long replica lists and round-trip times are cached.
 const REPLICAS_KNOWN_FOR: Duration = Duration::from_secs(60);
 /// How long a node that did not answer is skipped.
 const PASSED_OVER_FOR: Duration = Duration::from_secs(10);
-/// A node this much farther than the nearest counts as equally near: half of the nearest's round trip
-/// and a constant that hides the noise of a local network.
+/// A node counts as equally near if its round trip is at most 1.5 times the shortest plus this allowance for network jitter.
 const NOISE: Duration = Duration::from_micros(300);
 
 #[derive(Debug, Clone, Default)]
 struct Replicas {
-    /// 0: none known.
+    /// The leader's node id; 0 if unknown.
     leader: u64,
     nodes: Vec<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
-    /// By topic, when it was learned, and then by partition.
+    /// For each topic: when its metadata was fetched, and its replicas by partition index.
     topics: HashMap<Arc<str>, (Instant, Arc<Vec<Replicas>>)>,
     distances: Option<(Instant, Arc<BTreeMap<u64, Duration>>)>,
     passed_over: BTreeMap<u64, Instant>,
 }
 
-/// What the readers of a consumer know together about where replicas are.
+/// Selects replicas for all readers of a consumer, from cached metadata and round-trip times.
 #[derive(Debug)]
 pub(super) struct Places {
     client: Client,
     from: ReadFrom,
     known: Mutex<Known>,
-    /// One asks the cluster at a time; the others use what it learned.
+    /// Held while refreshing the cache, so that only one reader queries the cluster.
     asking: tokio::sync::Mutex<()>,
 }
 
@@ -85,7 +82,7 @@ impl Places {
         }
     }
 
-    /// Where to read a partition now.
+    /// Selects the replica for a partition's next read.
     pub async fn choose(&self, partition: &TopicPartition) -> Choice {
         let node = match self.from {
             ReadFrom::Any => None,
@@ -107,7 +104,7 @@ impl Places {
         Choice { node, is_wish }
     }
 
-    /// Whether a reply that is `staleness` old shows that the leader is elsewhere than at `node`.
+    /// Whether a consumer that prefers the leader should leave `node`: its reply was stale, and another node leads.
     pub async fn leader_moved(
         &self,
         partition: &TopicPartition,
@@ -121,12 +118,12 @@ impl Places {
         leader != 0 && Some(leader) != node
     }
 
-    /// `node` did not answer: others go first for a while.
+    /// Skips `node` for `PASSED_OVER_FOR`, after it failed to serve a read.
     pub fn pass_over(&self, node: u64) {
         let until = Instant::now() + PASSED_OVER_FOR;
         let mut known = self.known.lock();
         known.passed_over.insert(node, until);
-        // Whoever leads now, it is not what was known.
+        // The node's failure may have changed the leaders.
         known.topics.clear();
     }
 
@@ -137,7 +134,7 @@ impl Places {
         known.passed_over.contains_key(&node)
     }
 
-    /// Of one partition; nothing if the cluster can't say.
+    /// A partition's leader and replicas, cached for `known_for`. Empty if the lookup fails.
     async fn replicas(&self, partition: &TopicPartition, known_for: Duration) -> Replicas {
         let of = |all: &[Replicas]| {
             let found = all.get(partition.partition as usize);
@@ -153,7 +150,7 @@ impl Places {
         let admin = self.client.admin();
         let all: Vec<Replicas> = match admin.describe_partitions(&partition.topic).await {
             Ok(partitions) => partitions.iter().map(replicas_of).collect(),
-            // Remembered as unknown for as long: asking again at once would not help.
+            // Cache the failure too: an immediate retry would not help.
             Err(_) => Vec::new(),
         };
         let all = Arc::new(all);
@@ -195,7 +192,7 @@ fn replicas_of(partition: &imprint_proto::v1::PartitionDescription) -> Replicas 
     }
 }
 
-/// The round trip to each node that answers.
+/// Measures the round trip to each node. Nodes that do not reply are left out.
 async fn measure(client: &Client) -> BTreeMap<u64, Duration> {
     let Ok(status) = client.admin().status().await else {
         return BTreeMap::new();

@@ -1,9 +1,8 @@
-//! The task of one partition: asks, checks what came, and hands it on.
+//! The reader task of one partition: fetches replies, verifies them and passes them to the consumer.
 //!
-//! It works ahead by one reply: while the consumer works on one, the next is in flight. That one is handed on
-//! only when the consumer is done with the first ([`Turn`]), so that a partition with much to read never stands
-//! in the way of the others. What a reader has not got rid of for a while costs it its subscription: one that
-//! stands still holds nothing of the server's and of the connection's, which other calls go over too.
+//! The task prefetches one reply. It passes that on only after the consumer has released the previous one ([`Turn`]), so that
+//! a partition with a backlog cannot starve the others. If the consumer is slow to take a reply, the reader closes its
+//! subscription, which frees buffers on the server and on the shared connection.
 
 use super::continuity::Continuity;
 use super::fetched::{Origin, checked};
@@ -22,22 +21,22 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 use tonic::Code;
 
-/// How long a reply may wait for the consumer before the subscription after it is given up.
+/// How long a reply may wait for the consumer before the reader closes its subscription.
 const SLOW_AFTER: Duration = Duration::from_secs(1);
 
-/// What a reader is to read.
+/// The partition and offset range for one reader.
 #[derive(Debug, Clone)]
 pub(crate) struct Assignment {
     pub partition: TopicPartition,
-    /// What stands in the header of each of its batches.
+    /// The cluster-wide id that each batch's header must carry.
     pub partition_id: u64,
     pub position: Position,
-    /// The first offset not read; `None`: forever.
+    /// The exclusive end offset; `None` reads indefinitely.
     pub until: Option<u64>,
     pub on_trimmed: OnTrimmed,
 }
 
-/// What a reader says.
+/// An event from a reader task.
 #[derive(Debug)]
 pub(crate) enum Read {
     Reply(Result<Fetched, ConsumeError>, Turn),
@@ -45,13 +44,13 @@ pub(crate) enum Read {
     Done,
 }
 
-/// Goes with a reply. The partition's next one comes when it is dropped.
+/// A permit that accompanies a reply. The partition's next reply is held back until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Turn {
     _permit: OwnedSemaphorePermit,
 }
 
-/// What a reader says, with the partition and the number of the start that made it.
+/// A reader's event, tagged with its partition and start number so that events of a replaced reader can be dropped.
 #[derive(Debug)]
 pub(super) struct Said {
     pub partition: TopicPartition,
@@ -66,7 +65,7 @@ pub(super) struct Reader {
     source: Source,
     last: LastRead,
     continuity: Continuity,
-    /// One reply at a time may be with the consumer.
+    /// A single permit, so that the consumer holds at most one reply of this partition.
     turn: Arc<Semaphore>,
 }
 
@@ -84,7 +83,7 @@ impl Reader {
         }
     }
 
-    /// Reads until the end asked for, a final error, or the consumer's end.
+    /// Reads until `until`, a permanent error, or the consumer is dropped.
     pub async fn run(mut self, replies: Sender<Said>) {
         while !self.is_done() {
             let reply = self.fetch().await;
@@ -98,7 +97,7 @@ impl Reader {
             }
         }
         let done = self.say(Read::Done);
-        // A consumer that is gone need not know.
+        // Fails only if the consumer was dropped.
         let _ = replies.send(done).await;
     }
 
@@ -110,7 +109,7 @@ impl Reader {
         }
     }
 
-    /// Waits until the consumer is done with the reply before, and has room for this one.
+    /// Waits until the consumer has released the previous reply and the channel has space. `None` if the consumer was dropped.
     async fn room<'a>(&mut self, replies: &'a Sender<Said>) -> Option<(Permit<'a, Said>, Turn)> {
         let turn = Arc::clone(&self.turn);
         let both = async {
@@ -160,7 +159,7 @@ impl Reader {
             Ok(batches) => batches,
             Err(error) => return Err(self.or_replaced(error).await),
         };
-        // The reply's own count is believed only as far as it agrees with its batches.
+        // Derive the next offset from the verified batches instead of trusting the reply's field.
         let next_offset = batches.last().map_or(from, StampedBatch::next_offset);
         self.check_continuity(batches.first()).await?;
         let is_relative = matches!(
@@ -213,10 +212,10 @@ impl Reader {
         Err(self.or_replaced(error).await)
     }
 
-    /// What is wrong with a reply, or that it is of another topic of the same name.
+    /// Returns `Replaced` if the topic was re-created, and otherwise `error`.
     async fn or_replaced(&self, error: ConsumeError) -> ConsumeError {
         let TopicPartition { topic, partition } = &self.assignment.partition;
-        // A node that has only just started may still know the one before.
+        // Trust the batch's partition id without a lookup: a node that just started may still report the old topic.
         if let ConsumeError::Damaged { error, .. } = &error
             && matches!(**error, BatchError::WrongPartition { .. })
         {
@@ -233,7 +232,8 @@ impl Reader {
         }
     }
 
-    /// Continues elsewhere if what comes next was trimmed, and says how much is skipped.
+    /// Handles a failed fetch. If the position was trimmed, applies `on_trimmed` and returns an empty reply that counts the
+    /// skipped offsets.
     async fn elsewhere(&mut self, error: ClientError) -> Result<Fetched, ConsumeError> {
         let (Position::Offset(from), Some((start, end))) =
             (self.assignment.position, error.offsets())
@@ -244,7 +244,7 @@ impl Reader {
             });
         };
         if from >= start {
-            // Above the log nothing was trimmed: it is another one, it was truncated, or the position is wrong.
+            // The position is past the log's end: the topic was re-created, the log was truncated, or the position is wrong.
             let error = self.or_replaced(error.into()).await;
             if !matches!(error, ConsumeError::Replaced { .. }) {
                 let partition = &self.assignment.partition;

@@ -1,7 +1,7 @@
-//! The readers of a consumer: partitions come and go, their replies meet in one place.
+//! Starts and stops a consumer's reader tasks, and merges their replies into one channel.
 //!
-//! A partition that is started again continues under a new number, and what its former reader had still
-//! said is dropped: after a `start` comes only what was asked for by it.
+//! Each start gets a new number. Replies that carry an older number are dropped, so nothing prefetched before a seek is
+//! returned after it.
 
 use super::reader::{Assignment, Read, Reader, Said};
 use super::source::Shared;
@@ -21,7 +21,7 @@ struct Running {
     _task: AbortOnDropHandle<()>,
 }
 
-/// Reads some partitions. Dropping it ends all readers.
+/// The reader tasks of a consumer, one per partition. Dropping this aborts them.
 #[derive(Debug)]
 pub(crate) struct Readers {
     client: Client,
@@ -45,7 +45,7 @@ impl Readers {
         }
     }
 
-    /// Starts to read a partition; one that is being read continues as now told.
+    /// Starts a reader for a partition, replacing any existing one.
     pub fn start(&mut self, assignment: Assignment) {
         self.starts += 1;
         let start = self.starts;
@@ -61,7 +61,7 @@ impl Readers {
         self.shared.set_readers(self.running.len());
     }
 
-    /// Ends the reading of a partition; nothing of it comes any more.
+    /// Stops a partition's reader. Its pending replies are discarded.
     pub fn stop(&mut self, partition: &TopicPartition) {
         self.running.remove(partition);
         self.shared.set_readers(self.running.len());
@@ -72,17 +72,17 @@ impl Readers {
         self.running.contains_key(partition)
     }
 
-    /// Whether nothing is being read.
+    /// Whether no reader is running.
     pub fn is_empty(&self) -> bool {
         self.running.is_empty()
     }
 
-    /// The next thing that a reader says. A reader that is done or failed permanently has ended with it.
-    /// Pending forever while nothing is read.
+    /// Polls for the next event of any reader. A reader is removed after `Done` or a permanent error. Stays pending while
+    /// there are no readers.
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<(TopicPartition, Read)> {
         loop {
             let Poll::Ready(Some(said)) = self.replies.poll_recv(context) else {
-                // There is a sender here, so the channel never closes.
+                // `self` holds a sender, so the channel never closes.
                 return Poll::Pending;
             };
             let running = self.running.get(&said.partition);
@@ -100,13 +100,13 @@ impl Readers {
         }
     }
 
-    /// See [`Readers::poll_next`]. Safe to cancel.
+    /// The async form of [`Readers::poll_next`]. Cancellation safe.
     pub async fn next(&mut self) -> (TopicPartition, Read) {
         std::future::poll_fn(|context| self.poll_next(context)).await
     }
 }
 
-/// An endless read of a partition.
+/// An assignment without an end offset.
 pub(crate) fn endless(
     partition: TopicPartition,
     partition_id: u64,

@@ -1,12 +1,10 @@
-//! Where a reader's replies come from: a subscription while there may be one, polls otherwise.
+//! Fetches one partition's replies, by subscription if possible and otherwise by polling.
 //!
-//! A subscription is one call that lasts: the server sends on as long as the reader takes. It ends for
-//! many transient reasons (a node stops, a connection breaks, the reader was slow), after which the next
-//! one begins where the last reply ended.
+//! A subscription is a streaming call on which the server pushes replies as fast as the reader takes them. If it ends for a
+//! transient reason (a node stops, a connection breaks, the reader was slow), the next one resumes after the last reply.
 //!
-//! When are there polls instead? When the server does not know subscriptions, and when this client has
-//! as many of them as fit on a connection beside its other calls: a server bounds the calls in flight
-//! on each.
+//! The reader polls instead if the server does not support subscriptions, or if the client has used all its subscription
+//! slots. The slots exist because servers limit concurrent calls per connection.
 
 use super::place::{Choice, Places};
 use super::{ReadFrom, ReadOptions};
@@ -23,22 +21,20 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 use tonic::Code;
 
-/// Smallest reply asked for, however many partitions share the buffer.
+/// Minimum fetch size, however many partitions share the buffer.
 const MIN_REPLY_BYTES: u32 = 64 << 10;
-/// Polls that may wait their whole time at once.
+/// With more partitions than this, each poll's wait is shortened in proportion.
 const WAITING_AT_ONCE: u32 = 32;
 /// Shortest wait of a poll, however many partitions there are.
 const MIN_WAIT: Duration = Duration::from_millis(50);
-/// Longest silence of a subscription at the end of the log, so that a wished-for node that went silent
-/// is left soon.
+/// The server sends an empty reply at least this often on an idle subscription, so that a dead node is noticed quickly.
 const MAX_IDLE: Duration = Duration::from_secs(2);
-/// Time for a wished-for node to answer, beyond what it was asked to wait.
+/// Time allowed for a preferred node to reply, on top of `max_wait`.
 const WISH_PATIENCE: Duration = Duration::from_millis(1500);
-/// How long a server that knows no subscriptions is polled before it is asked again: it may have been
-/// upgraded.
+/// How long to poll after a server rejected subscriptions as unimplemented, before checking whether it was upgraded.
 const POLL_FOR: Duration = Duration::from_secs(60);
 
-/// How the readers of a consumer share what it may hold.
+/// State shared by a consumer's readers: replica selection, and the reader count that divides the buffer.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub places: Places,
@@ -55,7 +51,7 @@ impl Shared {
         }
     }
 
-    /// Says how many partitions are being read.
+    /// Sets the number of partitions that share the buffer.
     pub fn set_readers(&self, count: usize) {
         let count = u32::try_from(count).unwrap_or(u32::MAX);
         self.readers.store(count, Ordering::Relaxed);
@@ -67,10 +63,10 @@ impl Shared {
 }
 
 impl ReadOptions {
-    /// What each of so many partitions asks for.
+    /// The poll options for each of `readers` partitions.
     ///
-    /// Servers bound the calls in flight on a connection. Polls that wait take one each, so the more
-    /// partitions there are, the shorter each waits: otherwise those behind the bound would starve.
+    /// Servers limit concurrent calls per connection, and each long poll occupies one. So the wait shrinks as partitions are
+    /// added; otherwise the polls queued beyond the limit would starve.
     fn share(&self, readers: u32) -> PollOptions {
         let readers = readers.max(1);
         let max_bytes = (self.buffer_bytes / readers.saturating_add(1)).max(MIN_REPLY_BYTES);
@@ -92,25 +88,25 @@ impl ReadOptions {
 struct Open {
     subscription: Subscription,
     node: Option<u64>,
-    /// The same if nobody has named it.
+    /// Equals `node` if that is only a preference; `None` if the caller required it.
     wish: Option<u64>,
     max_bytes: u32,
-    /// Whether anything came that moved the reader on.
+    /// Whether the subscription has delivered any batch.
     progressed: bool,
     _slot: OwnedSemaphorePermit,
 }
 
-/// The replies of one partition.
+/// Fetches one partition's replies, and resubscribes after transient failures.
 #[derive(Debug)]
 pub(super) struct Source {
     client: Client,
     partition: TopicPartition,
     shared: Arc<Shared>,
     open: Option<Open>,
-    /// Subscriptions that ended without having brought anything, one after the other.
+    /// Consecutive subscriptions that ended without delivering a batch. Determines the back-off.
     fruitless: u32,
     polls_until: Option<Instant>,
-    /// Whether the last reply came from a replica that is cut off.
+    /// Whether the last reply came from a replica that has lost contact with its leader.
     cut_off: bool,
     /// The client's connection count when the last call began.
     connections: u64,
@@ -132,17 +128,17 @@ impl Source {
         }
     }
 
-    /// Whether replies may come from another process than when this was last called.
+    /// Whether the server process may have changed since the last call of this method.
     pub fn take_reconnected(&mut self) -> bool {
         std::mem::take(&mut self.reconnected)
     }
 
-    /// Ends the subscription, if there is one: what comes next is asked for again.
+    /// Ends the subscription, if any. The next fetch starts a new one.
     pub fn close(&mut self) {
         self.open = None;
     }
 
-    /// The reply that begins at `position`, which is where the one before ended.
+    /// Fetches the reply at `position`, which must be where the previous reply ended.
     pub async fn next(&mut self, position: Position) -> Result<v1::PollResponse, ClientError> {
         let reply = self.next_reply(position).await?;
         let cut_off = is_cut_off(&reply);
@@ -153,7 +149,7 @@ impl Source {
         Ok(reply)
     }
 
-    /// Leaves a replica that is cut off, unless the caller asked for this very node.
+    /// Moves away from a replica that has lost contact with its leader, unless `ReadFrom::Node` requires it.
     fn leave(&mut self, node: u64) {
         if !self.cut_off {
             tracing::warn!(partition = %self.partition, node, "the replica has lost contact with its leader and may lag");
@@ -182,7 +178,7 @@ impl Source {
             self.reconnected |= self.client.connections() != before;
             match (answer, choice.node.filter(|_| choice.is_wish)) {
                 (Some(Ok(Some(reply))), _) => return Ok(reply),
-                // Subscribed: the first reply is there.
+                // Subscribed: the next iteration takes the first reply.
                 (Some(Ok(None)), _) => {}
                 (None, Some(node)) => self.shared.places.pass_over(node),
                 (Some(Err(error)), Some(node)) if is_the_nodes(&error) => {
@@ -207,7 +203,7 @@ impl Source {
                 return Ok(Some(reply));
             }
             Ok(None) => None,
-            // Damaged there or moved away; others have it, unless somebody wants it from there.
+            // The preferred node's replica is corrupt or has moved, so try another.
             Err(error)
                 if (is_damage(&error) || error.reason() == Some("NOT_A_REPLICA"))
                     && open.wish.is_some() =>
@@ -225,7 +221,7 @@ impl Source {
             Err(error) => Some(error),
         };
         tracing::debug!(partition = %self.partition, ?error, "subscription ended");
-        // A lost server is no reason to wait: the next subscription goes to another one.
+        // No back-off after losing a server: the next subscription goes to another one.
         let server_lost = error.as_ref().is_some_and(ClientError::is_silence);
         // A proxy keeps the connection while the servers behind it change.
         self.reconnected |= error.as_ref().is_some_and(ClientError::is_transient);
@@ -245,9 +241,9 @@ impl Source {
         Ok(None)
     }
 
-    /// Ends a subscription that is no longer what it should be, its last reply in hand.
+    /// Closes the subscription after `reply` if its fetch size is now too large or the leader has moved.
     async fn reconsider(&mut self, reply: &v1::PollResponse, node: Option<u64>, max_bytes: u32) {
-        // Partitions were added since, and all share one buffer.
+        // Partitions added since subscribing have reduced this reader's part of the buffer.
         let too_large = max_bytes > self.shared.poll_options().max_bytes.saturating_mul(2);
         let staleness = Duration::from_millis(reply.staleness_ms);
         let places = &self.shared.places;
@@ -256,7 +252,7 @@ impl Source {
         }
     }
 
-    /// Subscribes, which leaves the reply for later, or polls.
+    /// Subscribes and returns `None`, or polls and returns the reply.
     async fn ask(
         &mut self,
         choice: Choice,
@@ -266,9 +262,10 @@ impl Source {
         options.at_node = choice.node;
         let is_found = matches!(position, Position::Offset(_));
         if !is_found {
-            // Where that is, is wanted at once, also when nothing is there yet.
+            // Resolve the position to an offset at once, even if no message is there yet.
             options.max_wait = Duration::ZERO;
-            // A replica that lags takes its own end for the log's. One that was named is an order, whatever it knows.
+            // A lagging replica would resolve it against its own log end, so ask the leader, unless the caller required a
+            // node.
             let is_order = choice.node.is_some() && !choice.is_wish;
             options.linearizable = position != Position::First && !is_order;
         }
@@ -306,18 +303,18 @@ impl Source {
     }
 }
 
-/// Whether a subscription that ended so is to be followed by another one.
+/// Whether to resubscribe after a subscription ended with `error`.
 fn is_passing(error: &ClientError) -> bool {
-    // Aborted: this reader took too long to take what was sent.
+    // `Aborted` means that the server dropped this reader for being slow.
     error.code() == Code::Aborted || retry::next(error, Repeat::Harmless) == Next::TryAgain
 }
 
-/// Whether the node's replica is damaged there.
+/// Whether the node found its stored data corrupt.
 fn is_damage(error: &ClientError) -> bool {
     error.reason() == Some("STORED_DATA_CORRUPT")
 }
 
-/// Whether another node might answer instead.
+/// Whether the error may be specific to one node, so that another replica is worth trying.
 fn is_the_nodes(error: &ClientError) -> bool {
     error.is_transient() || error.reason() == Some("NOT_A_REPLICA") || is_damage(error)
 }

@@ -1,14 +1,11 @@
-//! Notices when what was read is no longer in the log.
+//! Detects log truncation: messages that were already read are no longer in the log.
 //!
-//! Only committed messages are served, and what is committed stays. A log is truncated all the same when
-//! a majority of its replicas lost their disks, or old copies of them were put back. A reader that went
-//! on as if nothing had happened would leave its caller with messages that nobody else ever sees.
+//! Only committed messages are served, but even those are lost if a majority of replicas lose their disks or are restored from
+//! old copies. The caller must be told, since it has seen messages that no other consumer will.
 //!
-//! How is it seen? Every offset was written in a leader's epoch, and within an epoch a log only grows. So
-//! as long as replies continue in the epoch that the last one ended in, nothing can be gone. When another
-//! epoch begins, the cluster is asked where the last one ended: at or above what was read, all is well.
-//! Below it, one confirmed look at the last offset read decides, since a node that is behind may answer
-//! as well: the offset holds a message of the same epoch, or the log was truncated.
+//! Within one leader epoch a log only grows, so no check is needed while replies stay in the same epoch. When the epoch
+//! changes, the reader asks where the previous one ended. An end below the reader's position may come from a lagging node, so
+//! a linearizable read of the last offset decides: unless it still has the same epoch, the log was truncated.
 
 use super::ConsumeError;
 use crate::client::{Client, PollOptions, Position};
@@ -16,28 +13,28 @@ use crate::partition::TopicPartition;
 use imprint_proto::v1;
 use tonic::Code;
 
-/// Up to where a reader has read, and in which epoch.
+/// The end offset and leader epoch of the last batch read.
 #[derive(Debug, Default)]
 pub(super) struct LastRead {
-    /// `None`: nothing yet, or from a server that doesn't say.
+    /// `None` before the first batch, or if the server does not report epochs.
     epoch: Option<u64>,
     next_offset: u64,
 }
 
 impl LastRead {
-    /// Takes note of a reply's last epoch and end.
+    /// Records a reply's last epoch and end offset.
     pub fn note(&mut self, last: Option<&v1::EpochRange>, next_offset: u64) {
         self.epoch = last.map(|range| range.epoch);
         self.next_offset = next_offset;
     }
 
-    /// The epoch of what was read last; 0 if unknown.
+    /// The leader epoch of the last batch read; 0 if unknown.
     pub fn epoch(&self) -> u64 {
         self.epoch.unwrap_or(0)
     }
 
-    /// Fails if what was read is gone. `next` is the epoch that the next reply begins in; `None`: there
-    /// is no such reply, since the log ends below.
+    /// Fails with `Truncated` if messages already read have left the log. `next` is the first epoch of the new reply, or
+    /// `None` if the log now ends before the reader's position.
     pub async fn check(
         &self,
         client: &Client,
@@ -67,8 +64,8 @@ impl LastRead {
         })
     }
 
-    /// Whether the last offset read holds a message of the epoch it was read in, as a confirmed leader
-    /// has it. One that was trimmed since counts as there: nothing speaks against it.
+    /// Whether a linearizable read finds the last offset read still in `epoch`. An offset that was trimmed since counts as
+    /// present.
     async fn is_there(
         &self,
         client: &Client,

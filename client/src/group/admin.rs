@@ -1,6 +1,6 @@
-//! The group calls themselves: what operators ask, and what a member is made of.
+//! The consumer group RPCs, used both by operators and by group members.
 //!
-//! Any node answers them. All may be repeated: a second time changes nothing more.
+//! Any node serves them, and all are safe to retry.
 
 use crate::client::{Client, Position};
 use crate::error::{ClientError, Outcome};
@@ -16,35 +16,34 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tonic::{Request, Response, Status};
 
-/// The reason with which a group is said not to exist.
 const GROUP_NOT_FOUND: &str = "GROUP_NOT_FOUND";
 
-/// The calls about consumer groups of a [`Client`]. To read in one, see
+/// Administers consumer groups and their committed offsets. To consume in a group, use
 /// [`Client::group_consumer`](crate::Client::group_consumer).
 #[derive(Debug, Clone)]
 pub struct Groups {
     client: Client,
-    /// The node that a member's group is coordinated by; 0: not known.
+    /// Node id of the group's coordinator; 0 if unknown.
     coordinator: Arc<AtomicU64>,
 }
 
 /// A reset of a consumer group's offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SeekGroup {
-    /// The group.
+    /// The consumer group's name.
     pub group: String,
-    /// The topic.
+    /// The topic whose offsets are reset.
     pub topic: String,
     /// Partitions; empty: all of the topic's.
     pub partitions: Vec<u32>,
-    /// The next message to read, in each of the partitions.
+    /// The new position in each of the partitions.
     pub to: Position,
     /// Report the result without changing anything.
     pub dry_run: bool,
 }
 
 impl Client {
-    /// The calls about consumer groups.
+    /// Returns a handle for administering consumer groups.
     pub fn groups(&self) -> Groups {
         Groups {
             client: self.clone(),
@@ -54,7 +53,10 @@ impl Client {
 }
 
 impl Groups {
-    /// All groups, page after page.
+    /// Lists all consumer groups.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
     pub async fn list(&self) -> Result<Vec<v1::GroupSummary>, ClientError> {
         let (mut groups, mut page_token) = (Vec::new(), String::new());
         loop {
@@ -75,7 +77,10 @@ impl Groups {
         }
     }
 
-    /// Members, assignments, committed offsets and lag.
+    /// A consumer group's members, assignments, committed offsets and lag.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
     pub async fn describe(&self, group: &str) -> Result<v1::GroupDescription, ClientError> {
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
@@ -88,6 +93,10 @@ impl Groups {
 
     /// Resets committed offsets, forwards or backwards. Each partition succeeds or fails independently; one that a member
     /// owns is refused.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `GROUP_LIMIT`, or one of the [common errors](ClientError#common-errors). With [`Outcome::Unknown`]
+    /// the offsets may have been reset. Also check each result's `reason`: a refused partition does not fail the call.
     pub async fn seek(&self, seek: SeekGroup) -> Result<Vec<v1::SeekResult>, ClientError> {
         let named = |partition: &u32| v1::TopicPartition {
             topic: seek.topic.clone(),
@@ -110,6 +119,10 @@ impl Groups {
     }
 
     /// Deletes a consumer group and its offsets. Refused while it has members.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`, `GROUP_HAS_MEMBERS`, or one of the [common errors](ClientError#common-errors). With
+    /// [`Outcome::Unknown`] the group may have been deleted.
     pub async fn delete(&self, group: &str) -> Result<(), ClientError> {
         let request = v1::DeleteGroupRequest {
             group: group.to_owned(),
@@ -120,7 +133,7 @@ impl Groups {
             })
             .await;
         match deleted {
-            // An attempt before, of which the answer was lost, has done it.
+            // Assume that an earlier attempt, whose reply was lost, deleted the group.
             Err(error)
                 if error.reason() == Some(GROUP_NOT_FOUND)
                     && error.outcome() == Outcome::Unknown =>
@@ -131,8 +144,12 @@ impl Groups {
         }
     }
 
-    /// What a group has committed: the next offset to read, per partition. Partitions without one are
-    /// left out; no partitions asked for: all that have one.
+    /// A group's committed offsets, each the next offset to read. Partitions without one are left out. Empty `partitions`
+    /// means all.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`, `UNSTABLE_OFFSETS` (transient) while an open transaction may still change the offsets, or one of
+    /// the [common errors](ClientError#common-errors).
     pub async fn committed(
         &self,
         group: &str,
@@ -150,8 +167,13 @@ impl Groups {
         Ok(reply.offsets)
     }
 
-    /// Commits from outside of a group, for partitions that nobody owns: for programs that share their
-    /// partitions by other means and only keep their offsets here. The request's member stays empty.
+    /// Commits offsets without joining the group, for programs that assign partitions themselves. Leave the request's
+    /// `member_id` empty; partitions that a member owns are refused.
+    ///
+    /// # Errors
+    /// `GROUP_LIMIT`, or one of the [common errors](ClientError#common-errors). With [`Outcome::Unknown`] the offsets may have
+    /// been committed; repeating the call is safe. Also check each result's `reason`, such as `PARTITION_OWNED` or
+    /// `COMMIT_BEHIND`: a refused partition does not fail the call.
     pub async fn commit(
         &self,
         request: v1::CommitOffsetsRequest,
@@ -198,7 +220,7 @@ impl Groups {
         Ok(answer)
     }
 
-    /// Where the group's calls go from now on.
+    /// Routes later calls to the coordinator named in `answer`.
     fn learn(&self, answer: &v1::GroupAssignment) {
         if let Some(node) = &answer.coordinator {
             self.client.learn_node(node.node_id, &node.address);
@@ -218,7 +240,7 @@ impl Groups {
         Ok(())
     }
 
-    /// A call that may be repeated, and is.
+    /// Makes an idempotent call, with retries.
     async fn ask<Q, T, F, A>(&self, request: Q, method: F) -> Result<T, ClientError>
     where
         Q: Clone,
@@ -242,7 +264,7 @@ impl Groups {
         A: Future<Output = Result<Response<T>, Status>>,
     {
         let max = self.client.options().max_message_bytes;
-        // Any node answers; the coordinator does without asking another one.
+        // Any node would do, but going straight to the coordinator saves a hop.
         let want = match self.coordinator.load(Ordering::Relaxed) {
             0 => Want::Any,
             node => Want::Node(node),

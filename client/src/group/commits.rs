@@ -1,11 +1,9 @@
-//! Commits: how far each partition is finished, and how far the group knows.
+//! Tracks each partition's finished offset and commits it to the group.
 //!
-//! The consumer marks; a task of its own commits what is new at every interval, and the consumer does
-//! when it lets a partition go or is asked to. One commit is in flight at a time, so that an older one
-//! never arrives after a newer.
+//! The consumer advances the finished offsets. A background task commits them periodically, and the consumer commits them when
+//! it releases a partition or is asked to. Only one commit is in flight at a time, so that commits are not reordered.
 //!
-//! Marks only move on. A member that seeks back reads messages again, and what it commits stands still
-//! until it is past the old mark.
+//! Finished offsets never decrease. After a seek backwards, the committed offset stays until the member passes it again.
 
 use super::admin::Groups;
 use super::error::GroupError;
@@ -28,22 +26,22 @@ struct Point {
 #[derive(Debug)]
 struct Mark {
     now: Point,
-    /// What the group has.
+    /// The last value that the coordinator accepted.
     committed: Option<Point>,
 }
 
-/// The marks of a member.
+/// A member's finished and committed offsets, by partition.
 #[derive(Debug)]
 pub(super) struct Commits {
     groups: Groups,
     group: String,
     member_id: String,
-    /// The last one that the consumer has acted on: what it marked before is from then at the latest, and
-    /// a partition that has been somebody else's since refuses it.
+    /// The latest generation whose assignment the consumer has applied. It is sent with each commit, so that the coordinator
+    /// refuses offsets of partitions that were reassigned since.
     generation: AtomicU64,
     marks: Mutex<BTreeMap<TopicPartition, Mark>>,
     turn: tokio::sync::Mutex<()>,
-    /// Whether notes go with the offsets.
+    /// Whether commits carry delivery counts as metadata. On when there is a dead-letter topic.
     pub with_notes: bool,
 }
 
@@ -60,12 +58,12 @@ impl Commits {
         }
     }
 
-    /// The generation that the consumer has acted on.
+    /// The latest generation whose assignment the consumer has applied.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Relaxed)
     }
 
-    /// The consumer holds what it should in this generation.
+    /// Records that the consumer has released the partitions revoked up to `generation`.
     pub fn acted_on(&self, generation: u64) {
         self.generation.store(generation, Ordering::Relaxed);
     }
@@ -78,7 +76,7 @@ impl Commits {
         Point { next_offset, note }
     }
 
-    /// Begins with a partition at its next message. `committed`: whether the group has it so.
+    /// Starts tracking a partition at `next_offset`. `committed` says whether the group already has that offset.
     pub fn begin(&self, partition: &TopicPartition, next_offset: u64, note: Note, committed: bool) {
         let now = self.point(next_offset, note);
         let mark = Mark {
@@ -88,7 +86,7 @@ impl Commits {
         self.marks.lock().insert(partition.clone(), mark);
     }
 
-    /// Everything before `next_offset` is finished.
+    /// Marks all messages before `next_offset` as finished. Ignored if that would move backwards.
     pub fn finish(&self, partition: &TopicPartition, next_offset: u64, note: Note) {
         if let Some(mark) = self.marks.lock().get_mut(partition)
             && next_offset >= mark.now.next_offset
@@ -97,7 +95,7 @@ impl Commits {
         }
     }
 
-    /// Has the next commit say something else about a partition, given its mark.
+    /// Replaces the metadata for a partition's next commit. `note` receives the finished offset.
     pub fn annotate(&self, partition: &TopicPartition, note: impl Fn(u64) -> Note) {
         if let Some(mark) = self.marks.lock().get_mut(partition) {
             let next_offset = mark.now.next_offset;
@@ -105,19 +103,19 @@ impl Commits {
         }
     }
 
-    /// A transaction commits beyond the mark, so the group would refuse the mark.
+    /// Treats the finished offset as committed. A transaction is committing a later one, so the coordinator would refuse it.
     pub fn supersede(&self, partition: &TopicPartition) {
         if let Some(mark) = self.marks.lock().get_mut(partition) {
             mark.committed = Some(mark.now);
         }
     }
 
-    /// The partition is somebody else's.
+    /// Stops tracking a partition, discarding any uncommitted progress.
     pub fn forget(&self, partition: &TopicPartition) {
         self.marks.lock().remove(partition);
     }
 
-    /// How many messages are finished and not known to be so.
+    /// How far the finished offset is ahead of the committed one.
     pub fn behind(&self, partition: &TopicPartition) -> u64 {
         let marks = self.marks.lock();
         let Some(mark) = marks.get(partition) else {
@@ -127,7 +125,7 @@ impl Commits {
         mark.now.next_offset.saturating_sub(known)
     }
 
-    /// Commits all that is new.
+    /// Commits every partition whose finished offset or metadata has changed.
     pub async fn flush(&self) -> Result<(), GroupError> {
         let _turn = self.turn.lock().await;
         let new = |(partition, mark): (&TopicPartition, &Mark)| {
@@ -140,7 +138,7 @@ impl Commits {
         }
     }
 
-    /// Commits what the caller says, whatever the marks are. They follow where that is ahead of them.
+    /// Advances the finished offsets to `offsets`, ignoring lower ones, and commits everything that has changed.
     pub async fn commit(&self, offsets: &[(TopicPartition, u64)]) -> Result<(), GroupError> {
         for (partition, next_offset) in offsets {
             let marks = self.marks.lock();
@@ -184,14 +182,14 @@ impl Commits {
     }
 }
 
-/// Commits at every interval, for as long as it runs.
+/// The auto-commit task. Runs until it is aborted.
 pub(super) async fn at_every(period: Duration, commits: Arc<Commits>) {
     let mut ticks = interval(period.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
         if let Err(error) = commits.flush().await {
-            // It is tried again at the next tick, or the partition is lost and the consumer hears of it.
+            // The next tick retries. If the partition was lost, the consumer learns that from its heartbeats.
             tracing::warn!(group = %commits.group, %error, "offsets not committed");
         }
     }

@@ -1,11 +1,10 @@
-//! Where messages go that can't be handled.
+//! Copies messages that cannot be handled to a dead-letter topic.
 //!
-//! The copy has the same payload, key and headers, and tells in headers of its own where it is from and
-//! why it is here. What these headers leave no room for is cut off, and the copy says so: whatever a log
-//! has taken can be given up.
+//! The copy keeps the payload, key and headers, and gains headers for its origin and the failure. If it then exceeds a limit,
+//! it is truncated and marked as such, so that an oversized message cannot block its partition.
 //!
-//! The original counts as finished only after the copy is stored. So it may be there twice after a crash,
-//! or when nobody said for long enough whether it was stored.
+//! The original is finished only after the copy is stored. A crash, or a send of unknown outcome, can therefore duplicate the
+//! copy.
 
 use super::error::GroupError;
 use super::received::Received;
@@ -17,24 +16,24 @@ use imprint_proto::batch::{
 };
 use std::sync::Arc;
 
-/// What the headers that tell about a dead letter begin with: `imprint.dead.topic`, `.partition` and
-/// `.offset` say where it was, `.group` who gave it up, `.deliveries` after how many times, `.reason` why,
-/// and `.cut`, if it is there, what of the message is missing here. All values are text.
+/// The prefix of the text headers added to a dead letter. `imprint.dead.topic`, `.partition` and `.offset` locate the
+/// original; `.group`, `.deliveries` and `.reason` describe the failure. `.cut` is present if the copy was truncated, and says
+/// how much was kept.
 pub const DEAD_LETTER_HEADERS: &str = "imprint.dead.";
 
-/// When a message is given up, and where it goes then.
+/// Dead-letter settings: after how many deliveries a message is skipped, and which topic receives its copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeadLetters {
-    /// Times that a message is delivered before it is given up, at least 1.
+    /// How many times a message is delivered before it is dead-lettered; at least 1.
     ///
-    /// Handlers that fail count, and processes that die with a message. The first death in a partition is
-    /// not counted, since nobody can tell which message it was.
+    /// Both handler failures and process crashes count. The first crash in a partition does not, because the message that
+    /// caused it is unknown.
     pub max_deliveries: u32,
-    /// The topic that it goes to. It must exist.
+    /// The dead-letter topic, which must exist.
     pub topic: String,
 }
 
-/// Longest reason kept, in bytes: it goes into a header, which has a limit.
+/// The failure reason is truncated to this length to fit in a header.
 const MAX_REASON_BYTES: usize = 1000;
 
 /// Puts messages into the dead-letter topic.
@@ -44,7 +43,7 @@ pub(super) struct Office {
     topic: Arc<str>,
     group: String,
     producer: Producer,
-    /// The copy that is on its way. Who gives up waiting for it and asks again waits for the same one.
+    /// The copy in flight. Kept so that a cancelled `take` resumes waiting instead of sending a duplicate.
     posted: Option<Posted>,
 }
 
@@ -54,7 +53,7 @@ struct Posted {
     delivery: Delivery,
 }
 
-/// Where a message is, and its id: a topic that is re-created has others at the same places.
+/// A message's partition, offset and id. The id tells it from the message at that offset in a re-created topic.
 type Original = (TopicPartition, u64, u128);
 
 impl Office {
@@ -74,7 +73,8 @@ impl Office {
         })
     }
 
-    /// Stores a copy; returns when it is safe. Can be cancelled: the next call for the same message continues.
+    /// Stores a copy of `message` and waits for the acknowledgement. After cancellation, the next call for the same message
+    /// resumes the wait.
     pub async fn take(&mut self, message: &Received, why: &str) -> Result<(), GroupError> {
         let original = (message.partition.clone(), message.offset, message.id());
         let posted = self.posted.take_if(|posted| posted.original != original);
@@ -128,13 +128,13 @@ impl Office {
     }
 }
 
-/// What of a message goes into its copy.
+/// The part of a message's payload and headers that goes into its dead letter.
 struct Content<'a> {
     payload: &'a [u8],
     headers: Vec<UserHeaderView<'a>>,
 }
 
-/// Room for the header that says what is missing.
+/// Bytes reserved for the `imprint.dead.cut` header.
 const CUT_HEADER_BYTES: u64 = 150;
 
 impl<'a> Content<'a> {
@@ -145,7 +145,7 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// Takes off what was too much; false if nothing is left to take.
+    /// Truncates the payload or drops headers to meet the limit in `error`. Returns false if that cannot help.
     fn shrink(&mut self, error: &BuildError) -> bool {
         match error {
             BuildError::BatchFull { bytes, limit } if !self.payload.is_empty() => {
@@ -166,7 +166,7 @@ impl<'a> Content<'a> {
                 }
                 self.headers.len() < before
             }
-            // Written under other limits than those of now.
+            // The original was written under higher limits: drop all its headers.
             BuildError::BatchFull { .. } | BuildError::UserHeaders(_) => {
                 !std::mem::take(&mut self.headers).is_empty()
             }
@@ -174,7 +174,7 @@ impl<'a> Content<'a> {
         }
     }
 
-    /// In words, or nothing.
+    /// The value of the `imprint.dead.cut` header; empty if nothing was cut.
     fn missing(&self, message: &Received) -> String {
         let mut missing = Vec::new();
         let (here, all) = (self.payload.len(), message.payload.len());
@@ -192,8 +192,7 @@ impl<'a> Content<'a> {
     }
 }
 
-/// The message's own headers: without its key, which the producer adds, and without what was said about
-/// an earlier death or about the batch that it came in.
+/// The headers to copy: all but the key and producer headers, which the producer adds, and earlier dead-letter headers.
 fn kept(message: &Received) -> impl Iterator<Item = UserHeaderView<'_>> {
     user_headers::iter(message.raw_headers())
         .map_while(Result::ok)
@@ -205,7 +204,7 @@ fn kept(message: &Received) -> impl Iterator<Item = UserHeaderView<'_>> {
         })
 }
 
-/// The front of a text, as long as may be.
+/// Truncates `text` to `MAX_REASON_BYTES`, at a character boundary.
 fn cut(text: &str) -> &str {
     match text.len() > MAX_REASON_BYTES {
         true => &text[..text.floor_char_boundary(MAX_REASON_BYTES)],

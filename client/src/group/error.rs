@@ -1,4 +1,4 @@
-//! Why a group consumer stops, and what to do about it.
+//! The errors of a group consumer.
 
 use crate::consumer::ConsumeError;
 use crate::error::ClientError;
@@ -7,52 +7,54 @@ use crate::producer::ProduceError;
 use std::sync::Arc;
 use thiserror::Error;
 
-/// Why reading in a group stopped, or what hinders it.
+/// An error from joining a consumer group, or from reading or committing in one.
 #[derive(Debug, Clone, Error)]
 pub enum GroupError {
-    /// The servers refused or did not answer.
+    /// A call to the cluster failed.
     #[error(transparent)]
     Call(#[from] ClientError),
-    /// A partition can't be read.
+    /// A partition cannot be read, or is not assigned to this member.
     #[error("{partition}")]
     Read {
-        /// Which one.
+        /// The affected partition.
         partition: TopicPartition,
-        /// Why.
+        /// The cause.
         #[source]
         error: ConsumeError,
     },
-    /// Another member joined under the same static name and took this one's place.
+    /// Another member joined under the same static name and replaced this one.
     #[error(
         "fenced: another process joined as {static_name:?}; each needs a static name of its own"
     )]
     Fenced {
-        /// The name.
+        /// The static name that both use.
         static_name: String,
     },
     /// A commit was refused, usually because the partition was reassigned. Its new owner starts at the last committed
     /// offset.
     #[error("{partition}: offset {next_offset} was not committed: {message} (reason {reason})")]
     NotCommitted {
-        /// Which one.
+        /// The affected partition.
         partition: TopicPartition,
-        /// What was to be committed.
+        /// The offset that was refused.
         next_offset: u64,
-        /// The stable reason.
+        /// The stable reason, such as `NOT_OWNER` or `STALE_GENERATION`.
         reason: String,
         /// A human-readable message.
         message: String,
     },
-    /// A message that is given up could not be put into the dead-letter topic. It stays the next one.
+    /// The dead-letter topic cannot be opened or written to. The message to be dead-lettered remains the next in its
+    /// partition.
     #[error("dead-letter topic {topic}")]
     DeadLetter {
-        /// The topic.
+        /// The dead-letter topic's name.
         topic: Arc<str>,
-        /// Why.
+        /// The cause.
         #[source]
         error: ProduceError,
     },
-    /// The options contradict each other.
+    /// [`dead_letters`](crate::GroupOptions::dead_letters) is set, but [`commit_every`](crate::GroupOptions::commit_every) is
+    /// off.
     #[error("dead letters count deliveries in the commits, so commit_every must be set")]
     CountsNeedCommits,
 }

@@ -1,4 +1,4 @@
-//! What a group consumer tells its owner beside the messages.
+//! Callbacks from a group consumer to the application.
 
 use super::commits::Commits;
 use super::error::GroupError;
@@ -9,8 +9,8 @@ use std::ops::Range;
 
 /// Callbacks for rebalances and other events of a member. Each does nothing by default.
 ///
-/// All of them run inside of `next` and `close`, on the caller's task: never while a message is being
-/// handled, and reading waits for them.
+/// They run inside `next` and `close`, on the caller's task. So they never overlap the handling of a message, and a slow
+/// callback delays delivery.
 pub trait GroupEvents: Send + Sync + 'static {
     /// These partitions were added to the assignment.
     fn assigned(&self, partitions: &[TopicPartition]) {
@@ -36,33 +36,36 @@ pub trait GroupEvents: Send + Sync + 'static {
         let _ = (partition, offsets);
     }
 
-    /// The message was given up and is in the dead-letter topic.
+    /// The message was stored in the dead-letter topic and will not be delivered again.
     fn gave_up(&self, message: &Received, why: &str) {
         let _ = (message, why);
     }
 
-    /// A transient error occurred. The consumer keeps retrying.
+    /// An error occurred that the consumer does not return: a transient failure, or a failed commit. The consumer continues.
     fn trouble(&self, error: &GroupError) {
         let _ = error;
     }
 }
 
-/// Hears nothing.
+/// The default callbacks, which do nothing.
 #[derive(Debug)]
 pub(super) struct Nobody;
 
 impl GroupEvents for Nobody {}
 
-/// Partitions that are being revoked.
+/// The argument of [`GroupEvents::revoked`]: the partitions being revoked, and a last chance to commit their offsets.
 #[derive(Debug, Clone, Copy)]
 pub struct Revoked<'a> {
-    /// Which ones.
+    /// The partitions being revoked.
     pub partitions: &'a [TopicPartition],
     pub(super) commits: &'a Commits,
 }
 
 impl Revoked<'_> {
-    /// Commits offsets for the last time: per partition the next one to read.
+    /// Commits offsets, each the next one to read, before the partitions are released.
+    ///
+    /// # Errors
+    /// As for [`GroupConsumer::commit`](crate::GroupConsumer::commit): some or all of the offsets may have been committed.
     pub async fn commit(&self, offsets: &[(TopicPartition, u64)]) -> Result<(), GroupError> {
         self.commits.commit(offsets).await
     }

@@ -1,7 +1,7 @@
-//! How messages get from the readers to the caller: replies come in, each partition's messages go out in
-//! their order, and those that are to be given up go to the dead letters instead.
+//! Delivers messages from the readers to the caller, in order within each partition, and dead-letters those that have used up
+//! their deliveries.
 //!
-//! Everything here can be cancelled with the `next` that it runs in. What has come in stays.
+//! All of this runs inside `next` and may be cancelled with it. Replies already received are kept.
 
 use super::error::GroupError;
 use super::held::{Held, State};
@@ -15,13 +15,13 @@ use futures_util::FutureExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
-/// The pause after a transient failure, unless the assignment changes before.
+/// Back-off after a transient failure. A change of assignment ends it early.
 const TROUBLE_PAUSE: Duration = Duration::from_millis(200);
-/// Why a message is given up that nobody lived to complain about.
+/// The dead-letter reason when no handler error is known, because the deliveries were counted by an earlier owner.
 const DIED: &str = "the process that handled it ended";
 
 impl GroupConsumer {
-    /// The next message if it is there; if not, returns when there is something new to look at, or at `until`.
+    /// Returns the next message if one is ready. Otherwise waits for one event, or until `until`, and returns `None`.
     pub(super) async fn try_next(
         &mut self,
         until: Option<Instant>,
@@ -37,12 +37,12 @@ impl GroupConsumer {
         tracing::warn!(group = %self.group, %error, "trying again");
         self.options.events.trouble(&error);
         self.unsettled = true;
-        // Either is a reason to continue.
+        // Continue after the pause or a change of assignment, whichever is first.
         let _ = timeout(TROUBLE_PAUSE, self.share.changed()).await;
         Ok(None)
     }
 
-    /// Does what has to be done before a message can be delivered; says whether one can be now.
+    /// Applies assignment changes and required commits. Returns true if a message is ready; otherwise waits for one event.
     async fn advance(&mut self, until: Option<Instant>) -> Result<bool, GroupError> {
         self.settle().await?;
         if self.start_untold {
@@ -59,7 +59,7 @@ impl GroupConsumer {
         Ok(false)
     }
 
-    /// A partition with much to read continues only after those that have something by now.
+    /// Ends the current partition's time slice, and queues it after all partitions that have a reply ready.
     fn let_others_in(&mut self) -> Result<(), GroupError> {
         self.read_due();
         while let Some((partition, read)) = self.readers.next().now_or_never() {
@@ -69,7 +69,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Waits for a reply, for news from the group, for the time to try again, or until `until`.
+    /// Waits for a reply, a change of membership state, a partition's retry time, or `until`.
     async fn wait(&mut self, until: Option<Instant>) -> Result<(), GroupError> {
         let due = self.held.values().filter_map(Held::due);
         let due = due.chain(until).min();
@@ -99,13 +99,13 @@ impl GroupConsumer {
         let mut fetched = match reply {
             Ok(fetched) => fetched,
             Err(ConsumeError::Replaced { .. }) => {
-                // The group hears of it as well, and the assignment that comes names the new topic.
+                // The coordinator sees the re-creation too, and will send an assignment with the new topic id.
                 held.state = State::WaitsUntil(Instant::now() + self.options.retry_after);
                 return Ok(());
             }
             Err(error) => {
                 if !error.is_transient() {
-                    // Its reader has ended; who continues after the error tries again.
+                    // The reader has stopped. Restart it later, in case the caller continues after the error.
                     held.state = State::WaitsUntil(Instant::now() + self.options.retry_after);
                 }
                 return Err(GroupError::Read { partition, error });
@@ -119,13 +119,13 @@ impl GroupConsumer {
             }
         }
         if held.next.is_none() {
-            // The group's first start here is found, and holds from now on.
+            // The first reply resolves the start position of a partition without a committed offset.
             let start = fetched.wanted().start;
             let ids = (held.topic_id, held.partition_id);
             *held = Held::new(ids, held.start, Some(start), tries::Note::default());
             self.commits
                 .begin(&partition, start, tries::Note::default(), false);
-            // Who comes after this member would begin at a later end, and miss what came in between.
+            // Commit the start before delivering, or a successor would resolve it against a longer log and skip messages.
             self.start_untold |= self.options.start != Position::First;
         }
         if fetched.skipped > 0 {
@@ -153,7 +153,8 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Whether the next message is there and may go out. Those that are to be given up are, here.
+    /// Whether a message is ready for delivery. First dead-letters messages that have reached `max_deliveries`, and commits
+    /// delivery counts where needed.
     async fn may_hand_out(&mut self) -> Result<bool, GroupError> {
         loop {
             let Some(message) = self.turns.peek() else {
@@ -170,7 +171,7 @@ impl GroupConsumer {
             let (partition, offset) = (&message.partition, message.offset);
             let tries = held.tries.of(offset);
             if tries < office.max_deliveries {
-                // What a successor has to know if this process dies with the message.
+                // Commit the count first, so that the next owner sees it if this message crashes the process.
                 let note = held.tries.before(offset);
                 if let Some(note) = note {
                     self.commits.finish(partition, offset, note);
@@ -220,7 +221,7 @@ impl GroupConsumer {
         self.turns.forget(partition);
     }
 
-    /// Reads a partition from its next message on.
+    /// Starts the partition's reader at the next undelivered message.
     pub(super) fn read_on(&mut self, partition: &TopicPartition) {
         let Some(held) = self.held.get_mut(partition) else {
             return;
@@ -244,8 +245,7 @@ impl GroupConsumer {
     }
 }
 
-/// The group refused what this member did, mostly because its assignment has changed: the next look at the assignment
-/// shows it.
+/// Whether the coordinator refused a commit. That usually means a rebalance, which the next assignment check handles.
 fn is_refusal(error: &GroupError) -> bool {
     matches!(error, GroupError::NotCommitted { .. })
 }

@@ -1,14 +1,14 @@
-//! One partition that a member owns, as the consumer sees it.
+//! The consumer's state for one assigned partition.
 
 use super::tries::{Note, Tries};
 use crate::client::Position;
 use tokio::time::Instant;
 
-/// What happens in a partition now.
+/// Whether a partition is being read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum State {
     Reading,
-    /// A message failed, or reading did: again from then on.
+    /// A handler or a read failed; reading resumes at this time.
     WaitsUntil(Instant),
     Paused,
 }
@@ -16,23 +16,23 @@ pub(super) enum State {
 /// A partition that a member owns.
 #[derive(Debug)]
 pub(super) struct Held {
-    /// A topic that is re-created under the same name has another one.
+    /// Changes when the topic is re-created under the same name.
     pub topic_id: u64,
     pub partition_id: u64,
     /// Where reading begins while `next` is not known.
     pub start: Position,
-    /// The next message to hand out; `None` until the group's first start in the partition is found.
+    /// The next offset to deliver; `None` until `start` has been resolved to an offset.
     pub next: Option<u64>,
-    /// After the last message that was delivered and is not finished.
+    /// The offset after the last delivered message, while that message is not finished.
     pub handed: Option<u64>,
     pub state: State,
     pub tries: Tries,
-    /// Why the message at `next` failed.
+    /// The handler's error for the message at `next`, used as its dead-letter reason.
     pub why: Option<String>,
 }
 
 impl Held {
-    /// `ids`: the topic's and the partition's.
+    /// `ids` is the topic id and the partition id. `found` is the metadata of the committed offset.
     pub fn new(ids: (u64, u64), start: Position, next: Option<u64>, found: Note) -> Held {
         Held {
             topic_id: ids.0,
@@ -46,7 +46,7 @@ impl Held {
         }
     }
 
-    /// When it is to be read again, if it waits for that.
+    /// When reading resumes, if the partition is backing off.
     pub fn due(&self) -> Option<Instant> {
         match self.state {
             State::WaitsUntil(due) => Some(due),

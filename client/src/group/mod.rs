@@ -3,24 +3,25 @@
 //! A consumer group assigns each partition to one member and stores its committed offset. Rebalancing is cooperative:
 //! partitions that do not move are read without a pause.
 //!
-//! # What is finished?
+//! # Finished messages
 //!
-//! Only what is finished is committed, and after a crash everything after the last commit is delivered
-//! again: *at least once*. A message is finished
+//! Only finished messages are committed. After a crash, everything after the last commit is redelivered, so delivery is *at
+//! least once*. A message is finished
 //!
-//! * when the next one is asked for: [`GroupConsumer::next`], [`GroupConsumer::next_batch`], the stream;
-//! * when [`GroupConsumer::done`] or [`GroupConsumer::commit`] says so;
-//! * in [`GroupConsumer::run`], when the handler returned `Ok`;
-//! * when it was given up and lies in the dead-letter topic.
+//! * when the next one is requested from [`GroupConsumer::next`], [`GroupConsumer::next_batch`] or the stream, unless
+//!   `commit_every` is off;
+//! * by [`GroupConsumer::done`] or [`GroupConsumer::commit`];
+//! * in [`GroupConsumer::run`], when the handler returns `Ok`;
+//! * when it has been stored in the dead-letter topic.
 //!
 //! Closing or dropping the consumer does *not* finish the current message. To process several messages concurrently, turn
 //! `commit_every` off and commit manually with [`GroupConsumer::commit_offsets`].
 //!
-//! # What happens when?
+//! # Tasks
 //!
-//! Changes of the assignment, callbacks and reading happen in `next`, on the caller's task, never while a message
-//! is being handled. Heartbeats (`session`) and commits (`commits`) have tasks of their own. So a partition
-//! that is to move waits for the message in hand, `max_handling` at most.
+//! Assignment changes and callbacks run inside `next`, on the caller's task, never while a message is being handled.
+//! Heartbeats and auto-commits run in background tasks. A rebalance therefore waits for the message being handled, for at most
+//! `max_handling`.
 
 mod admin;
 mod commits;
@@ -66,14 +67,17 @@ use tokio_util::task::AbortOnDropHandle;
 use tries::WINDOW;
 use turns::Turns;
 
-/// Messages delivered at once where deliveries are counted: with as many finished and not committed, all
-/// are within the window that a successor looks through.
+/// With a dead-letter topic, the limit on both the batch size and the finished but uncommitted messages. Together they stay
+/// within the `WINDOW` that the next owner examines after a crash.
 const COUNTED_AT_ONCE: u64 = WINDOW / 2;
 
-/// A member of a consumer group. See the [module's documentation](crate::group) for what counts as finished.
+/// A member of a consumer group: delivers the messages of its assigned partitions at least once, and commits their offsets.
 ///
-/// Dropping it commits what is finished and leaves the group in the background; [`GroupConsumer::close`]
-/// does the same and says how it went.
+/// Only [finished](crate::group#finished-messages) messages are committed. By default, requesting the next message finishes
+/// the previous one.
+///
+/// Dropping the consumer commits and leaves the group in the background. [`GroupConsumer::close`] waits for both and reports
+/// errors.
 #[derive(Debug)]
 pub struct GroupConsumer {
     client: Client,
@@ -92,21 +96,21 @@ pub struct GroupConsumer {
     ends: Option<BTreeMap<TopicPartition, u64>>,
     /// The replies that are being delivered.
     turns: Turns,
-    /// Whose message was delivered last.
+    /// The partition of the last delivered message.
     last: Option<TopicPartition>,
     membership: u64,
-    /// Whether the assignment has to be looked at though it has not changed since.
+    /// Forces `settle` to apply the assignment again, even if it has not changed.
     unsettled: bool,
     skipped: u64,
-    /// Whether the group was not told yet where it starts in some partition.
+    /// Whether a newly resolved start offset must be committed before the next delivery.
     start_untold: bool,
     office: Option<Office>,
-    /// The session's, and the one that commits. Gone when closed.
+    /// The heartbeat and auto-commit tasks. Empty after `close`.
     tasks: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Client {
-    /// Joins `group`, which is made if it is new, to read `topics`, which must exist.
+    /// Joins `group`, creating it if necessary, and subscribes to `topics`, which must exist.
     ///
     /// ```no_run
     /// # async fn example(client: imprint_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -119,6 +123,12 @@ impl Client {
     /// }
     /// # }
     /// ```
+    ///
+    /// # Errors
+    /// [`GroupError::CountsNeedCommits`] for contradictory options, and [`GroupError::DeadLetter`] if the dead-letter topic
+    /// cannot be looked up. [`GroupError::Call`] with `TOPIC_NOT_FOUND`, `GROUP_LIMIT` or one of the [common
+    /// errors](crate::ClientError#common-errors). If the outcome is unknown, the member may have joined, and is removed when
+    /// its session times out.
     pub async fn group_consumer(
         &self,
         group: &str,
@@ -162,7 +172,7 @@ impl Client {
             tasks.push(AbortOnDropHandle::new(ticking));
         }
         let reading = ReadOptions {
-            // Beside the reply that is being read there is one of each partition that waits for its turn.
+            // Halved because each partition buffers two replies: one being delivered and one prefetched.
             buffer_bytes: options.reading.buffer_bytes / 2,
             ..options.reading.clone()
         };
@@ -192,7 +202,7 @@ impl Client {
     }
 }
 
-/// The program and its process id.
+/// The default member name: the program's name and process id.
 fn own_name() -> String {
     let program = std::env::current_exe().ok();
     let program = program.as_ref().and_then(|path| path.file_name());
@@ -201,15 +211,18 @@ fn own_name() -> String {
 }
 
 impl GroupConsumer {
-    /// The next message. Whatever was delivered before is finished with this call, unless commits are by
-    /// hand.
+    /// Waits for the next message. Unless `commit_every` is off, this call finishes the messages delivered before.
     ///
-    /// Waits indefinitely for messages, an assignment or an unavailable cluster, and reports transient errors to
-    /// [`GroupEvents::trouble`]. A returned error is permanent, though a later call tries again.
+    /// It waits indefinitely for messages, an assignment or an unavailable cluster, and reports transient errors to
+    /// [`GroupEvents::trouble`].
     ///
-    /// Cancellation safe: no message is lost by it. But calls to the cluster that were in flight
-    /// begin again, so that a time limit shorter than those never gets anywhere; there is
-    /// [`next_batch_within`](GroupConsumer::next_batch_within).
+    /// Cancellation safe: no message is lost. However, cancelled calls to the cluster start over, so a very short timeout can
+    /// prevent all progress. Use [`next_batch_within`](GroupConsumer::next_batch_within) instead.
+    ///
+    /// # Errors
+    /// Only permanent errors are returned. After [`GroupError::Fenced`] or a refused rejoin, the consumer is unusable. After
+    /// [`GroupError::Read`], [`GroupError::DeadLetter`] or another [`GroupError::Call`], the next call tries again, and no
+    /// message is skipped.
     pub async fn next(&mut self) -> Result<Received, GroupError> {
         self.finish_last();
         loop {
@@ -219,14 +232,21 @@ impl GroupConsumer {
         }
     }
 
-    /// Up to `most` messages of one partition, in order, as many as are there and at least one. All of them
-    /// are finished when the next ones are asked for.
+    /// Waits for a message, and returns up to `most` that are ready from the same partition, in order. Unless `commit_every`
+    /// is off, requesting more finishes all of them.
+    ///
+    /// # Errors
+    /// As for [`next`](GroupConsumer::next).
     pub async fn next_batch(&mut self, most: usize) -> Result<Vec<Received>, GroupError> {
         let first = self.next().await?;
         Ok(self.with_more(first, most))
     }
 
-    /// The same, but empty if no message arrives within `patience`. A rebalance in progress may take longer.
+    /// Like [`next_batch`](GroupConsumer::next_batch), but returns an empty batch if no message arrives within `patience`. A
+    /// rebalance or an unreachable coordinator may make it take longer.
+    ///
+    /// # Errors
+    /// As for [`next`](GroupConsumer::next).
     pub async fn next_batch_within(
         &mut self,
         most: usize,
@@ -244,13 +264,13 @@ impl GroupConsumer {
         }
     }
 
-    /// Delivers only the messages before these offsets, and none of a partition that is not listed. The member keeps its
-    /// partitions there; [`positions`](GroupConsumer::positions) shows when it has arrived. Call it before the first message.
+    /// Delivers only messages before these offsets, and none from unlisted partitions. The member keeps partitions that have
+    /// reached their end; check [`positions`](GroupConsumer::positions) for progress. Call this before the first message.
     pub fn stop_at(&mut self, ends: impl IntoIterator<Item = (TopicPartition, u64)>) {
         self.ends = Some(ends.into_iter().collect());
     }
 
-    /// The messages after the one that was just delivered, as far as they are there.
+    /// Builds a batch from `first` and the following messages of the same reply.
     fn with_more(&mut self, first: Received, most: usize) -> Vec<Received> {
         let alone = self.office.is_some() && self.is_careful(&first);
         let most = match (alone, &self.office) {
@@ -268,8 +288,7 @@ impl GroupConsumer {
         batch
     }
 
-    /// The messages as a stream, with the rules of [`GroupConsumer::next`]: one is finished when the stream
-    /// is asked for the next. It continues after errors; end it at the first one that matters.
+    /// The messages as an endless stream. Each item, including an error, is the result of one [`GroupConsumer::next`].
     pub fn stream(&mut self) -> impl Stream<Item = Result<Received, GroupError>> + '_ {
         stream::unfold(self, async |group| {
             let next = group.next().await;
@@ -279,10 +298,12 @@ impl GroupConsumer {
 
     /// Calls `handler` with each message in turn, until a permanent error occurs.
     ///
-    /// A message is finished when the handler returns `Ok`. After an `Err` it comes again, `retry_after`
-    /// later, and is given up after `max_deliveries` if there is a dead-letter topic. To stop, drop the
-    /// future (`tokio::select!` with a signal) and [`close`](GroupConsumer::close) the consumer: a message in
-    /// hand comes again.
+    /// A message is finished when the handler returns `Ok`. After an `Err` it is redelivered after `retry_after`, or
+    /// dead-lettered once it reaches `max_deliveries`. To stop, drop the future (`tokio::select!` with a signal) and
+    /// [`close`](GroupConsumer::close) the consumer; an interrupted message is redelivered.
+    ///
+    /// # Errors
+    /// As for [`next`](GroupConsumer::next). The handler's errors are not returned.
     pub async fn run<H, E>(&mut self, mut handler: H) -> Result<Infallible, GroupError>
     where
         H: AsyncFnMut(&Received) -> Result<(), E>,
@@ -297,7 +318,7 @@ impl GroupConsumer {
         }
     }
 
-    /// Everything that was delivered so far is finished.
+    /// Marks all delivered messages as finished, so that the next commit includes them.
     pub fn done(&mut self) {
         self.last = None;
         self.busy.set(None);
@@ -306,8 +327,9 @@ impl GroupConsumer {
         }
     }
 
-    /// This message could not be handled. What was delivered of its partition before it is finished; it and
-    /// what is after it comes again, `retry_after` later.
+    /// Reports that `message` could not be handled. Earlier messages of the partition count as finished, unless `commit_every`
+    /// is off. This one and later ones are redelivered after `retry_after`; at `max_deliveries` this one is dead-lettered
+    /// instead.
     pub fn failed(&mut self, message: &Received, why: &str) {
         self.busy.set(None);
         let Some(held) = self.held.get_mut(&message.partition) else {
@@ -331,7 +353,12 @@ impl GroupConsumer {
         self.stop_reading(&message.partition);
     }
 
-    /// Commits now: everything that was delivered so far is finished.
+    /// Marks all delivered messages as finished and commits their offsets now.
+    ///
+    /// # Errors
+    /// [`GroupError::NotCommitted`] names the first refused partition, usually one that was reassigned; others may have been
+    /// committed. After [`GroupError::Call`] with an unknown [`outcome`](crate::ClientError::outcome), the offsets may have
+    /// been committed. Repeating the call is safe.
     pub async fn commit(&mut self) -> Result<(), GroupError> {
         self.done();
         self.commits.flush().await
@@ -339,6 +366,10 @@ impl GroupConsumer {
 
     /// Commits the given offsets, each the next one to read: 42 after the message at offset 41. Committed offsets only
     /// advance; to rewind, use `imprint group seek` or [`Groups::seek`] while the partition has no owner.
+    ///
+    /// # Errors
+    /// As for [`commit`](GroupConsumer::commit): some or all of the offsets may have been committed. An offset below the
+    /// current one, or for a partition that this member does not hold, is ignored without an error.
     pub async fn commit_offsets(
         &self,
         offsets: &[(TopicPartition, u64)],
@@ -346,26 +377,28 @@ impl GroupConsumer {
         self.commits.commit(offsets).await
     }
 
-    /// The partitions that this member owns, each with the next offset that it delivers, if that is known
-    /// yet.
+    /// The partitions that this member owns, each with the next offset to deliver, once that is known.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Option<u64>)> {
         self.held
             .iter()
             .map(|(partition, held)| (partition, held.next))
     }
 
-    /// Whether the member has its whole assignment, as far as it knows.
+    /// Whether the member holds its whole assignment and knows of no pending rebalance.
     pub fn is_settled(&self) -> bool {
         let share = self.share.borrow();
         !self.unsettled && !share.more_to_come && share.partitions.len() == self.held.len()
     }
 
-    /// Offsets that were skipped because they were trimmed before the group had read them.
+    /// The number of offsets skipped because they were trimmed before the group had read them.
     pub fn skipped(&self) -> u64 {
         self.skipped
     }
 
     /// Pauses a partition until [`resume`](GroupConsumer::resume) or until it is reassigned. The member keeps it.
+    ///
+    /// # Errors
+    /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn pause(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
         self.owned(partition)?.state = State::Paused;
         self.stop_reading(partition);
@@ -373,6 +406,9 @@ impl GroupConsumer {
     }
 
     /// Resumes a paused partition.
+    ///
+    /// # Errors
+    /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn resume(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
         if self.owned(partition)?.state == State::Paused {
             self.read_on(partition);
@@ -380,7 +416,10 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Seeks a partition. Its committed offset stays until finished messages pass it.
+    /// Makes `next` the partition's next offset to deliver. The committed offset stays until finished messages pass it.
+    ///
+    /// # Errors
+    /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn seek(&mut self, partition: &TopicPartition, next: u64) -> Result<(), GroupError> {
         let held = self.owned(partition)?;
         (held.next, held.handed) = (Some(next), None);
@@ -394,9 +433,13 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// Commits what is finished and leaves. The message delivered last is not finished by this; see
-    /// [`done`](GroupConsumer::done). A member with a static name stays a member until its session ends, so
-    /// that it finds its assignment again.
+    /// Commits the finished messages and leaves the group. This does not finish the last delivered message: call
+    /// [`done`](GroupConsumer::done) first. A static member does not leave, so that it keeps its assignment if it restarts
+    /// within the session timeout.
+    ///
+    /// # Errors
+    /// The final commit or the request to leave failed. As for [`commit`](GroupConsumer::commit), the offsets may have been
+    /// committed; uncommitted messages are redelivered. A member that failed to leave is removed when its session times out.
     pub async fn close(mut self) -> Result<(), GroupError> {
         self.take_over_added().await;
         let all: Vec<TopicPartition> = self.held.keys().cloned().collect();
@@ -409,7 +452,7 @@ impl GroupConsumer {
         committed
     }
 
-    /// Unless commits are manual, asking for the next message is how the last one is finished.
+    /// Finishes the last delivered message or batch, unless commits are manual.
     fn finish_last(&mut self) {
         if self.options.commit_every.is_some()
             && let Some(partition) = self.last.take()
@@ -433,7 +476,7 @@ impl GroupConsumer {
     }
 }
 
-/// What was delivered of a partition is done with.
+/// Marks a partition's delivered messages as finished.
 fn finish(commits: &Commits, partition: &TopicPartition, held: &mut Held) {
     if let Some(next) = held.handed.take() {
         commits.finish(partition, next, held.tries.while_reading(next));
@@ -453,7 +496,7 @@ impl Drop for GroupConsumer {
         let leaves = self.options.static_name.is_none();
         let (group, member_id) = (Arc::clone(&self.group), self.member_id.clone());
         runtime.spawn(async move {
-            // Nobody is there to hear how it went; the session ends by itself if need be.
+            // There is no caller to report errors to. If leaving fails, the session times out.
             let _ = commits.flush().await;
             if leaves {
                 let _ = groups.leave(&group, &member_id).await;

@@ -1,4 +1,4 @@
-//! What a member of a group may choose, with the defaults and why they are so.
+//! The settings of a group consumer, and their defaults.
 
 use super::dead_letters::DeadLetters;
 use super::events::{GroupEvents, Nobody};
@@ -8,32 +8,31 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How a member reads in its group.
+/// Settings of a [`GroupConsumer`](crate::GroupConsumer).
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
     /// Where to start in a partition without a committed offset. Default: at the first retained message. A partition that
     /// is newer than the group's commits in its topic always starts at its beginning.
     pub start: Position,
-    /// What to do where the next messages were trimmed before the group had read them. Default: continue
-    /// at the first retained one, and count ([`GroupConsumer::skipped`](crate::GroupConsumer::skipped)).
+    /// What to do if the next messages were trimmed before the group read them. Default: continue at the first retained one,
+    /// and count the gap in [`GroupConsumer::skipped`](crate::GroupConsumer::skipped).
     pub on_trimmed: OnTrimmed,
     /// The auto-commit interval, which bounds redelivery after a crash. `None`: manual commits only. Default 1 s.
     pub commit_every: Option<Duration>,
     /// Time without a heartbeat after which the member's partitions are reassigned. Default 10 s; 1 s to 30 min.
     pub session_timeout: Duration,
-    /// How long one message (or batch) may take. It may well outlast the session, since heartbeats continue by
-    /// themselves; beyond this the member leaves, so that a stuck one doesn't keep its partitions forever.
-    /// Default 5 min.
+    /// Maximum time to handle one message or batch, like Kafka's `max.poll.interval.ms`. After it the member leaves the group,
+    /// so that a stuck handler does not block its partitions. It may exceed `session_timeout`, since heartbeats run in the
+    /// background. Default 5 min.
     pub max_handling: Duration,
     /// The pause before a message that failed is redelivered. The other partitions continue. Default 1 s.
     pub retry_after: Duration,
-    /// When messages are given up, and where they go. Default: never; a message that fails is delivered
-    /// until it does not.
+    /// Dead-letter settings. Default: none, so a failing message is redelivered until it succeeds.
     pub dead_letters: Option<DeadLetters>,
     /// Static membership: the member keeps its assignment across a restart, until its session times out. Unique per
     /// process.
     pub static_name: Option<String>,
-    /// What `imprint group describe` shows of this member. Default: the program's name and process id.
+    /// The member's label in `imprint group describe`. Default: the program's name and process id.
     pub name: Option<String>,
     /// Callbacks for rebalances and other events.
     pub events: Arc<dyn GroupEvents>,

@@ -1,39 +1,38 @@
-//! A message that a group consumer delivers, owned by whoever got it.
+//! The owned messages that a group consumer delivers.
 //!
-//! Nothing is copied: payload and headers are parts of the batch they came in, which stays in memory as
-//! long as one of them does.
+//! Payload and headers are zero-copy slices of their batch, which stays in memory as long as any of them does.
 
 use crate::consumer::{Fetched, Record, Turn, records_of};
 use crate::partition::TopicPartition;
 use bytes::Bytes;
 use std::collections::VecDeque;
 
-/// A message as a member of a group gets it.
+/// A message delivered by a [`GroupConsumer`](crate::GroupConsumer). It keeps its whole batch in memory.
 #[derive(Debug, Clone)]
 pub struct Received {
-    /// Where it is from.
+    /// The topic and partition that hold the message.
     pub partition: TopicPartition,
-    /// Its offset.
+    /// The message's offset in its partition.
     pub offset: u64,
     /// Server time, microseconds since the Unix epoch.
     pub timestamp_us: u64,
     /// Producer's time, microseconds since the Unix epoch.
     pub origin_timestamp_us: u64,
-    /// The bytes.
+    /// The message body (Kafka's value).
     pub payload: Bytes,
-    /// How often it was delivered, as far as this member knows: 1 for the first time, more after a
-    /// failure.
+    /// The delivery count as far as this member knows: 1 at first, higher after a failure.
     pub deliveries: u32,
     /// The group's generation in which this member owned the partition.
     pub generation: u64,
     id: u128,
-    /// Where reading resumes after it: past the markers and aborted messages that end its reply.
+    /// The offset to commit after this message. For the last message of a reply, it skips trailing markers and aborted
+    /// messages.
     pub(super) next_offset: u64,
     headers: Bytes,
 }
 
 impl Received {
-    /// The same as a borrowed record.
+    /// Borrows the message as a [`Record`].
     pub fn record(&self) -> Record<'_> {
         Record {
             offset: self.offset,
@@ -45,7 +44,7 @@ impl Received {
         }
     }
 
-    /// The bytes, if they are UTF-8.
+    /// The payload as text, if it is valid UTF-8.
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(&self.payload).ok()
     }
@@ -75,24 +74,24 @@ impl Received {
     }
 }
 
-/// Messages taken out of a reply at a time. Each piece walks the batch from its front, so that it must
-/// not be too small; messages are larger than what they point to, so that it must not be all.
+/// How many messages are decoded from a reply at a time. Each refill rescans the batch from its start, so this must not be
+/// small. Decoding all at once could take more memory than the batch itself.
 const PIECE: usize = 4096;
 
-/// The rest of a reply that is being delivered.
+/// The undelivered rest of a reply.
 #[derive(Debug)]
 pub(super) struct Pending {
     pub partition: TopicPartition,
     pub generation: u64,
     fetched: Fetched,
-    /// After the last offset taken out.
+    /// The first offset not yet decoded into `piece`.
     next: u64,
     piece: VecDeque<Received>,
     _turn: Turn,
 }
 
 impl Pending {
-    /// The partition's next reply comes when this one is dropped.
+    /// Holds `turn`, so the partition's next reply arrives only after this value is dropped.
     pub fn new(
         partition: TopicPartition,
         generation: u64,
@@ -109,7 +108,7 @@ impl Pending {
         }
     }
 
-    /// The next message, left where it is.
+    /// The next message, without removing it.
     pub fn peek(&mut self) -> Option<&Received> {
         if self.piece.is_empty() {
             self.refill();
@@ -117,7 +116,7 @@ impl Pending {
         self.piece.front()
     }
 
-    /// The next message.
+    /// Removes and returns the next message.
     pub fn pop(&mut self) -> Option<Received> {
         self.peek()?;
         self.piece.pop_front()
@@ -164,7 +163,7 @@ impl Pending {
     }
 }
 
-/// `part`, which lies in `whole`, sharing its memory.
+/// A zero-copy `Bytes` for `part`, which must be a slice of `whole`.
 fn part_of(whole: &Bytes, part: &[u8]) -> Bytes {
     whole.slice_ref(part)
 }

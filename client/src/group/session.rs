@@ -1,19 +1,18 @@
-//! Membership: one task that joins, is heard in time, and learns what the member's assignment is.
+//! The heartbeat task: keeps the member in its group and receives its assignment.
 //!
-//! It runs beside the consumer, so that a message may take longer than a session lasts. The two meet in
-//! two places, and neither waits for the other:
+//! It runs separately from the consumer, so that handling a message may take longer than the session timeout. The two
+//! communicate through watch channels, and neither blocks the other:
 //!
-//! * [`Share`], from the task: what the group wants this member to read.
-//! * [`Wishes`], from the consumer: what it has not released yet, though it is no longer in its assignment.
+//! * [`Share`], from the task: the assignment and the state of the session.
+//! * [`Wishes`], from the consumer: the partitions that it has not released.
 //!
-//! What is new in an assignment counts as held at once, whether the consumer has begun to read it or not. What
-//! has left the assignment counts as held until the consumer says otherwise; only then does the next owner get
-//! it. So a change is one answer and, where something is let go, one heartbeat more.
+//! Heartbeats report a newly assigned partition as owned at once, even before the consumer reads it. They report a revoked one
+//! as owned until the consumer releases it, and only then does the next owner get it. A rebalance thus takes one reply, plus
+//! one heartbeat if partitions are revoked.
 //!
-//! When is a member in doubt? When no heartbeat was answered for as long as its session lasts: the group
-//! may have given its assignment to others. The consumer delivers nothing more until an answer comes. If
-//! that says that all is as before, it continues where it was; if the member is unknown by now, everything
-//! it held is lost and it rejoins.
+//! If no heartbeat succeeds for a whole session timeout, the member is *in doubt*: its partitions may have been reassigned.
+//! The consumer delivers nothing until a reply arrives. If the coordinator still knows the member, delivery resumes. Otherwise
+//! the member has lost all its partitions and rejoins.
 
 use super::admin::Groups;
 use super::error::GroupError;
@@ -28,32 +27,32 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// The reason with which a member hears that another one took its static name.
+/// The error reason when another member has joined under the same static name.
 const MEMBER_FENCED: &str = "MEMBER_FENCED";
 
-/// What the group wants this member to read.
+/// The member's assignment and session state, published by the heartbeat task.
 #[derive(Debug, Clone)]
 pub(super) struct Share {
-    /// Rises each time the member had to rejoin: what it held before is lost.
+    /// Incremented on each rejoin, which loses all partitions held before.
     pub membership: u64,
     pub generation: u64,
-    /// With the ids of their topics.
+    /// The assigned partitions, each with its topic id.
     pub partitions: BTreeMap<TopicPartition, u64>,
-    /// More of the assignment comes when others have released it.
+    /// More partitions will be assigned once their current owners release them.
     pub more_to_come: bool,
-    /// When the last heartbeat left that was answered.
+    /// When the last successful heartbeat or join was sent.
     heard: Instant,
     session: Duration,
-    /// The member has left because a message took too long, and rejoins when it is wanted.
+    /// The member left because a handler exceeded `max_handling`. It rejoins when the caller asks for the next message.
     pub is_away: bool,
-    /// What hinders the heartbeats now.
+    /// The transient error of the last heartbeat or join, until one succeeds.
     pub trouble: Option<GroupError>,
-    /// Why the task has ended.
+    /// The permanent error that ended the heartbeat task.
     pub over: Option<GroupError>,
 }
 
 impl Share {
-    /// Whether others may have been given this assignment.
+    /// Whether the session may have expired, so that other members may own these partitions.
     pub fn in_doubt(&self, now: Instant) -> bool {
         now > self.expires()
     }
@@ -68,7 +67,7 @@ impl Share {
         self.membership != membership || self.is_away || self.over.is_some()
     }
 
-    /// Takes an answer over; says whether the consumer should look.
+    /// Applies a join or heartbeat reply. Returns whether the consumer must be notified.
     fn take(&mut self, answer: &v1::GroupAssignment, sent: Instant) -> bool {
         let partitions = answer.partitions.iter();
         let partitions = partitions
@@ -89,16 +88,16 @@ impl Share {
     }
 }
 
-/// What the consumer tells the task.
+/// The consumer's state, published to the heartbeat task.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Wishes {
-    /// Partitions that it has not released.
+    /// Partitions that the consumer has not released.
     pub held: BTreeSet<TopicPartition>,
-    /// Rises when the consumer is back from a message that took too long.
+    /// Incremented when the caller asks for a message after exceeding `max_handling`. Triggers the rejoin.
     pub returns: u64,
 }
 
-/// Since when a message has been with the caller.
+/// When the caller received the message that it is handling; `None` between messages.
 #[derive(Debug, Default)]
 pub(super) struct Busy(Mutex<Option<Instant>>);
 
@@ -112,38 +111,38 @@ impl Busy {
     }
 }
 
-/// What the task works with.
+/// The configuration of the heartbeat task.
 #[derive(Debug)]
 pub(super) struct Member {
     pub groups: Groups,
-    /// What it joins with, again and again the same.
+    /// The join request, reused unchanged for every rejoin.
     pub join: v1::JoinGroupRequest,
-    /// Longest time for one message.
+    /// The member leaves if handling one message or batch takes longer.
     pub max_handling: Duration,
     pub busy: Arc<Busy>,
 }
 
-/// The consumer's ends.
+/// The consumer's ends of the channels to the heartbeat task.
 #[derive(Debug)]
 pub(super) struct Ends {
     pub share: watch::Receiver<Share>,
     pub wishes: watch::Sender<Wishes>,
 }
 
-/// Why heartbeats ended.
+/// Why the heartbeat loop ended.
 enum Gone {
-    /// The group knows nothing of this member.
+    /// A heartbeat failed permanently, usually with `UNKNOWN_MEMBER`. The member must rejoin.
     Unknown,
-    /// A message took too long.
+    /// A handler exceeded `max_handling`.
     TooBusy,
-    /// For good.
+    /// The member was fenced and must not rejoin.
     Refused(GroupError),
-    /// The consumer is no more.
+    /// The consumer was dropped.
     Closed,
 }
 
 impl Member {
-    /// Joins; what remains to be done is [`Session::run`].
+    /// Joins the group. The caller must then spawn [`Session::run`].
     pub async fn start(self) -> Result<(Session, Ends), GroupError> {
         let sent = Instant::now();
         let answer = self.groups.join(self.join.clone()).await?;
@@ -160,7 +159,7 @@ impl Member {
         };
         share.take(&answer, sent);
         let (share, share_seen) = watch::channel(share);
-        // The first assignment is news too.
+        // Make the consumer apply the first assignment like any later change.
         let mut share_seen = share_seen;
         share_seen.mark_changed();
         let (wishes, wishes_seen) = watch::channel(Wishes::default());
@@ -179,14 +178,14 @@ impl Member {
     }
 }
 
-/// The task.
+/// The state of the heartbeat task.
 #[derive(Debug)]
 pub(super) struct Session {
     member: Member,
     share: watch::Sender<Share>,
     wishes: watch::Receiver<Wishes>,
     interval: Duration,
-    /// Times that it rejoined without a heartbeat answered in between.
+    /// Join attempts since the last successful heartbeat. Determines the back-off.
     joins: u32,
 }
 
@@ -219,7 +218,7 @@ impl Session {
             let sent = Instant::now();
             let answer = tokio::select! {
                 answer = self.member.groups.heartbeat(request) => answer,
-                // Something was released: said at once, since somebody waits for it.
+                // The owned partitions changed. Report that at once, since another member may be waiting for one.
                 changed = self.wishes.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return Gone::Closed,
@@ -238,7 +237,7 @@ impl Session {
                     let static_name = self.member.join.static_name.clone();
                     return Gone::Refused(GroupError::Fenced { static_name });
                 }
-                // The call has tried for as long as it may: on with the next one.
+                // The call has used up its own retries; continue with a new heartbeat.
                 Err(error) if error.is_transient() => self.mention(error),
                 Err(error) => {
                     tracing::info!(group = %self.member.join.group, %error, "no longer a member");
@@ -252,7 +251,8 @@ impl Session {
         let held = self.wishes.borrow_and_update().held.clone();
         let share = self.share.borrow();
         let owned: BTreeSet<&TopicPartition> = share.partitions.keys().chain(&held).collect();
-        // A failover restarts the wait. With a full one the session could seem expired, which stops a slow handler.
+        // A coordinator failover restarts the long poll. With a full wait the session could then seem expired, which would
+        // interrupt a slow handler.
         let short = self.interval / 3;
         let wait = match self.member.busy.longer_than(short) {
             true => short,
@@ -267,7 +267,7 @@ impl Session {
         }
     }
 
-    /// A server that answers at once though nothing has changed is not asked at once again.
+    /// Delays the next heartbeat after an early reply without changes, to avoid a busy loop.
     async fn pace(&mut self, sent: Instant) -> Result<(), watch::error::RecvError> {
         let early = (self.interval / 4).saturating_sub(sent.elapsed());
         if early.is_zero() {
@@ -276,13 +276,13 @@ impl Session {
         tokio::select! {
             () = sleep(early) => Ok(()),
             changed = self.wishes.changed() => {
-                // Seen here, so the next heartbeat has to carry it, and it does: it reads the wishes again.
+                // Consuming the notification is safe: the next heartbeat reads the current value.
                 changed
             }
         }
     }
 
-    /// Leaves, so that others get on with the work, until the consumer asks for messages again.
+    /// Leaves the group so that other members take over, and waits until the caller asks for messages again.
     async fn stay_away(&mut self) {
         let join = &self.member.join;
         tracing::warn!(
@@ -291,11 +291,11 @@ impl Session {
             "a message took too long to handle: its partition goes to another member"
         );
         let returns = self.wishes.borrow().returns;
-        // First: the consumer must not continue with what others get by this.
+        // Set before leaving, so that the consumer stops delivering before its partitions are reassigned.
         self.share.send_modify(|share| share.is_away = true);
-        // If it fails, the session ends by itself.
+        // If this fails, the session times out.
         let _ = self.member.groups.leave(&join.group, &join.member_id).await;
-        // An error means that the consumer is gone, which the next heartbeat finds out.
+        // An error means that the consumer was dropped, which the heartbeat loop detects.
         let _ = self
             .wishes
             .wait_for(|wishes| wishes.returns != returns)
@@ -337,7 +337,7 @@ impl Session {
     }
 }
 
-/// How long a heartbeat waits for news: a third of the session, or what the group asks for if that is less.
+/// The heartbeat's long-poll time: the coordinator's interval, but at most a third of the session timeout.
 fn interval_of(answer: &v1::GroupAssignment) -> Duration {
     let third = answer.session_timeout_ms / 3;
     let asked = match answer.heartbeat_interval_ms {

@@ -1,7 +1,7 @@
-//! How a consumer follows its assignment: releases partitions, takes others over, and hears that some are lost.
+//! Applies assignment changes: releases revoked partitions, starts new ones and reports lost ones.
 //!
-//! Every step can be cancelled with the `next` that it runs in. What was not carried to its end is done
-//! again by the next call, since the difference between assignment and partitions held is still there.
+//! Any step may be cancelled with the `next` that runs it. The following call redoes unfinished work, because it compares the
+//! assignment with the partitions held again.
 
 use super::GroupConsumer;
 use super::error::GroupError;
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 
 impl GroupConsumer {
-    /// Returns when the member reads what it should, and is not in doubt about it.
+    /// Waits until the consumer has applied the current assignment and its session is known to be alive.
     pub(super) async fn settle(&mut self) -> Result<(), GroupError> {
         loop {
             if self.unsettled || self.share.has_changed().unwrap_or(true) {
@@ -30,7 +30,7 @@ impl GroupConsumer {
             if !self.unsettled && !self.share.borrow().in_doubt(Instant::now()) {
                 return Ok(());
             }
-            // The task says how it ended in the assignment, so there is something to see in either case.
+            // A closed channel needs no handling: the heartbeat task publishes its final error before it ends.
             let _ = self.share.changed().await;
             self.unsettled = true;
         }
@@ -58,14 +58,14 @@ impl GroupConsumer {
         let gone: Vec<TopicPartition> = self.held.iter().filter_map(gone).collect();
         for partition in &gone {
             if share.partitions.contains_key(partition) {
-                // The topic was deleted and re-created: what was read means nothing there.
+                // The topic was re-created, so the old offsets must not be committed to it.
                 self.commits.forget(partition);
             }
         }
         if !gone.is_empty()
             && let Err(error) = self.let_go(gone).await
         {
-            // Let go all the same: the next owner begins at what is committed.
+            // The partitions are released anyway; their next owner starts at the last committed offset.
             self.options.events.trouble(&error);
         }
         self.commits.acted_on(share.generation);
@@ -74,8 +74,9 @@ impl GroupConsumer {
         self.take_over(new.cloned().collect(), share).await
     }
 
-    /// Takes over assigned partitions that were added since the member joined, so that its last commit includes their
-    /// start. That commit is newer than their first messages, so a successor could not tell that they are new.
+    /// Takes over assigned partitions that were added to the topic after the member joined, so that the final commit includes
+    /// their start offsets. Otherwise the next owner would find messages older than that commit, not recognize the partitions
+    /// as new, and could skip those messages.
     pub(super) async fn take_over_added(&mut self) {
         let share = self.share.borrow().clone();
         let is_new = |one| self.starts.is_added(one) && !self.held.contains_key(one);
@@ -108,7 +109,7 @@ impl GroupConsumer {
         }
     }
 
-    /// The group has given everything to others already.
+    /// Drops all partitions without committing, because the membership has ended.
     fn lose_all(&mut self) {
         let lost: Vec<TopicPartition> = self.held.keys().cloned().collect();
         if lost.is_empty() {
@@ -124,7 +125,8 @@ impl GroupConsumer {
         self.options.events.lost(&lost);
     }
 
-    /// Ends reading, commits what is finished, and says that others may have them.
+    /// Releases partitions: stops reading, calls `revoked`, commits, and tells the heartbeat task. They are released even if
+    /// the commit fails.
     pub(super) async fn let_go(&mut self, gone: Vec<TopicPartition>) -> Result<(), GroupError> {
         for partition in &gone {
             self.stop_reading(partition);
@@ -151,7 +153,7 @@ impl GroupConsumer {
         committed
     }
 
-    /// Begins to read partitions where the group has got to.
+    /// Starts reading newly assigned partitions at their committed offsets, or at their start positions if they have none.
     async fn take_over(
         &mut self,
         new: Vec<TopicPartition>,
@@ -198,7 +200,7 @@ impl GroupConsumer {
         Ok(())
     }
 
-    /// The cluster-wide numbers of partitions, which may have changed with a topic that was re-created.
+    /// Looks up the current partition ids, which change when a topic is re-created.
     async fn ids_of(&self, partitions: &[TopicPartition]) -> Result<Vec<u64>, GroupError> {
         let mut topics: BTreeMap<Arc<str>, BTreeMap<u32, u64>> = BTreeMap::new();
         let mut ids = Vec::with_capacity(partitions.len());
@@ -230,7 +232,7 @@ impl GroupConsumer {
         Ok(ids)
     }
 
-    /// Tells the session what is held: what is in no assignment any more and not here either continues.
+    /// Publishes the held partitions to the heartbeat task, which stops claiming those that are neither held nor assigned.
     fn say_held(&self) {
         let held = self.held.keys().cloned().collect();
         self.wishes.send_modify(|wishes| wishes.held = held);

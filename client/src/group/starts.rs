@@ -20,17 +20,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// Longest time for all of them. One without a leader must not keep the member from the others.
+/// Time limit for resolving all start positions, so that a leaderless partition does not delay the others.
 const FOUND_WITHIN: Duration = Duration::from_secs(2);
-/// Partitions asked for at once.
+/// Maximum concurrent lookups.
 const ASK_AT_ONCE: usize = 16;
 
-/// Where a partition is first read.
+/// The start position of a partition without a committed offset.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Start {
-    /// As its leader knows it.
+    /// An offset confirmed by the partition's leader.
     Resolved(u64),
-    /// Its reader resolves this position.
+    /// The lookup failed or timed out, so the partition's reader resolves this position.
     Unresolved(Position),
 }
 
@@ -68,7 +68,8 @@ impl Starts {
         count.is_some_and(|count| partition.partition >= *count)
     }
 
-    /// The start of each partition. None is listed if all start at their beginning, which is the same for a successor.
+    /// The start of each partition. Empty if the configured position is `First`, which needs no early commit because the next
+    /// owner would resolve it the same way.
     pub async fn find(
         &self,
         group: &str,
@@ -120,7 +121,7 @@ impl Starts {
             match self.resolve(partition, since, until).await {
                 Some((offset, log_start)) if offset <= log_start => return Start::Resolved(offset),
                 Some(_) => {}
-                // This is the beginning of a new partition, and replays no history of an old one.
+                // Starting at the commit's time reads all of a new partition, and replays no history of an old one.
                 None => return Start::Unresolved(since),
             }
         }

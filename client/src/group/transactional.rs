@@ -1,4 +1,4 @@
-//! A member's offsets in a producer's transaction.
+//! Commits a group member's offsets as part of a producer's transaction.
 
 use super::{GroupConsumer, Received};
 use crate::error::ClientError;
@@ -8,11 +8,13 @@ use imprint_proto::v1;
 use std::collections::BTreeMap;
 
 impl TransactionalProducer {
-    /// Commits the offsets after `messages` as part of the transaction. `consumer` delivered them, and must have
+    /// Adds the offsets after `messages` to the transaction. `consumer` must have delivered them, and must have
     /// [`commit_every`](crate::GroupOptions::commit_every) off.
     ///
     /// # Errors
-    /// For example, a partition was reassigned since its messages were read. The transaction can then only be aborted.
+    /// `STALE_GENERATION`, `NOT_OWNER` or `UNKNOWN_MEMBER` after a rebalance, `INVALID_TRANSACTION_STATE` if `commit_every` is
+    /// on, or an error of [`Transactions::commit_offsets`](crate::Transactions::commit_offsets). The offsets do not take
+    /// effect, and the transaction must be [aborted](Self::abort).
     pub async fn send_offsets(
         &mut self,
         consumer: &GroupConsumer,
@@ -25,8 +27,8 @@ impl TransactionalProducer {
 }
 
 impl GroupConsumer {
-    /// The commits for `messages`, one per generation in which they were read, so that a reassignment since then fences them.
-    /// `None` if this consumer commits by itself.
+    /// The commit requests for `messages`, one per generation in which they were read, so that a later reassignment fences
+    /// them. `None` if auto-commit is on.
     fn transactional_commits(
         &self,
         messages: &[Received],

@@ -1,36 +1,32 @@
-//! Counts how often the next message of a partition was delivered, over members that died with it.
+//! Counts the deliveries of a partition's next message, even across crashes of its consumers.
 //!
-//! A handler that fails says so, and its member counts. A message that takes the whole process down
-//! leaves nobody to count, so it is written down *before* such a message is delivered, in the metadata
-//! that goes with each committed offset ([`Note`]). Doing that for every message would cost a commit
-//! each. Instead:
+//! A member counts handler failures in memory. A message that crashes the process can only be counted *before* its delivery,
+//! in the metadata of the committed offset ([`Note`]). A commit per message would be too slow, so:
 //!
-//! 1. A member that takes a partition over notes `open`: somebody reads from here on. Every commit while
-//!    it reads says so again; the last one, when it lets go in good order, does not.
-//! 2. Who finds `open` knows that a member died within the next [`WINDOW`] messages, since a member
-//!    commits at least that often. It goes *carefully* through them: before each message it notes how
-//!    often that one was begun.
-//! 3. Who finds such a count continues counting, and gives the message up once it was begun too often.
+//! 1. A member commits the flag `open` before its first delivery from a partition, and with every later commit. It clears the
+//!    flag when it releases the partition cleanly.
+//! 2. A new owner that finds `open` knows that its predecessor crashed within the next [`WINDOW`] messages, since members
+//!    commit at least that often. It delivers those in *careful* mode: one at a time, committing each one's count first.
+//! 3. A new owner that finds a count continues from it, and dead-letters the message at `max_deliveries`.
 //!
-//! So no message is given up for its neighbour's fault, and the first death is not counted, because
-//! nobody can tell yet whose fault it was.
+//! So a message is never blamed for a crash that another caused. The first crash is not counted, since its cause is unknown.
 //!
-//! Plain values and decisions; what sends them is `commits`.
+//! This module does no I/O; `commits` sends the metadata.
 
-/// Messages that may be delivered beyond the committed offset, where deliveries are counted.
+/// With a dead-letter topic, the maximum number of messages delivered beyond the committed offset.
 pub(super) const WINDOW: u64 = 2000;
 
-/// What goes with a committed offset.
+/// The metadata stored with a committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Note {
-    /// A member read on from here, and did not say that it stopped.
+    /// A member was reading from this offset and has not released the partition cleanly.
     pub open: bool,
-    /// How often the message at the committed offset was begun.
+    /// The delivery count of the message at the committed offset.
     pub tries: u32,
 }
 
 impl Note {
-    /// `open tries=2`, or a part of it, or nothing.
+    /// Encodes as `open tries=2`, omitting either part if it is unset.
     pub fn write(self) -> String {
         let open = if self.open { "open" } else { "" };
         match (open, self.tries) {
@@ -40,7 +36,7 @@ impl Note {
         }
     }
 
-    /// Words that are somebody else's mean nothing here.
+    /// Parses commit metadata. Unknown words, such as those of other clients, are ignored.
     pub fn read(metadata: &str) -> Note {
         let mut note = Note::default();
         for word in metadata.split(' ') {
@@ -54,22 +50,22 @@ impl Note {
     }
 }
 
-/// What is known about deliveries in one partition that this member owns.
+/// The delivery count of the current message in one owned partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Tries {
-    /// The message that `count` is about.
+    /// The offset of the message that `count` refers to.
     at: u64,
     count: u32,
-    /// Up to here each message is noted before it is delivered.
+    /// Below this offset, each message's count is committed before it is delivered.
     careful_below: u64,
-    /// Whether `open` has been noted.
+    /// Whether the `open` flag has been committed.
     opened: bool,
     /// Whether the message at `at` was delivered and has not failed.
     in_hand: bool,
 }
 
 impl Tries {
-    /// Of a partition taken over at `next`, with the note that was found there.
+    /// The state for a partition taken over at offset `next`, whose commit metadata is `found`.
     pub fn taken_over(next: u64, found: Note) -> Tries {
         Tries {
             at: next,
@@ -80,17 +76,17 @@ impl Tries {
         }
     }
 
-    /// How often the message was begun.
+    /// The number of deliveries of the message at `offset` so far.
     pub fn of(&self, offset: u64) -> u32 {
         if self.at == offset { self.count } else { 0 }
     }
 
-    /// Whether messages are to be delivered one at a time.
+    /// Whether the message at `offset` may have crashed the previous owner, and so must be delivered alone.
     pub fn is_careful(&self, offset: u64) -> bool {
         offset < self.careful_below
     }
 
-    /// What has to be committed before the message is delivered, if something has.
+    /// The metadata to commit before delivering the message at `offset`, if a commit is needed.
     pub fn before(&self, offset: u64) -> Option<Note> {
         let tries = match self.is_careful(offset) {
             true => self.of(offset) + 1,
@@ -100,7 +96,7 @@ impl Tries {
         Some(Note { open: true, tries })
     }
 
-    /// The message is delivered; says for which time.
+    /// Counts a delivery of the message at `offset`, and returns the new count.
     pub fn begin(&mut self, offset: u64) -> u32 {
         self.count = self.of(offset) + 1;
         self.at = offset;
@@ -108,13 +104,13 @@ impl Tries {
         self.count
     }
 
-    /// The message failed, and may have been delivered among others.
+    /// Records a handler failure. A message in the middle of a batch was not counted on delivery, so it counts as one now.
     pub fn failed(&mut self, offset: u64) {
         self.count = self.of(offset).max(1);
         (self.at, self.in_hand) = (offset, false);
     }
 
-    /// What goes with commits while the member reads on.
+    /// The metadata for a commit at `next` while the member keeps the partition.
     pub fn while_reading(&self, next: u64) -> Note {
         Note {
             open: true,
@@ -122,11 +118,10 @@ impl Tries {
         }
     }
 
-    /// What goes with the last commit, when the member lets go with everything before `next` done. A message in hand is not to
-    /// blame for that.
+    /// The metadata for the final commit at `next`, on a clean release. A delivery that the release interrupts is not counted.
     pub fn on_leaving(&self, next: u64) -> Note {
         Note {
-            // Whatever took a member down may still be ahead.
+            // Stay `open` if the message that crashed an earlier owner may still lie ahead.
             open: self.is_careful(next),
             tries: self.of(next).saturating_sub(u32::from(self.in_hand)),
         }

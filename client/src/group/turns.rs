@@ -1,7 +1,7 @@
-//! The replies that are being delivered: one of each partition at most, in turns.
+//! Round-robin delivery across partitions, each with at most one buffered reply.
 //!
-//! A reply may hold thousands of messages, and handling one may take long. So a partition is delivered for
-//! a moment, and then the next one that has something, each in its own order.
+//! A reply may hold thousands of messages, and handlers may be slow. So each partition gets a time slice, after which the next
+//! partition with messages is served. Order within a partition is kept.
 
 use super::received::{Pending, Received};
 use crate::partition::TopicPartition;
@@ -9,15 +9,15 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a partition has its turn: long beside what changing costs, short beside a caller's patience.
+/// A partition's time slice: long enough to make switching cheap, short enough not to starve other partitions.
 const TURN: Duration = Duration::from_millis(100);
 
-/// See the module's text.
+/// The queue of replies being delivered.
 #[derive(Debug, Default)]
 pub(super) struct Turns {
-    /// The first one has its turn.
+    /// Messages are delivered from the front reply.
     replies: VecDeque<Pending>,
-    /// Since when; `None`: since nobody has asked.
+    /// When the current time slice began; `None` until `is_over` starts it.
     since: Option<Instant>,
 }
 
@@ -26,7 +26,7 @@ impl Turns {
         self.replies.push_back(reply);
     }
 
-    /// The next message, left where it is.
+    /// The next message, without removing it. Discards exhausted replies first.
     pub fn peek(&mut self) -> Option<&Received> {
         while self.replies.front_mut()?.peek().is_none() {
             self.replies.pop_front();
@@ -35,22 +35,22 @@ impl Turns {
         self.replies.front_mut()?.peek()
     }
 
-    /// The next message of the partition whose turn it is, if there is one.
+    /// Takes the next message of the front reply. Never moves on to another partition.
     pub fn pop(&mut self) -> Option<Received> {
         self.replies.front_mut()?.pop()
     }
 
-    /// Drops what there is of a partition.
+    /// Drops a partition's buffered reply.
     pub fn forget(&mut self, partition: &TopicPartition) {
         self.replies.retain(|reply| reply.partition != *partition);
     }
 
-    /// Whether the partition whose turn it is has had its time.
+    /// Whether the current time slice has ended. The first call in a slice starts its clock.
     pub fn is_over(&mut self) -> bool {
         !self.replies.is_empty() && self.since.get_or_insert_with(Instant::now).elapsed() >= TURN
     }
 
-    /// The next one's turn begins.
+    /// Moves the front reply to the back of the queue and begins a new time slice.
     pub fn pass_on(&mut self) {
         self.since = None;
         if !self.replies.is_empty() {

@@ -1,4 +1,4 @@
-//! The answer to a batch, given once and read by each of its messages.
+//! A batch's result, set once and shared by the deliveries of all its messages.
 
 use super::{Delivery, ProduceError};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,25 +13,24 @@ pub(super) struct Stored {
     pub epoch: u64,
 }
 
-/// Stored, perhaps at a place that the cluster no longer remembers; or not known to be.
+/// A batch's result. `Ok(None)` means stored, but the cluster no longer knows the offsets.
 pub(super) type Answer = Result<Option<Stored>, ProduceError>;
 
-/// What became of a batch.
+/// How a batch ended: with a result, or by being split.
 #[derive(Debug)]
 pub(super) enum Fate {
     Answered(Answer),
-    /// It was split; this is where each of its messages went.
+    /// The batch was split. Holds each message's new delivery, by its index in the old batch.
     Moved(Vec<Result<Delivery, ProduceError>>),
 }
 
-/// See the module's text.
 #[derive(Debug)]
 pub(super) struct Ack {
     answer: OnceLock<Fate>,
     given: Notify,
-    /// Whether somebody waits, so that the batch shouldn't.
+    /// Set once a caller awaits the result, so that the batch can be sent without lingering.
     wanted: AtomicBool,
-    /// The lane's, to say so.
+    /// Wakes the partition's sender task when `wanted` is set.
     wake: Arc<Notify>,
 }
 
@@ -47,7 +46,7 @@ impl Ack {
 
     pub async fn wait(&self) -> &Fate {
         loop {
-            // Created before looking, so that an answer in between is not missed.
+            // Register before checking, so that a result set in between is not missed.
             let given = self.given.notified();
             if let Some(fate) = self.answer.get() {
                 return fate;
@@ -63,12 +62,12 @@ impl Ack {
         self.wanted.load(Ordering::Relaxed)
     }
 
-    /// Only the first answer counts.
+    /// Sets the result and wakes the waiters. Later calls have no effect.
     pub fn give(&self, answer: Answer) {
         self.decide(Fate::Answered(answer));
     }
 
-    /// The batch was split: its messages are answered by other batches.
+    /// Redirects the deliveries of a split batch to the batches that now hold their messages.
     pub fn forward(&self, moved: Vec<Result<Delivery, ProduceError>>) {
         self.decide(Fate::Moved(moved));
     }

@@ -1,20 +1,20 @@
-//! The time of a message, read less often where messages come fast: an exact reading takes some 40 ns, longer than any other step of
-//! putting a small message into its batch.
+//! Message timestamps, with fewer clock reads at high rates. An exact read takes about 40 ns, longer than any other step of
+//! adding a small message to a batch.
 //!
-//! Beyond [`EXACT`] messages within one tick of the system's clock (4 ms on most machines), [`SHARED`] at a time have the time
-//! of their first. So the time is exact below some 16,000 messages a second and partition. Above that it is late by what
-//! sixteen messages take, and never by more than a tick.
+//! After [`EXACT`] messages within one tick of the coarse system clock (4 ms on most machines), each run of [`SHARED`]
+//! messages shares one reading. Timestamps are therefore exact below about 16,000 messages per second and partition. Above
+//! that they lag by at most 16 messages, and never by more than a tick.
 
 use crate::ambient::Ambient;
 
 const EXACT: u32 = 64;
 const SHARED: u32 = 16;
 
-/// See the module's text.
+/// One partition's source of message timestamps.
 #[derive(Debug, Default)]
 pub(super) struct Clock {
     tick: u64,
-    /// Messages in that tick.
+    /// Messages timestamped during `tick`.
     count: u32,
     time_us: u64,
 }

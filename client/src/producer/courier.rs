@@ -1,8 +1,7 @@
-//! The task that carries one partition's batches to its leader and brings the answers back.
+//! The sender task of one partition: sends its batches to the leader and reports their results.
 //!
-//! It owns the stream and the batches in flight; [`Flight`] decides, this carries it out. Each step is short,
-//! or ends when the time of the oldest message does, so that every message is answered in time whatever the
-//! step waits for.
+//! The task owns the stream and the in-flight batches, and carries out the decisions of [`Flight`]. Every wait ends by the
+//! deadline of the oldest message, so that each message gets its result within the delivery timeout.
 
 use super::ack::Stored;
 use super::flight::{Flight, Room, Sent, Then, Verdict};
@@ -21,13 +20,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-/// A stream without anything in flight is given back after this long: opening one takes a round trip or two.
+/// A stream with nothing in flight is closed after this long. Reopening costs one or two round trips.
 const IDLE_STREAM: Duration = Duration::from_secs(1);
-/// The same where few are left, and how long a busy one is kept where none is.
+/// Replaces `IDLE_STREAM` when the client has few free stream slots. With none free, a busy stream also gives up its slot once
+/// it is this old.
 const SHORTEST_LEASE: Duration = Duration::from_millis(100);
-/// So many streams left are few.
+/// Below this many free stream slots, idle streams are closed early.
 const FEW_STREAMS: usize = 16;
-/// The longest sleep where nothing is due.
+/// The timeout of a step when no message is waiting.
 const NOTHING_DUE: Duration = Duration::from_secs(3600);
 
 struct Courier {
@@ -38,11 +38,11 @@ struct Courier {
     plan: Plan,
     flight: Flight<Load>,
     link: Option<Link>,
-    /// No further batch goes on the present stream: another one is better, or somebody else's turn.
+    /// Send no more batches on this stream: the leader moved, the topic was re-created, or the client is out of stream slots.
     leaving: bool,
-    /// Since when the answer that comes next has been awaited.
+    /// When the wait for the next reply began. Lies in the future while the node throttles the producer.
     awaited: Instant,
-    /// Failures since the last answer.
+    /// Retry state since the last acknowledgement.
     progress: Progress,
     last_failure: Option<ClientError>,
 }
@@ -56,7 +56,7 @@ enum Step {
     Carry,
 }
 
-/// Runs until the lane is closed and everything in it is answered.
+/// Runs until the lane is closed and all its batches have a result, or have moved to a re-created topic.
 pub(super) async fn run(router: Arc<Router>, lane: Arc<Lane>) {
     let mut courier = Courier::new(router, lane);
     loop {
@@ -83,7 +83,7 @@ impl Courier {
         let (options, client) = (&lane.shared.options, &lane.shared.client);
         let key = partition_key(&lane.shared.topic, lane.partition);
         let repeats = options.guarantee != Guarantee::AtMostOnce;
-        // After a batch that may not be retried, none can be in doubt.
+        // Without retries, one batch in flight limits a lost reply to that batch.
         let most = if repeats { options.in_flight } else { 1 };
         Courier {
             client: client.clone(),
@@ -118,20 +118,20 @@ impl Courier {
         !self.flight.is_empty() || self.lane.first_deadline().is_some()
     }
 
-    /// Ends what is out of time.
+    /// Fails the batches whose delivery timeout has passed, and all unsent ones if the producer has stopped.
     fn expire(&mut self) {
         let now = Instant::now();
         while self.first_deadline().is_some_and(|first| first <= now) {
             let error = self.out_of_time();
             self.give_up(&error);
         }
-        // Another partition's failure may have ended the producer, while messages were on their way into this one.
+        // A failure in another partition may have stopped the producer while messages were being added to this one.
         if let Some(ended) = self.lane.shared.ended.get() {
             self.fail_all_unsent(ended);
         }
     }
 
-    /// By when the oldest message has to be answered.
+    /// The delivery deadline of the oldest message, in flight or queued.
     fn first_deadline(&self) -> Option<Instant> {
         self.flight_deadline()
             .or_else(|| self.lane.first_deadline())
@@ -142,7 +142,7 @@ impl Courier {
         Some(self.lane.shared.throttle.instant_of(deadline))
     }
 
-    /// Does something that may take long, but no longer than the oldest message has.
+    /// Runs `step` until the oldest message's deadline. `None` on timeout.
     async fn in_time<F: Future>(&self, step: F) -> Option<F::Output> {
         let deadline = self.first_deadline();
         let deadline = deadline.unwrap_or_else(|| Instant::now() + NOTHING_DUE);
@@ -184,7 +184,7 @@ impl Courier {
         }
     }
 
-    /// Looks whether the topic was re-created; if so, this lane is retired.
+    /// Checks with the cluster whether the topic was re-created, which retires this lane.
     async fn is_recreated(&self, seen: Option<u64>) -> bool {
         if !self.lane.is_retired() {
             self.in_time(self.router.refresh(seen)).await;
@@ -197,15 +197,15 @@ impl Courier {
         error.reason() == Some("PARTITION_NOT_FOUND") && self.is_recreated(None).await
     }
 
-    /// Every unanswered batch, oldest first.
+    /// Removes all in-flight and queued batches, oldest first.
     fn take_back(&mut self) -> Vec<rebatch::Unsent> {
         let mut unsent = self.flight.take_back();
         unsent.extend(self.lane.take_unsent());
         unsent
     }
 
-    /// After `BATCH_TOO_LARGE`, lowers the batch size and splits what is waiting. Returns whether it did: a single message
-    /// cannot be split, and a batch that an earlier attempt may have stored must not be.
+    /// After `BATCH_TOO_LARGE`, lowers the batch size and splits the waiting batches. Returns false if the refused batch has
+    /// only one message, or if an earlier attempt may have stored it.
     fn split_smaller(&mut self, error: &ClientError) -> bool {
         let (Some("BATCH_TOO_LARGE"), Some(oldest)) = (error.reason(), self.flight.oldest()) else {
             return false;
@@ -236,7 +236,7 @@ impl Courier {
         true
     }
 
-    /// Puts on the stream what may go, then waits for whatever happens first.
+    /// Sends the batches that are ready, then waits for a reply, a server failure, new messages or a timer.
     async fn carry(&mut self) {
         self.feed();
         let timer = self.next_timer();
@@ -279,7 +279,7 @@ impl Courier {
                     let idle = self.flight.is_empty();
                     self.lane.next_batch(Instant::now(), idle)
                 }
-                // One that isn't complete gathers on meanwhile.
+                // Only a full batch is prepared ahead; the open one keeps accumulating.
                 Room::Ahead => self.lane.next_complete(),
                 Room::None => None,
             };
@@ -296,7 +296,7 @@ impl Courier {
         }
     }
 
-    /// When something is to be done though nothing happens.
+    /// The earliest of the delivery deadline, the end of the linger and the stream's timeout.
     fn next_timer(&self) -> Instant {
         let silence = self.longest_silence();
         let deadline = self.flight_deadline();
@@ -310,7 +310,7 @@ impl Courier {
         })
     }
 
-    /// After what time without an answer the stream is left.
+    /// How long the stream may go without a reply before it is closed.
     fn longest_silence(&self) -> Duration {
         if self.flight.awaits_answer() {
             self.client.options().attempt_timeout
@@ -321,7 +321,7 @@ impl Courier {
         }
     }
 
-    /// Leaves a stream that is silent, or of no use.
+    /// Closes the stream if a reply is overdue or the stream has been idle too long.
     async fn look_at_stream(&mut self) {
         let Some(link) = &self.link else {
             return;
@@ -337,7 +337,7 @@ impl Courier {
         }
     }
 
-    /// The node holds a batch back, so its silence is no failure.
+    /// Handles a quota notice. The announced wait does not count towards the stream's timeout.
     fn throttled(&mut self, notice: v1::SendStreamThrottled) {
         self.awaited = Instant::now() + Duration::from_millis(notice.wait_ms.into());
         self.last_failure = None;
@@ -373,16 +373,16 @@ impl Courier {
         self.lane.shared.spare.give(sent.into_batch());
     }
 
-    /// The stream is over, with an error about the oldest batch on it.
+    /// Handles the end of the stream. `error` refers to the oldest unacknowledged batch.
     async fn stream_failed(&mut self, error: ClientError) {
         self.link = None;
         let verdict = match Verdict::of(&error) {
-            // A name's epochs are the cluster's to give, so its numbers can't begin again.
+            // A named producer cannot bump its own epoch to restart its sequence, so it retries unchanged.
             Verdict::Gap if !self.lane.shared.options.name.is_empty() => Verdict::Later,
             verdict => verdict,
         };
         match self.flight.stream_failed(verdict, error.outcome()) {
-            // Servers may end streams that nobody uses.
+            // Servers may close idle streams.
             Then::Again if !self.has_work() => {}
             Then::Again => self.pause(error).await,
             Then::Stored(sent) => self.lane.answer(&sent.cargo, sent.messages, Ok(None)),
@@ -395,7 +395,7 @@ impl Courier {
         }
     }
 
-    /// Nothing could be sent at all.
+    /// Handles a failure to get a producer id or to open a stream.
     async fn not_begun(&mut self, error: ClientError) {
         match Verdict::of(&error) {
             Verdict::Over => self.end(&error),
@@ -405,7 +405,7 @@ impl Courier {
         }
     }
 
-    /// Waits before the next attempt, for as long as what went wrong suggests.
+    /// Records the error for routing, and backs off before the next attempt.
     async fn pause(&mut self, error: ClientError) {
         self.client.learn_from(&self.plan, &error);
         let pause = self
@@ -415,7 +415,7 @@ impl Courier {
         self.in_time(sleep(pause)).await;
     }
 
-    /// Ends all there is, and what comes.
+    /// Stops the whole producer and fails all batches of this partition.
     fn end(&mut self, error: &ClientError) {
         let shared = &self.lane.shared;
         let ended = error.clone().about(error.attempts(), Outcome::NotSent);
@@ -432,7 +432,7 @@ impl Courier {
         }
     }
 
-    /// Ends the oldest batch, and those that depend on it.
+    /// Fails the oldest batch and those that depend on it. With `stop_at_failure`, stops the producer.
     fn give_up(&mut self, error: &ClientError) {
         let stops = self.lane.shared.options.stop_at_failure;
         match (stops, self.flight.is_empty()) {
@@ -442,9 +442,9 @@ impl Courier {
         }
     }
 
-    /// Ends the oldest batch in flight, and those that depend on it.
+    /// Fails the oldest in-flight batch and, if that one is in doubt, the sequenced batches sent after it.
     fn fail_sent(&mut self, error: &ClientError) {
-        // What is still on the stream must not be taken for an answer to what comes next.
+        // Drop the stream, so that its outstanding replies are not matched to later batches.
         self.link = None;
         for sent in self.flight.give_up() {
             let Sent { tries, cargo, .. } = &sent;
@@ -453,7 +453,7 @@ impl Courier {
         }
     }
 
-    /// Ends the oldest batch that was never sent.
+    /// Fails the oldest queued batch.
     fn fail_unsent(&self, error: &ClientError) {
         if let Some(batch) = self.lane.take_oldest() {
             let error = error.clone().about(error.attempts(), Outcome::NotSent);
@@ -472,7 +472,7 @@ impl Courier {
         }
     }
 
-    /// What messages hear whose time is over: the last failure says more than that it is.
+    /// The error for messages that timed out. Prefers the last failure or the quota, which explain more than a bare timeout.
     fn out_of_time(&self) -> ClientError {
         self.last_failure
             .clone()
@@ -482,14 +482,14 @@ impl Courier {
 }
 
 impl Drop for Courier {
-    /// Also when the runtime ends under it: nobody is left waiting.
+    /// Fails pending deliveries, so that no caller hangs if the runtime shuts down.
     fn drop(&mut self) {
         self.lane.abandon();
         self.router.lane_ended(&self.lane);
     }
 }
 
-/// Numbers a batch and puts it into the flight.
+/// Builds a batch with the next sequence number and adds it to the in-flight batches.
 fn take(lane: &Lane, flight: &mut Flight<Load>, batch: Gathering) {
     let messages = batch.builder.count();
     let bytes = batch.builder.len_bytes();

@@ -1,20 +1,17 @@
-//! The batches of one partition that were sent and have no answer yet, and what each failure means for them.
+//! One partition's in-flight batches, and the retry decision for each kind of failure.
 //!
-//! Decisions alone: no network, no clock. `courier` carries them out.
+//! This module uses neither network nor clock; `courier` carries out its decisions.
 //!
-//! * Batches are numbered when they are sent first, in the order in which they gathered, and keep number and
-//!   bytes however often they are retried.
-//! * A stream carries them in order from the first one without an answer. So its failure, which is about that
-//!   one, never needs more than to begin again there.
-//! * After a failure, and on a new stream, nothing is sent for the first time before an answer has come.
-//!   An outage then leaves few batches in doubt. And a log that doesn't know the producer takes any number
-//!   for its first: it mustn't be shown the second batch while the first may be refused.
-//! * A batch that will never be stored would leave a gap that no later one gets past. So the producer begins
-//!   a new epoch there, in which numbers begin at 0, and the cluster refuses what may still be on its way under
-//!   the old one.
-//! * What becomes of the batches that were sent after such a one? If it certainly isn't stored, neither are
-//!   they, and they take new numbers. If nobody knows, nobody can tell about them either: retried under
-//!   new numbers they might be stored twice. They are given up with it.
+//! * A batch gets its sequence number before its first send, in queue order. Retries resend the same bytes.
+//! * A stream carries batches in order, starting with the oldest unacknowledged one. A stream error refers to that batch, so a
+//!   new stream always resumes there.
+//! * On a new stream, only retries are pipelined until the first acknowledgement arrives. An outage therefore leaves few
+//!   batches in doubt. Also, a log accepts any first sequence number from an unknown producer, so it must not see the second
+//!   batch while the first may still be refused.
+//! * An abandoned batch leaves a sequence gap that would block all later ones. The producer therefore starts a new epoch at
+//!   sequence 0, and the cluster then refuses batches of the old epoch that are still in transit.
+//! * If the abandoned batch is certainly not stored, neither are those sent after it, and they get new sequence numbers. If it
+//!   is in doubt, so are they. Renumbering could then duplicate them, so they fail with it.
 
 use super::identity::{PRODUCER_ENDED, Who};
 use crate::error::{ClientError, Outcome};
@@ -26,18 +23,18 @@ use imprint_proto::batch::{
 };
 use std::collections::VecDeque;
 
-/// What an error says about the batch that it is about.
+/// Classifies the error that a batch received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Nothing final: the same again, later.
+    /// Transient: resend the batch unchanged.
     Later,
-    /// It had been stored before, too long ago to say where.
+    /// A duplicate of a stored batch whose offsets the cluster no longer knows.
     StoredBefore,
-    /// Something is missing before it.
+    /// The log lacks earlier sequence numbers of this producer.
     Gap,
-    /// It is over with the producer: another one has taken over, or it can't continue.
+    /// The producer cannot continue: it was fenced, or it is named and has lost a batch.
     Over,
-    /// It will never be stored.
+    /// Permanent: a retry would fail too.
     Refused,
 }
 
@@ -55,14 +52,14 @@ impl Verdict {
     }
 }
 
-/// A batch on its way, with what its sender wants to know again when it is over.
+/// An in-flight batch. `cargo` is the caller's data, handed back with the batch's result.
 #[derive(Debug)]
 pub(super) struct Sent<T> {
     batch: ProducerBatch,
     pub messages: u32,
-    /// Streams that it was put on.
+    /// How many times the batch was sent.
     pub tries: u32,
-    /// Whether one of them ended without saying what became of it.
+    /// Whether an attempt ended without a definite reply, so that the batch may be stored.
     in_doubt: bool,
     pub cargo: T,
 }
@@ -76,7 +73,7 @@ impl<T> Sent<T> {
         self.batch
     }
 
-    /// Whether it can be in the log, if no answer ever comes.
+    /// The outcome to report if the batch is abandoned now.
     pub fn outcome(&self) -> Outcome {
         match (self.in_doubt, self.tries) {
             (true, _) => Outcome::Unknown,
@@ -86,33 +83,33 @@ impl<T> Sent<T> {
     }
 }
 
-/// What a failed stream means for the oldest batch.
+/// What to do with the oldest batch after its stream failed.
 #[derive(Debug)]
 pub(super) enum Then<T> {
-    /// It is retried, with all after it.
+    /// Resend it and all later batches.
     Again,
-    /// It is stored after all.
+    /// Acknowledge it: an earlier attempt stored it.
     Stored(Sent<T>),
-    /// See [`Flight::give_up`].
+    /// Fail it with [`Flight::give_up`].
     GiveUp,
 }
 
-/// What may happen to a batch that is complete.
+/// Whether the send window can take another batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Room {
-    /// It goes now.
+    /// Yes: the batch can be sent now.
     OnStream,
-    /// It is made ready and goes with the next answer: its checksums keep the cluster waiting for nothing. There is one of
-    /// those at most.
+    /// The window is full, but one batch may be built ahead, so that its checksums are ready when the next acknowledgement
+    /// arrives.
     Ahead,
     None,
 }
 
 #[derive(Debug)]
 enum Numbering {
-    /// Batches name no producer: what is retried may be stored again.
+    /// Not idempotent: batches carry no producer id, and a retry may duplicate them.
     Off,
-    /// Nothing can be sent before there is an identity, another one than the last.
+    /// Nothing can be sent until there is a producer id and epoch, which must differ from `last`.
     Wanted {
         last: Option<Who>,
     },
@@ -122,20 +119,20 @@ enum Numbering {
     },
 }
 
-/// See the module's text.
+/// One partition's unacknowledged batches, and its next sequence number.
 #[derive(Debug)]
 pub(super) struct Flight<T> {
     numbering: Numbering,
     /// Oldest first.
     sent: VecDeque<Sent<T>>,
-    /// So many of them, from the oldest, are on the present stream.
+    /// How many batches at the front of `sent` were sent on the current stream.
     on_stream: usize,
     bytes_on_stream: u64,
-    /// Most batches in flight.
+    /// Maximum number of batches in flight.
     limit: usize,
-    /// Whether a batch in doubt may be retried.
+    /// Whether a batch that may already be stored can be retried.
     repeats: bool,
-    /// Whether the present stream has brought an answer.
+    /// Whether the current stream has acknowledged a batch.
     settled: bool,
 }
 
@@ -159,17 +156,17 @@ impl<T> Flight<T> {
         self.sent.is_empty()
     }
 
-    /// The one that is answered next.
+    /// The batch that the next reply refers to.
     pub fn oldest(&self) -> Option<&Sent<T>> {
         self.sent.front()
     }
 
-    /// Whether an answer is to come on the present stream.
+    /// Whether a reply is outstanding on the current stream.
     pub fn awaits_answer(&self) -> bool {
         self.on_stream > 0
     }
 
-    /// Whether an identity is needed before anything can be sent, and which one came last.
+    /// `Some(previous identity)` if a new producer id or epoch is needed before anything can be sent.
     pub fn wants_identity(&self) -> Option<Option<Who>> {
         match self.numbering {
             Numbering::Wanted { last } => Some(last),
@@ -177,24 +174,24 @@ impl<T> Flight<T> {
         }
     }
 
-    /// Begins a row of numbers. Batches that are left of an older one are known not to be stored, and take
-    /// new numbers.
+    /// Starts the sequence at 0 under a new producer id or epoch. Remaining batches are known not to be stored, and are
+    /// renumbered.
     ///
     /// # Errors
-    /// A batch has no place for a number; none that this producer builds.
+    /// A batch has no producer header, which cannot happen to batches that this producer built.
     pub fn identify(&mut self, who: Who) -> Result<(), BuildError> {
         let mut next = 0;
         for sent in &mut self.sent {
             sent.batch = sent.batch.restamped(who.stamp(next))?;
             next = sequence_after(next, sent.messages);
         }
-        // More in flight than the cluster remembers, and a repeated one might not be recognised.
+        // The cluster remembers only the last few batches. With more in flight, it might not recognize a retry.
         self.limit = self.limit.min(who.remembered.max(1) as usize);
         self.numbering = Numbering::Running { who, next };
         Ok(())
     }
 
-    /// Whether another batch may join.
+    /// Whether another batch may be added.
     pub fn room(&self) -> Room {
         let waits = self.on_stream < self.sent.len();
         if waits || self.wants_identity().is_some() || !self.takes_new() {
@@ -206,15 +203,15 @@ impl<T> Flight<T> {
         }
     }
 
-    /// Whether the present stream takes a batch for the first time.
+    /// Whether the current stream may carry a batch that was never sent before.
     fn takes_new(&self) -> bool {
         self.settled || self.on_stream == 0
     }
 
-    /// Numbers a batch and puts it after the others.
+    /// Builds a batch with the next sequence number and queues it after the others.
     ///
     /// # Errors
-    /// It can't be built; the row continues as if it had never been there.
+    /// The batch cannot be built. No sequence numbers are used up.
     pub fn add(&mut self, builder: BatchBuilder, cargo: T) -> Result<(), (T, BuildError)> {
         let messages = builder.count();
         let built = match &self.numbering {
@@ -238,7 +235,7 @@ impl<T> Flight<T> {
         Ok(())
     }
 
-    /// The next batch for the present stream, if that has room.
+    /// Returns the next batch to send and counts it as sent, unless the stream's window is full.
     pub fn next_for_stream(&mut self, window_bytes: u64) -> Option<Bytes> {
         if self.wants_identity().is_some() {
             return None;
@@ -262,7 +259,7 @@ impl<T> Flight<T> {
         Some(bytes.clone())
     }
 
-    /// The oldest batch was stored. `None`: there was none on the stream, the server is mistaken.
+    /// Removes the oldest batch, which was acknowledged. `None` if the server acknowledged more batches than were sent.
     pub fn stored(&mut self) -> Option<Sent<T>> {
         self.on_stream = self.on_stream.checked_sub(1)?;
         let sent = self.sent.pop_front()?;
@@ -271,7 +268,7 @@ impl<T> Flight<T> {
         Some(sent)
     }
 
-    /// The present stream is over, with an error about the oldest batch if one was on it.
+    /// Decides what to do after the stream failed. The error refers to the oldest batch, if one was sent.
     pub fn stream_failed(&mut self, verdict: Verdict, outcome: Outcome) -> Then<T> {
         let was_in_doubt = self.oldest().is_some_and(|oldest| oldest.in_doubt);
         let refused = outcome != Outcome::Unknown;
@@ -294,8 +291,8 @@ impl<T> Flight<T> {
         }
     }
 
-    /// Everything before the oldest batch is stored, and yet a log lacks it: that log is another one, of a topic that was made
-    /// again, or one whose leader is none any more. Nothing of what is in flight is in it or will be, so it takes new numbers.
+    /// Handles a sequence gap by asking for a new epoch. All earlier batches were acknowledged, so the log that lacks them
+    /// belongs to a re-created topic or a deposed leader. No in-flight batch is or will be in it, so renumbering is safe.
     fn begin_anew(&mut self) {
         if let Numbering::Running { who, .. } = self.numbering {
             self.numbering = Numbering::Wanted { last: Some(who) };
@@ -318,7 +315,7 @@ impl<T> Flight<T> {
             .collect()
     }
 
-    /// Gives up the oldest batch, and with it those after it that nobody can tell about without it.
+    /// Removes the oldest batch. If it is in doubt and has a sequence number, also removes the batches sent after it.
     pub fn give_up(&mut self) -> impl Iterator<Item = Sent<T>> {
         self.leave_stream(false);
         let in_doubt = self.oldest().is_some_and(|oldest| oldest.in_doubt);
@@ -328,15 +325,15 @@ impl<T> Flight<T> {
         };
         if let Numbering::Running { who, .. } = self.numbering {
             self.numbering = Numbering::Wanted { last: Some(who) };
-            // After a gap nothing is stored.
+            // The log refuses batches after a sequence gap, so the remaining ones are not stored.
             let behind = self.sent.iter_mut().skip(gone);
             behind.for_each(|sent| sent.in_doubt = false);
         }
         self.sent.drain(..gone.min(self.sent.len()))
     }
 
-    /// No answer comes any more for what was on the stream; gives how many batches that were. If the server
-    /// refused the oldest, it certainly isn't stored. Of those after it the refusal says nothing.
+    /// Marks the stream's unacknowledged batches as in doubt and returns their count. If `refused`, the oldest is exempt: this
+    /// attempt did not store it. The refusal says nothing about later batches.
     fn leave_stream(&mut self, refused: bool) -> usize {
         let known = usize::from(refused);
         let on_stream = std::mem::take(&mut self.on_stream);

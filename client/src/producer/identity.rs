@@ -1,11 +1,11 @@
-//! Who a producer is to the cluster: an id that nobody else has, and epochs that only rise.
+//! A producer's identity: a unique producer id and an increasing epoch.
 //!
-//! Partitions count epochs for themselves, so each of a producer's lanes may be at another one. A lane takes
-//! a new epoch when a batch was given up, since its numbers would leave a gap forever.
+//! Each partition tracks the epoch separately, so the lanes of one producer may use different epochs. A lane bumps its epoch
+//! after abandoning a batch, whose sequence numbers would otherwise leave a permanent gap.
 //!
-//! * Without a name nobody else has the id, so the next epoch is taken without asking anybody.
-//! * With a name the cluster gives the epochs out: that is how a successor is told from its predecessor. Who
-//!   asked for another one might end a successor that is long at work, so a named producer ends itself.
+//! * An unnamed producer is the only user of its id, so it bumps the epoch locally.
+//! * A named producer gets its epoch from the cluster, which uses it to fence predecessors. Asking again could fence a running
+//!   successor, so a named producer stops instead.
 
 use crate::client::{Client, Plan};
 use crate::error::{ClientError, Outcome};
@@ -16,15 +16,15 @@ use imprint_proto::v1;
 use std::time::Duration;
 use tonic::Code;
 
-/// Reason given where a named producer can't continue.
+/// The error reason of a named producer that stopped after a failed batch.
 pub const PRODUCER_ENDED: &str = "PRODUCER_ENDED";
 
-/// Id and epoch.
+/// A producer id and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Who {
     pub producer_id: u64,
     pub epoch: u16,
-    /// So many batches back a repeated one is recognised.
+    /// How many recent batches the cluster remembers for deduplication.
     pub remembered: u32,
 }
 
@@ -37,13 +37,13 @@ impl Who {
         }
     }
 
-    /// Whether a lane that was `other` may continue as this one.
+    /// Whether `self` can replace `other`: it has a different producer id or a later epoch.
     fn follows(self, other: Who) -> bool {
         self.producer_id != other.producer_id || self.epoch > other.epoch
     }
 }
 
-/// What all lanes of a producer have in common.
+/// Supplies producer ids and epochs to all lanes of a producer.
 #[derive(Debug)]
 pub(super) struct Identities {
     client: Client,
@@ -63,7 +63,7 @@ impl Identities {
         }
     }
 
-    /// Who a lane is to be next; `last` is who it was.
+    /// The identity that a lane uses after `last`, or its first one.
     pub async fn after(&self, last: Option<Who>) -> Result<Who, ClientError> {
         let mut latest = self.latest.lock().await;
         if let Some(known) = *latest
@@ -88,7 +88,7 @@ impl Identities {
     async fn ask(&self) -> Result<Who, ClientError> {
         let plan = Plan {
             want: Want::Any,
-            // Asked twice the cluster raises the epoch twice, and the last answer counts.
+            // A retry only bumps the epoch again, and the last reply is the one used.
             repeat: Repeat::Harmless,
             wait: Duration::ZERO,
         };

@@ -1,7 +1,7 @@
-//! The callers' side of one partition: messages become batches here, under a short lock.
+//! The record accumulator of one partition: callers add messages to batches here, under a short lock.
 //!
-//! The lane's [courier](super::courier) takes the batches out and sends them. Their checksums are computed
-//! there, so that callers don't wait for them.
+//! The partition's [sender task](super::courier) takes the batches out and computes their checksums, so that callers don't pay
+//! for them.
 
 use super::ack::{Ack, Answer};
 use super::clock::Clock;
@@ -18,21 +18,21 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{Span, field};
 
-/// Parts of `delivery_timeout` that a batch may gather for at most: its time runs from its first message, so
-/// the last one is answered this much early at worst.
+/// A batch accepts messages for at most `delivery_timeout` divided by this. Its deadline counts from its first message, so
+/// this bounds how early the last one can time out.
 const GATHERS_FOR_PARTS: u128 = 10;
 
-/// What a batch brings along beside its bytes.
+/// The producer's bookkeeping for one batch.
 #[derive(Debug)]
 pub(super) struct Load {
     pub ack: Arc<Ack>,
-    /// Taken from the producer's buffer.
+    /// Bytes charged against `buffer_bytes`.
     pub cost: usize,
     /// Indexes of the messages whose caller named the partition, ascending.
     pinned: Vec<Range<u32>>,
-    /// When its messages are to be answered at the latest.
+    /// When the batch's delivery timeout expires.
     pub deadline: Deadline,
-    /// From the first message to the answer.
+    /// Tracing span from the first message to the batch's result.
     pub span: Span,
 }
 
@@ -43,19 +43,19 @@ impl Load {
     }
 }
 
-/// A batch that still grows or waits for its turn.
+/// A batch that is still open, or is queued for sending.
 #[derive(Debug)]
 pub(super) struct Gathering {
     pub builder: BatchBuilder,
     pub load: Load,
-    /// When it has to leave, if it can.
+    /// When the linger ends.
     due: Instant,
-    /// When its first message was accepted, by the wall clock.
+    /// Wall-clock time at which the first message was accepted.
     began_us: u64,
 }
 
 impl Gathering {
-    /// Books the message that was added last.
+    /// Records the buffer cost and pinning of the message just added, and returns its delivery.
     pub fn account(&mut self, partition: u32, cost: usize, pinned: bool) -> Delivery {
         let index = self.builder.count() - 1;
         self.load.cost += cost;
@@ -77,30 +77,30 @@ impl Gathering {
 struct State {
     open: Option<Gathering>,
     full: VecDeque<Gathering>,
-    /// Batches not answered, oldest first; answered ones are dropped from the front.
+    /// The acks that a flush must wait for. Completed ones are removed from the front.
     unanswered: VecDeque<Arc<Ack>>,
-    /// Bytes and messages of the batch before: the next one will be about as large.
+    /// Bytes and messages of the previous batch, used to preallocate the next.
     last: (u64, u32),
-    /// The lower half of the next message's id.
+    /// The low 64 bits of the next message id.
     next_id: u64,
     clock: Clock,
     closed: bool,
 }
 
-/// See the module's text.
+/// One partition's open batch and its queue of unsent batches.
 #[derive(Debug)]
 pub(super) struct Lane {
     pub shared: Arc<Shared>,
     pub topic_id: u64,
     pub partition: u32,
-    /// Whether the topic has been re-created since.
+    /// Set once the topic has been re-created under a new id.
     retired: AtomicBool,
-    /// How long a batch may gather at most.
+    /// How long a batch may keep accepting messages.
     gathers_for_us: u64,
-    /// The upper half of its messages' ids: random, so that a message needs no randomness of its own.
+    /// The high 64 bits of message ids. Drawn once, so that no random number is needed per message.
     id_high: u64,
     state: Mutex<State>,
-    /// Tells the courier that there is something new to do.
+    /// Wakes the partition's sender task.
     pub wake: Arc<Notify>,
 }
 
@@ -119,8 +119,8 @@ impl Lane {
         })
     }
 
-    /// Gives a message its id and time and puts it, since it adds `bytes` to a batch, into the open one; says which that is
-    /// and at which place.
+    /// Assigns a message its id and timestamp and adds it to the open batch. `bytes` is its encoded size, `cost` its charge
+    /// against the buffer, and `pinned` whether the caller chose the partition.
     pub fn push(
         &self,
         message: Message<'_>,
@@ -148,7 +148,7 @@ impl Lane {
         }
         let mut added = self.add(&mut state, message, now_us);
         if matches!(added, Err(error) if error.is_full()) && state.open.is_some() {
-            // Full by another measure than ours: the message begins the next batch.
+            // The batch hit one of the builder's own limits, so the message starts a new one.
             self.roll(&mut state);
             added = self.add(&mut state, message, now_us);
         }
@@ -173,7 +173,7 @@ impl Lane {
         open.builder.len_bytes() + bytes > self.shared.batch_bytes() || age_us > self.gathers_for_us
     }
 
-    /// Adds to the open batch, beginning one if there is none. On an error nothing has changed.
+    /// Adds a message to the open batch, starting one if there is none. An error leaves the lane unchanged.
     fn add(&self, state: &mut State, message: Message<'_>, now_us: u64) -> Result<(), BuildError> {
         if let Some(open) = &mut state.open {
             return open.builder.push(message);
@@ -220,13 +220,13 @@ impl Lane {
                     offset = field::Empty,
                 ),
             },
-            // There has to be time left for an answer.
+            // Leave at least half of the delivery timeout for sending.
             due: now + options.linger.min(options.delivery_timeout / 2),
             began_us,
         }
     }
 
-    /// The open batch is complete: it queues, and messages that may go anywhere go elsewhere.
+    /// Queues the open batch for sending, and moves keyless messages on to the next partition.
     fn roll(&self, state: &mut State) {
         if let Some(open) = state.open.take() {
             state.last = (open.builder.len_bytes(), open.builder.count());
@@ -235,7 +235,7 @@ impl Lane {
         }
     }
 
-    /// Lets everything go at once; the answers to wait for.
+    /// Queues the open batch at once, and returns the acks to wait for.
     pub fn flush(&self) -> Vec<Arc<Ack>> {
         let mut state = self.state.lock();
         self.roll(&mut state);
@@ -245,7 +245,7 @@ impl Lane {
         waiting
     }
 
-    /// Nothing more is accepted; what is there still goes.
+    /// Refuses further messages. Accepted ones are still sent.
     pub fn close(&self) {
         let mut state = self.state.lock();
         self.roll(&mut state);
@@ -254,7 +254,7 @@ impl Lane {
         self.wake.notify_one();
     }
 
-    /// The topic was re-created: the lane's messages must move.
+    /// Closes the lane because the topic was re-created. The sender task then moves its messages to the new topic's lanes.
     pub fn retire(&self) {
         self.retired.store(true, Ordering::Release);
         self.close();
@@ -296,7 +296,7 @@ impl Lane {
         self.state.lock().unanswered.push_back(ack);
     }
 
-    /// Queues a batch from a retired lane. Deadlines must not fall along the queue, so it may get more time.
+    /// Queues a batch from a retired lane. Extends its deadline if necessary, because the queue must stay sorted by deadline.
     pub fn requeue(&self, mut batch: Gathering) {
         let mut state = self.state.lock();
         if let Some(last) = state.full.back() {
@@ -314,14 +314,14 @@ impl Lane {
         state.full = batches;
     }
 
-    /// Whether nothing will ever come.
+    /// Whether the lane is closed and has no unsent batches.
     pub fn is_over(&self) -> bool {
         let state = self.state.lock();
         state.closed && state.full.is_empty() && state.open.is_none()
     }
 
-    /// The next batch that is complete or has waited long enough. If nothing is in flight, somebody who waits
-    /// for one of its messages is reason enough.
+    /// Takes the next batch that is full or whose linger has ended. If `idle` (nothing in flight), an open batch that a caller
+    /// awaits is taken too.
     pub fn next_batch(&self, now: Instant, idle: bool) -> Option<Gathering> {
         let mut state = self.state.lock();
         let leaves = |open: &Gathering| open.due <= now || (idle && open.load.ack.is_wanted());
@@ -331,31 +331,31 @@ impl Lane {
         state.full.pop_front()
     }
 
-    /// The next batch that takes no more messages.
+    /// Takes the oldest queued batch, never the open one.
     pub fn next_complete(&self) -> Option<Gathering> {
         self.state.lock().full.pop_front()
     }
 
-    /// The oldest batch, however it stands with it.
+    /// Takes the oldest batch, even if it is still open.
     pub fn take_oldest(&self) -> Option<Gathering> {
         let mut state = self.state.lock();
         let full = state.full.pop_front();
         full.or_else(|| state.open.take())
     }
 
-    /// When the open batch has waited long enough.
+    /// When the open batch's linger ends.
     pub fn next_due(&self) -> Option<Instant> {
         self.state.lock().open.as_ref().map(|open| open.due)
     }
 
-    /// By when the oldest message that wasn't sent has to be answered.
+    /// The delivery deadline of the oldest unsent batch.
     pub fn first_deadline(&self) -> Option<Instant> {
         let state = self.state.lock();
         let oldest = state.full.front().or(state.open.as_ref());
         oldest.map(|oldest| self.shared.throttle.instant_of(oldest.load.deadline))
     }
 
-    /// Tells a batch's messages what came of them.
+    /// Reports a batch's result to its deliveries and releases its buffer space.
     pub fn answer(&self, load: &Load, messages: u32, answer: Answer) {
         let tally = &self.shared.tally;
         match &answer {
@@ -378,7 +378,7 @@ impl Lane {
         }
     }
 
-    /// The courier is gone: nobody will answer any more.
+    /// Closes the lane and fails its pending deliveries, because the sender task has ended.
     pub fn abandon(&self) {
         let mut state = self.state.lock();
         state.closed = true;
@@ -386,7 +386,7 @@ impl Lane {
         drop(state);
         for ack in unanswered.iter().filter(|ack| !ack.is_given()) {
             ack.give(Err(ProduceError::Closed));
-            // Whoever waits for space waits for nothing.
+            // Their buffer space is never released, so fail the senders that wait for space.
             self.shared.budget.close();
         }
     }

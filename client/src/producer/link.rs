@@ -1,4 +1,4 @@
-//! One open stream of batches to a partition, to its leader where that can be reached.
+//! A `SendStream` call for one partition, to its leader if that is reachable.
 
 use crate::client::{Client, Plan, Progress};
 use crate::error::{CONNECTION_LOST, ClientError, Outcome};
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
-/// What a node says about the oldest unanswered batch.
+/// A node's reply about the oldest unacknowledged batch.
 #[derive(Debug)]
 pub(super) enum Reply {
     Stored(v1::SendResponse),
     Throttled(v1::SendStreamThrottled),
 }
 
-/// See the module's text.
+/// An open stream that sends batches and receives their replies in order.
 #[derive(Debug)]
 pub(super) struct Link {
     pub address: Arc<str>,
@@ -27,18 +27,18 @@ pub(super) struct Link {
     pub topic_id: u64,
     batches: mpsc::Sender<v1::SendStreamRequest>,
     answers: Streaming<v1::SendStreamResponse>,
-    /// Bytes that the server lets be in flight.
+    /// The server's limit on bytes in flight.
     pub window_bytes: u64,
-    /// The leader that the server named last; 0: none.
+    /// Node id of the leader that the server last reported; 0 if none.
     leader: u64,
     pub opened: Instant,
-    /// Servers bound the calls on a connection, so streams are few.
+    /// One of the client's stream slots, which exist because servers limit concurrent calls per connection.
     _place: Option<OwnedSemaphorePermit>,
 }
 
 impl Link {
-    /// Opens a stream for at most `most` batches at a time: where `plan` leads, and from there to the leader
-    /// if that is another one and can be reached.
+    /// Opens a stream for up to `most` in-flight batches at the server that `plan` selects. If that server names another node
+    /// as leader, switches to the leader when possible.
     pub async fn open(
         client: &Client,
         key: &PartitionKey,
@@ -60,7 +60,7 @@ impl Link {
         if nearer == address {
             return Ok(link);
         }
-        // Another place is not waited for: whoever holds the last ones may be waiting here too.
+        // Don't wait for a second slot: the holders of all the others may be waiting here too, which would deadlock.
         let place = client.free_stream_place();
         if place.is_none() {
             return Ok(link);
@@ -74,7 +74,7 @@ impl Link {
         }
     }
 
-    /// Puts a batch on the stream. Whether it was taken shows in the answers.
+    /// Queues a batch on the stream. A failure surfaces in [`Link::answer`].
     pub fn send(&self, batch: Bytes) {
         let request = v1::SendStreamRequest {
             batch,
@@ -83,7 +83,7 @@ impl Link {
         let _ = self.batches.try_send(request);
     }
 
-    /// The next answer. Nothing is lost if this is dropped before it is there.
+    /// Waits for the next reply. Cancellation safe.
     pub async fn answer(&mut self) -> Result<Reply, ClientError> {
         match self.answers.message().await {
             Ok(Some(v1::SendStreamResponse {
@@ -98,7 +98,7 @@ impl Link {
         }
     }
 
-    /// Whether a stored batch shows that somebody else leads now. Said once for each leader.
+    /// Whether an acknowledgement came from a new leader at another address. True once per change of leader.
     pub fn leader_moved(&mut self, served_by: &v1::NodeRef) -> bool {
         let moved = served_by.node_id != self.leader && *served_by.address != *self.address;
         self.leader = served_by.node_id;
@@ -128,14 +128,14 @@ struct Opening<'a> {
 }
 
 impl Opening<'_> {
-    /// Opens a stream at one server; gives the leader that it names.
+    /// Opens a stream at `address`. Also returns the leader that the server reports.
     async fn at(
         &self,
         address: &Arc<str>,
         channel: Channel,
         place: Option<OwnedSemaphorePermit>,
     ) -> Result<(Link, v1::NodeRef), ClientError> {
-        // Never full: one for the first message, and one for each batch that may be in flight.
+        // Never full: one slot for the opening request, and one for each batch that may be in flight.
         let (batches, queue) = mpsc::channel(self.most + 1);
         let first = v1::SendStreamRequest {
             topic: self.key.topic.to_string(),
@@ -179,7 +179,7 @@ fn broken(message: &str, server: &str) -> ClientError {
     ClientError::local(code, CONNECTION_LOST, message, Outcome::Unknown, server)
 }
 
-/// Where a partition's batches go.
+/// The call plan that routes to a partition's leader.
 pub(super) fn to_leader(key: &PartitionKey) -> Plan {
     Plan {
         want: Want::Leader(key.clone()),

@@ -59,8 +59,8 @@ pub(super) fn split<'a>(
     load.ack.forward(moved);
 }
 
-/// Adds a message to the last batch, or to a new one. A message that is too large gets a batch to itself, so that the server
-/// refuses it alone and in its turn.
+/// Adds a message to the last batch, or to a new one. An oversized message gets its own batch, so that the server's refusal
+/// fails no other message.
 fn append<'a>(
     lane: &Lane,
     pieces: &'a mut Vec<Gathering>,

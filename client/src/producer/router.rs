@@ -22,12 +22,12 @@ const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
 /// How often a producer checks for added partitions.
 const REFRESH_EVERY: Duration = Duration::from_secs(5);
 
-/// What decides a message's partition.
+/// How a message's partition is chosen.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Target<'a> {
     Partition(u32),
     Key(&'a [u8]),
-    /// This number modulo the partition count.
+    /// No key or partition: use this counter modulo the partition count.
     Any(u32),
 }
 
@@ -35,9 +35,9 @@ pub(super) enum Target<'a> {
 struct Table {
     topic_id: u64,
     partitioner: Partitioner,
-    /// One per partition, started by its first message.
+    /// One per partition, created on its first message.
     lanes: Vec<OnceLock<Arc<Lane>>>,
-    /// Lanes of earlier topics that have not ended yet, oldest first.
+    /// Lanes of deleted topics of the same name whose sender tasks still run, oldest first.
     retired: Vec<Arc<Lane>>,
     /// Whether the producer was dropped.
     closed: bool,
@@ -52,7 +52,7 @@ impl Table {
         self.lanes.iter().filter_map(OnceLock::get)
     }
 
-    /// Lanes stay open while retired ones may still move messages into them.
+    /// Closes the lanes of a dropped producer, but only when no retired lane can still move messages into them.
     fn close_if_due(&self) {
         if self.closed && self.retired.is_empty() {
             self.started().for_each(|lane| lane.close());
@@ -95,7 +95,7 @@ impl Router {
             else {
                 return;
             };
-            // Without a reply the known count stands.
+            // If the lookup fails, keep the known partition count.
             let _ = router.refresh(None).await;
         }
     }
@@ -108,7 +108,7 @@ impl Router {
         self.table.read().partitions()
     }
 
-    /// Fails if the partition does not exist, even after looking whether the topic has more by now.
+    /// Fails if the partition does not exist. Refreshes the partition count first, at most once per `LOOK_UP_EVERY`.
     pub async fn check_exists(&self, partition: u32) -> Result<(), ProduceError> {
         if partition < self.partitions() {
             return Ok(());
@@ -116,7 +116,7 @@ impl Router {
         let last = *self.looked_up.lock();
         if last.is_none_or(|last| last.elapsed() >= LOOK_UP_EVERY) {
             let patience = self.shared.client.options().attempt_timeout;
-            // Without a reply the known count stands. Boxed to keep the future of every send small.
+            // If the lookup fails, keep the known partition count. Boxed to keep the future of every send small.
             let _ = Box::pin(timeout(patience, self.refresh(None))).await;
             *self.looked_up.lock() = Some(Instant::now());
         }
@@ -124,7 +124,8 @@ impl Router {
             .map(drop)
     }
 
-    /// Calls `push` with the target's lane, which is not retired meanwhile.
+    /// Waits until no retired lanes remain, then calls `push` with the target's lane. The lane cannot be retired during the
+    /// call.
     pub async fn with_lane<T>(
         self: &Arc<Self>,
         target: Target<'_>,
@@ -144,8 +145,8 @@ impl Router {
 
     /// Looks the topic up, adds lanes for new partitions, and retires the lanes if it was re-created.
     ///
-    /// Ids rise, so a lower one comes from a node that lags, unless the whole cluster was replaced: it is believed only if a
-    /// stream has `seen` it too.
+    /// Topic ids only increase, so a lower id comes from a lagging node, unless the whole cluster was replaced. A lower id is
+    /// accepted only if it equals `seen`, the id that a stream reported.
     pub async fn refresh(&self, seen: Option<u64>) -> Result<(), ClientError> {
         let shared = &self.shared;
         let topic = shared.client.admin().get_topic(&shared.topic).await?;
@@ -190,19 +191,19 @@ impl Router {
             table.close_if_due();
             self.retired_ended.notify_waiters();
         } else if table.closed {
-            // It must not be retired later: nothing would end it.
+            // Remove the lane: if it were retired later, no task would be left to take it off the retired list.
             table.lanes[lane.partition as usize].take();
         }
     }
 
-    /// Calls `visit` with every lane, while no message moves between them.
+    /// Calls `visit` with every lane, under a lock that keeps messages from moving between lanes.
     pub fn for_each_lane(&self, visit: impl FnMut(&Arc<Lane>)) {
         #[allow(clippy::readonly_write_lock, reason = "excludes `reroute`")]
         let table = self.table.write();
         table.retired.iter().chain(table.started()).for_each(visit);
     }
 
-    /// No more messages come; those accepted are still sent.
+    /// Marks the producer as dropped. Accepted messages are still sent.
     pub fn close(&self) {
         let mut table = self.table.write();
         table.closed = true;

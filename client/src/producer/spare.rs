@@ -1,17 +1,16 @@
-//! Memory of batches that were answered, for the next ones: pages that the system has to find and clear cost more than
-//! filling them.
+//! Reuses the buffers of acknowledged batches, because faulting in fresh pages costs more than filling them.
 //!
-//! Bounded by its number of buffers, none of which is larger than a batch was; a partition that comes to rest empties it.
+//! The pool holds a fixed number of buffers, each the size of a past batch. It is emptied when any partition goes idle.
 
 use imprint_proto::batch::ProducerBatch;
 use parking_lot::Mutex;
 
-/// As many as may be answered at once by one sync of the cluster's disks.
+/// Pool capacity: about as many batches as one disk sync in the cluster acknowledges at once.
 const MOST: usize = 8;
-/// Smaller ones are cheap to get.
+/// Smaller buffers are cheap to allocate and are not pooled.
 const LEAST_BYTES: usize = 64 << 10;
 
-/// See the module's text.
+/// A producer's pool of batch buffers.
 #[derive(Debug, Default)]
 pub(super) struct Spare(Mutex<Vec<Vec<u8>>>);
 
@@ -20,7 +19,7 @@ impl Spare {
         self.0.lock().pop()
     }
 
-    /// Keeps the memory of a batch, unless somebody still has its bytes.
+    /// Adds a batch's buffer to the pool, unless the buffer is small or still shared, or the pool is full.
     pub fn give(&self, batch: ProducerBatch) {
         let bytes = batch.into_bytes();
         if bytes.len() < LEAST_BYTES {

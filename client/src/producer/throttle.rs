@@ -1,7 +1,7 @@
-//! What a producer knows of its user's write quota, and the clock that its delivery timeouts run on.
+//! Tracks quota throttling, and extends delivery deadlines by the time spent throttled.
 //!
-//! A node that holds a batch back says so on the stream, with the time until it reports again. For a producer that waits for its
-//! quota, that time is added to every deadline. The quota is the user's, so all partitions share one clock.
+//! A node that delays a batch sends a notice on the stream, with the time until its next notice. If the producer is set to
+//! wait for its quota, that time is added to every deadline. The quota is per user, so all partitions share this state.
 
 use crate::error::{ClientError, Outcome};
 use parking_lot::Mutex;
@@ -10,26 +10,26 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::Code;
 
-/// A timeout within this time after a pause is blamed on the quota.
+/// A timeout this soon after a throttling pause is reported as `QUOTA_EXCEEDED`.
 const BLAMED_FOR: Duration = Duration::from_secs(1);
 
-/// A deadline that moves with the time spent waiting for the quota.
+/// A delivery deadline that is extended by time spent waiting for the quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Deadline(Instant);
 
 #[derive(Debug, Default)]
 struct State {
     waits: bool,
-    /// The end of the latest pause.
+    /// The end of the latest throttling pause.
     paused_until: Option<Instant>,
-    /// By how much deadlines have moved so far.
+    /// Total time added to deadlines so far.
     credit: Duration,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     state: Mutex<State>,
-    /// Bytes per second; 0 until a batch was held back.
+    /// The write quota in bytes per second; 0 until a batch is throttled.
     quota: watch::Sender<u64>,
 }
 
@@ -43,12 +43,12 @@ impl Throttle {
         Deadline(at.checked_sub(self.state.lock().credit).unwrap_or(at))
     }
 
-    /// When a deadline passes, unless there are more pauses.
+    /// The instant at which `deadline` expires, given the throttling so far.
     pub fn instant_of(&self, deadline: Deadline) -> Instant {
         deadline.0 + self.state.lock().credit
     }
 
-    /// A node holds a batch back until then, under a quota of so many bytes per second.
+    /// Records that a node delays a batch until `until`, under a quota of `quota` bytes per second.
     pub fn pause(&self, until: Instant, quota: u64) {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -61,7 +61,7 @@ impl Throttle {
         self.quota.send_replace(quota);
     }
 
-    /// The quota, once it has held a batch back.
+    /// Waits until a batch has been throttled, and returns the quota.
     pub async fn quota(&self) -> u64 {
         let mut quota = self.quota.subscribe();
         // The sender is in `self`, so the wait cannot fail.
@@ -69,7 +69,7 @@ impl Throttle {
         known.map_or(0, |quota| *quota)
     }
 
-    /// The error for a timeout that the quota explains.
+    /// `QUOTA_EXCEEDED` if the producer is being throttled or just was. Reported instead of a plain timeout.
     pub fn timeout_error(&self) -> Option<ClientError> {
         let until = self.state.lock().paused_until?;
         (until.elapsed() < BLAMED_FOR).then(|| {

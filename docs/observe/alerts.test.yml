@@ -322,11 +322,29 @@ tests:
               runbook_url: docs/operations.md#client-alerts
       - {alertname: ImprintConsumerGroupLagging, eval_time: 11m}
 
+  - name: a limit is nearly reached, and alerts once for all replicas
+    interval: 1m
+    input_series:
+      - {series: 'imprint_capacity_used{job="imprint", instance="a", cap="users"}', values: 80x5 79}
+      - {series: 'imprint_capacity_used{job="imprint", instance="b", cap="users"}', values: 80x5 79}
+      - {series: 'imprint_capacity_limit{job="imprint", instance="a", cap="users"}', values: 100x6}
+      - {series: 'imprint_capacity_limit{job="imprint", instance="b", cap="users"}', values: 100x6}
+    alert_rule_test:
+      - {alertname: ImprintCapacityLow, eval_time: 4m}
+      - alertname: ImprintCapacityLow
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, cap: users}
+            exp_annotations:
+              summary: "imprint uses 80% of its limit on users."
+              runbook_url: docs/operations.md#client-alerts
+      - {alertname: ImprintCapacityLow, eval_time: 6m}
+
   - name: a transaction outlives the longest timeout
     interval: 1m
     input_series:
-      - {series: 'imprint_transaction_oldest_open_seconds{job="imprint", instance="a"}', values: 950x2 890}
-      - {series: 'imprint_transaction_oldest_open_seconds{job="imprint", instance="b"}', values: 890x3}
+      - {series: 'imprint_transaction_oldest_open_seconds{job="imprint", instance="a"}', values: 3650x2 3590}
+      - {series: 'imprint_transaction_oldest_open_seconds{job="imprint", instance="b"}', values: 3590x3}
     alert_rule_test:
       - {alertname: ImprintTransactionStuck, eval_time: 1m}
       - alertname: ImprintTransactionStuck

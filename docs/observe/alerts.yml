@@ -148,6 +148,14 @@ groups:
           summary: "{{ $labels.instance }} keeps refusing clients at a limit ({{ $labels.reason }})."
           runbook_url: docs/operations.md#client-alerts
 
+      - alert: ImprintCapacityLow
+        expr: max by (job, cap) (imprint_capacity_used / imprint_capacity_limit) >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.job }} uses {{ $value | humanizePercentage }} of its limit on {{ $labels.cap }}."
+          runbook_url: docs/operations.md#client-alerts
+
       - alert: ImprintConsumerGroupLagging
         expr: max by (job, group, topic) (imprint_group_lag_seconds) > 600
         for: 10m
@@ -157,7 +165,7 @@ groups:
           runbook_url: docs/operations.md#client-alerts
 
       - alert: ImprintTransactionStuck
-        expr: imprint_transaction_oldest_open_seconds > 900
+        expr: imprint_transaction_oldest_open_seconds > 3600
         for: 2m
         labels: {severity: warning}
         annotations:

@@ -249,6 +249,10 @@ pub trait Replica: Send + Sync {
     fn producer_states(&self) -> Vec<imprint_raft::journal::ProducerState> {
         Vec::new()
     }
+    /// How many transactions are open in the log, and how many may be.
+    fn open_transactions(&self) -> Option<(usize, usize)> {
+        None
+    }
     /// Producers that the log evicted before they expired, since this replica was opened.
     fn producers_evicted(&self) -> u64 {
         0

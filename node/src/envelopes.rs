@@ -80,6 +80,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<consumer_groups::MemberRecord>(),
         Kind::of::<consumer_groups::GroupTopicRecord>(),
         Kind::of::<consumer_groups::SlotRecord>(),
+        Kind::of::<consumer_groups::PackedTopicRecord>(),
+        Kind::of::<consumer_groups::GroupLimits>(),
         Kind::of::<consumer_groups::CommittedRecord>(),
         Kind::of::<operations::survey::NodeReport>(),
         Kind::of::<operations::survey::LedGroup>(),

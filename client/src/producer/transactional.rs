@@ -24,7 +24,7 @@ const METADATA_MAX_AGE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransactionOptions {
-    /// The cluster aborts a transaction that is open for this long. Default 60 s; at most 15 minutes.
+    /// The cluster aborts a transaction that is open for this long. Default 60 s; at most `transactions.max_timeout`, by default one hour.
     pub timeout: Duration,
     /// For each topic. `guarantee`, `name` and `stop_at_failure` are ignored.
     pub producer: ProducerOptions,

@@ -518,6 +518,57 @@ pub const KEYS: &[Key] = &[
         "A consumer group that has had no member and no commit for this long is deleted with its offsets.",
     ),
     key(
+        "groups.max_state_bytes",
+        size(64 * KIB, 48 * MIB),
+        "32MiB",
+        "Size of each of the 8 partitions of @groups above which new consumer groups are refused; existing ones continue. A coordinator writes this and the next two settings to its log, so use the same on every node.",
+    ),
+    key(
+        "groups.max_members",
+        Kind::Integer {
+            min: 1,
+            max: 10_000,
+        },
+        "1000",
+        "Members of one consumer group.",
+    ),
+    key(
+        "groups.max_partitions",
+        Kind::Integer {
+            min: 10_000,
+            max: 100_000,
+        },
+        "10000",
+        "Partitions in the topics of one consumer group, and subscriptions summed over its native members.",
+    ),
+    key(
+        "groups.max_series",
+        Kind::Integer {
+            min: 0,
+            max: 1_000_000,
+        },
+        "10000",
+        "Series of each consumer group metric, per partition of @groups. Groups with members come first, then the most recently active.",
+    ),
+    key(
+        "transactions.max_timeout",
+        duration(60 * SECOND, 7 * 24 * 3600 * SECOND),
+        "1h",
+        "Longest transaction timeout that a producer may ask for.",
+    ),
+    key(
+        "transactions.forget_after",
+        duration(60 * SECOND, 3650 * 24 * 3600 * SECOND),
+        "7d",
+        "A transactional id that has not been used for this long is deleted.",
+    ),
+    key(
+        "transactions.max_state_bytes",
+        size(4 * KIB, 48 * MIB),
+        "24MiB",
+        "Size of each of the 8 partitions of @transactions above which a new transactional id evicts finished single-use ids, or is refused if there are none. A coordinator writes its value to its log, so use the same on every node.",
+    ),
+    key(
         "cluster.max_version",
         Kind::Integer {
             min: 0,

@@ -7,6 +7,7 @@ use super::{
     assign::{Piece, share_out},
     classic::ClassicGroup,
     command::{JoinGroup, NewOffset, Refusal, TopicFacts, TopicSlots},
+    packed::PackedTopic,
 };
 use crate::failure::Reason;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,7 +67,7 @@ impl Slot {
 #[derive(Debug, Clone, PartialEq)]
 pub struct Topic {
     pub topic_id: u64,
-    /// By partition.
+    /// By partition. May be empty while the group has no members: read through [`Group::slots`].
     pub slots: Vec<Slot>,
 }
 
@@ -98,6 +99,8 @@ pub struct Group {
     pub(crate) classic: ClassicGroup,
     /// The leader epochs that Kafka clients committed with their offsets, by topic id and partition.
     pub(crate) leader_epochs: BTreeMap<(u64, u32), i32>,
+    /// Sorted by topic id. Empty unless the group is packed.
+    pub(super) packed: Vec<PackedTopic>,
 }
 
 impl Group {
@@ -115,14 +118,14 @@ impl Group {
     }
 
     pub(crate) fn committed(&self, topic: &str, partition: u32) -> Option<&Committed> {
-        let slot = self.topics.get(topic)?.slots.get(partition as usize)?;
-        slot.committed.as_ref()
+        self.slot(topic, partition)?.committed.as_ref()
     }
 
     /// Whether a known topic has gained partitions.
     pub(super) fn is_outgrown_by(&self, facts: &TopicFacts) -> bool {
         self.topics.get(&facts.name).is_some_and(|known| {
-            known.topic_id == facts.topic_id && known.slots.len() < facts.partitions as usize
+            known.topic_id == facts.topic_id
+                && self.partitions_of(known) < facts.partitions as usize
         })
     }
 
@@ -156,14 +159,6 @@ impl Group {
     pub fn waits(&self, member: u64) -> bool {
         let mut slots = self.slots();
         slots.any(|(.., slot)| slot.next == Some(member) && slot.owner != Some(member))
-    }
-
-    /// All partitions, by topic.
-    pub fn slots(&self) -> impl Iterator<Item = (&str, &Topic, u32, &Slot)> {
-        self.topics.iter().flat_map(|(name, topic)| {
-            let slots = (0..).zip(&topic.slots);
-            slots.map(move |(partition, slot)| (name.as_str(), topic, partition, slot))
-        })
     }
 
     /// What a heartbeat gives back: what is to go to others and isn't among `owned` any more. Only a member that has heard of
@@ -200,19 +195,22 @@ impl Group {
             let known = self.topics.get(&facts.name);
             let partitions = usize::try_from(facts.partitions).unwrap_or(usize::MAX);
             match known {
-                Some(known) => (0, partitions.saturating_sub(known.slots.len())),
+                Some(known) => (0, partitions.saturating_sub(self.partitions_of(known))),
                 None => (1, partitions),
             }
         });
         new.fold((0, 0), |sum, new| (sum.0 + new.0, sum.1 + new.1))
     }
 
-    pub(super) fn subscriptions(&self) -> usize {
+    pub(crate) fn subscriptions(&self) -> usize {
         self.members.values().map(|member| member.reads.len()).sum()
     }
 
-    pub(super) fn partitions(&self) -> usize {
-        self.topics.values().map(|topic| topic.slots.len()).sum()
+    pub(crate) fn partitions(&self) -> usize {
+        self.topics
+            .values()
+            .map(|topic| self.partitions_of(topic))
+            .sum()
     }
 
     /// Adds a member or brings it up to date.
@@ -517,14 +515,17 @@ impl Group {
             let texts = texts.into_iter().chain(&member.reads).chain(&member.fenced);
             ENTRY_BYTES + texts.map(|text| 32 + text.len() as u64).sum::<u64>()
         });
-        let topics = self.topics.iter().map(|(name, topic)| {
-            let slots = topic.slots.iter().map(|slot| {
-                let committed = slot.committed.as_ref();
-                SLOT_BYTES + committed.map_or(0, |committed| committed.metadata.len() as u64)
-            });
-            ENTRY_BYTES + name.len() as u64 + slots.sum::<u64>()
+        let topics = self
+            .topics
+            .keys()
+            .map(|name| ENTRY_BYTES + name.len() as u64);
+        let packed = self.packed.iter().flat_map(|topic| &topic.slots);
+        let stored = self.topics.values().flat_map(|topic| &topic.slots);
+        let slots = stored.chain(packed.map(|(_, slot)| slot)).map(|slot| {
+            let committed = slot.committed.as_ref();
+            SLOT_BYTES + committed.map_or(0, |committed| committed.metadata.len() as u64)
         });
-        ENTRY_BYTES + members.sum::<u64>() + topics.sum::<u64>() + self.classic.bytes()
+        ENTRY_BYTES + members.chain(topics).chain(slots).sum::<u64>() + self.classic.bytes()
     }
 }
 
@@ -567,6 +568,6 @@ pub fn unknown_member(id: &str) -> Refusal {
 }
 
 pub(super) fn full() -> Refusal {
-    let text = "the @groups partition that stores this consumer group is full: delete consumer groups, or commit shorter metadata";
+    let text = "the @groups partition that stores this consumer group is full: delete consumer groups, commit shorter metadata or raise groups.max_state_bytes";
     Refusal::new(Reason::GroupLimit, text)
 }

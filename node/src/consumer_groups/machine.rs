@@ -3,7 +3,7 @@
 use super::{
     Answer, Command, GroupsState, Refusal,
     classic::{self, ClassicCommand},
-    pending,
+    limits, pending,
     proposals::Proposals,
     records::GroupsRecord,
     sessions::{SessionClock, Sessions},
@@ -15,7 +15,13 @@ use crate::{
 use bytes::Bytes;
 use imprint_proto::{batch::StampedBatch, envelope, ids::GroupId};
 use parking_lot::{Mutex, RwLock};
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 use tokio::sync::watch;
 
 /// How far a group is behind in one partition.
@@ -42,6 +48,8 @@ pub struct Shard {
     pub(crate) proposals: Proposals,
     /// As last looked at, while this node coordinates.
     pub(crate) lags: Mutex<Arc<[Lag]>>,
+    /// The partitions of groups that `lags` has no room for.
+    pub(crate) lags_omitted: AtomicU64,
 }
 
 impl Shard {
@@ -65,6 +73,7 @@ impl Shard {
     pub(crate) fn retire(&self) {
         if self.sessions.lock().take().is_some() {
             *self.lags.lock() = Arc::default();
+            self.lags_omitted.store(0, Ordering::Relaxed);
             self.tell();
         }
     }
@@ -99,23 +108,35 @@ impl Shards {
         }
     }
 
-    /// The name, member count and generation of each group that this node coordinates.
-    pub(crate) fn memberships(&self) -> Vec<(String, usize, u64)> {
+    /// The name, member count and generation of the groups that this node coordinates, at most `max` per partition of
+    /// `@groups`, and how many were omitted.
+    pub(crate) fn memberships(&self, max: usize) -> (Vec<(String, usize, u64)>, u64) {
         let shards: Vec<_> = self.by_group.lock().values().cloned().collect();
-        let mut all = Vec::new();
+        let (mut shown, mut omitted) = (Vec::new(), 0);
         for shard in shards
             .iter()
             .filter(|shard| shard.sessions.lock().is_some())
         {
-            for (name, group) in shard.state.read().groups() {
-                all.push((
+            let state = shard.state.read();
+            omitted += state.groups().len().saturating_sub(max) as u64;
+            for (name, group) in state.groups_by_activity().into_iter().take(max) {
+                shown.push((
                     name.clone(),
                     group.member_count(),
                     group.current_generation(),
                 ));
             }
         }
-        all
+        (shown, omitted)
+    }
+
+    /// The partitions of groups that [`Shards::lags`] omits.
+    pub(crate) fn lags_omitted(&self) -> u64 {
+        let shards = self.by_group.lock();
+        shards
+            .values()
+            .map(|shard| shard.lags_omitted.load(Ordering::Relaxed))
+            .sum()
     }
 
     /// How far the groups that this node coordinates are behind.
@@ -137,6 +158,10 @@ impl GroupsState {
     ) -> Result<(Answer, bool), CommandError> {
         let record: CommandRecord = envelope::decode_checked(command)?;
         Ok(match record.kind {
+            limits::KIND => {
+                self.set_limits(envelope::decode(record.body)?);
+                (Answer::new(Ok(())), false)
+            }
             pending::STAGE | pending::MARKER => (
                 Answer::new(self.apply_transactional(record, stamp_us)?),
                 false,

@@ -28,7 +28,7 @@
 //! Invariants:
 //! * A partition has one owner. Commits from a generation before its assignment are rejected.
 //! * A committed offset never decreases, except by a seek or a Kafka client's commit.
-//! * All state is bounded: see [`BOUNDS`].
+//! * All state is bounded: see [`BOUNDS`] and `limits`. A full state refuses new groups, and drops no committed offset.
 //!
 //! This module knows neither gRPC nor how a request reaches the coordinator: that is `core::coordinator`.
 
@@ -36,7 +36,9 @@ mod assign;
 pub(crate) mod classic;
 mod command;
 mod group;
+mod limits;
 mod machine;
+mod packed;
 pub(crate) mod pending;
 mod proposals;
 mod records;
@@ -53,11 +55,13 @@ pub use command::{
 };
 pub(crate) use command::{AnswersRecord, GroupAnswerRecord, RefusalRecord};
 pub use group::{Committed, Group, Member, Slot, Topic, unknown_member};
+pub(crate) use limits::GroupLimits;
 pub use machine::{GroupsMachine, Lag, Shard, Shards};
 pub(crate) use proposals::Log;
 pub use proposals::{NotProposed, Proposals};
 pub(crate) use records::{
-    CommittedRecord, GroupRecord, GroupTopicRecord, GroupsRecord, MemberRecord, SlotRecord,
+    CommittedRecord, GroupRecord, GroupTopicRecord, GroupsRecord, MemberRecord, PackedTopicRecord,
+    SlotRecord,
 };
 pub use sessions::{SessionClock, Sessions, TICK};
 pub use state::GroupsState;
@@ -84,7 +88,7 @@ pub struct Bounds {
     pub bytes: u64,
 }
 
-/// A snapshot travels in one frame between nodes, so the bytes stay well below that.
+/// The bounds before logical version 4. A snapshot travels in one frame between nodes, so the bytes stay well below that.
 pub const BOUNDS: Bounds = Bounds {
     groups: 10_000,
     members: 1_000,

@@ -23,7 +23,7 @@ pub(super) const MARKER: u32 = 21;
 /// A ticket that is older than this many markers is refused.
 const RECENT_MARKERS: usize = 1024;
 /// Of all pending offsets in one partition of `@groups`.
-const MAX_PENDING_BYTES: u64 = 8 << 20;
+pub(crate) const MAX_PENDING_BYTES: u64 = 8 << 20;
 
 envelope_union! {
     /// A commit by the native rules or by Kafka's.
@@ -171,6 +171,7 @@ impl GroupsState {
     fn fence_native(&self, commit: CommitOffsets) -> Result<PendingCommit, Refusal> {
         let by = self.committer(&commit)?;
         let mut group = self.group(&commit.group).cloned().unwrap_or_default();
+        group.unpack();
         let mut topics = Vec::new();
         for given in commit.topics {
             if by == By::Outsider {
@@ -250,19 +251,10 @@ impl GroupsState {
     }
 
     fn next_offset(&self, group: &str, facts: &TopicFacts, partition: u32) -> Option<u64> {
-        let topic = self
-            .group(group)?
-            .topics
-            .get(&facts.name)
-            .filter(|topic| topic.topic_id == facts.topic_id)?;
-        Some(
-            topic
-                .slots
-                .get(partition as usize)?
-                .committed
-                .as_ref()?
-                .next_offset,
-        )
+        let group = self.group(group)?;
+        let is_same = group.topics.get(&facts.name)?.topic_id == facts.topic_id;
+        let committed = group.committed(&facts.name, partition)?;
+        is_same.then_some(committed.next_offset)
     }
 }
 

@@ -2,8 +2,10 @@
 
 use super::pending::PendingOffsets;
 use super::{
+    GroupLimits,
     classic::ClassicGroup,
     group::{Committed, Group, Member, Slot, Topic},
+    packed::PackedTopic,
 };
 use imprint_proto::envelope;
 use std::collections::BTreeMap;
@@ -11,19 +13,22 @@ use std::collections::BTreeMap;
 envelope! {
     /// All groups of one log.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupsRecord: version 1, compat 0 {
+    pub(crate) struct GroupsRecord: version 2, compat 0 {
         /// The highest generation of a group that was forgotten.
         forgotten_generation: u64,
         groups: Vec<GroupRecord>,
         /// Empty until the feature `transactions` is active, so old readers lose nothing.
         #[since(1)]
         pending: PendingOffsets = PendingOffsets::default(),
+        /// `None`: no command has set them, as before logical version 4.
+        #[since(2)]
+        limits: Option<GroupLimits> = None,
     }
 }
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupRecord: version 1, compat 0 {
+    pub(crate) struct GroupRecord: version 2, compat 0 {
         name: String,
         generation: u64,
         active_us: u64,
@@ -36,6 +41,19 @@ envelope! {
         /// By topic id and partition. Empty: no offset was committed with one.
         #[since(1)]
         leader_epochs: BTreeMap<(u64, u32), i32> = BTreeMap::new(),
+        /// Empty: the slots are in `topics`, as always before logical version 4.
+        #[since(2)]
+        packed: Vec<PackedTopicRecord> = Vec::new(),
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct PackedTopicRecord: version 0, compat 0 {
+        topic_id: u64,
+        partitions: u32,
+        /// By partition.
+        slots: Vec<(u32, SlotRecord)>,
     }
 }
 
@@ -101,6 +119,15 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         topic_id: topic.topic_id,
         slots: topic.slots.iter().map(slot_record).collect(),
     });
+    let packed = group.packed.iter().map(|topic| PackedTopicRecord {
+        topic_id: topic.topic_id,
+        partitions: topic.partitions,
+        slots: topic
+            .slots
+            .iter()
+            .map(|(at, slot)| (*at, slot_record(slot)))
+            .collect(),
+    });
     GroupRecord {
         name: name.to_owned(),
         generation: group.generation,
@@ -110,6 +137,7 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         topics: topics.collect(),
         classic: group.classic.clone(),
         leader_epochs: group.leader_epochs.clone(),
+        packed: packed.collect(),
     }
 }
 
@@ -151,25 +179,34 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
         ..Group::default()
     };
     let is_member = |number: &u64| group.members.contains_key(number);
+    let slot = |slot: SlotRecord| Slot {
+        owner: slot.owner.filter(is_member),
+        since: slot.since,
+        next: slot.next.filter(is_member),
+        committed: slot.committed.map(|committed| Committed {
+            next_offset: committed.next_offset,
+            metadata: committed.metadata,
+            at_us: committed.at_us,
+        }),
+    };
     let topics = record.topics.into_iter().map(|topic| {
-        let slots = topic.slots.into_iter().map(|slot| Slot {
-            owner: slot.owner.filter(is_member),
-            since: slot.since,
-            next: slot.next.filter(is_member),
-            committed: slot.committed.map(|committed| Committed {
-                next_offset: committed.next_offset,
-                metadata: committed.metadata,
-                at_us: committed.at_us,
-            }),
-        });
         let kept = Topic {
             topic_id: topic.topic_id,
-            slots: slots.collect(),
+            slots: topic.slots.into_iter().map(slot).collect(),
         };
         (topic.name, kept)
     });
-    let topics = topics.collect();
-    group.topics = topics;
+    let packed = record.packed.into_iter().map(|topic| PackedTopic {
+        topic_id: topic.topic_id,
+        partitions: topic.partitions,
+        slots: topic
+            .slots
+            .into_iter()
+            .map(|(at, one)| (at, slot(one)))
+            .collect(),
+    });
+    let (topics, packed) = (topics.collect(), packed.collect());
+    (group.topics, group.packed) = (topics, packed);
     group.index();
     group
 }

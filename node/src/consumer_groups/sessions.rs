@@ -106,7 +106,7 @@ impl Sessions {
     ) -> Vec<ClassicCommand> {
         let mut commands = Vec::new();
         let phases = std::mem::take(&mut self.phases);
-        let groups = state.groups().iter();
+        let groups = state.groups_with_members();
         for (name, group) in groups.filter(|(_, group)| !group.classic.members.is_empty()) {
             let (generation, preparing) = (group.classic.generation, group.classic.preparing);
             let member_ids = silent(self.heard.entry(name.clone()).or_default(), group, now_ms);
@@ -172,7 +172,7 @@ impl Sessions {
                 .group(group)
                 .is_some_and(|group| group.member_count() > 0)
         });
-        let groups = state.groups().iter();
+        let groups = state.groups_with_members();
         let groups = groups.filter(|(_, group)| !group.members.is_empty());
         let expired = groups.filter_map(|(name, group)| {
             if !self.heard.contains_key(name) {

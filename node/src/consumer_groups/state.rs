@@ -1,24 +1,31 @@
 //! The state of the consumer groups in one partition of `@groups`, and the function that applies commands to it.
 
 use super::{
-    BOUNDS, Bounds,
+    BOUNDS, Bounds, GroupLimits,
     command::{Answer, Command, CommitOffsets, DeleteGroup, JoinGroup, Refusal},
     group::{By, ENTRY_BYTES, Group, SLOT_BYTES, full, unknown_member},
     pending::PendingOffsets,
     records::{self, GroupsRecord},
 };
 use crate::failure::Reason;
-use std::collections::BTreeMap;
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 /// See the module's head.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GroupsState {
     groups: BTreeMap<String, Group>,
+    /// The names of those that have members.
+    occupied: BTreeSet<String>,
     /// A group that comes anew counts its generations from here, so that nothing said to its predecessor's members fits it.
     forgotten_generation: u64,
     /// What the groups take, about.
     bytes: u64,
     pub(super) bounds: Bounds,
+    /// Once they are set, `bounds` follows from them, and groups without members are packed.
+    limits: Option<GroupLimits>,
     pub(crate) pending: PendingOffsets,
 }
 
@@ -33,6 +40,8 @@ impl GroupsState {
     pub fn within(bounds: Bounds) -> Self {
         Self {
             groups: BTreeMap::new(),
+            occupied: BTreeSet::new(),
+            limits: None,
             forgotten_generation: 0,
             bytes: 0,
             bounds,
@@ -82,8 +91,61 @@ impl GroupsState {
         self.bytes
     }
 
-    fn room(&self) -> u64 {
-        self.bounds.bytes.saturating_sub(self.bytes)
+    pub(crate) fn groups_with_members(&self) -> impl Iterator<Item = (&String, &Group)> {
+        self.occupied
+            .iter()
+            .filter_map(|name| self.groups.get_key_value(name))
+    }
+
+    /// All groups in the order in which metrics show them: those with members, then the most recently active.
+    pub(crate) fn groups_by_activity(&self) -> Vec<(&String, &Group)> {
+        let mut groups: Vec<_> = self.groups.iter().collect();
+        groups.sort_by_cached_key(|(_, group)| {
+            (group.member_count() == 0).then_some(Reverse(group.active_us))
+        });
+        groups
+    }
+
+    pub(crate) fn bounds(&self) -> Bounds {
+        self.bounds
+    }
+
+    pub(crate) fn limits(&self) -> Option<GroupLimits> {
+        self.limits
+    }
+
+    /// The size of the state up to which new groups are accepted.
+    pub(crate) fn new_group_limit(&self) -> u64 {
+        let limit = self.limits.map_or(u64::MAX, |limits| limits.state_bytes);
+        limit.min(self.bounds.bytes)
+    }
+
+    pub(super) fn set_limits(&mut self, limits: GroupLimits) {
+        self.bounds = limits.bounds();
+        if self.limits.replace(limits).is_none() {
+            self.groups.values_mut().for_each(Group::pack);
+            self.bytes = self.total_bytes();
+        }
+    }
+
+    fn total_bytes(&self) -> u64 {
+        let each = self.groups.iter();
+        each.map(|(name, group)| self.name_bytes(name) + group.bytes())
+            .sum()
+    }
+
+    /// Names are charged only once limits are set, since earlier commands must replay as they were applied.
+    fn name_bytes(&self, name: &str) -> u64 {
+        self.limits.map_or(0, |_| name.len() as u64)
+    }
+
+    /// The bytes by which a group may grow.
+    fn room(&self, group: &str) -> u64 {
+        let limit = match self.groups.contains_key(group) {
+            true => self.bounds.bytes,
+            false => self.new_group_limit(),
+        };
+        limit.saturating_sub(self.bytes)
     }
 
     /// Changes a group that is there, and forgets it if nothing is left of it.
@@ -93,8 +155,17 @@ impl GroupsState {
         change: impl FnOnce(&mut Group) -> T,
     ) -> Option<T> {
         let group = self.groups.get_mut(name)?;
-        let before = group.bytes();
+        let (before, had_members) = (group.bytes(), group.member_count() > 0);
+        group.unpack();
         let result = change(group);
+        if self.limits.is_some() {
+            group.pack();
+        }
+        match (had_members, group.member_count() > 0) {
+            (false, true) => _ = self.occupied.insert(name.to_owned()),
+            (true, false) => _ = self.occupied.remove(name),
+            _ => {}
+        }
         let (after, empty) = (group.bytes(), group.is_empty());
         self.bytes = self.bytes.saturating_sub(before).saturating_add(after);
         if empty {
@@ -114,7 +185,9 @@ impl GroupsState {
                 generation: self.forgotten_generation,
                 ..Group::default()
             };
-            self.bytes = self.bytes.saturating_add(group.bytes());
+            self.bytes = self
+                .bytes
+                .saturating_add(self.name_bytes(name) + group.bytes());
             self.groups.insert(name.to_owned(), group);
         }
         self.change(name, change)
@@ -123,7 +196,9 @@ impl GroupsState {
     fn forget(&mut self, name: &str) {
         if let Some(group) = self.groups.remove(name) {
             self.forgotten_generation = self.forgotten_generation.max(group.generation);
-            self.bytes = self.bytes.saturating_sub(group.bytes());
+            self.bytes = self
+                .bytes
+                .saturating_sub(self.name_bytes(name) + group.bytes());
         }
     }
 
@@ -169,7 +244,7 @@ impl GroupsState {
         let texts = join.member_id.len() + join.static_name.len() + join.client.len() + 96;
         let entries = 2 + topics as u64;
         let bytes = 2 * names as u64 + texts as u64 + entries * ENTRY_BYTES;
-        match bytes + partitions as u64 * SLOT_BYTES > self.room() {
+        match bytes + partitions as u64 * SLOT_BYTES > self.room(&join.group) {
             true => Err(full()),
             false => Ok(()),
         }
@@ -190,7 +265,7 @@ impl GroupsState {
         {
             return Answer::new(Err(refusal));
         }
-        let mut room = self.room();
+        let mut room = self.room(&commit.group);
         let offsets = self.change_or_make(&commit.group, |group| {
             let outside = !matches!(by, By::Member(..));
             let grows = outside && topics.iter().any(|topic| group.is_outgrown_by(topic));
@@ -256,7 +331,7 @@ impl GroupsState {
         topics: &[super::TopicFacts],
         more_bytes: u64,
     ) -> Result<(), Refusal> {
-        let none = Group::default();
+        let (none, room) = (Group::default(), self.room(group));
         let group = self.groups.get(group);
         if group.is_none() && self.groups.len() >= self.bounds.groups {
             return Err(too_many(
@@ -272,7 +347,7 @@ impl GroupsState {
         }
         let names: usize = topics.iter().map(|topic| topic.name.len()).sum();
         let bytes = (1 + new as u64) * ENTRY_BYTES + names as u64 + partitions as u64 * SLOT_BYTES;
-        match bytes + more_bytes > self.room() {
+        match bytes + more_bytes > room {
             true => Err(full()),
             false => Ok(()),
         }
@@ -307,24 +382,30 @@ impl GroupsState {
         GroupsRecord {
             forgotten_generation: self.forgotten_generation,
             pending: self.pending.clone(),
+            limits: self.limits,
             groups: groups
                 .map(|(name, group)| records::to_record(name, group))
                 .collect(),
         }
     }
 
-    /// From a snapshot; bounds are this binary's.
+    /// From a snapshot.
     pub(crate) fn from_record(record: GroupsRecord) -> Self {
         let groups = record.groups.into_iter();
         let groups = groups.map(|group| (group.name.clone(), records::from_record(group)));
         let groups: BTreeMap<String, Group> = groups.collect();
-        Self {
+        let occupied = groups.iter().filter(|(_, group)| group.member_count() > 0);
+        let mut state = Self {
             forgotten_generation: record.forgotten_generation,
-            bytes: groups.values().map(Group::bytes).sum(),
+            bytes: 0,
+            occupied: occupied.map(|(name, _)| name.clone()).collect(),
             groups,
-            bounds: BOUNDS,
+            bounds: record.limits.map_or(BOUNDS, GroupLimits::bounds),
+            limits: record.limits,
             pending: record.pending,
-        }
+        };
+        state.bytes = state.total_bytes();
+        state
     }
 }
 

@@ -87,6 +87,14 @@ impl Producers {
         present.filter(|present| *present > epoch)
     }
 
+    /// The names that cannot be dropped for a new one yet.
+    pub(crate) fn names_in_use(&self, now_us: u64) -> usize {
+        let names = self.names.values();
+        names
+            .filter(|named| now_us.saturating_sub(named.asked_us) < PRODUCER_EXPIRY_US)
+            .count()
+    }
+
     pub(crate) fn next_id(&self) -> u64 {
         self.next_id
     }

@@ -1,9 +1,12 @@
 //! Readiness of this node, and the cluster status as this node sees it.
 
+mod capacity;
+
 use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, hex, local::LocalNode};
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
+    consumer_groups::Shards,
     controller::{ControllerState, PartitionRecord},
     tls::{NodeTls, expired_certificate},
 };
@@ -11,6 +14,7 @@ use imprint_proto::{
     ids::{GroupId, NodeId},
     v1,
 };
+use imprint_raft::seams::Clock;
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
@@ -29,6 +33,8 @@ pub(crate) struct Health {
     node: Arc<LocalNode>,
     disks: Arc<DiskGuard>,
     clock: Option<Arc<ClusterClock>>,
+    wall_clock: Arc<dyn Clock>,
+    shards: Arc<Shards>,
     founders: usize,
     /// Set once, when every local replica was opened or found to need repair.
     has_opened: AtomicBool,
@@ -46,6 +52,8 @@ impl Health {
             node: Arc::clone(node),
             disks: Arc::clone(disks),
             clock: parts.room.clock().cloned(),
+            wall_clock: Arc::clone(&parts.clock),
+            shards: Arc::clone(&parts.shards),
             founders: parts.founders,
             has_opened: AtomicBool::new(false),
             tls: OnceLock::new(),
@@ -208,6 +216,7 @@ impl Health {
             let (replica, ranges) = (self.named(group), join(&damage));
             problems.push(format!("{replica} is damaged: {ranges}; {state}"));
         }
+        problems.extend(self.capacity_problems());
         problems.extend(self.node.peers.slow_links());
         problems.truncate(MAX_PROBLEMS);
         problems

@@ -187,6 +187,10 @@ impl Replica for RaftReplica {
         self.journal().producers() as u64
     }
 
+    fn open_transactions(&self) -> Option<(usize, usize)> {
+        Some(self.journal().open_transactions())
+    }
+
     fn producers_evicted(&self) -> u64 {
         self.journal().producers_evicted()
     }

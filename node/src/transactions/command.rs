@@ -23,7 +23,7 @@ envelope! {
 envelope! {
     /// An action on one transactional id, with what the coordinator knew when it proposed it.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct TransactionCommand: version 0, compat 0 {
+    pub(crate) struct TransactionCommand: version 1, compat 0 {
         id: String,
         action: Action,
         /// The coordinator's Raft term.
@@ -33,6 +33,9 @@ envelope! {
         /// The producer id and number of a transaction whose markers are all committed. Any command can complete it, so the
         /// next transaction need not wait for a separate one.
         marked: Option<(u64, u64)>,
+        /// Sets the size of the state at which new ids evict single-use ones. `None` keeps the limit, as before logical version 4.
+        #[since(1)]
+        max_state_bytes: Option<u64> = None,
     }
 }
 

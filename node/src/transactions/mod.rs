@@ -14,8 +14,10 @@
 //! * A decision is final, and the next transaction opens only when the last is complete.
 //! * A producer id modulo [`PARTITIONS`] is its coordinator's partition, so a batch need not name its transactional id.
 //! * A refused command changes nothing.
+//! * Only a finished id that had at most one transaction is evicted before it expires.
 
 mod command;
+mod eviction;
 mod machine;
 mod state;
 #[cfg(test)]

@@ -1,17 +1,25 @@
 //! The transactional ids of one partition of `@transactions`, and the function that applies commands to them.
 
-use super::{Action, AddParticipants, End, Init, Participant, ProducerEpoch, TransactionCommand};
+use super::{
+    Action, AddParticipants, End, Init, Participant, ProducerEpoch, TransactionCommand,
+    eviction::Evictable,
+};
 use crate::failure::{Failure, Reason, Subreason};
-use imprint_proto::{batch::MAX_PRODUCER_EPOCH, envelope, envelope_enum};
+use imprint_proto::{
+    batch::MAX_PRODUCER_EPOCH, envelope, envelope_enum, limits::DEFAULT_MAX_FRAME_BYTES,
+};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A producer's last epoch. The one above it is left for the markers that fence it.
 const LAST_EPOCH: u16 = MAX_PRODUCER_EPOCH - 1;
 const MAX_PARTICIPANTS: usize = 10_000;
-/// Of the whole state. A snapshot must fit in one frame between nodes.
-const MAX_BYTES: usize = 32 << 20;
-/// New ids leave this much for the participants of existing ones.
-const RESERVED_BYTES: usize = 8 << 20;
+/// Until a command sets a limit: the size of the state up to which new ids are accepted, and up to which existing ones may grow.
+const FIXED_NEW_ID_BYTES: usize = 24 << 20;
+const FIXED_CEILING_BYTES: usize = 32 << 20;
+/// After that, existing ids may grow the state to this size, whatever the limit for new ones.
+const CEILING_BYTES: usize = 56 << 20;
+// A snapshot travels in one frame, and is smaller than the size that is counted.
+const _: () = assert!(CEILING_BYTES < DEFAULT_MAX_FRAME_BYTES as usize);
 
 envelope_enum! {
     /// See the parent module.
@@ -51,8 +59,14 @@ envelope! {
 envelope! {
     /// The snapshot format.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct TransactionsRecord: version 0, compat 0 {
+    pub(crate) struct TransactionsRecord: version 1, compat 0 {
         ids: BTreeMap<String, Transaction>,
+        /// `None`: no command has set a limit, and nothing is evicted.
+        #[since(1)]
+        max_state_bytes: Option<u64> = None,
+        /// How many ids were evicted; 0 without a limit.
+        #[since(1)]
+        evicted: u64 = 0,
     }
 }
 
@@ -99,6 +113,10 @@ impl Transaction {
     /// Whether it may hold back a last stable offset.
     pub fn is_unfinished(&self) -> bool {
         matches!(self.phase, Phase::Open | Phase::Decided)
+    }
+
+    fn is_evictable(&self) -> bool {
+        self.number <= 1 && !self.is_unfinished()
     }
 
     pub fn is_at_last_epoch(&self) -> bool {
@@ -260,13 +278,19 @@ pub(crate) struct TransactionsState {
     by_producer: BTreeMap<u64, String>,
     open: BTreeSet<String>,
     decided: BTreeSet<String>,
+    evictable: Evictable,
     bytes: usize,
+    evictable_bytes: usize,
 }
 
 impl TransactionsState {
-    pub fn from_record(record: TransactionsRecord) -> Self {
-        let mut state = Self::default();
-        for (id, transaction) in record.ids {
+    pub fn from_record(mut record: TransactionsRecord) -> Self {
+        let ids = std::mem::take(&mut record.ids);
+        let mut state = Self {
+            record,
+            ..Self::default()
+        };
+        for (id, transaction) in ids {
             state.insert(id, transaction);
         }
         state
@@ -300,6 +324,26 @@ impl TransactionsState {
             .filter_map(|id| self.record.ids.get_key_value(id))
     }
 
+    /// The size of the ids that cannot be evicted for a new one.
+    pub fn retained_bytes(&self) -> usize {
+        self.usage(self.record.max_state_bytes).0
+    }
+
+    /// The limit on [`Self::retained_bytes`] for new ids.
+    pub fn new_id_limit(&self) -> usize {
+        self.usage(self.record.max_state_bytes).1
+    }
+
+    fn usage(&self, max_state_bytes: Option<u64>) -> (usize, usize) {
+        match max_state_bytes {
+            Some(max) => (
+                self.bytes - self.evictable_bytes,
+                max.min(CEILING_BYTES as u64) as usize,
+            ),
+            None => (self.bytes, FIXED_NEW_ID_BYTES),
+        }
+    }
+
     /// Applies a command and returns the id's producer. Deterministic.
     pub fn apply(
         &mut self,
@@ -308,22 +352,38 @@ impl TransactionsState {
     ) -> Result<ProducerEpoch, Failure> {
         let mut next = self.successor(command, stamp_us)?;
         let (id, producer) = (&command.id, next.producer);
-        let (before, limit) = match self.get(id) {
-            Some(known) => (known.bytes(id), MAX_BYTES),
-            None => (0, MAX_BYTES - RESERVED_BYTES),
+        let max_state_bytes = command.max_state_bytes.or(self.record.max_state_bytes);
+        let known_bytes = self.get(id).map(|known| known.bytes(id));
+        let (others, limit) = match (known_bytes, max_state_bytes) {
+            (Some(known), Some(_)) => (self.bytes - known, CEILING_BYTES),
+            (Some(known), None) => (self.bytes - known, FIXED_CEILING_BYTES),
+            (None, _) => self.usage(max_state_bytes),
         };
-        if self.bytes - before + next.bytes(id) > limit {
+        if others + next.bytes(id) > limit {
             let message = format!(
-                "the partition of @transactions for {id:?} has reached {limit} bytes: reuse transactional ids"
+                "the partition of @transactions for {id:?} has reached {limit} bytes: reuse transactional ids, or raise transactions.max_state_bytes"
             );
             return Err(Subreason::TransactionLimit.failure(message));
         }
-        self.remove(id);
+        self.record.max_state_bytes = max_state_bytes;
+        match known_bytes {
+            Some(_) => self.remove(id),
+            None => self.evict_for(next.bytes(id)),
+        }
         if !matches!(command.action, Action::Expire(_)) {
             next.updated_us = stamp_us;
             self.insert(id.clone(), next);
         }
         Ok(producer)
+    }
+
+    fn evict_for(&mut self, bytes: usize) {
+        while self.bytes + bytes > self.new_id_limit()
+            && let Some(id) = self.evictable.first().map(str::to_owned)
+        {
+            self.remove(&id);
+            self.record.evicted += 1;
+        }
     }
 
     /// Works on a copy, so that a refusal changes nothing.
@@ -365,6 +425,10 @@ impl TransactionsState {
 
     fn insert(&mut self, id: String, transaction: Transaction) {
         self.bytes += transaction.bytes(&id);
+        if transaction.is_evictable() {
+            self.evictable_bytes += transaction.bytes(&id);
+            self.evictable.insert(&id, transaction.updated_us);
+        }
         self.by_producer.insert(transaction.producer.id, id.clone());
         if transaction.phase == Phase::Open {
             self.open.insert(id.clone());
@@ -378,6 +442,10 @@ impl TransactionsState {
     fn remove(&mut self, id: &str) {
         if let Some(known) = self.record.ids.remove(id) {
             self.bytes -= known.bytes(id);
+            if known.is_evictable() {
+                self.evictable_bytes -= known.bytes(id);
+                self.evictable.remove(id, known.updated_us);
+            }
             self.by_producer.remove(&known.producer.id);
             self.by_producer.remove(&known.marker.id);
             self.open.remove(id);

@@ -16,6 +16,7 @@ impl Coordinator {
             term: 1,
             spare_producer_id: Some(self.1),
             marked: None,
+            max_state_bytes: None,
         };
         let before = self.0.clone();
         let result = self.0.apply(&command, self.1);
@@ -148,4 +149,56 @@ fn only_an_idle_id_expires() {
     assert_eq!(coordinator.apply(early), Err("STALE"));
     coordinator.apply(expire(&coordinator)).unwrap();
     assert_eq!(coordinator.0, TransactionsState::default());
+}
+
+/// Initializes ids, one per microsecond, and returns those that remain.
+fn remaining(ids: &[&str], max_state_bytes: Option<u64>) -> Vec<String> {
+    let mut state = TransactionsState::default();
+    for (id, number) in ids.iter().zip(1..) {
+        let command = TransactionCommand {
+            id: id.to_string(),
+            action: init(0, None),
+            term: 1,
+            spare_producer_id: Some(number),
+            marked: None,
+            max_state_bytes,
+        };
+        state.apply(&command, number).unwrap();
+        let snapshot = envelope::decode(envelope::encode(state.record())).unwrap();
+        assert_eq!(TransactionsState::from_record(snapshot), state);
+    }
+    state.record().ids.keys().cloned().collect()
+}
+
+#[test]
+fn the_oldest_id_of_the_largest_prefix_is_evicted_and_on_a_tie_the_oldest_of_all() {
+    let room_for_four = Some(1700);
+    let ids = [
+        "idle", "b-0-1", "a-0-1", "a-1-1", "b-0-2", "new", "newer", "newest",
+    ];
+    let after = |count: usize| remaining(&ids[..count], room_for_four);
+    assert_eq!(after(5), ["a-1-1", "b-0-1", "b-0-2", "idle"]);
+    assert_eq!(after(6), ["a-1-1", "b-0-2", "idle", "new"]);
+    assert_eq!(after(7), ["a-1-1", "b-0-2", "new", "newer"]);
+    assert_eq!(after(8), ["b-0-2", "new", "newer", "newest"]);
+}
+
+#[test]
+fn commands_without_a_limit_replay_under_the_fixed_one() {
+    let mut state = TransactionsState::default();
+    let mut init_id = |number: u64, max_state_bytes| {
+        let command = TransactionCommand {
+            id: format!("job-{number:01000}"),
+            action: init(0, None),
+            term: 1,
+            spare_producer_id: Some(number),
+            marked: None,
+            max_state_bytes,
+        };
+        state.apply(&command, number).is_ok()
+    };
+    let refused = (0..10_000).find(|number| !init_id(*number, None));
+    assert_eq!(refused, Some((24 << 20) / 4400));
+    assert!(init_id(10_000, Some(24 << 20)));
+    assert_eq!(state.record().evicted, 1);
 }

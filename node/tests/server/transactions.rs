@@ -257,7 +257,7 @@ async fn calls_out_of_order_are_refused_and_change_nothing() {
     assert_refused(calls.describe("id").await, "TRANSACTIONAL_ID_NOT_FOUND");
     assert_refused(calls.init("", PATIENCE).await, "INVALID_ARGUMENT");
     assert_refused(
-        calls.init("id", Duration::from_secs(901)).await,
+        calls.init("id", Duration::from_secs(3601)).await,
         "INVALID_ARGUMENT",
     );
     assert!(calls.list().await.unwrap().is_empty());

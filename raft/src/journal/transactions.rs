@@ -108,6 +108,12 @@ impl Journal {
         self.inner.lock().producers.has_transactions()
     }
 
+    /// How many transactions are open, and how many may be.
+    pub fn open_transactions(&self) -> (usize, usize) {
+        let producers = &self.inner.lock().producers;
+        (producers.open_count(), producers.max_open())
+    }
+
     /// The remembered producers, as of the committed entries.
     pub fn producer_states(&self) -> Vec<ProducerState> {
         self.inner.lock().producers.states()

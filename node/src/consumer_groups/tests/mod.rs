@@ -1,5 +1,6 @@
 //! What groups promise, rule by rule; `random` holds all of them under anything that happens.
 
+mod limits;
 mod random;
 
 use super::*;

@@ -11,7 +11,9 @@ use super::{
     seat::{Seat, refused},
 };
 use crate::{
-    consumer_groups::{Command, CommitOffsets, GROUPS_TOPIC, NewOffset, Topic, TopicOffsets},
+    consumer_groups::{
+        Command, CommitOffsets, GROUPS_TOPIC, Group, NewOffset, Topic, TopicOffsets,
+    },
     controller::ControllerState,
     core::routing::query::questions,
     failure::{Failure, Reason},
@@ -51,7 +53,11 @@ impl Coordinator {
         let groups = seat.shard.read(|state| {
             let groups = state.groups().iter().map(|(name, group)| v1::BackupGroup {
                 name: name.clone(),
-                topics: group.topics.iter().map(exported).collect(),
+                topics: group
+                    .topics
+                    .iter()
+                    .map(|(name, topic)| exported(group, name, topic))
+                    .collect(),
             });
             groups.collect()
         });
@@ -115,8 +121,8 @@ impl Coordinator {
     }
 }
 
-fn exported((name, topic): (&String, &Topic)) -> v1::BackupOffsets {
-    let offsets = (0..).zip(&topic.slots).filter_map(|(partition, slot)| {
+fn exported(group: &Group, name: &str, topic: &Topic) -> v1::BackupOffsets {
+    let offsets = group.slots_of(topic).filter_map(|(partition, slot)| {
         let committed = slot.committed.as_ref()?;
         Some(v1::BackupOffset {
             partition,
@@ -125,7 +131,7 @@ fn exported((name, topic): (&String, &Topic)) -> v1::BackupOffsets {
         })
     });
     v1::BackupOffsets {
-        topic: name.clone(),
+        topic: name.to_owned(),
         topic_id: topic.topic_id,
         offsets: offsets.collect(),
     }

@@ -3,35 +3,26 @@
 //!
 //! Nothing runs until the cluster's first consumer group is used.
 
-use super::{Coordinator, members::facts, seat::Seat};
+use super::{Coordinator, lags, members::facts, seat::Seat};
 use crate::{
-    config::DEFAULT_LISTENER,
     consumer_groups::{
-        Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, Lag, LeaveGroup, TICK,
+        Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, GroupLimits, LeaveGroup, TICK,
         classic::ClassicCommand,
     },
     controller::ControllerState,
-    core::routing::{
-        lookup::{Found, all_partitions},
-        query::QUESTIONS_AT_A_TIME,
-    },
-    request::CallContext,
+    core::routing::lookup::{Found, all_partitions},
     retention::is_expired,
+    version::CAPACITY,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt, future::join_all, stream};
-use imprint_proto::v1;
+use futures_util::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// One piece of this work may take so long before it is left to the next turn.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks how far groups are behind.
-const LAG_EVERY: Duration = Duration::from_secs(5);
 /// Between two looks for groups that nobody uses any more.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
-/// Partitions of groups whose lag one log's coordinator shows.
-const MOST_LAGS: usize = 10_000;
 /// Topics in one command.
 const TOPICS_PER_COMMAND: usize = 1000;
 
@@ -50,7 +41,9 @@ pub async fn run(coordinator: Arc<Coordinator>, forget_after: Duration) {
         let turns = places
             .iter()
             .map(|place| coordinate(&coordinator, place, forget_after));
-        let looks = places.iter().map(|place| look_at_lags(&coordinator, place));
+        let looks = places
+            .iter()
+            .map(|place| lags::measure(&coordinator, place));
         tokio::join!(tick(&coordinator), join_all(turns), join_all(looks));
     };
     tokio::select! {
@@ -80,6 +73,7 @@ async fn coordinate(coordinator: &Coordinator, place: &Found, forget_after: Dura
         topics: None,
         forgot: Instant::now(),
     };
+    let limits = GroupLimits::of(&coordinator.node.settings);
     loop {
         tokio::time::sleep(TICK).await;
         let Some(replica) = coordinator.node.replica(place.group()) else {
@@ -98,29 +92,12 @@ async fn coordinate(coordinator: &Coordinator, place: &Found, forget_after: Dura
             coordinator,
             seat: &seat,
         };
+        turn.set_limits(limits).await;
         turn.expire().await;
         turn.follow(&mut done).await;
         if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
             turn.forget(forget_after).await;
             done.forgot = Instant::now();
-        }
-    }
-}
-
-/// Apart from the rest, since it may have to ask other nodes and to read from disks.
-async fn look_at_lags(coordinator: &Coordinator, place: &Found) {
-    loop {
-        tokio::time::sleep(LAG_EVERY).await;
-        if let Some(replica) = coordinator.node.replica(place.group()) {
-            let seat = coordinator.seat(place.group(), replica);
-            if seat.is_warm() {
-                Turn {
-                    coordinator,
-                    seat: &seat,
-                }
-                .look_at_lags()
-                .await;
-            }
         }
     }
 }
@@ -150,6 +127,15 @@ impl Turn<'_> {
                 false
             }
         })
+    }
+
+    /// Writes this node's limits to the log, if others apply there.
+    async fn set_limits(&self, limits: GroupLimits) {
+        if self.coordinator.node.controller().versions.is_on(CAPACITY)
+            && self.seat.shard.read(|state| state.limits() != Some(limits))
+        {
+            self.propose_encoded(vec![limits.encode()]).await;
+        }
     }
 
     /// Takes out members that were silent for too long.
@@ -186,14 +172,15 @@ impl Turn<'_> {
         let shard = &self.seat.shard;
         let (topics, changes) = (self.coordinator.node.controller(), *shard.watch().borrow());
         let known = done.topics.as_ref();
-        if known.is_some_and(|(state, seen)| Arc::ptr_eq(state, &topics) && *seen == changes) {
+        let known = known.filter(|(state, _)| has_same_topics(state, &topics));
+        if known.is_some_and(|(_, seen)| *seen == changes) {
             return;
         }
-        let commands = shard.read(|state| {
-            let groups = state.groups().iter();
-            groups
-                .flat_map(|(name, group)| changed_topics(name, group, &topics))
-                .collect()
+        let changed = |(name, group): (&String, &Group)| changed_topics(name, group, &topics);
+        let commands = shard.read(|state| match known {
+            // Only a member's join can have brought outdated topics.
+            Some(_) => state.groups_with_members().flat_map(changed).collect(),
+            None => state.groups().iter().flat_map(changed).collect(),
         });
         if self.propose(commands).await {
             done.topics = Some((topics, changes));
@@ -223,67 +210,11 @@ impl Turn<'_> {
         });
         self.propose(dead).await;
     }
+}
 
-    /// Notes how far groups are behind, for the metrics page.
-    async fn look_at_lags(&self) {
-        let wanted = self.seat.shard.read(|state| {
-            let groups = state.groups().iter();
-            let slots = groups.flat_map(|(name, group)| {
-                let group_name: Arc<str> = name.as_str().into();
-                let slots = group.slots().map(|(topic, of, partition, slot)| {
-                    let next_offset = slot
-                        .committed
-                        .as_ref()
-                        .map(|committed| committed.next_offset);
-                    (topic.to_owned(), of.topic_id, partition, next_offset)
-                });
-                slots.map(move |slot| (Arc::clone(&group_name), slot))
-            });
-            slots.take(MOST_LAGS).collect::<Vec<_>>()
-        });
-        let asks: Vec<_> = wanted
-            .into_iter()
-            .map(|(group, slot)| self.lag(group, slot))
-            .collect();
-        let lags = stream::iter(asks).buffer_unordered(QUESTIONS_AT_A_TIME);
-        let lags: Vec<Lag> = lags.filter_map(std::future::ready).collect().await;
-        // Only while it coordinates; another node shows them otherwise.
-        if self.seat.is_warm() {
-            *self.seat.shard.lags.lock() = lags.into();
-        }
-    }
-
-    async fn lag(
-        &self,
-        group: Arc<str>,
-        (topic, topic_id, partition, next_offset): (String, u64, u32, Option<u64>),
-    ) -> Option<Lag> {
-        let partition = v1::GroupPartition {
-            topic,
-            partition,
-            next_offset,
-            ..v1::GroupPartition::default()
-        };
-        let mut context = CallContext::new(DEFAULT_LISTENER, PATIENCE);
-        // A partition without a leader must not delay the figures of the others.
-        context.patience = Some(Instant::now());
-        let described = self
-            .coordinator
-            .with_lag(
-                topic_id,
-                partition,
-                super::inspect::Leaderless::LocalReplica,
-                &context,
-            )
-            .await;
-        Some(Lag {
-            group,
-            topic: described.topic.into(),
-            partition: described.partition,
-            messages: described.lag_messages?,
-            age_ms: described.lag_ms?,
-        })
-    }
+fn has_same_topics(a: &ControllerState, b: &ControllerState) -> bool {
+    let mut pairs = a.topics.values().zip(b.topics.values());
+    std::ptr::eq(a, b) || a.topics.len() == b.topics.len() && pairs.all(|(a, b)| Arc::ptr_eq(a, b))
 }
 
 /// What a group doesn't know yet of its topics.
@@ -300,7 +231,8 @@ fn changed_topics(name: &str, group: &Group, state: &ControllerState) -> Vec<Com
         let known = group.topics.get(name);
         let is_known = known.is_some_and(|known| {
             known.topic_id > topic.topic_id
-                || known.topic_id == topic.topic_id && known.slots.len() >= topic.partitions.len()
+                || known.topic_id == topic.topic_id
+                    && group.partitions_of(known) >= topic.partitions.len()
         });
         (!is_known).then(|| facts(topic))
     });

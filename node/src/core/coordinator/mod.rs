@@ -18,6 +18,7 @@ mod classic_offsets;
 mod classic_view;
 pub(crate) mod driver;
 mod inspect;
+mod lags;
 mod members;
 mod offsets;
 mod pending;

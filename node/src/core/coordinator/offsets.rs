@@ -260,8 +260,7 @@ impl Coordinator {
             let current = |seat: &Seat| {
                 seat.shard.read(|state| {
                     let group = state.group(&request.group);
-                    let topic = group.and_then(|group| group.topics.get(&topic));
-                    let slot = topic.and_then(|t| t.slots.get(usize::try_from(partition).ok()?));
+                    let slot = group.and_then(|group| group.slot(&topic, partition));
                     let committed = slot.and_then(|slot| slot.committed.as_ref());
                     let owned = slot.is_some_and(|slot| slot.owner.is_some())
                         || group.is_some_and(|group| !group.classic.members.is_empty());

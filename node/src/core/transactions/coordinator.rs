@@ -15,6 +15,7 @@ use crate::{
         Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,
         TransactionCommand, not_found,
     },
+    version::CAPACITY,
 };
 use imprint_proto::{envelope, ids::NodeId, v1};
 use imprint_raft::consensus::RESERVE_COMMAND_ID;
@@ -22,7 +23,6 @@ use std::{collections::BTreeMap, time::Duration};
 use tokio::time::{Instant, timeout_at};
 
 const MAX_ID_BYTES: usize = 1024;
-const MAX_TIMEOUT_MS: u32 = 900_000;
 /// Snapshots keep the log short, and only whole segments are deleted.
 const SEGMENT_BYTES: u64 = 8 << 20;
 /// How long a request waits for markers before the client is told to retry.
@@ -39,22 +39,25 @@ pub(crate) fn check_id(id: &str) -> Result<(), Failure> {
     }
 }
 
-pub(crate) fn check_timeout(timeout_ms: i64) -> Result<u32, Failure> {
-    match u32::try_from(timeout_ms) {
-        Ok(valid @ 1..=MAX_TIMEOUT_MS) => Ok(valid),
-        _ => Err(Failure::field(
-            Reason::InvalidArgument,
-            "timeout_ms",
-            format!("{timeout_ms} is out of range; allowed: 1 to {MAX_TIMEOUT_MS}"),
-        )),
-    }
-}
-
 fn partition_of_id(id: &str) -> u32 {
     partition_of(id, PARTITIONS as usize) as u32
 }
 
 impl Transactions {
+    pub fn check_timeout(&self, timeout_ms: i64) -> Result<u32, Failure> {
+        let max_ms = self.max_timeout.as_millis();
+        match u32::try_from(timeout_ms) {
+            Ok(valid) if (1..=max_ms).contains(&u128::from(valid)) => Ok(valid),
+            _ => Err(Failure::field(
+                Reason::InvalidArgument,
+                "timeout_ms",
+                format!(
+                    "{timeout_ms} is out of range; allowed: 1 to {max_ms} (transactions.max_timeout)"
+                ),
+            )),
+        }
+    }
+
     /// Creates `@transactions` if this is the cluster's first transactional id.
     pub(super) async fn create_topic(&self, context: &CallContext) -> Result<(), Failure> {
         if self
@@ -194,6 +197,12 @@ impl Transactions {
                 Action::Add(_) => wait_marked(&shard, id, context).await.unwrap_or(None),
                 _ => None,
             },
+            max_state_bytes: self
+                .node
+                .controller()
+                .versions
+                .is_on(CAPACITY)
+                .then_some(self.max_state_bytes),
         };
         let message_id = match act.action {
             Action::Complete(_) => RESERVE_COMMAND_ID,

@@ -27,7 +27,7 @@ use futures_util::{
     future::{BoxFuture, join_all},
     stream::{self, FuturesUnordered},
 };
-use imprint_proto::{ids::GroupId, limits::PRODUCER_EXPIRY_US};
+use imprint_proto::ids::GroupId;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -127,8 +127,10 @@ impl Driver<'_> {
                 due.extend(self.timed_out(&mut seen));
             }
             if now >= expiry {
-                expiry = now + EXPIRE_EVERY;
-                due.extend(self.idle());
+                let idle = self.idle();
+                let has_more = idle.len() == EXPIRE_AT_ONCE;
+                expiry = now + if has_more { ATTEMPT } else { EXPIRE_EVERY };
+                due.extend(idle);
             }
             for (id, job) in due {
                 if running.insert((id.clone(), job)) {
@@ -165,9 +167,15 @@ impl Driver<'_> {
 
     fn idle(&self) -> Vec<(String, Job)> {
         let now = self.core.retention.now(self.transactions.clock.as_ref());
+        let after = self
+            .core
+            .node
+            .settings
+            .duration("transactions.forget_after");
+        let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         self.shard.read(|state| {
             let idle = state.record().ids.iter().filter(|(_, last)| {
-                !last.is_unfinished() && is_expired(last.updated_us, PRODUCER_EXPIRY_US, now)
+                !last.is_unfinished() && is_expired(last.updated_us, after_us, now)
             });
             idle.take(EXPIRE_AT_ONCE)
                 .map(|(id, last)| (id.clone(), Job::Expire(last.updated_us)))

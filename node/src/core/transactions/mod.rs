@@ -10,7 +10,7 @@ mod inspect;
 mod native;
 mod participant;
 
-pub(crate) use coordinator::{check_id, check_timeout};
+pub(crate) use coordinator::check_id;
 
 use super::{
     CoreParts,
@@ -43,7 +43,7 @@ use imprint_proto::{
     limits::BatchLimits,
 };
 use imprint_raft::seams::Clock;
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 /// Serves transaction requests.
 pub(crate) struct Transactions {
@@ -54,6 +54,9 @@ pub(crate) struct Transactions {
     pub(super) verifier: Verifier,
     shards: Arc<Shards>,
     clock: Arc<dyn Clock>,
+    /// The settings of these names in `transactions`.
+    max_timeout: Duration,
+    max_state_bytes: u64,
 }
 
 /// A local replica that leads, as far as it knows.
@@ -78,6 +81,8 @@ impl Transactions {
             verifier: Verifier::new(parts, node, router),
             shards: Arc::clone(&parts.shards),
             clock: Arc::clone(&parts.clock),
+            max_timeout: node.settings.duration("transactions.max_timeout"),
+            max_state_bytes: node.settings.size("transactions.max_state_bytes"),
         })
     }
 

@@ -1,6 +1,6 @@
 //! Validates and authorizes the requests of `imprint.v1.TransactionService`.
 
-use super::{Transactions, calls::Act, check_id, check_timeout};
+use super::{Transactions, calls::Act, check_id};
 use crate::{
     access::{Resource, Right},
     consumer_groups::pending::AnyCommit,
@@ -73,7 +73,7 @@ impl Core {
         self.authorize(context, Right::Write, Resource::TransactionalId(&id))?;
         let timeout_ms = match request.timeout_ms {
             0 => DEFAULT_TIMEOUT_MS,
-            given => check_timeout(given.into())?,
+            given => self.transactions.check_timeout(given.into())?,
         };
         self.transactions.create_topic(context).await?;
         let action = Action::Init(Init {

@@ -1,5 +1,7 @@
 //! The table of handlers, and ApiVersions, which advertises it. The versions are those of [`requests::versions`].
 
+mod outcome;
+
 use super::{Call, connection::Closed, fetch, fetch_frame, produce};
 use crate::core::Pipeline;
 use bytes::{BufMut, Bytes, BytesMut};
@@ -12,6 +14,8 @@ use kafka_protocol::{
     },
     protocol::{Decodable, Encodable, HeaderVersion},
 };
+use outcome::Outcome;
+use tokio::time::Instant;
 
 /// The bytes to write for a request, in pieces; none for `acks=0`.
 pub(super) type Frame = Vec<Bytes>;
@@ -23,19 +27,22 @@ macro_rules! handlers {
 
         /// Decodes a checked request. Its handler runs when the reply is awaited.
         pub(super) fn dispatch(key: ApiKey, call: Call, correlation_id: i32, body: Bytes) -> Result<Reply, Closed> {
-            let version = call.version;
+            let (version, started) = (call.version, Instant::now());
             match key {
                 $(ApiKey::$key => {
                     let request = decode(body, version)?;
                     Ok(Box::pin(async move {
                         let response = Box::pin(super::$($handler)::+(&call, request)).await;
+                        outcome::count(&call, key, response.first_error(), started);
                         encode(&response, version, correlation_id)
                     }))
                 })*
                 ApiKey::Fetch => {
                     let request = decode(body, version)?;
                     Ok(Box::pin(async move {
-                        fetch_frame::encode(fetch::fetch(&call, request).await, version, correlation_id)
+                        let response = fetch::fetch(&call, request).await;
+                        outcome::count(&call, key, response.first_error(), started);
+                        fetch_frame::encode(response, version, correlation_id)
                     }))
                 }
                 _ => refuse(RequestError::Unsupported { key: key as i16, version, correlation_id }),
@@ -90,10 +97,13 @@ pub(super) async fn pipelined(
     correlation_id: i32,
     body: Bytes,
 ) -> Result<Reply, Closed> {
-    let request = decode(body, call.version)?;
+    let (request, started) = (decode(body, call.version)?, Instant::now());
     let submitted = produce::submit(&call, pipeline, request).await;
     Ok(Box::pin(async move {
-        match submitted.response(&call).await {
+        let response = submitted.response(&call).await;
+        let error = response.as_ref().and_then(Outcome::first_error);
+        outcome::count(&call, ApiKey::Produce, error, started);
+        match response {
             Some(response) => encode(&response, call.version, correlation_id),
             None => Ok(Frame::new()),
         }

@@ -169,7 +169,7 @@ impl Reader {
             Ok(checked) => checked,
             Err(error) => return api::refuse(error),
         };
-        let (key, version, started) = (checked.key, checked.version, Instant::now());
+        let (key, version) = (checked.key, checked.version);
         self.connection.check_login(key).await?;
         if cut_off::refuses(&server.core, key).await {
             return Err(Closed::CutOff);
@@ -178,9 +178,8 @@ impl Reader {
         charge.permit.settle(body.len() as u64 + decoded_bytes);
         let header = RequestHeader::decode(&mut body, key.request_header_version(version));
         let header = header.map_err(|_| RequestError::Malformed)?;
-        let core = Arc::clone(&server.core);
         let call = Call {
-            core: Arc::clone(&core),
+            core: Arc::clone(&server.core),
             version,
             // Copied, since a slice would keep the whole request in memory.
             client_id: StrBytes::from_string(header.client_id.unwrap_or_default().to_string()),
@@ -199,8 +198,6 @@ impl Reader {
         };
         Ok(Box::pin(async move {
             let response = reply.await;
-            core.metrics()
-                .answered(&format!("kafka.{key:?}"), "Ok", started.elapsed());
             drop((turn, charge));
             response
         }))

@@ -8,10 +8,7 @@ use crate::{
         pending::AnyCommit,
     },
     controller::is_internal,
-    core::{
-        coordinator::MAX_METADATA_BYTES,
-        transactions::{Transactions, check_timeout},
-    },
+    core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
     failure::{Failure, Reason, Subreason},
     request::CallContext,
     transactions::{Action, End, Init, ProducerEpoch},
@@ -57,6 +54,10 @@ fn state_name(state: TransactionState) -> &'static str {
 
 /// `fenced_since` is the API's first version with PRODUCER_FENCED.
 fn code(call: &Call, failure: &Failure, fenced_since: i16) -> i16 {
+    // Its code is shared with other refusals, so the response does not tell.
+    if failure.subreason() == Some(Subreason::TransactionLimit) {
+        call.core.metrics().error(failure.reason_name());
+    }
     match (failure.subreason(), failure.reason) {
         (Some(Subreason::ConcurrentTransaction), _) => Kafka::ConcurrentTransactions.code(),
         (_, Reason::ProducerFenced) if call.version >= fenced_since => Kafka::ProducerFenced.code(),
@@ -93,7 +94,11 @@ pub(super) async fn init(
     request: &InitProducerIdRequest,
 ) -> InitProducerIdResponse {
     let response = InitProducerIdResponse::default().with_producer_epoch(-1);
-    let Ok(timeout_ms) = check_timeout(request.transaction_timeout_ms.into()) else {
+    let Ok(timeout_ms) = call
+        .core
+        .transactions
+        .check_timeout(request.transaction_timeout_ms.into())
+    else {
         return response.with_error_code(Kafka::InvalidTransactionTimeout.code());
     };
     let producer =
@@ -236,7 +241,13 @@ pub(super) async fn end(call: &Call, request: EndTxnRequest) -> EndTxnResponse {
         // If the request was not late after all, the client repeats it on a new connection.
         call.disconnect();
     }
-    EndTxnResponse::default().with_error_code(failure.map_or(0, |failure| code(call, &failure, 2)))
+    let code = failure.map_or(0, |failure| match failure.subreason() {
+        // A restored Flink job commits its last transactions again. If the id is gone, it continues after this code, but fails
+        // for ever on Kafka's INVALID_PRODUCER_ID_MAPPING.
+        Some(Subreason::TransactionalIdNotFound) => Kafka::InvalidTxnState.code(),
+        _ => code(call, &failure, 2),
+    });
+    EndTxnResponse::default().with_error_code(code)
 }
 
 pub(super) async fn commit_offsets(

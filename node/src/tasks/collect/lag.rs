@@ -29,7 +29,17 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
 }
 
 fn encode_memberships(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
-    let groups = core.parts.shards.memberships();
+    let max = core.node.settings.integer("groups.max_series") as usize;
+    let (groups, omitted) = core.parts.shards.memberships(max);
+    let help = "Series of consumer groups that groups.max_series omits, by metric";
+    let mut metric =
+        encoder.encode_descriptor("group_series_omitted", help, None, MetricType::Gauge)?;
+    for (kind, count) in [
+        ("lag", core.parts.shards.lags_omitted()),
+        ("members", omitted),
+    ] {
+        ConstGauge::new(super::number(count)).encode(metric.encode_family(&[("kind", kind)])?)?;
+    }
     let help = "Members of a consumer group";
     let mut metric = encoder.encode_descriptor("group_members", help, None, MetricType::Gauge)?;
     for (name, members, _) in &groups {

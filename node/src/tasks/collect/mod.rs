@@ -1,5 +1,6 @@
 //! Gauges that mirror the node's state, read at scrape time.
 
+mod capacity;
 mod lag;
 mod process;
 mod replication;
@@ -265,6 +266,7 @@ impl Collector for NodeCollector {
         }
         Self::features(&mut encoder, &core)?;
         replication::encode(&mut encoder, &core)?;
+        capacity::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)

@@ -1,13 +1,26 @@
-//! Unfinished transactions, exported only by their coordinator.
+//! Evicted transactional ids, and unfinished transactions, which only their coordinator exports.
 
-use crate::core::Core;
+use crate::{controller::TRANSACTIONS_TOPIC, core::Core};
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::gauge::ConstGauge,
+    metrics::{counter::ConstCounter, gauge::ConstGauge},
 };
 use std::{fmt, time::Duration};
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
+    let logs = core.health.local_partitions(TRANSACTIONS_TOPIC).into_iter();
+    let shards = logs.map(|log| core.parts.shards.transactions.of(log));
+    let evicted: u64 = shards
+        .map(|shard| shard.read(|state| state.record().evicted))
+        .sum();
+    let evicted = ConstCounter::new(evicted);
+    let help = "Single-use transactional ids that this node's replicas evicted before they expired";
+    evicted.encode(encoder.encode_descriptor(
+        "transactional_ids_evicted",
+        help,
+        None,
+        evicted.metric_type(),
+    )?)?;
     let ages = core.transactions.open_ages();
     let help = "Transactions that this node coordinates and that are open or await their markers";
     super::NodeCollector::gauge(encoder, "transactions_open", help, ages.len() as u64)?;

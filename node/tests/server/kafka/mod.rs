@@ -2,6 +2,7 @@
 
 mod admin;
 mod bad_input;
+mod capacity;
 mod cluster;
 mod epochs;
 mod groups;

@@ -37,7 +37,7 @@ impl Producer {
         assert_eq!(wire.call(3, &find).await.error_code, 0);
         let init = InitProducerIdRequest::default().with_transactional_id(Some(id()));
         assert_eq!(
-            wire.call(4, &init.clone().with_transaction_timeout_ms(900_001))
+            wire.call(4, &init.clone().with_transaction_timeout_ms(3_600_001))
                 .await
                 .error_code,
             50

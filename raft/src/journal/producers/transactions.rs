@@ -13,8 +13,10 @@ use super::table::{Producer, Role};
 use super::{ProducerTable, StoredBefore};
 use crate::journal::{LogPos, VoidOutcome};
 
-/// Per partition. Their producers are never evicted, so this bounds the table.
-const MAX_OPEN_TRANSACTIONS: usize = 500;
+/// Open transactions that every partition allows. Their producers are never evicted, so they must leave room in the table.
+const MIN_OPEN_TRANSACTIONS: usize = 500;
+/// After a limit entry, one producer in this many may have an open transaction.
+const PRODUCERS_PER_OPEN_TRANSACTION: usize = 10;
 
 imprint_proto::envelope! {
     /// A producer's transactions in one partition.
@@ -45,7 +47,9 @@ pub enum TransactionRefusal {
     Unconfirmed = 9,
     #[error("the producer has an open transaction here, so its batches must be transactional")]
     NotTransactional = 10,
-    #[error("the partition has {MAX_OPEN_TRANSACTIONS} open transactions, which is the limit")]
+    #[error(
+        "the partition has reached its limit of open transactions: {MIN_OPEN_TRANSACTIONS}, or from logical version 4 a tenth of limits.max_producers if that is more"
+    )]
     TooManyOpen = 11,
 }
 
@@ -102,15 +106,34 @@ impl ProducerTable {
             .unwrap_or_default()
     }
 
-    /// The first offsets of the transactions that are open at the log's end.
-    fn open_at_end(&self) -> impl Iterator<Item = u64> {
+    /// The first offsets of the open transactions whose producers have uncommitted batches.
+    fn open_ahead(&self) -> impl Iterator<Item = u64> {
+        let ahead = self.ahead.values();
+        ahead.filter_map(|ahead| ahead.producer.transactions.open)
+    }
+
+    /// How many transactions are open at the log's end.
+    pub(in crate::journal) fn open_count(&self) -> usize {
+        let ahead = self.ahead.keys();
+        let superseded = ahead.filter_map(|id| self.committed.get(*id)?.transactions.open);
+        self.committed.open.len() - superseded.count() + self.open_ahead().count()
+    }
+
+    /// Only the leader checks it, so it is no part of what replicas must agree on.
+    pub(in crate::journal) fn max_open(&self) -> usize {
+        let newest = self.limits.back().map(|(_, limit)| *limit);
+        let producers = newest.unwrap_or(self.committed.limit()).0;
+        let producers = producers.map_or(0, |max| max.get() as usize);
+        MIN_OPEN_TRANSACTIONS.max(producers / PRODUCERS_PER_OPEN_TRANSACTION)
+    }
+
+    /// The first offset of the oldest transaction that is open at the log's end, other than the one that began at `own`.
+    fn oldest_open_except(&self, own: Option<u64>) -> Option<u64> {
+        let is_other = |first: &u64| Some(*first) != own;
         let committed = self.committed.open.iter();
         let unchanged = committed.filter(|(_, id)| !self.ahead.contains_key(*id));
-        let changed = self
-            .ahead
-            .values()
-            .filter_map(|ahead| ahead.producer.transactions.open);
-        unchanged.map(|(first, _)| *first).chain(changed)
+        let oldest = unchanged.map(|(first, _)| *first).find(is_other);
+        self.open_ahead().filter(is_other).chain(oldest).min()
     }
 
     pub(in crate::journal) fn needs_ticket(
@@ -161,7 +184,7 @@ impl ProducerTable {
             (false, Some(_)) => Err(TransactionRefusal::NotTransactional),
             (true, Some(known)) if known.epoch == stamp.epoch => Ok(()),
             (true, Some(_)) => Err(TransactionRefusal::Unconfirmed),
-            (true, None) if self.open_at_end().count() >= MAX_OPEN_TRANSACTIONS => {
+            (true, None) if self.open_count() >= self.max_open() => {
                 Err(TransactionRefusal::TooManyOpen)
             }
             (true, None) => self.check_ticket(stamp.producer_id, batch.ticket(), term),
@@ -187,8 +210,9 @@ impl ProducerTable {
             Some(_) => {}
             None => self.check_ticket(marker.producer_id, proposed.ticket(), term)?,
         }
-        let others = self.open_at_end().filter(|first| Some(*first) != open);
-        marker.stable_offset = others.min().unwrap_or(offset.saturating_add(1));
+        marker.stable_offset = self
+            .oldest_open_except(open)
+            .unwrap_or(offset.saturating_add(1));
         marker.first_offset = open.unwrap_or(offset);
         let batch = marker.batch(proposed.partition_id(), proposed.header().origin_timestamp);
         batch.ok_or_else(|| TransactionRefusal::Unconfirmed.into())

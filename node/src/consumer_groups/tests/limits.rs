@@ -1,0 +1,101 @@
+//! The configurable limits, and the packed form of groups without members.
+
+use super::*;
+use imprint_proto::envelope;
+use rand::{Rng, SeedableRng, rngs::StdRng};
+
+fn limited() -> GroupsState {
+    let mut state = GroupsState::default();
+    state.set_limits(GroupLimits::of(&crate::config::Settings::default()));
+    state
+}
+
+fn commit(group: &str, partitions: u32, partition: u32, next_offset: u64) -> Command {
+    Command::Commit(CommitOffsets {
+        group: group.into(),
+        member_id: String::new(),
+        generation: 0,
+        seek: false,
+        topics: vec![TopicOffsets {
+            topic: facts(partitions),
+            offsets: vec![NewOffset {
+                partition,
+                next_offset,
+                metadata: String::new(),
+            }],
+        }],
+    })
+}
+
+fn join(group: &str, partitions: u32) -> Command {
+    Command::Join(JoinGroup {
+        group: group.into(),
+        member_id: "a".into(),
+        static_name: String::new(),
+        client: String::new(),
+        session_timeout_ms: 10_000,
+        topics: vec![facts(partitions)],
+    })
+}
+
+/// Adds groups that commit one offset of 100 partitions, and returns how many fit.
+fn fill(state: &mut GroupsState, numbers: std::ops::Range<usize>) -> usize {
+    let mut fits = |number: &usize| {
+        let command = commit(&format!("throwaway-{number}"), 100, 7, 1);
+        state.apply(&command, 1).done.is_ok()
+    };
+    numbers.take_while(&mut fits).count()
+}
+
+#[test]
+fn a_state_that_was_full_takes_its_share_of_100_000_groups_once_limits_are_set() {
+    let mut state = GroupsState::default();
+    assert_eq!(fill(&mut state, 0..4000), 3317, "the old rule");
+    assert!(state.apply(&join("new", 100), 1).done.is_err());
+
+    state.set_limits(limited().limits().unwrap());
+    let share = 100_000 / GROUPS_PARTITIONS as usize;
+    assert_eq!(fill(&mut state, 3317..share), share - 3317);
+    assert!(state.bytes() < state.new_group_limit() / 2);
+    let snapshot = envelope::encode(&state.to_record());
+    assert!(snapshot.len() as u64 <= state.bytes());
+    assert!(GroupsState::from_record(envelope::decode(snapshot).unwrap()) == state);
+}
+
+#[test]
+fn packing_changes_no_answer_and_no_offset() {
+    let mut random = StdRng::seed_from_u64(1);
+    let (mut plain, mut packing) = (GroupsState::default(), limited());
+    let (mut partitions, mut packed) = (2, 0);
+    for step in 0..2000 {
+        partitions += u32::from(random.random_ratio(1, 100));
+        let group = "g".to_owned();
+        let command = match random.random_range(0..10) {
+            0 => join("g", partitions),
+            1..4 => Command::Leave(LeaveGroup {
+                group,
+                member_ids: vec!["a".into()],
+            }),
+            4 => Command::Follow(FollowTopics {
+                group,
+                topics: vec![facts(partitions)],
+                gone: Vec::from_iter(random.random_ratio(1, 5).then_some(1)),
+            }),
+            _ => {
+                let partition = random.random_range(0..partitions);
+                commit("g", partitions, partition, random.random_range(0..=step))
+            }
+        };
+        assert_eq!(plain.apply(&command, step), packing.apply(&command, step));
+        let view = |state: &GroupsState| -> Vec<_> {
+            let slots = state.group("g").into_iter().flat_map(Group::slots);
+            slots
+                .map(|(.., at, slot)| (at, slot.owner, slot.committed.clone()))
+                .collect()
+        };
+        assert_eq!(view(&plain), view(&packing));
+        assert_eq!(GroupsState::from_record(packing.to_record()), packing);
+        packed += usize::from(packing.bytes() < plain.bytes());
+    }
+    assert!(packed > 100, "{packed}");
+}

@@ -1,0 +1,154 @@
+//! The limits that ordinary use can reach, and how close this node is to each.
+//!
+//! Each [`Capacity`] becomes the gauges `imprint_capacity_used` and `imprint_capacity_limit`, and from [`WARN_PERCENT`] a health
+//! problem. The alert `ImprintCapacityLow` watches the gauges.
+
+use super::Health;
+use crate::{
+    access::users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
+    consumer_groups::pending::MAX_PENDING_BYTES,
+    controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
+    core::all_partitions,
+};
+use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
+
+const WARN_PERCENT: u64 = 80;
+
+/// One limit. Where each partition or group has its own, the fullest one on this node.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Capacity {
+    /// The label `cap`.
+    pub name: &'static str,
+    pub used: u64,
+    pub limit: u64,
+    remedy: &'static str,
+}
+
+/// The fullest of these pairs of use and limit; `None` if there are none.
+fn fullest(
+    name: &'static str,
+    uses: impl IntoIterator<Item = (u64, u64)>,
+    remedy: &'static str,
+) -> Option<Capacity> {
+    let share = |(used, limit): &(u64, u64)| (u128::from(*used) << 32) / u128::from(*limit).max(1);
+    let (used, limit) = uses.into_iter().max_by_key(share)?;
+    Some(Capacity {
+        name,
+        used,
+        limit,
+        remedy,
+    })
+}
+
+fn counts((used, limit): (usize, usize)) -> (u64, u64) {
+    (used as u64, limit as u64)
+}
+
+impl Health {
+    pub(crate) fn capacities(&self) -> Vec<Capacity> {
+        let mut all = self.group_capacities();
+        all.extend(self.transaction_capacities());
+        all.extend(self.controller_capacities());
+        all.into_iter().flatten().collect()
+    }
+
+    pub(super) fn capacity_problems(&self) -> Vec<String> {
+        let mut low = self.capacities();
+        low.retain(|one| one.used * 100 >= one.limit * WARN_PERCENT);
+        let problem = |one: Capacity| {
+            format!(
+                "{} is at {}% of its limit on node {} ({} of {}): {}",
+                one.name,
+                one.used * 100 / one.limit.max(1),
+                self.node.node_id(),
+                one.used,
+                one.limit,
+                one.remedy
+            )
+        };
+        low.into_iter().map(problem).collect()
+    }
+
+    /// The partitions of a topic that have a replica here.
+    pub(crate) fn local_partitions(&self, topic: &str) -> Vec<GroupId> {
+        let places = self.node.controller().topics.get(topic).map(all_partitions);
+        let logs = places.into_iter().flatten().map(|place| place.group());
+        logs.filter(|log| self.node.replica(*log).is_some())
+            .collect()
+    }
+
+    fn group_capacities(&self) -> Vec<Option<Capacity>> {
+        let (mut bytes, mut pending) = (Vec::new(), Vec::new());
+        let (mut members, mut partitions) = (Vec::new(), Vec::new());
+        for log in self.local_partitions(GROUPS_TOPIC) {
+            self.shards.of(log).read(|state| {
+                bytes.push((state.bytes(), state.new_group_limit()));
+                pending.push((state.pending.bytes, MAX_PENDING_BYTES));
+                for (_, group) in state.groups_with_members() {
+                    let widest = group.partitions().max(group.subscriptions());
+                    members.push(counts((group.member_count(), state.bounds().members)));
+                    partitions.push(counts((widest, state.bounds().partitions)));
+                }
+            });
+        }
+        vec![
+            fullest(
+                "group_state_bytes",
+                bytes,
+                "delete unused consumer groups, lower groups.forget_after or raise groups.max_state_bytes",
+            ),
+            fullest("group_members", members, "raise groups.max_members"),
+            fullest(
+                "group_partitions",
+                partitions,
+                "split the consumer group or raise groups.max_partitions",
+            ),
+            fullest(
+                "pending_offset_bytes",
+                pending,
+                "end the transactions in `imprint transaction list --open`",
+            ),
+        ]
+    }
+
+    fn transaction_capacities(&self) -> [Option<Capacity>; 2] {
+        let logs = self.local_partitions(TRANSACTIONS_TOPIC).into_iter();
+        let bytes = logs.map(|log| {
+            let shard = self.shards.transactions.of(log);
+            shard.read(|state| counts((state.retained_bytes(), state.new_id_limit())))
+        });
+        let replicas = self.node.replicas.open_groups().into_iter();
+        let open = replicas.filter_map(|log| self.node.replica(log)?.open_transactions());
+        [
+            fullest(
+                "transaction_state_bytes",
+                bytes,
+                "lower transactions.forget_after or raise transactions.max_state_bytes",
+            ),
+            fullest(
+                "open_transactions",
+                open.map(counts),
+                "abort abandoned transactions or raise limits.max_producers",
+            ),
+        ]
+    }
+
+    fn controller_capacities(&self) -> [Option<Capacity>; 4] {
+        let state = self.node.controller();
+        let users = &state.sections.users;
+        let acls = users.by_name.values().map(|user| user.acls.len()).sum();
+        let names = state.producers.names_in_use(self.wall_clock.now_micros());
+        let one = |name, used, limit, remedy| fullest(name, [counts((used, limit))], remedy);
+        [
+            one(
+                "producer_names",
+                names,
+                MAX_PRODUCER_NAMES,
+                "reuse producer names; each is free after 7 idle days",
+            ),
+            one("users", users.by_name.len(), MAX_USERS, "delete users"),
+            one("tokens", users.tokens.len(), MAX_TOKENS, "revoke tokens"),
+            one("acls", acls, MAX_ACLS, "replace ACLs by prefix ACLs"),
+        ]
+    }
+}

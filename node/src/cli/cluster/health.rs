@@ -30,7 +30,8 @@ pub(super) async fn run(context: &Context) -> Result<(), CliError> {
         _ => v1::ReplicationStatus::default(),
     };
     problems.extend(survey.problems);
-    let warnings = survey.warnings;
+    let mut warnings = survey.warnings;
+    warnings.retain(|warning| !problems.contains(warning));
     // Listing topics needs a controller, and its absence is already reported.
     if status.controller_leader != 0 {
         let limit = context.client.options().deadline + MAX_LAG;

@@ -1,7 +1,7 @@
 //! The limits that ordinary use can reach, and how close this node is to each.
 //!
-//! Each [`Capacity`] becomes the gauges `imprint_capacity_used` and `imprint_capacity_limit`, and from [`WARN_PERCENT`] a health
-//! problem. The alert `ImprintCapacityLow` watches the gauges.
+//! Each [`Capacity`] becomes the gauges `imprint_capacity_used` and `imprint_capacity_limit`, from [`WARNING_PERCENT`] a health
+//! warning, and from [`PROBLEM_PERCENT`] a problem. The alert `ImprintCapacityLow` watches the gauges.
 
 use super::Health;
 use crate::{
@@ -12,7 +12,9 @@ use crate::{
 };
 use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 
-const WARN_PERCENT: u64 = 80;
+const WARNING_PERCENT: u64 = 80;
+/// Refusals begin a little below 100%, where the next request does not fit.
+const PROBLEM_PERCENT: u64 = 95;
 
 /// One limit. Where each partition or group has its own, the fullest one on this node.
 #[derive(Debug, Clone, Copy)]
@@ -52,10 +54,18 @@ impl Health {
         all.into_iter().flatten().collect()
     }
 
+    pub(crate) fn capacity_warnings(&self) -> Vec<String> {
+        self.capacities_from(WARNING_PERCENT)
+    }
+
     pub(super) fn capacity_problems(&self) -> Vec<String> {
+        self.capacities_from(PROBLEM_PERCENT)
+    }
+
+    fn capacities_from(&self, percent: u64) -> Vec<String> {
         let mut low = self.capacities();
-        low.retain(|one| one.used * 100 >= one.limit * WARN_PERCENT);
-        let problem = |one: Capacity| {
+        low.retain(|one| one.used * 100 >= one.limit * percent);
+        let sentence = |one: Capacity| {
             format!(
                 "{} is at {}% of its limit on node {} ({} of {}): {}",
                 one.name,
@@ -66,7 +76,7 @@ impl Health {
                 one.remedy
             )
         };
-        low.into_iter().map(problem).collect()
+        low.into_iter().map(sentence).collect()
     }
 
     /// The partitions of a topic that have a replica here.

@@ -133,6 +133,7 @@ impl Operations {
             tls_files_unusable: tls.is_some_and(NodeTls::has_unusable_files),
             warnings: tls.map(NodeTls::warnings).unwrap_or_default(),
         };
+        report.warnings.extend(self.health.capacity_warnings());
         for (group, replica) in self.tracker.replicas() {
             if !self.node.is_stopping()
                 && !replica.has_stopped()

@@ -65,8 +65,8 @@ async fn answers(broker: &Broker, api: &str, code: &str) -> Option<u64> {
 }
 
 async fn warns_of(broker: &Broker, cap: &str) -> bool {
-    let problems = broker.client.admin().status().await.unwrap().problems;
-    problems.iter().any(|problem| problem.starts_with(cap))
+    let status = broker.client.admin().replication_status().await.unwrap();
+    status.warnings.iter().any(|one| one.starts_with(cap))
 }
 
 struct Producer {
@@ -295,6 +295,8 @@ async fn a_full_groups_partition_refuses_only_new_groups_and_says_so() {
         Some(1)
     );
     assert!(warns_of(&broker, "group_state_bytes").await);
+    let problems = broker.client.admin().status().await.unwrap().problems;
+    assert!(problems.concat().contains("groups.max_state_bytes"));
 
     assert_eq!(join(wire, older).await, 0);
     assert_eq!(join(wire, &refused).await, GroupMaxSizeReached.code());

@@ -1,6 +1,6 @@
 //! Transactions, on top of one [`Producer`] per topic and transaction.
 //!
-//! Each transaction has its own epoch and its own producers, so nothing that is left of one can reach the next.
+//! Each transaction has its own epoch and its own producers, so a late batch of one cannot end up in the next.
 
 use super::identity::Who;
 use super::{Delivery, Guarantee, NewMessage, ProduceError, Producer, ProducerOptions};
@@ -24,9 +24,10 @@ const METADATA_MAX_AGE: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct TransactionOptions {
-    /// The cluster aborts a transaction that is open for this long. Default 60 s; at most `transactions.max_timeout`, by default one hour.
+    /// The cluster aborts a transaction that is open for this long. Default 60 s; at most `transactions.max_timeout`,
+    /// by default one hour.
     pub timeout: Duration,
-    /// For each topic. `guarantee`, `name` and `stop_at_failure` are ignored.
+    /// Settings of each topic's producer. `guarantee`, `name` and `stop_at_failure` are ignored.
     pub producer: ProducerOptions,
     /// How keys map to partitions.
     pub partitioner: Partitioner,
@@ -42,11 +43,11 @@ impl Default for TransactionOptions {
     }
 }
 
-/// One transaction, as its producers see it.
+/// The state of one transaction that its per-topic producers share.
 #[derive(Debug)]
 pub(super) struct Transaction {
     identity: v1::TransactionalIdentity,
-    /// The coordinator may have heard of it.
+    /// Set before the first request that may open the transaction at the coordinator.
     begun: AtomicBool,
 }
 
@@ -81,7 +82,7 @@ impl Transaction {
 #[derive(Debug)]
 enum State {
     Writing,
-    /// It can only be aborted.
+    /// The transaction can only be aborted.
     Failed(ClientError),
     /// A commit was sent, and its outcome is not known.
     InDoubt,
@@ -113,12 +114,16 @@ pub struct TransactionalProducer {
     state: State,
     producers: Vec<Producer>,
     metadata: BTreeMap<String, (Instant, v1::Topic, BatchLimits)>,
-    /// The last one that succeeded.
+    /// The last successful commit or abort request. `close` repeats it to wait for the markers.
     last_end: Option<v1::EndTransactionRequest>,
 }
 
 impl Client {
     /// Takes over a transactional id: its previous producer is fenced, and that producer's open transaction aborted.
+    ///
+    /// # Errors
+    /// As for [`Transactions::init`](crate::Transactions::init). If the outcome is unknown, the previous producer may have
+    /// been fenced.
     pub async fn transactional_producer(
         &self,
         id: &str,
@@ -147,13 +152,18 @@ impl TransactionalProducer {
     /// Accepts a message into the transaction. [`commit`](Self::commit) reports whether it was stored.
     ///
     /// # Errors
-    /// The message was not accepted.
+    /// As for [`topic`](Self::topic) and [`Producer::send`]. The message was not accepted and will not be stored. That
+    /// alone does not fail the transaction, so abort it if it must not commit without this message.
     pub async fn send(&mut self, topic: &str, message: NewMessage<'_>) -> Result<(), ProduceError> {
         let _: Delivery = self.topic(topic).await?.send(message).await?;
         Ok(())
     }
 
     /// The transaction's producer for a topic: to learn the offsets of messages, or to send concurrently.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). A failed transaction returns its
+    /// error until it is aborted, and one whose commit is in doubt returns `INVALID_TRANSACTION_STATE`.
     pub async fn topic(&mut self, topic: &str) -> Result<&Producer, ClientError> {
         self.check_writing()?;
         if let Some(at) = self
@@ -180,13 +190,13 @@ impl TransactionalProducer {
         Ok(&self.producers[self.producers.len() - 1])
     }
 
-    /// Adds offsets to the transaction. An error, also one that is passed in, leaves only an abort.
+    /// Adds offsets to the transaction. After any error, including one in `requests`, it can only be aborted.
     pub(crate) async fn add_offsets(
         &mut self,
         requests: Result<Vec<v1::CommitOffsetsRequest>, &str>,
     ) -> Result<(), ClientError> {
         self.check_writing()?;
-        // Stays so on an error, and if this call is cancelled.
+        // Set first, so that the transaction stays failed after an error or a cancellation.
         self.state = State::Failed(out_of_order(
             "the transaction's offsets were not stored: abort it",
         ));
@@ -204,8 +214,8 @@ impl TransactionalProducer {
     /// Flushes and commits. It returns once the decision is durable; readers see the messages a moment later.
     ///
     /// # Errors
-    /// With [`Outcome::Unknown`] the transaction may be committed: call this again to find out. Otherwise it is not, and
-    /// [`abort`](Self::abort) makes way for the next. After `PRODUCER_FENCED` nothing works any more.
+    /// With [`Outcome::Unknown`] the transaction may be committed: call this again to find out. Otherwise it is not
+    /// committed: call [`abort`](Self::abort) before the next one. After `PRODUCER_FENCED` this producer is unusable.
     pub async fn commit(&mut self) -> Result<(), ClientError> {
         let was_in_doubt = matches!(self.state, State::InDoubt);
         if !was_in_doubt {
@@ -231,8 +241,9 @@ impl TransactionalProducer {
     /// Discards the transaction. Consumers are not rewound: seek them to the first message that has to be processed again.
     ///
     /// # Errors
-    /// It may be called again. `INVALID_TRANSACTION_STATE` means that a commit of unknown outcome succeeded;
-    /// [`commit`](Self::commit) then confirms it.
+    /// After a transient error the transaction may still be open: call this again. `INVALID_TRANSACTION_STATE` means that
+    /// a commit of unknown outcome succeeded; [`commit`](Self::commit) then confirms it. After `PRODUCER_FENCED` this
+    /// producer is unusable.
     pub async fn abort(&mut self) -> Result<(), ClientError> {
         let aborted = out_of_order("the transaction is being aborted");
         for producer in self.producers.drain(..) {
@@ -245,7 +256,11 @@ impl TransactionalProducer {
         self.end(false).await
     }
 
-    /// Aborts what is not committed, and waits until every partition shows the last transaction's outcome.
+    /// Aborts any open transaction, and waits until every partition has the last transaction's marker.
+    ///
+    /// # Errors
+    /// As for [`abort`](Self::abort), or the wait failed. Committed transactions stay committed, and an open one is aborted
+    /// when it times out.
     pub async fn close(mut self) -> Result<(), ClientError> {
         if !self.producers.is_empty() || self.transaction.begun.load(Ordering::Acquire) {
             self.abort().await?;
@@ -260,7 +275,7 @@ impl TransactionalProducer {
     async fn flush(&mut self) -> Result<(), ClientError> {
         let flushes: Vec<_> = self.producers.iter().map(Producer::flush).collect();
         join_all(flushes).await;
-        // A closed budget means that a partition's task was lost, with its messages.
+        // The buffer's semaphore is closed when a partition's sender task dies with unacknowledged messages.
         let is_lost = self
             .producers
             .iter()
@@ -291,7 +306,7 @@ impl TransactionalProducer {
         Ok(())
     }
 
-    /// Whatever became of a message, the transaction is certainly not committed.
+    /// Marks the transaction as failed. The outcome becomes `Refused`: it is not committed, even if a message is in doubt.
     fn fail(&mut self, error: ClientError) -> ClientError {
         let attempts = error.attempts();
         let error = error.about(attempts, Outcome::Refused);

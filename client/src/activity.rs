@@ -28,9 +28,9 @@ impl Greeting {
             // A SETTINGS frame: three bytes of length, then type 4.
             [0] | [0, _] | [0, _, _] | [0, _, _, 4, ..] => Greeting::Http2,
             [b'H', b'T', b'T', b'P', ..] => Greeting::Http1,
-            [21, 3, ..] => {
-                Greeting::Alert("it requires TLS, and this client used plaintext".to_owned())
-            }
+            [21, 3, ..] => Greeting::Alert(
+                "the other side requires TLS, and this client used plaintext".to_owned(),
+            ),
             _ => Greeting::Other,
         }
     }

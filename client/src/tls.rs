@@ -147,27 +147,30 @@ pub fn describe(error: &Error) -> String {
             other => return other.to_string(),
         },
         Error::AlertReceived(Alert::CertificateExpired) => {
-            "it rejects our certificate as expired or not valid yet"
+            "the other side rejects our certificate as expired or not valid yet"
         }
-        Error::AlertReceived(Alert::UnknownCA) => "it does not trust the CA of our certificate",
+        Error::AlertReceived(Alert::UnknownCA) => {
+            "the other side does not trust the CA of our certificate"
+        }
         Error::AlertReceived(Alert::BadCertificate | Alert::UnsupportedCertificate) => {
-            "it rejects the name or purpose of our certificate"
+            "the other side rejects the name or purpose of our certificate"
         }
         Error::AlertReceived(Alert::CertificateUnknown) => {
-            "it rejects our certificate, which may be self-signed; use one that the cluster's CA signed, or see its log"
+            "the other side rejects our certificate, which may be self-signed; use one that the cluster's CA signed, or \
+             see its log"
         }
         Error::AlertReceived(Alert::DecryptError) => {
-            "it can't verify the signature of our certificate: another CA of the same name signed it, or an unsupported key \
-             such as P-521"
+            "the other side can't verify the signature of our certificate: another CA of the same name signed it, or an \
+             unsupported key such as P-521"
         }
         Error::AlertReceived(Alert::CertificateRequired) => {
-            "it requires a certificate; this may be the peer port"
+            "the other side requires a certificate; this may be the peer port"
         }
         Error::AlertReceived(Alert::NoApplicationProtocol) => {
-            "it serves another protocol on this port"
+            "the other side serves another protocol on this port"
         }
-        Error::NoCertificatesPresented => "it presented no certificate",
-        Error::InvalidMessage(_) => "it speaks plaintext, not TLS",
+        Error::NoCertificatesPresented => "the other side presented no certificate",
+        Error::InvalidMessage(_) => "the other side speaks plaintext, not TLS",
         other => return other.to_string(),
     };
     text.to_owned()

@@ -107,7 +107,7 @@ secure_override() {
   export COMPOSE_FILE=docker-compose.yml:docs/compose.secure.yml
   check "the secure override starts" compose up -d --wait
   check "the certificates are copied out" compose cp imprint-1:/tls "$work/tls"
-  check "plaintext is refused" refused 'it requires TLS'
+  check "plaintext is refused" refused 'the other side requires TLS'
   check "an anonymous client is refused" refused UNAUTHENTICATED --tls-ca "$work/tls/ca.crt"
   export IMPRINT_CLIENT_CA=$work/tls/ca.crt IMPRINT_CLIENT_CERT=$work/tls/admin.crt IMPRINT_CLIENT_KEY=$work/tls/admin.key
   check "starting it again keeps the CA" same_ca_after_up

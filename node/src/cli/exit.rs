@@ -270,7 +270,7 @@ impl CliError {
         if let CliError::Produce(ProduceError::Call(error)) = self
             && error.outcome() == Outcome::Unknown
         {
-            hints.push("it is unknown whether the failed batch was or will be stored".to_owned());
+            hints.push("the failed batch may have been stored, or may still be".to_owned());
         }
         if let CliError::Produce(ProduceError::Call(error)) = self
             && error.reason() == Some(Reason::FeatureInactive.name())
@@ -343,7 +343,7 @@ pub fn reason_hint(reason: &str, server: &str) -> Option<String> {
             "a majority of the partition's replicas must be up and undamaged; `imprint cluster health` lists the problems"
         }
         "QUOTA_EXCEEDED" => "an administrator changes quotas with `imprint user quota`",
-        "OUTCOME_UNKNOWN" => "it is unknown whether the write took effect",
+        "OUTCOME_UNKNOWN" => "the write may or may not have taken effect",
         "TOPIC_EXISTS" => "`topic create --if-not-exists` accepts an existing topic",
         _ => return None,
     };

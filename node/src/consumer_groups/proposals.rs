@@ -99,7 +99,7 @@ async fn empty(queue: Arc<Mutex<Queue>>, log: Log) {
                 Ok(answers) => answers
                     .get(at)
                     .cloned()
-                    .ok_or_else(|| unreadable("it is missing")),
+                    .ok_or_else(|| unreadable("the command has no result")),
                 Err(error) => Err(error.clone().into()),
             };
             // Who asked may have gone.

@@ -13,7 +13,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-/// See the module's head.
+/// The replicated state of all consumer groups in one partition of `@groups`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GroupsState {
     groups: BTreeMap<String, Group>,

@@ -17,7 +17,7 @@ use imprint_proto::{
 };
 use std::{collections::BTreeMap, sync::Arc};
 
-/// See the module's head.
+/// The controller's producer id counter, and the id and epoch of each named producer.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Producers {
     next_id: u64,

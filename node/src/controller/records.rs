@@ -168,7 +168,7 @@ pub fn is_internal(topic: &str) -> bool {
 }
 
 impl TopicRecord {
-    /// See [`is_internal`].
+    /// Whether the cluster keeps this topic for itself, judged by its name ([`is_internal`]).
     pub fn is_internal(&self) -> bool {
         is_internal(&self.name)
     }

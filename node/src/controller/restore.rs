@@ -132,10 +132,10 @@ impl ControllerState {
                 restore.backup_id
             ),
             Some(_) if restore.backup_id == backup_id => "this backup was already restored".into(),
-            Some(topic) => format!("it has topic {:?}", topic.name),
+            Some(topic) => format!("topic {:?} exists", topic.name),
             // They would keep producer ids that the restore fences.
             None if self.topics.contains_key(TRANSACTIONS_TOPIC) => {
-                "it has had transactional producers".into()
+                "transactional producers have used it".into()
             }
             None => return Ok(()),
         };

@@ -5,7 +5,7 @@ use super::records::VersionsRecord;
 use crate::version::{FIRST, feature};
 use std::collections::BTreeSet;
 
-/// See the module's head.
+/// The cluster's active logical version and its enabled features.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Versions {
     active: u32,

@@ -8,7 +8,7 @@ use super::records::{RenewalRecord, VolumesRecord};
 use imprint_proto::ids::{GroupId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// See the module's head.
+/// The retired volumes, and each node's latest volume replacement.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Volumes {
     revision: u64,

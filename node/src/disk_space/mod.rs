@@ -184,7 +184,7 @@ envelope! {
         /// An old node says nothing of versions and runs the first one alone. An old reader never moves the version.
         #[since(1)]
         earliest_version: u32 = crate::version::FIRST,
-        /// As above.
+        /// The newest logical version that the node supports. Defaults like `earliest_version`.
         #[since(1)]
         latest_version: u32 = crate::version::FIRST,
         /// The version that its disk is marked with.

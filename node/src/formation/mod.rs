@@ -395,7 +395,7 @@ impl Formation {
         Ok(())
     }
 
-    /// The decision table of the module's head.
+    /// Chooses the next bootstrap step from the seeds' replies, by the table at the top of this file.
     fn decide(&self, answers: &BTreeMap<String, Answer>) -> Step {
         let records = answers.values().flatten().filter_map(|a| a.record.as_ref());
         if let Some(newest) = records.max_by_key(|record| record.revision) {

@@ -43,12 +43,12 @@ impl Peers for RaftPeers {
         timeout: Duration,
     ) -> Result<Bytes, PeerError> {
         let Some(peer) = self.table.get(node) else {
-            let detail = "its address isn't known".to_string();
+            let detail = "the node's address is unknown".to_string();
             return Err(PeerError::NotSent { node, detail });
         };
         // A paused node still accepts connections, and the call would wait for its hello.
         if self.table.answered(node).is_some() && !self.is_alive(node) {
-            let detail = "it does not answer pings".to_owned();
+            let detail = "the node does not answer pings".to_owned();
             return Err(PeerError::NotSent { node, detail });
         }
         let begun = Instant::now();

@@ -160,11 +160,13 @@ fn not_yet(
             why.push("the clock has been watched for too short a time".to_string());
         } else {
             let left = words::duration(due - now.us);
-            why.push(format!("its newest message is kept for {age}, {left} more"));
+            why.push(format!(
+                "the segment's newest message is kept for {age}, {left} more"
+            ));
         }
     }
     if oldest.end_offset > commit {
-        why.push("it is not wholly committed".to_string());
+        why.push("the oldest segment is not fully committed".to_string());
     }
     NextDeletion {
         up_to_offset: oldest.end_offset,
@@ -296,7 +298,10 @@ mod tests {
         );
         let later = by_age(2, 10, u64::MAX).next;
         assert_eq!((later.up_to_offset, later.due_us), (10, Some(10 * MB)));
-        assert_eq!(later.why_not, "its newest message is kept for 10s, 8s more");
+        assert_eq!(
+            later.why_not,
+            "the segment's newest message is kept for 10s, 8s more"
+        );
     }
 
     #[test]

@@ -81,7 +81,9 @@ fn why_not(oldest_us: u64, age_us: u64, now: Now) -> String {
     match oldest_us.saturating_add(age_us).checked_sub(now.us) {
         _ if now == Now::UNKNOWN => "the clocks of a majority don't agree".to_owned(),
         Some(left_us) => format!("the oldest message expires in {}", words::duration(left_us)),
-        None if is_expired(oldest_us, age_us, now) => "it goes with the next trim".to_owned(),
+        None if is_expired(oldest_us, age_us, now) => {
+            "the next trim deletes the oldest message".to_owned()
+        }
         None => "the clock has been watched for too short a time".to_owned(),
     }
 }

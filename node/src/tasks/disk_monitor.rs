@@ -65,7 +65,7 @@ fn made_reserve(io: &Io, path: &Path, floors: &Floors) -> io::Result<bool> {
     Ok(true)
 }
 
-/// See the module's text.
+/// The task that watches free disk space and sync latency, and transfers leadership when either is bad.
 pub(crate) struct Monitor {
     pub io: Io,
     pub dir: PathBuf,

@@ -64,7 +64,7 @@ impl Wrap for PeerNet {
                 Ok((self.net.dial(addr).await?, None))
             }
             Err(error) => Err(io::Error::other(format!(
-                "it closed the connection during the TLS handshake, as a node without TLS does: {error}"
+                "the other side closed the connection during the TLS handshake, as a node without TLS does: {error}"
             ))),
         }
     }
@@ -90,6 +90,6 @@ fn node_id(holder: Holder) -> io::Result<NodeId> {
         Holder::Nobody => "a certificate without a node id".to_owned(),
     };
     Err(io::Error::other(format!(
-        "it presented {presented}; the peer port needs a node certificate, with the URI name {NODE_URI}ID"
+        "the other side presented {presented}; the peer port needs a node certificate, with the URI name {NODE_URI}ID"
     )))
 }

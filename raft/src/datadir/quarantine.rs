@@ -31,7 +31,7 @@ const DAY_SECONDS: u64 = 24 * 60 * 60;
 /// Length of `20250131T235959Z`.
 const STAMP_LEN: usize = 16;
 
-/// See the module's text.
+/// A data directory's `quarantine/`, where unusable files are kept for inspection instead of being deleted.
 #[derive(Debug)]
 pub struct Quarantine<'a> {
     disk: &'a dyn Disk,

@@ -25,7 +25,7 @@ imprint_proto::envelope! {
     }
 }
 
-/// See the module's head.
+/// A data directory's logical versions: the one in force (`active`) and the newest that the node has agreed to (`noted`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mark {
     pub active: u32,

@@ -46,7 +46,7 @@ pub enum MetaError {
 /// A key and its value.
 pub type Pair = (Bytes, Bytes);
 
-/// See the module's text. Calls may block on the disk.
+/// A key-value store for state that can be rebuilt from the logs. Calls may block on the disk.
 pub trait MetaStore: Send + Sync + fmt::Debug + 'static {
     /// The value of a key.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, MetaError>;

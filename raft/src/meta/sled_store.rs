@@ -52,7 +52,7 @@ const LOCKED: &str = "db";
 const LOCK_TRIES: u32 = 100;
 const LOCK_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
-/// See the module's text.
+/// A [`MetaStore`] on sled. A store that is damaged at opening is quarantined and replaced with an empty one.
 #[derive(Debug)]
 pub struct SledMeta {
     /// `None` once it is closed.
@@ -109,7 +109,7 @@ impl SledMeta {
         call: impl FnOnce(&sled::Db) -> Result<T, MetaError>,
     ) -> Result<T, MetaError> {
         let db = self.db.read();
-        let closed = || MetaError::Unusable("it is closed".to_owned());
+        let closed = || MetaError::Unusable("the store is closed".to_owned());
         let db = db.as_ref().ok_or_else(closed)?;
         panics::catch(AssertUnwindSafe(|| call(db)))
             .unwrap_or_else(|_| Err(MetaError::Unusable("panicked during a call".to_owned())))

@@ -38,7 +38,7 @@ pub struct TableParts {
     pub config: RpcConfig,
 }
 
-/// See the module's head.
+/// This node's peers, each with its RPC client and its liveness from pings.
 pub struct PeerTable {
     own: NodeId,
     context: Arc<Context>,

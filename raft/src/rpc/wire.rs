@@ -245,9 +245,9 @@ fn zstd_plain_bytes(prefix: &[u8]) -> Result<u64, WireError> {
     match zstd::zstd_safe::get_frame_content_size(prefix) {
         Ok(Some(bytes)) => Ok(bytes),
         Ok(None) => Err(WireError::Compressed(
-            "it doesn't say how large it is".into(),
+            "the zstd frame does not declare its size".into(),
         )),
-        Err(_) => Err(WireError::Compressed("it isn't zstd".into())),
+        Err(_) => Err(WireError::Compressed("not a zstd frame".into())),
     }
 }
 
@@ -260,7 +260,9 @@ fn decompress(payload: &[u8], plain_bytes: u64) -> Result<Bytes, WireError> {
     let plain = zstd::bulk::decompress(payload, capacity)
         .map_err(|e| WireError::Compressed(e.to_string()))?;
     if plain.len() != capacity {
-        return Err(WireError::Compressed("it holds less than it says".into()));
+        return Err(WireError::Compressed(
+            "the data is shorter than its declared size".into(),
+        ));
     }
     Ok(Bytes::from(plain))
 }

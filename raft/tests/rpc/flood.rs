@@ -80,7 +80,10 @@ async fn a_refused_hello_is_written_once_and_then_once_a_minute_by_both_sides() 
     drop(other);
     settle().await;
     assert_eq!(by_callee().len(), before);
-    assert_eq!(logged.with(&["it hung up without a hello"]).len(), 1);
+    assert_eq!(
+        logged.with(&["the caller hung up without a hello"]).len(),
+        1
+    );
 }
 
 #[tokio::test(start_paused = true)]

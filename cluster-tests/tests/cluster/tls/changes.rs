@@ -160,7 +160,7 @@ async fn the_move_from_plaintext_fails_no_write() {
     cluster.set(&[]);
     rolling_restart(&mut cluster, &writer).await;
     let plaintext = format!("topic list --server {}", cluster.servers().join(","));
-    run(cluster.dir(), &plaintext, 4, "it requires TLS");
+    run(cluster.dir(), &plaintext, 4, "the other side requires TLS");
     writer.audit(&cluster).await;
 }
 

@@ -27,7 +27,7 @@ use super::{logged, other_ca, run};
 
 const EXPIRED: &str = "its certificate has expired";
 const FOREIGN: &str = "its certificate is not signed by a trusted CA";
-const PLAINTEXT: &str = "it speaks plaintext, not TLS";
+const PLAINTEXT: &str = "the other side speaks plaintext, not TLS";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_certificates_and_plaintext_are_refused_with_their_cause() {
@@ -111,7 +111,7 @@ async fn nodes_refuse_clients(cluster: &Cluster) {
             "does not trust the CA of our certificate",
             FOREIGN,
         ),
-        (String::new(), "it requires TLS", PLAINTEXT),
+        (String::new(), "the other side requires TLS", PLAINTEXT),
     ] {
         let line = format!("topic list --server {} {flags}", cluster.node(1).client);
         run(cluster.dir(), &line, 4, message);
@@ -121,7 +121,11 @@ async fn nodes_refuse_clients(cluster: &Cluster) {
 
 async fn nodes_refuse_peers(cluster: &Cluster) {
     for (files, claimed, cause) in [
-        ("tls/admin", 2, "it presented the client certificate of"),
+        (
+            "tls/admin",
+            2,
+            "the other side presented the client certificate of",
+        ),
         (
             "tls/node-3",
             2,
@@ -147,7 +151,7 @@ async fn nodes_refuse_peers(cluster: &Cluster) {
         cluster.peer_listener(1)
     );
     run(cluster.dir(), &line, 4, "this may be the peer port");
-    logged(cluster, 1, &["it presented no certificate"]).await;
+    logged(cluster, 1, &["the other side presented no certificate"]).await;
 }
 
 fn a_node_refuses_its_own_bad_files(cluster: &Cluster) {

@@ -112,7 +112,7 @@ fn dev_secure_writes_a_context_that_logs_in() {
 
     run(dir, "--context dev topic create hello", 0, "");
     let list = format!("topic list --server {servers}");
-    run(dir, &list, 4, "it requires TLS");
+    run(dir, &list, 4, "the other side requires TLS");
     run(
         dir,
         &format!("{list} --tls-ca data/dev-tls/ca.crt"),
@@ -150,10 +150,10 @@ fn dev_secure_writes_a_context_that_logs_in() {
         dir,
         &list.replace("127.0.0.1", "localhost"),
         4,
-        "it requires TLS",
+        "the other side requires TLS",
     );
     run(dir, "context use --none", 0, "");
-    run(dir, &list, 4, "it requires TLS");
+    run(dir, &list, 4, "the other side requires TLS");
 
     run(dir, "context delete dev", 0, "");
     run(

@@ -18,15 +18,15 @@ pub const MANIFESTS: &str = "manifests";
 /// Why stored bytes cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub enum Damage {
-    #[error("its digest is {found:016x} instead of {expected:016x}")]
+    #[error("the digest is {found:016x} instead of {expected:016x}")]
     Digest { found: u64, expected: u64 },
     #[error(transparent)]
     Batch(#[from] imprint_proto::batch::BatchError),
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("its content does not match its name")]
+    #[error("the file's content does not match its name")]
     Name,
-    #[error("it has format {0}, and this release reads format {FORMAT}")]
+    #[error("the backup has format {0}, and this release reads format {FORMAT}")]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
     Gap(u64),

@@ -276,7 +276,7 @@ pub fn verdict(place: &Place, report: &Report) -> Result<(), CliError> {
     match report.of(Verdict::Damaged).count() {
         0 => Ok(()),
         count => Err(CliError::Fault(format!(
-            "{}: {count} thing(s) damaged",
+            "{}: damaged files or logs: {count}",
             place.data.display()
         ))),
     }

@@ -70,7 +70,7 @@ pub fn run(global: &GlobalArgs, args: &RepairArgs) -> Result<(), CliError> {
     match failures.count() {
         0 => directory::verdict(&dir.place, &report),
         failed => Err(CliError::Fault(format!(
-            "{failed} of {} repairs failed; {} thing(s) damaged",
+            "{failed} of {} repairs failed; damaged files or logs: {}",
             done.len(),
             report.of(Verdict::Damaged).count()
         ))),

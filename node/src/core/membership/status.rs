@@ -140,8 +140,9 @@ impl Membership {
                 *one = report;
                 continue;
             }
-            let before = planner.check_quorum("it has", &one.from_nodes);
-            let quorums = before.and(planner.check_quorum("it would have", &one.to_nodes));
+            let before = planner.check_quorum("the current replicas have", &one.from_nodes);
+            let quorums =
+                before.and(planner.check_quorum("the new replicas would have", &one.to_nodes));
             (one.state, one.blocked_by) = match quorums {
                 Ok(()) => ("queued".to_owned(), String::new()),
                 Err(lost) => ("blocked".to_owned(), lost.message),

@@ -186,7 +186,7 @@ impl Router {
         };
         match tokio::time::timeout_at(context.deadline, known).await {
             Ok(Ok(_)) => {}
-            _ => return Err(not_yet("it is not in this node's metadata yet".into())),
+            _ => return Err(not_yet("this node's metadata does not list it yet".into())),
         }
         let partitions = all_partitions(topic);
         let mut led = Vec::new();

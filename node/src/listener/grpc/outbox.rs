@@ -46,7 +46,7 @@ pub(super) struct Message {
 /// What is left to be sent; a failure is the end.
 pub(super) type Messages = BoxStream<'static, Result<Message, Status>>;
 
-/// See the module's text.
+/// A response body that holds messages until the client's flow-control window takes them.
 pub(super) struct Outbox {
     shared: Arc<Mutex<Shared>>,
     _watch: Option<AbortOnDropHandle<()>>,

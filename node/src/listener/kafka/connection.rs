@@ -44,11 +44,11 @@ const PIECES_PER_WRITE: usize = 1024;
 /// Why a connection ends.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Closed {
-    #[error("the client closed it")]
+    #[error("the client closed the connection")]
     ByClient,
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("it was idle or stalled")]
+    #[error("the connection was idle or stalled")]
     Idle(#[from] Elapsed),
     #[error(
         "a request of {size} bytes exceeds kafka.max_request_bytes ({limit}), or the client uses another protocol"

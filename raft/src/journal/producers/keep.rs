@@ -59,7 +59,7 @@ impl Keeping {
         Some(Record::Producers { group })
     }
 
-    /// See [`Journal::lacks_producers`].
+    /// Whether log damage left the producer table incomplete ([`Journal::lacks_producers`]).
     pub fn lacks(&self) -> bool {
         self.lacks
     }

@@ -237,7 +237,7 @@ fn of_group(group: u64, fields: Fields) -> Result<Fields, String> {
     let said = fields.iter().find(|(name, _)| *name == "group");
     match said {
         Some((_, Field::Number(said))) if *said != group => {
-            Err(format!("it belongs to Raft group {said}"))
+            Err(format!("the file belongs to Raft group {said}"))
         }
         _ => Ok(fields),
     }

@@ -28,7 +28,7 @@ use crate::journal::integrity::damage::BadRange;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
 
-/// What an item is worth; see the module's text.
+/// The severity of a finding, from intact to damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
     /// As it should be.

@@ -342,7 +342,7 @@ impl Checker<'_> {
             let found = format!("quarantined: {}{bytes}", why(&name));
             let item = Item::new("quarantine", None, &path, Verdict::Note, found);
             self.push(item.todo(
-                "it is removed seven days after its date; delete it earlier if nobody needs it",
+                "a quarantined file is removed seven days after the date in its name; delete it earlier if nobody needs it",
             ));
         }
         Ok(())

@@ -201,7 +201,7 @@ impl CallGuard {
             Err(_) | Ok(Ok(Err(Failure::Expired))) => Err(self.timed_out()),
             Ok(Ok(Err(failure))) => Err(failure.error(self.lane.label(), self.shared.method)),
             Ok(Err(_)) => {
-                let ended = Failure::Disconnected("it ended before the reply".into());
+                let ended = Failure::Disconnected("no reply had arrived".into());
                 Err(ended.error(self.lane.label(), self.shared.method))
             }
         };

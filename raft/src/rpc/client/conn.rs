@@ -103,7 +103,7 @@ async fn wait_for_work(lane: &Lane) -> bool {
 
 fn ended(lane: &Lane, log: &mut ConnectionLog, end: End) {
     let reason = match end {
-        End::Idle => return lane.connection_ended("it was idle"),
+        End::Idle => return lane.connection_ended("the connection was idle"),
         End::HungUp => "this node closed it".to_owned(),
         End::Broken(reason) => reason,
         End::Silent(silence) => {
@@ -206,7 +206,7 @@ async fn receive_hello(
     };
     let body = reader.need(header).await.map_err(|e| unreachable(&e))?;
     if body.need() > MAX_HELLO_BYTES as u64 {
-        return Err(unreachable(&"its hello is too large"));
+        return Err(unreachable(&"the peer's hello is too large"));
     }
     let payload = reader.body(body).await.map_err(|e| unreachable(&e))?;
     if header.meta != status::OK {
@@ -217,8 +217,9 @@ async fn receive_hello(
 }
 
 fn other_version(version: u8) -> Failure {
-    let reason =
-        format!("it speaks version {version} of the internal protocol, this node {FRAME_VERSION}");
+    let reason = format!(
+        "the peer speaks version {version} of the internal protocol, this node {FRAME_VERSION}"
+    );
     Failure::Refused(reason.into())
 }
 

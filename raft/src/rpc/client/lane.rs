@@ -39,7 +39,7 @@ const SMALL_CALL_BYTES: usize = 64 << 10;
 /// A larger one waits until fewer bytes than this are queued: enough to keep a fast socket busy, and 170 ms at 100 Mbit/s.
 const SHORT_QUEUE_BYTES: usize = 2 << 20;
 
-/// See the module's head.
+/// One connection to a peer: its send queue, its calls in flight and its reconnect back-off.
 #[derive(Debug)]
 pub(crate) struct Lane {
     pub(crate) class: Class,

@@ -52,7 +52,7 @@ pub(crate) enum Removed<T> {
     Gone,
 }
 
-/// See the module's head.
+/// A connection's outgoing calls, kept in order and within a byte budget.
 #[derive(Debug)]
 pub(crate) struct SendQueue<T> {
     limits: QueueLimits,

@@ -51,7 +51,7 @@ struct Shares {
     replies: Weak<Semaphore>,
 }
 
-/// See the module's head.
+/// The RPC server's memory pools for urgent and bulk traffic, shared by all peers.
 #[derive(Debug)]
 pub(crate) struct Budgets {
     urgent: Pools,

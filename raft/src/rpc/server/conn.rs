@@ -212,7 +212,7 @@ async fn read_hello(
 ) -> Result<(u32, HelloRequest), GreetError> {
     let header = match reader.head().await? {
         None => {
-            return Err(GreetError::Protocol("it hung up without a hello"));
+            return Err(GreetError::Protocol("the caller hung up without a hello"));
         }
         Some(Head::OtherVersion {
             correlation_id,
@@ -231,7 +231,7 @@ async fn read_hello(
             )
             .await?;
             return Err(GreetError::Protocol(
-                "it speaks another version of the internal protocol",
+                "the caller speaks another version of the internal protocol",
             ));
         }
         Some(Head::Frame(header)) => header,
@@ -246,7 +246,7 @@ async fn read_hello(
             reason,
         )
         .await?;
-        return Err(GreetError::Protocol("its first call is not a hello"));
+        return Err(GreetError::Protocol("the first call is not a hello"));
     }
     let body = reader.need(header).await?;
     if body.need() > MAX_HELLO_BYTES as u64 {
@@ -258,7 +258,7 @@ async fn read_hello(
             "the hello is too large",
         )
         .await?;
-        return Err(GreetError::Protocol("its hello is too large"));
+        return Err(GreetError::Protocol("the caller's hello is too large"));
     }
     let payload = reader.body(body).await?;
     let request = envelope::decode(payload).map_err(|e| WireError::Envelope(e.to_string()))?;

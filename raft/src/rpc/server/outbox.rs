@@ -34,7 +34,7 @@ struct State {
     closed: bool,
 }
 
-/// See the module's text.
+/// One connection's replies that are waiting to be written.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox(Mutex<State>);
 

@@ -53,8 +53,8 @@ pub struct Log {
     /// Bytes of the log before each batch boundary.
     positions: BTreeMap<u64, usize>,
     messages: Messages,
-    /// Acknowledged as duplicates, without an offset.
-    acknowledged_somewhere: Vec<MessageId>,
+    /// Acknowledged without an offset, each with the first message that was created after that.
+    acknowledged_somewhere: Vec<(MessageId, MessageId)>,
     /// When each offset was acknowledged.
     acknowledged_at: BTreeMap<u64, Millis>,
     /// The Kafka producers that could not go on, and why.
@@ -154,7 +154,8 @@ impl Log {
 
     pub fn acknowledged(&mut self, id: MessageId, offset: Option<u64>) {
         let Some(offset) = offset else {
-            return self.acknowledged_somewhere.push(id);
+            let next = self.messages.next_id();
+            return self.acknowledged_somewhere.push((id, next));
         };
         self.claim_committed(offset + 1, RaftSafety);
         let (partition, stored) = (&self.partition, self.messages.offsets_of(id));
@@ -163,9 +164,23 @@ impl Log {
             stored.contains(&offset),
             "{partition}: {id:?} was acknowledged at {offset} and is at {stored:?}"
         );
+        self.require_stored_before(id);
         self.messages.acknowledged(partition, id);
         self.acknowledged_at.insert(offset, now());
         self.client_saw(offset + 1);
+    }
+
+    /// The model has reached `later`, so it has all that was acknowledged before that message was created.
+    fn require_stored_before(&self, later: MessageId) {
+        let earlier = self.acknowledged_somewhere.iter();
+        for (id, _) in earlier.take_while(|(_, next)| *next <= later) {
+            require!(
+                AcknowledgedIsStored,
+                !self.messages.offsets_of(*id).is_empty(),
+                "{}: {id:?} was acknowledged without an offset and is missing",
+                self.partition
+            );
+        }
     }
 
     pub fn refused(&mut self, id: MessageId) {
@@ -282,13 +297,7 @@ impl Log {
     /// At the end: every voter has synced every batch from `start` on.
     pub fn audit(&self, start: u64) {
         let partition = &self.partition;
-        for id in &self.acknowledged_somewhere {
-            require!(
-                AcknowledgedIsStored,
-                !self.messages.offsets_of(*id).is_empty(),
-                "{partition}: {id:?} is missing"
-            );
-        }
+        self.require_stored_before(self.messages.next_id());
         for (id, why) in &self.stopped_producers {
             require!(
                 KafkaErrors,

@@ -53,7 +53,7 @@ impl Messages {
         ordered_by: Option<usize>,
         not_before: u64,
     ) -> (MessageId, Bytes) {
-        let id = MessageId(self.sent.len());
+        let id = self.next_id();
         let pattern = [(id.0 as u64).to_le_bytes(), (!partition.id).to_le_bytes()].concat();
         let payload = Bytes::from(pattern.repeat(len.div_ceil(pattern.len())));
         self.sent.push(Sent {
@@ -65,6 +65,10 @@ impl Messages {
             producer: None,
         });
         (id, payload)
+    }
+
+    pub fn next_id(&self) -> MessageId {
+        MessageId(self.sent.len())
     }
 
     pub fn offsets_of(&self, id: MessageId) -> &[u64] {

@@ -45,6 +45,13 @@ async fn two_replicas_get_a_warning_and_no_view_names_a_leader_without_its_follo
         "{created:?}"
     );
     assert!((1..=3).any(|node| cluster.log_of(node).contains(COMMAND)));
+    for view in ["status", "health"] {
+        eventually("the view warns, and does not fail", async || {
+            let shown = cluster.imprint(&["cluster", view]);
+            shown.status.success() && String::from_utf8_lossy(&shown.stdout).contains(COMMAND)
+        })
+        .await;
+    }
 
     let leader = cluster.leader_of("pair").await;
     let topic = cluster

@@ -4,6 +4,7 @@ use super::{described, status_value};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
+use crate::escape;
 use imprint_client::v1;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -49,6 +50,7 @@ fn value(status: &v1::ReplicationStatus) -> Value {
         "moves": status.moves,
         "leader_balance": status.leader_balance,
         "nodes": Value::from_iter(nodes),
+        "warnings": status.warnings,
     })
 }
 
@@ -63,12 +65,15 @@ fn text(status: &v1::ReplicationStatus) -> String {
             node.rack.clone(),
         ]);
     }
+    let warnings = status.warnings.iter();
+    let warnings = warnings.map(|text| format!("warning: {}\n", escape::line(text)));
     format!(
-        "leaderless           {}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{}",
+        "leaderless           {}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{}{}",
         status.leaderless_partitions,
         status.under_replicated_partitions,
         status.moves,
         if status.leader_balance { "on" } else { "off" },
         table.render(),
+        String::from_iter(warnings),
     )
 }

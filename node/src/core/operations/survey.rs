@@ -2,7 +2,8 @@
 
 use super::Operations;
 use crate::{
-    controller::ControllerState,
+    access::{Resource, Right},
+    controller::{ControllerState, redundancy},
     core::routing::leader::Effect,
     failure::Failure,
     forward::internal::InternalOp,
@@ -249,6 +250,10 @@ impl Operations {
                 .count() as u64,
             leaders: survey.leaders_on(node.0) as u64,
         });
+        let visible = state.topics.values().map(Arc::as_ref).filter(|topic| {
+            let access = &self.node.access;
+            access.may(context, Right::Describe, Resource::Topic(&topic.name))
+        });
         Ok(v1::ReplicationStatus {
             nodes: nodes.collect(),
             leaderless_partitions: led().filter(Option::is_none).count() as u64,
@@ -264,6 +269,7 @@ impl Operations {
                 .reports
                 .values()
                 .flat_map(|report| report.warnings.clone())
+                .chain(redundancy::warnings(visible))
                 .collect(),
         })
     }

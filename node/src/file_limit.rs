@@ -19,6 +19,10 @@ pub(crate) const HTTP_CONNECTIONS: usize = 32;
 const PEER_CONNECTIONS: u64 = 96;
 /// Client connections that are allowed however low the limit is.
 const FEWEST_CLIENTS: u64 = 16;
+/// The default of `limits.max_connections`.
+const DEFAULT_CLIENTS: usize = 10_000;
+/// A limit that allows this many connections is not called low, though the default is higher.
+const ENOUGH_CLIENTS: usize = 1024;
 
 /// What a node needs, in files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +85,7 @@ pub fn raise() -> Option<u64> {
     }
 }
 
-/// Fails if the node cannot open its logs within the limit, and warns if full load would exceed it.
+/// Fails if the node cannot open its logs within the limit, and warns if it leaves little for connections.
 pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
     let Some(limit) = limit else { return Ok(()) };
     let (least, full) = (need.least(), need.full());
@@ -94,7 +98,8 @@ pub fn check(limit: Option<u64>, need: Need) -> Result<(), TooFew> {
             full,
         });
     }
-    if limit < full {
+    let surplus = need.connections.saturating_sub(ENOUGH_CLIENTS as u64);
+    if limit < full - surplus {
         tracing::warn!(
             limit,
             needed_under_full_load = full,
@@ -116,7 +121,13 @@ pub(crate) fn client_connections(limit: Option<u64>, replicas: u64, configured: 
         OWN + PEER_CONNECTIONS + (DEFAULT_WARM_FILES + HTTP_CONNECTIONS) as u64 + replicas;
     let spare = limit.saturating_sub(reserved);
     let allowed = usize::try_from((spare - spare / 4).max(FEWEST_CLIENTS)).unwrap_or(usize::MAX);
-    if allowed < configured {
+    if configured == DEFAULT_CLIENTS && (ENOUGH_CLIENTS..configured).contains(&allowed) {
+        tracing::info!(
+            limit,
+            allowed,
+            "the open-file limit bounds the client connections"
+        );
+    } else if allowed < configured {
         tracing::warn!(
             limit,
             configured,
@@ -152,6 +163,10 @@ mod tests {
 
     #[test]
     fn clients_get_only_spare_descriptors() {
+        let default = crate::config::Settings::default().integer("limits.max_connections");
+        assert_eq!(default, DEFAULT_CLIENTS as u64);
+        assert_eq!(client_connections(Some(14_000), 4, 10_000), 10_000);
+        assert_eq!(client_connections(Some(4096), 4, 10_000), 2829);
         assert_eq!(client_connections(None, 4, 1024), 1024);
         assert_eq!(client_connections(Some(2048), 4, 1024), 1024);
         assert_eq!(client_connections(Some(1024), 4, 1024), 525);

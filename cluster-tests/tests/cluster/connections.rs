@@ -1,7 +1,7 @@
 //! Clients of real processes: too many connections, a misplaced producer header, and nodes that freeze, die or are cut off.
 
 use imprint_client::*;
-use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, binary, eventually};
 use std::os::unix::fs::PermissionsExt;
 use std::time::Instant;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -73,6 +73,78 @@ async fn idle_connections_leave_descriptors_for_storage_and_probes() {
         "{log}"
     );
     assert!(cluster.is_running(leader));
+}
+
+/// Whether the node answers an ApiVersions request.
+async fn answers(connection: &mut TcpStream) -> bool {
+    let request = [0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0, 0];
+    let exchange = async {
+        connection.write_all(&request).await?;
+        let mut response = vec![0; connection.read_u32().await? as usize];
+        connection.read_exact(&mut response).await
+    };
+    timeout(PATIENCE, exchange).await.expect("in time").is_ok()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; needs an open-file limit of 14,000"]
+async fn long_a_default_node_serves_ten_thousand_connections_and_warns_before_it_is_full() {
+    let limit = imprint_node::file_limit::raise();
+    assert!(
+        limit.is_none_or(|limit| limit >= 14_000),
+        "raise `ulimit -Hn`"
+    );
+    let cluster = Cluster::start_kafka(&[]).await;
+    fill_with_connections(&cluster, 10_000).await;
+    let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(1)));
+    let status = status.expect("the node runs");
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+    let peak_kib: u64 = peak
+        .and_then(|text| text.split_whitespace().next()?.parse().ok())
+        .expect("a size");
+    println!("peak memory: {} MiB", peak_kib >> 10);
+    assert!(peak_kib < 512 << 10);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_warns_before_its_connections_are_used_up_and_keeps_those_it_has() {
+    let cluster = Cluster::start_kafka(&[("IMPRINT_LIMITS_MAX_CONNECTIONS", "50")]).await;
+    fill_with_connections(&cluster, 50).await;
+}
+
+/// Opens Kafka connections to node 1 until it has `limit`.
+async fn fill_with_connections(cluster: &Cluster, limit: usize) {
+    let connect = async || {
+        let connected = TcpStream::connect(cluster.kafka_address(1)).await;
+        let mut connection = connected.expect("connected");
+        answers(&mut connection).await.then_some(connection)
+    };
+    let warns = || {
+        let status = cluster.imprint_at(1, &["cluster", "health"]).stdout;
+        String::from_utf8_lossy(&status).contains("raise limits.max_connections")
+    };
+    assert!(!warns());
+    let mut open = Vec::new();
+    while open.len() < limit * 8 / 10 {
+        open.push(connect().await.expect("below the limit"));
+    }
+    assert!(warns());
+    eventually("the node takes as many as its limit", async || {
+        while let Some(connection) = connect().await {
+            open.push(connection);
+            assert!(open.len() <= limit);
+        }
+        open.len() == limit
+    })
+    .await;
+    let metrics = cluster.metrics(1);
+    for gauge in ["used", "limit"] {
+        let line = format!("imprint_capacity_{gauge}{{cap=\"connections\"}} {limit}\n");
+        assert!(metrics.contains(&line), "{line}");
+    }
+    for connection in &mut open {
+        assert!(answers(connection).await);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

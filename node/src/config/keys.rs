@@ -421,7 +421,7 @@ pub const KEYS: &[Key] = &[
             min: 1,
             max: 1_000_000,
         },
-        "1024",
+        "10000",
         "Client connections on all listeners; more are closed at once. Lowered at start-up if the open-file limit is too small.",
     ),
     key(

@@ -353,6 +353,19 @@ impl Metrics {
         self.slow_readers.inc();
     }
 
+    pub(crate) fn open_connections(&self) -> usize {
+        self.connections.get().try_into().unwrap_or(0)
+    }
+
+    pub(crate) fn open_streams(&self, kind: StreamKind) -> usize {
+        let open = self.streams.get(&kind.label()).map(|gauge| gauge.get());
+        open.unwrap_or(0).try_into().unwrap_or(0)
+    }
+
+    pub(crate) fn open_calls(&self) -> usize {
+        self.calls_in_flight.get().try_into().unwrap_or(0)
+    }
+
     pub fn connection_opened(&self) {
         self.connections.inc();
     }

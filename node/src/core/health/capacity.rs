@@ -9,6 +9,7 @@ use crate::{
     consumer_groups::pending::MAX_PENDING_BYTES,
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
     core::all_partitions,
+    metrics::StreamKind,
 };
 use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 
@@ -51,6 +52,7 @@ impl Health {
         let mut all = self.group_capacities();
         all.extend(self.transaction_capacities());
         all.extend(self.controller_capacities());
+        all.extend(self.client_capacities());
         all.into_iter().flatten().collect()
     }
 
@@ -139,6 +141,38 @@ impl Health {
                 "open_transactions",
                 open.map(counts),
                 "abort abandoned transactions or raise limits.max_producers",
+            ),
+        ]
+    }
+
+    fn client_capacities(&self) -> [Option<Capacity>; 4] {
+        let (metrics, limits) = (self.node.metrics(), self.node.limits());
+        let streams = |kind| metrics.open_streams(kind);
+        let one = |name, used, limit, remedy| fullest(name, [counts((used, limit))], remedy);
+        [
+            one(
+                "connections",
+                metrics.open_connections(),
+                limits.max_connections,
+                "close idle clients, or raise limits.max_connections and the open-file limit",
+            ),
+            one(
+                "calls",
+                metrics.open_calls(),
+                limits.max_calls,
+                "raise limits.max_calls",
+            ),
+            one(
+                "send_streams",
+                streams(StreamKind::Send),
+                limits.send_streams,
+                "raise limits.send_streams",
+            ),
+            one(
+                "read_streams",
+                streams(StreamKind::Subscribe) + streams(StreamKind::Poll),
+                limits.read_streams,
+                "raise limits.read_streams",
             ),
         ]
     }

@@ -137,12 +137,12 @@ async fn start() -> (Cluster, Mounts, v1::Topic) {
 /// Three nodes of which these are on small disks.
 async fn start_with_small(small: &[u64]) -> (Cluster, Mounts, v1::Topic) {
     let mut mounts = Mounts::default();
-    let cluster = Cluster::start_on(|cluster| {
-        for node in cluster.nodes.iter().filter(|node| small.contains(&node.id)) {
-            mounts.add(&node.data_dir).expect("root may mount a tmpfs");
-        }
-    })
-    .await;
+    let mut cluster = Cluster::prepare().await;
+    for node in cluster.nodes.iter().filter(|node| small.contains(&node.id)) {
+        mounts.add(&node.data_dir).expect("root may mount a tmpfs");
+    }
+    cluster.set(&[("IMPRINT_STORAGE_RETENTION_CHECK", "2s")]);
+    cluster.start_all().await;
     let topic = cluster.create_topic(TOPIC, SMALL).await;
     (cluster, mounts, topic)
 }

@@ -44,6 +44,9 @@ use crate::journal::{BadRange, Journal, JournalConfig, OpenError, Rescue};
 use crate::rpc::PeerTable;
 use crate::statelog::{Record, StateLog};
 
+/// Reads of a deleted replica that are in flight get this long to finish.
+const CLOSE_DROPPED_AFTER: Duration = Duration::from_secs(2);
+
 /// Why a node can't hold replicas at all.
 #[derive(Debug, thiserror::Error)]
 pub enum NewGroupsError {
@@ -593,14 +596,20 @@ impl Groups {
             return self.drop_closed(group_id).await;
         };
         group.stop().await;
-        let journal = Arc::clone(&group.journal);
-        journal
-            .drop_group()
-            .await
-            .map_err(|source| OpenGroupError::Io {
-                group: group_id,
-                source,
-            })
+        let dropped = group.journal.drop_group().await;
+        // An idle stream may hold the replica for any time, and a deleted file keeps its disk space while it is open.
+        let journal = Arc::downgrade(&group.journal);
+        tokio::spawn(async move {
+            tokio::time::sleep(CLOSE_DROPPED_AFTER).await;
+            if let Some(journal) = journal.upgrade() {
+                let io = journal.io().clone();
+                let _ = offloaded(&io, move || journal.close_files()).await;
+            }
+        });
+        dropped.map_err(|source| OpenGroupError::Io {
+            group: group_id,
+            source,
+        })
     }
 
     /// Deletes what a replica stored that isn't open: its state first, so that nothing of it votes again.

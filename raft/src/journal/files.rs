@@ -71,6 +71,14 @@ impl Journal {
         self.io.warm.touch(segment, bytes);
     }
 
+    /// Closes the files of a log that was dropped. Blocks, since the last close of a deleted file frees its blocks.
+    pub(crate) fn close_files(&self) {
+        let segments = self.inner.lock().shape.segments.clone();
+        for segment in segments {
+            drop(segment.with(|body| body.file.take()));
+        }
+    }
+
     /// Builds a segment's sparse index by scanning its batch headers.
     pub(super) fn load(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
         let file = self.readable(segment)?;

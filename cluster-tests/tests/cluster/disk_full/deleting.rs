@@ -173,3 +173,24 @@ async fn the_scrub_does_not_keep_deleted_segments_open() {
         .await;
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_idle_producer_does_not_keep_a_deleted_topic_open() {
+    let mut cluster = Cluster::prepare_growing(1, 0).await;
+    cluster.start_all().await;
+    run(&cluster, "topic create deleted");
+    let before = open_segments(&cluster);
+    let client = cluster.client();
+    let producer = client.producer("deleted", Default::default()).await;
+    let producer = producer.unwrap();
+    let delivery = producer.send(imprint_client::NewMessage::default()).await;
+    delivery.unwrap().wait().await.unwrap();
+    assert_ne!(open_segments(&cluster), before);
+    run(&cluster, "topic delete deleted --yes");
+    eventually("its file is closed", async || {
+        open_segments(&cluster) == before
+    })
+    .await;
+    drop(producer);
+}

@@ -311,7 +311,7 @@ pub const KEYS: &[Key] = &[
         "storage.disk_hard_floor",
         size(0, 16 * 1024 * GIB),
         "",
-        "Free disk space below which this node appends no data; reads, trims and deletes continue. Must be below storage.disk_soft_floor. Clears 10% above the floor. Default: 2% of the disk, between 32 MiB and 1 GiB, at most an eighth of the disk.",
+        "Free disk space below which this node appends no new messages; reads, consumer groups, trims and deletes continue. Must be below storage.disk_soft_floor. Clears 10% above the floor. Default: 2% of the disk, between 32 MiB and 1 GiB, at most an eighth of the disk.",
     ),
     key(
         "storage.slow_sync",

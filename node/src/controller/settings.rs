@@ -63,7 +63,7 @@ pub const SETTINGS: &[Setting] = &[
         max: 1 << 60,
         may_be_none: true,
         default: "none",
-        meaning: "Size to retain per partition: the oldest segment is deleted once the others hold this much. Never deletes the active segment.",
+        meaning: "Size to retain per partition: the oldest segment is deleted once the others hold this much. Deletes the active segment only if this is below 256 and full disks refuse writes.",
     },
     Setting {
         name: "retention_ms",

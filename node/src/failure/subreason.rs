@@ -46,7 +46,7 @@ macro_rules! subreasons {
 subreasons! {
     /// A member already has that node id or peer address.
     MemberExists = "MEMBER_EXISTS", AlreadyExists, InvalidArgument;
-    /// A node that would get a replica is down or leaving the cluster. Nothing was changed.
+    /// A node that would get a replica is down, leaving the cluster or short of disk space. Nothing was changed.
     NodeIneligible = "NODE_INELIGIBLE", FailedPrecondition, NotEnoughNodes;
     /// The operation would leave a Raft group without a quorum; the message names it. Nothing was changed.
     QuorumAtRisk = "QUORUM_AT_RISK", FailedPrecondition, NotEnoughNodes;

@@ -90,6 +90,27 @@ async fn what_is_old_goes_once_the_clock_was_watched() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_full_disk_deletes_nothing_that_the_size_limit_keeps() {
+    use crate::disk_space::NodeRoom;
+    let cluster = with_five_segments().await;
+    set(&cluster, &[("retention_bytes", "1".into())]).await;
+    assert_eq!(trims(&cluster), [8]);
+    set(&cluster, &[("retention_bytes", "256".into())]).await;
+    let low = NodeRoom {
+        level: imprint_raft::disk::SpaceLevel::Low,
+        ..NodeRoom::default()
+    };
+    for core in (1..=3).map(|node| cluster.core(node)) {
+        core.parts.room.set_own(low);
+        (1..=3).for_each(|peer| core.parts.room.heard(imprint_proto::ids::NodeId(peer), low));
+    }
+    tokio::time::sleep(2 * EVERY).await;
+    assert_eq!(trims(&cluster), [8]);
+    set(&cluster, &[("retention_bytes", "255".into())]).await;
+    assert_eq!(trims(&cluster), [8, 10]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn only_the_leader_looks() {
     let cluster = with_five_segments().await;
     cluster.group(1).set_leader(None);

@@ -5,7 +5,7 @@ use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, Table};
 use crate::formation::hex;
-use crate::node::recover::{Recovery, Remains};
+use crate::node::recover::{Orphan, Outcome, Recovery, Remains};
 use clap::Args;
 use imprint_raft::disk::{InlineOffload, Io, RealDisk};
 use imprint_raft::seams::{SystemClock, SystemEntropy};
@@ -39,6 +39,9 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
         Arc::new(SystemClock),
     );
     let recovery = Recovery::inspect(io, &args.dir).await.map_err(failed)?;
+    for warning in &recovery.transactions.warnings {
+        output::say(&format!("warning: {warning}"));
+    }
     if args.dry_run {
         return output::document(context.format, &value(&recovery, None), || {
             losses(&recovery)
@@ -69,6 +72,45 @@ fn loss(partition: &Remains) -> String {
     }
 }
 
+fn reason(orphan: &Orphan) -> &'static str {
+    match orphan.outcome {
+        Outcome::Committed | Outcome::Aborted => "as it was decided",
+        Outcome::Unknown => "no decision survives",
+        Outcome::Ambiguous => "a surviving commit may be a later transaction's",
+    }
+}
+
+fn outcome(orphan: &Orphan) -> &'static str {
+    match orphan.outcome {
+        Outcome::Committed => "committed",
+        _ => "aborted",
+    }
+}
+
+fn transactions(recovery: &Recovery) -> String {
+    let orphans = &recovery.transactions.orphans;
+    if orphans.is_empty() {
+        return String::new();
+    }
+    let mut table = Table::new(&["OPEN TRANSACTION", "PARTITION", "FROM OFFSET", "WILL BE"]);
+    for orphan in orphans {
+        let (kept, first) = (
+            &recovery.partitions[orphan.partition],
+            orphan.first_offset(),
+        );
+        table.row([
+            match &orphan.transactional_id {
+                Some(id) => format!("{id:?}"),
+                None => format!("of producer {}", orphan.producer_id),
+            },
+            format!("{}/{}", kept.topic.name, kept.index),
+            first.map_or("-".to_owned(), |offset| offset.to_string()),
+            format!("{}: {}", outcome(orphan), reason(orphan)),
+        ]);
+    }
+    format!("\n{}\n", table.render())
+}
+
 fn losses(recovery: &Recovery) -> String {
     let mut table = Table::new(&["PARTITION", "OFFSETS KEPT", "MAY BE LOST"]);
     for one in &recovery.partitions {
@@ -79,6 +121,7 @@ fn losses(recovery: &Recovery) -> String {
         table.row([format!("{}/{}", one.topic.name, one.index), kept, loss(one)]);
     }
     table.render()
+        + &transactions(recovery)
         + "Changes to topics, users and committed offsets that this node had not received are lost too.\n\
            Messages that it stored but that were never acknowledged become visible.\n"
 }
@@ -99,8 +142,21 @@ fn value(recovery: &Recovery, new_cluster: Option<&str>) -> Value {
             "may_be_lost": loss(one),
         })
     });
+    let transactions = recovery.transactions.orphans.iter().map(|orphan| {
+        let kept = &recovery.partitions[orphan.partition];
+        json!({
+            "transactional_id": orphan.transactional_id,
+            "producer_id": orphan.producer_id,
+            "topic": kept.topic.name,
+            "partition": kept.index,
+            "first_offset": orphan.first_offset(),
+            "outcome": outcome(orphan),
+            "reason": reason(orphan),
+        })
+    });
     json!({
         "node_id": node,
+        "transactions": Vec::from_iter(transactions),
         "old_cluster_id": recovery.identity.cluster_id.map(|id| hex(&id)),
         "cluster_id": new_cluster,
         "removed_nodes": Vec::from_iter(removed),

@@ -87,6 +87,13 @@ impl StageOffsets {
 }
 
 impl OffsetsMarker {
+    /// `None` for any other command.
+    pub fn decode(command: &[u8]) -> Option<Self> {
+        let record: CommandRecord =
+            envelope::decode_checked(Bytes::copy_from_slice(command)).ok()?;
+        (record.kind == MARKER).then(|| envelope::decode(record.body).ok())?
+    }
+
     pub fn encode(&self) -> Bytes {
         envelope::encode_checked(&CommandRecord {
             kind: MARKER,

@@ -3,6 +3,12 @@
 //! The identity gets the new cluster id first and the formation record last. A node refuses to start while they differ,
 //! so an interrupted recovery never meets the former members, and can be repeated.
 
+mod outcome;
+mod transactions;
+
+pub(crate) use outcome::Outcome;
+pub(crate) use transactions::{Orphan, Settlement};
+
 use super::boot::CONTROLLER_SEGMENT_BYTES;
 use crate::{
     controller::{
@@ -14,7 +20,7 @@ use crate::{
     version::{FEATURES, LATEST, mark},
 };
 use bytes::Bytes;
-use imprint_proto::envelope;
+use imprint_proto::{envelope, ids::GroupId};
 use imprint_raft::{
     causes::with_causes,
     consensus::{NoMachine, ReplicaNode, Survivor},
@@ -49,6 +55,13 @@ pub(crate) struct Remains {
     pub offsets: Option<Range<u64>>,
     /// Whether there was no other replica, so that nothing is missing.
     pub is_complete: bool,
+    has_transactions: bool,
+}
+
+impl Remains {
+    fn group(&self) -> GroupId {
+        GroupId(self.topic.partitions[self.index].partition_id)
+    }
 }
 
 /// A locked and inspected data directory. Its methods block.
@@ -56,6 +69,7 @@ pub(crate) struct Recovery {
     pub identity: Identity,
     pub state: Arc<ControllerState>,
     pub partitions: Vec<Remains>,
+    pub transactions: Settlement,
     io: Io,
     dir: PathBuf,
     log: Arc<StateLog>,
@@ -105,6 +119,7 @@ impl Recovery {
             identity,
             state: Arc::clone(&state),
             partitions: Vec::new(),
+            transactions: Settlement::default(),
             io,
             dir: dir.to_owned(),
             log,
@@ -121,17 +136,19 @@ impl Recovery {
                 recovery.partitions.push(remains);
             }
         }
+        recovery.transactions = recovery.find_orphans().await?;
         Ok(recovery)
     }
 
     async fn remains(&self, topic: &Arc<TopicRecord>, index: usize) -> io::Result<Remains> {
         let partition = &topic.partitions[index];
         let replica = self.log.replica_marker(partition.partition_id);
-        let mut offsets = None;
+        let (mut offsets, mut has_transactions) = (None, false);
         if replica.is_some() {
             let survivor = self.open(topic, index)?;
             survivor.replay(Box::new(NoMachine)).await?;
             offsets = survivor.offsets();
+            has_transactions = survivor.stable_offset().is_some();
             survivor.close().await?;
         }
         let is_complete = partition
@@ -143,6 +160,7 @@ impl Recovery {
             index,
             offsets,
             is_complete,
+            has_transactions,
         })
     }
 
@@ -190,6 +208,7 @@ impl Recovery {
                 address: address.clone(),
             })
             .await?;
+        self.settle().await?;
         Survivor::abandon_renewal(&self.io, dir)?;
         // The lost part of the controller's log may have given out producer ids.
         write(restored::FILE_NAME, &[])?;
@@ -221,7 +240,7 @@ impl Recovery {
         };
         let mut replicas = BTreeMap::new();
         for kept in self.partitions.iter().filter(|one| one.offsets.is_some()) {
-            let group = kept.topic.partitions[kept.index].partition_id;
+            let group = kept.group().0;
             let survivor = self.open(&kept.topic, kept.index)?;
             survivor
                 .take_over(id_of(group)?, node.clone(), None)

@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use imprint_proto::batch::AdmittedBatch;
+use imprint_proto::batch::{AdmittedBatch, StampedBatch, Ticket};
 use openraft::storage::RaftStateMachine;
 use tokio::sync::watch;
 
@@ -21,12 +21,16 @@ use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
 use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
 use crate::disk::{Io, remove_if_there};
 use crate::journal::{
-    ControlKind, Journal, JournalConfig, LogPos, NewEntry, RollSettings, VoteRecord, group_dir,
+    ControlKind, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings, VoteRecord,
+    group_dir,
 };
 use crate::statelog::StateLog;
 
 /// Clients may know leader epochs that this replica has missed. Its next one is later than those.
 const TERMS_SKIPPED: u64 = 1_000;
+
+/// Read at a time.
+const SCAN_BYTES: u64 = 4 << 20;
 
 /// A replica that is open without Raft. Its methods block.
 #[derive(Debug)]
@@ -68,6 +72,57 @@ impl Survivor {
             .map(|_| self.0.start_offset()..self.0.next_offset())
     }
 
+    /// An offset before which every transaction has its marker; `None` if the log never had a transaction.
+    pub fn stable_offset(&self) -> Option<u64> {
+        let stable = self.0.stable_offset(self.0.next_offset());
+        self.0.has_transactions().then(|| stable.unwrap_or(0))
+    }
+
+    /// The remembered producers, as of the entries that are known to be committed.
+    pub fn producers(&self) -> Vec<ProducerState> {
+        self.0.producer_states()
+    }
+
+    /// The timestamp of the last batch.
+    pub fn last_stamp_us(&self) -> u64 {
+        self.0.last_stamp()
+    }
+
+    /// An offset at or before the first one with that timestamp.
+    pub fn offset_for_time(&self, stamp_us: u64) -> u64 {
+        self.0.offset_for_time(stamp_us).unwrap_or(0)
+    }
+
+    /// The batch that holds `offset`, unless it is trimmed or damaged.
+    pub fn batch_at(&self, offset: u64) -> Option<StampedBatch> {
+        self.0.read_stamped(offset, u64::MAX, 1).ok()?.batches.pop()
+    }
+
+    /// Visits the retained batches from `offset` on, committed or not.
+    ///
+    /// # Errors
+    /// A segment could not be read to its end. The later ones were still visited.
+    pub fn scan(&self, offset: u64, visit: &mut dyn FnMut(&StampedBatch)) -> io::Result<()> {
+        let mut result = Ok(());
+        for segment in self.0.segments() {
+            let mut at = offset.max(self.0.start_offset()).max(segment.base_offset);
+            while at < segment.end_offset {
+                match self.0.read_stamped(at, segment.end_offset, SCAN_BYTES) {
+                    Ok(read) if read.batches.is_empty() => break,
+                    Ok(read) => {
+                        read.batches.iter().for_each(&mut *visit);
+                        at = read.next_offset;
+                    }
+                    Err(error) => {
+                        result = Err(io::Error::other(with_causes(&error)));
+                        break;
+                    }
+                }
+            }
+        }
+        result
+    }
+
     /// Completes an interrupted snapshot installation. A `machine` with state gets the whole log, committed or not.
     pub async fn replay(&self, machine: Box<dyn Machine>) -> io::Result<()> {
         let never = SnapshotEvery {
@@ -103,10 +158,7 @@ impl Survivor {
         node: ReplicaNode,
         commands: Option<AdmittedBatch>,
     ) -> io::Result<()> {
-        let last = self
-            .0
-            .last()
-            .ok_or_else(|| io::Error::other("the log is empty"))?;
+        let last = self.last()?;
         let term = last.term.max(self.0.vote().map_or(0, |vote| vote.term)) + TERMS_SKIPPED;
         let vote = VoteRecord {
             term,
@@ -148,6 +200,31 @@ impl Survivor {
             self.0.note_committed(at(3));
         }
         Ok(())
+    }
+
+    /// Appends a batch after [`Survivor::take_over`], and returns its timestamp. A marker needs no coordinator's confirmation.
+    pub async fn append(&self, mut batch: AdmittedBatch) -> io::Result<u64> {
+        let (mut pos, end) = (self.last()?, self.0.next_offset());
+        pos.index += 1;
+        if batch.marker().is_some() {
+            batch = batch.with_ticket(Ticket::new(pos.term, end));
+        }
+        let entry = NewEntry::Admit {
+            pos,
+            batch,
+            expected_offset: None,
+            turn: None,
+        };
+        self.0
+            .append(vec![entry], Box::new(drop))
+            .map_err(io::Error::other)?;
+        self.0.drain().await?;
+        Ok(self.0.last_stamp())
+    }
+
+    fn last(&self) -> io::Result<LogPos> {
+        let last = self.0.last();
+        last.ok_or_else(|| io::Error::other("the log is empty"))
     }
 
     pub async fn close(self) -> io::Result<()> {

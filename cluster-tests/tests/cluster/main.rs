@@ -29,6 +29,7 @@ mod network;
 mod operations;
 mod producing;
 mod reading;
+mod recovered;
 mod refusals;
 mod released;
 mod restored;

@@ -30,6 +30,7 @@ pub(crate) mod operations;
 mod produce;
 mod reach;
 mod routing;
+pub(crate) mod stalls;
 mod streams;
 pub(crate) mod transactions;
 mod verifier;

@@ -210,7 +210,7 @@ impl Verifier {
 }
 
 /// Whether the coordinator refused because of the transaction's state, which it reads only for an authorized user.
-fn has_ended(failure: &Failure) -> bool {
+pub(super) fn has_ended(failure: &Failure) -> bool {
     failure.reason == Reason::ProducerFenced
         || failure.subreason() == Some(Subreason::InvalidTransactionState)
 }

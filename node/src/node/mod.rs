@@ -314,6 +314,7 @@ impl Node {
             slow_sync: config.storage.slow_sync,
         };
         background.spawn(monitor.run());
+        background.spawn(crate::core::stalls::watch(Arc::clone(&core)));
         background.spawn(storage::share_syncs(
             Arc::clone(&storage.state),
             Arc::clone(&core),

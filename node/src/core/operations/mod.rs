@@ -22,6 +22,8 @@ pub(crate) struct Operations {
     router: Arc<Router>,
     control: Arc<Control>,
     health: Arc<Health>,
+    /// What `core::stalls` found last.
+    pub(super) stalls: parking_lot::Mutex<Vec<String>>,
     disks: Arc<RoomBoard>,
     pub(crate) tracker: tracker::Tracker,
 }
@@ -39,6 +41,7 @@ impl Operations {
             router: Arc::clone(router),
             control: Arc::clone(control),
             health: Arc::clone(health),
+            stalls: parking_lot::Mutex::default(),
             disks: Arc::clone(&parts.room),
             tracker: tracker::Tracker::new(node),
         }

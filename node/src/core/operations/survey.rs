@@ -46,6 +46,9 @@ envelope! {
         /// What needs attention while the node still works. Each names the node.
         #[since(1)]
         warnings: Vec<String> = Vec::new(),
+        /// Readers that are stuck or would skip messages.
+        #[since(1)]
+        stalls: Vec<String> = Vec::new(),
     }
 }
 
@@ -99,6 +102,12 @@ impl Survey {
         }
     }
 
+    fn problems(&self) -> Vec<String> {
+        let mut problems = self.expired_certificates();
+        problems.extend(self.reports.values().flat_map(|at| at.stalls.clone()));
+        problems
+    }
+
     /// One sentence for each node whose certificate has expired.
     pub fn expired_certificates(&self) -> Vec<String> {
         let expired = self.reports.iter().filter(|(_, at)| at.certificate_expired);
@@ -133,6 +142,7 @@ impl Operations {
             certificate_expired: tls.is_some_and(NodeTls::has_expired),
             tls_files_unusable: tls.is_some_and(NodeTls::has_unusable_files),
             warnings: tls.map(NodeTls::warnings).unwrap_or_default(),
+            stalls: self.stalls.lock().clone(),
         };
         report.warnings.extend(self.health.capacity_warnings());
         for (group, replica) in self.tracker.replicas() {
@@ -264,7 +274,7 @@ impl Operations {
             moves: state.sections.moves.active.len() as u64,
             leader_balance: !state.sections.placement.leader_balance_off
                 && survey.reports.values().any(|report| report.balances),
-            problems: survey.expired_certificates(),
+            problems: survey.problems(),
             warnings: survey
                 .reports
                 .values()

@@ -1,0 +1,208 @@
+//! Finds readers that wait or skip although every replica is healthy, for `imprint cluster health`.
+//!
+//! * A transaction that no coordinator has open holds back its partition's last stable offset for ever.
+//! * A consumer group whose committed offset is after its partition's end skips the messages in between.
+//!
+//! Both follow when logs go back to different times. Each node checks the partitions that it leads and the consumer groups
+//! that it coordinates.
+
+use super::{
+    Core,
+    routing::{
+        lookup::{Found, all_partitions},
+        query::QUESTIONS_AT_A_TIME,
+    },
+    verifier::{VerifyTransaction, has_ended},
+};
+use crate::{
+    backend::Replica, config::DEFAULT_LISTENER, controller::GROUPS_TOPIC, forward::ops::Op,
+    request::CallContext, transactions::ProducerEpoch,
+};
+use futures_util::{StreamExt, stream};
+use imprint_proto::{batch::StampedBatch, ids::GroupId};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
+use tokio::time::Instant;
+
+/// The pause after a round is this many times its duration, within the bounds.
+const PAUSE_FACTOR: u32 = 20;
+const MIN_PAUSE: Duration = Duration::from_secs(2);
+const MAX_PAUSE: Duration = Duration::from_secs(60);
+/// For one question to another node.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// A transaction whose markers are in flight is not open either, so it has to stay like that for this many rounds.
+const STUCK_AFTER_ROUNDS: u32 = 2;
+/// Read under one lock of a coordinator's state.
+const GROUPS_AT_A_TIME: usize = 256;
+/// Of each kind.
+const MAX_REPORTED: usize = 20;
+
+/// A last stable offset below the high watermark.
+#[derive(Clone, Copy)]
+struct Held {
+    stable: u64,
+    /// Of the transaction that begins there, once it has been read.
+    producer: Option<ProducerEpoch>,
+    /// For how many rounds its coordinator has denied that it is open.
+    denials: u32,
+}
+
+/// By topic id and partition, the highest committed offset and its consumer group.
+type Highest = BTreeMap<(u64, u32), (u64, String)>;
+
+/// Runs until it is dropped.
+pub(crate) async fn watch(core: Arc<Core>) {
+    let (mut held, mut pause) = (BTreeMap::new(), MIN_PAUSE);
+    loop {
+        tokio::time::sleep(pause).await;
+        let began = Instant::now();
+        let mut found = Box::pin(core.stuck_transactions(&mut held)).await;
+        found.extend(Box::pin(core.groups_beyond_the_end()).await);
+        *core.operations.stalls.lock() = found;
+        pause = (began.elapsed() * PAUSE_FACTOR).clamp(MIN_PAUSE, MAX_PAUSE);
+    }
+}
+
+/// A partition without a leader is reported elsewhere, and must not delay this.
+fn context() -> CallContext {
+    let mut context = CallContext::new(DEFAULT_LISTENER, TIMEOUT);
+    context.patience = Some(Instant::now());
+    context
+}
+
+impl Core {
+    fn led_replica(&self, found: &Found) -> Option<Arc<dyn Replica>> {
+        let replica = self.node.replica(found.group());
+        replica.filter(|replica| replica.is_leader())
+    }
+
+    async fn stuck_transactions(&self, held: &mut BTreeMap<GroupId, Held>) -> Vec<String> {
+        let (before, mut checks) = (std::mem::take(held), Vec::new());
+        for found in self.controller().topics.values().flat_map(all_partitions) {
+            if let Some(replica) = self.led_replica(&found) {
+                let earlier = before.get(&found.group()).copied();
+                checks.extend(
+                    replica
+                        .has_transactions()
+                        .then(|| self.check_stable(found, replica, earlier)),
+                );
+            }
+        }
+        let checked = stream::iter(checks).buffered(QUESTIONS_AT_A_TIME);
+        let mut stuck = Vec::new();
+        for (found, one) in checked.collect::<Vec<_>>().await.into_iter().flatten() {
+            held.insert(found.group(), one);
+            if one.denials >= STUCK_AFTER_ROUNDS && stuck.len() < MAX_REPORTED {
+                stuck.push(format!(
+                    "partition {}/{}: the last stable offset is stuck at {}, where a transaction begins that its coordinator does not \
+                     have open; committed reads stop there",
+                    found.topic.name, found.index, one.stable
+                ));
+            }
+        }
+        stuck
+    }
+
+    async fn check_stable(
+        &self,
+        found: Found,
+        replica: Arc<dyn Replica>,
+        earlier: Option<Held>,
+    ) -> Option<(Found, Held)> {
+        let (commit, partition_id) = (replica.offsets().commit, found.group().0);
+        let stable = replica.stable_offset(commit).filter(|at| *at < commit)?;
+        let Some(mut held) = earlier.filter(|earlier| earlier.stable == stable) else {
+            let new = Held {
+                stable,
+                producer: None,
+                denials: 0,
+            };
+            return Some((found, new));
+        };
+        if held.producer.is_none() {
+            let read = replica.read(stable, commit, 1).await.ok()?;
+            let batch = StampedBatch::verify(read.pieces.concat().into(), partition_id).ok()?;
+            held.producer = batch.producer().map(|stamp| ProducerEpoch {
+                id: stamp.producer_id,
+                epoch: stamp.epoch,
+            });
+        }
+        let query = VerifyTransaction {
+            producer: held.producer?,
+            partition_id,
+            marker_number: None,
+        };
+        let answer = self.transactions.verifier.verify(&query, &context()).await;
+        held.denials = match answer.is_err_and(|failure| has_ended(&failure)) {
+            true => held.denials.saturating_add(1),
+            false => 0,
+        };
+        Some((found, held))
+    }
+
+    async fn groups_beyond_the_end(&self) -> Vec<String> {
+        let (state, mut highest) = (self.controller(), Highest::new());
+        let places = state.topics.get(GROUPS_TOPIC).map(all_partitions);
+        for place in places.unwrap_or_default() {
+            if self.led_replica(&place).is_some() {
+                self.find_highest(place.group(), &mut highest).await;
+            }
+        }
+        let mut checks = Vec::new();
+        for found in state.topics.values().flat_map(all_partitions) {
+            if let Some((offset, group)) = highest.remove(&(found.topic.topic_id, found.index)) {
+                checks.push(self.check_offset(found, offset, group));
+            }
+        }
+        let checked = stream::iter(checks).buffered(QUESTIONS_AT_A_TIME);
+        let beyond = checked.collect::<Vec<_>>().await.into_iter().flatten();
+        beyond.take(MAX_REPORTED).collect()
+    }
+
+    async fn find_highest(&self, log: GroupId, highest: &mut Highest) {
+        let (shard, mut after) = (self.parts.shards.of(log), Bound::Unbounded);
+        loop {
+            let last = shard.read(|state| {
+                let groups = state.groups().range::<String, _>((after, Bound::Unbounded));
+                let mut last = None;
+                for (name, group) in groups.take(GROUPS_AT_A_TIME) {
+                    for (_, topic, partition, slot) in group.slots() {
+                        let Some(committed) = &slot.committed else {
+                            continue;
+                        };
+                        let known = highest.entry((topic.topic_id, partition)).or_default();
+                        if committed.next_offset > known.0 {
+                            *known = (committed.next_offset, name.clone());
+                        }
+                    }
+                    last = Some(name);
+                }
+                last.cloned()
+            });
+            let Some(last) = last else { return };
+            after = Bound::Excluded(last);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn check_offset(&self, found: Found, offset: u64, group: String) -> Option<String> {
+        let local = self.node.replica(found.group());
+        let mut end = local.map_or(0, |replica| replica.offsets().commit);
+        // The second question wakes the partition's Raft group, so it only confirms a suspicion.
+        for op in [Op::Describe, Op::ReadIndex] {
+            if offset > end {
+                let (nodes, context) = (found.nodes(), context());
+                let leader = self
+                    .router
+                    .describe_at_leader(found.group(), &nodes, &context, op);
+                end = leader.await.ok()?.commit;
+            }
+        }
+        (offset > end).then(|| {
+            format!(
+                "consumer group {group:?} has committed offset {offset} of {}/{}, beyond its end at {end}, and would skip messages: \
+                 reset it with `imprint group seek`",
+                found.topic.name, found.index
+            )
+        })
+    }
+}

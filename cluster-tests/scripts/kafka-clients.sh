@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs and builds the Kafka client programs of cluster-tests/kafka, unless they are cached.
 #
-# usage: kafka-clients.sh [kcat|java|java3|python|go|node]...     default: all
+# usage: kafka-clients.sh [kcat|java|java3|python|go|node|flink]...     default: all but flink, which only a long test needs
 # Prints the directory of each.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
@@ -21,6 +21,13 @@ install_java3() {
   jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
   ln -s "$jars" "$1/jars"
   quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -cp "$jars/*" -d "$1" ../java/Client.java
+}
+
+install_flink() {
+  local jars
+  jars=$("$ROOT/cluster-tests/scripts/kafka-jars.sh" "$PWD/pom.xml")
+  ln -s "$jars" "$1/jars"
+  quietly javac -J-XX:TieredStopAtLevel=1 -proc:none -encoding UTF-8 -Xlint:all,-path -Werror -cp "$jars/*" -d "$1" ./*.java
 }
 
 install_python() {
@@ -52,8 +59,8 @@ for client; do
     java) inputs=("$ROOT"/cluster-tests/{kafka/java/*.java,apache-kafka/pom.xml}) ;;
     java3) inputs=("$ROOT"/cluster-tests/kafka/{java/Client.java,java3/pom.xml}) ;;
     python) inputs=("$ROOT/cluster-tests/kafka/python/requirements.txt") ;;
-    go | node) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
-    *) die "no client $client; there are: kcat java java3 python go node" ;;
+    go | node | flink) inputs=("$ROOT/cluster-tests/kafka/$client"/*.*) ;;
+    *) die "no client $client; there are: kcat java java3 python go node flink" ;;
   esac
   dir=$CACHE/kafka-clients/$client-$(cat "${inputs[@]}" | cksum | cut -d ' ' -f 1)
   exec 9>"$dir.lock"

@@ -25,6 +25,8 @@ mod membership;
 mod memory;
 mod mixed_versions;
 mod monitoring;
+#[cfg(target_os = "linux")]
+mod month;
 mod network;
 mod operations;
 mod producing;

@@ -2,6 +2,7 @@
 
 mod cut_off;
 mod failover;
+mod flink;
 mod idempotence;
 mod json_copy;
 mod round_trip;

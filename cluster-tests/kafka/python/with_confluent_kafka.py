@@ -23,8 +23,14 @@ def produce(bootstrap: str, topic: str, records: Iterable[Record]) -> None:
 def consume(bootstrap: str, topic: str, group: str, count: int) -> Iterable[Record]:
     consumer = Consumer({"bootstrap.servers": bootstrap, "group.id": group, "auto.offset.reset": "earliest"})
     consumer.subscribe([topic])
-    for message in consumer.consume(count):
-        check(message.error(), message)
+    while count > 0:
+        (message,) = consumer.consume(1)
+        error = message.error()
+        # It is reported while a subscribed topic is being re-created.
+        if error is not None and error.code() == KafkaError.UNKNOWN_TOPIC_OR_PART:
+            continue
+        check(error, message)
+        count -= 1
         headers = cast("list[tuple[str, bytes]]", message.headers())
         yield Record(message.key() or b"", message.timestamp()[1], headers, message.value() or b"")
     consumer.close()

@@ -126,7 +126,7 @@ async fn round_trip(program: &Command) {
     .await;
 }
 
-fn python(script: &str) -> Command {
+pub fn python(script: &str) -> Command {
     let dir = installed("python");
     let mut python = Command::new(dir.join("bin/python"));
     python.arg(format!(

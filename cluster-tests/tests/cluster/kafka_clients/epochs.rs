@@ -1,0 +1,86 @@
+//! Consumers that know a leader epoch of a log that was replaced by an empty one.
+
+use imprint_client::NewTopic;
+use imprint_cluster_tests::cluster::{Cluster, eventually};
+
+use super::round_trip::python;
+use super::support::{Process, committed, java, kcat, run};
+
+/// One partition on two of the nodes.
+async fn create(cluster: &Cluster) {
+    let new = NewTopic {
+        name: "t".into(),
+        partitions: 1,
+        replication: 2,
+        settings: Default::default(),
+    };
+    let created = cluster.client().admin().create_topic(new).await;
+    created.expect("a new topic");
+}
+
+/// A topic with three records from its third leader. Returns the node without a replica.
+async fn topic_in_a_later_epoch() -> (Cluster, u64) {
+    let cluster = Cluster::start_kafka(&[("IMPRINT_BALANCE_LEADERS", "false")]).await;
+    create(&cluster).await;
+    let (client, mut nodes) = (cluster.client(), vec![1, 2, 3]);
+    for _ in 0..2 {
+        let leader = cluster.leader_of("t").await;
+        nodes.retain(|node| *node != leader);
+        eventually("the leader moves", async || {
+            let moved = client.admin().transfer_leader("t", 0, None, false).await;
+            moved.is_ok() && cluster.leader_of("t").await != leader
+        })
+        .await;
+    }
+    produce(&cluster.kafka_bootstrap(), "old", 3).await;
+    (cluster, nodes[0])
+}
+
+async fn produce(bootstrap: &str, value: &str, count: usize) {
+    let lines = format!("key:{value}\n").repeat(count);
+    let arguments = ["-P", "-t", "t", "-K:", "-H", "name=value"];
+    run(kcat(bootstrap).args(arguments), &lines).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Kafka clients"]
+async fn a_running_librdkafka_consumer_reads_a_recreated_topic() {
+    let (cluster, _) = topic_in_a_later_epoch().await;
+    let bootstrap = cluster.kafka_bootstrap();
+    let mut python = python("with_confluent_kafka.py");
+    let mut consumer = Process::spawn(python.args(["consume", &bootstrap, "t", "g", "8"]), "");
+    eventually("the old records are consumed", async || {
+        committed(&cluster, "g").await == 3
+    })
+    .await;
+
+    let deleted = cluster.client().admin().delete_topic("t").await;
+    deleted.expect("deleted");
+    create(&cluster).await;
+    produce(&bootstrap, "new", 5).await;
+    assert!(consumer.wait().await.success());
+    assert_eq!(consumer.stdout().matches("\tnew").count(), 5);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Kafka clients"]
+async fn a_java_group_reads_a_partition_that_a_recovery_restarted() {
+    let (mut cluster, survivor) = topic_in_a_later_epoch().await;
+    let bootstrap = cluster.kafka_address(survivor);
+    let consume = async |count| {
+        let arguments = ["Client", "consume", &bootstrap, "t", "g", count];
+        run(java().args(arguments), "").await
+    };
+    assert_eq!(consume("3").await.matches("\told").count(), 3);
+
+    cluster.kill_all();
+    let dir = cluster.node(survivor).data_dir.display().to_string();
+    cluster.imprint_ok(&["cluster", "recover", &dir, "--yes"]);
+    cluster.start_node(survivor);
+    eventually("the committed offset is back", async || {
+        committed(&cluster, "g").await == 3
+    })
+    .await;
+    produce(&bootstrap, "new", 5).await;
+    assert_eq!(consume("5").await.matches("\tnew").count(), 5);
+}

@@ -11,7 +11,11 @@ const MAX_MESSAGE_BYTES: usize = 1000;
 
 /// The code for a request about a topic or partition.
 pub(super) fn code(failure: &Failure) -> i16 {
-    error(failure).code()
+    match error(failure) {
+        // Kafka has it only for reads, and librdkafka fails a batch on it.
+        Kafka::OffsetNotAvailable => Kafka::NotLeaderOrFollower.code(),
+        other => other.code(),
+    }
 }
 
 /// The code for a request to a coordinator: after any temporary failure, the client finds the coordinator again and retries.
@@ -20,10 +24,14 @@ pub(super) fn coordinator_code(failure: &Failure) -> i16 {
         (Reason::NotLeader | Reason::NotAReplica | Reason::ShuttingDown, _) => {
             Kafka::NotCoordinator
         }
-        (_, Kafka::OffsetNotAvailable) => Kafka::CoordinatorLoadInProgress,
-        (_, Kafka::NotLeaderOrFollower | Kafka::RequestTimedOut | Kafka::KafkaStorageError) => {
-            Kafka::CoordinatorNotAvailable
-        }
+        // Not COORDINATOR_LOAD_IN_PROGRESS: Java's consumer throws on it in SyncGroup and Heartbeat.
+        (
+            _,
+            Kafka::NotLeaderOrFollower
+            | Kafka::OffsetNotAvailable
+            | Kafka::RequestTimedOut
+            | Kafka::KafkaStorageError,
+        ) => Kafka::CoordinatorNotAvailable,
         (_, other) => other,
     };
     error.code()
@@ -32,8 +40,15 @@ pub(super) fn coordinator_code(failure: &Failure) -> i16 {
 /// The error for a read of a partition. Java's consumer throws on a code that Kafka's Fetch never returns.
 pub(super) fn read_error(failure: &Failure) -> Kafka {
     match error(failure) {
-        Kafka::RequestTimedOut => Kafka::NotLeaderOrFollower,
-        other => other,
+        known @ (Kafka::UnknownTopicOrPartition
+        | Kafka::OffsetOutOfRange
+        | Kafka::OffsetNotAvailable
+        | Kafka::KafkaStorageError) => known,
+        Kafka::TopicAuthorizationFailed | Kafka::ClusterAuthorizationFailed => {
+            Kafka::TopicAuthorizationFailed
+        }
+        other if other.is_retriable() => Kafka::NotLeaderOrFollower,
+        _ => Kafka::UnknownServerError,
     }
 }
 
@@ -147,4 +162,31 @@ const RECORD_FACT: &str = "record";
 pub(super) fn refused_records(failure: &Failure) -> impl Iterator<Item = i32> + '_ {
     let records = failure.facts.iter().filter(|(name, _)| name == RECORD_FACT);
     records.filter_map(|(_, index)| index.parse().ok())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn temporary_failures() -> impl Iterator<Item = Failure> {
+        let is_temporary =
+            |reason: &&Reason| reason.retry_after().is_some() && **reason != Reason::SequenceGap;
+        let reasons = Reason::ALL.iter().filter(is_temporary);
+        reasons.map(|reason| Failure::new(*reason, ""))
+    }
+
+    #[test]
+    fn a_temporary_failure_gets_a_code_that_all_clients_retry_in_that_api() {
+        for failure in temporary_failures() {
+            assert!([6, 7, 56].contains(&code(&failure)), "{failure:?}");
+            assert!(
+                [6, 56, 78].contains(&read_error(&failure).code()),
+                "{failure:?}"
+            );
+            assert!(
+                [15, 16].contains(&coordinator_code(&failure)),
+                "{failure:?}"
+            );
+        }
+    }
 }

@@ -7,6 +7,7 @@ mod cluster;
 mod epochs;
 mod groups;
 mod log;
+mod oracle;
 mod producers;
 mod sizes;
 mod slow_readers;

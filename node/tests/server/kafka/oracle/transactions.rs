@@ -1,0 +1,337 @@
+//! Two transactional producers with their fenced predecessors, and readers at both isolation levels.
+
+use super::{
+    requests::{self, some_records, text},
+    side::Side,
+};
+use crate::kafka::{batch, fetch_request, produce_request, topic_name};
+use kafka_protocol::messages::{
+    add_partitions_to_txn_request::AddPartitionsToTxnTopic,
+    describe_producers_request::TopicRequest, *,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+const STEPS: usize = 60;
+/// Stands for the group's offsets among the partitions of a transaction.
+const OFFSETS: i32 = -1;
+
+struct Producer {
+    name: String,
+    topic: String,
+    group: String,
+    id: ProducerId,
+    /// The last is the current one.
+    epochs: Vec<i16>,
+    /// By epoch and partition.
+    sequences: BTreeMap<(i16, i32), i32>,
+    added: BTreeSet<i32>,
+    /// The partitions whose offsets the open transaction commits.
+    staged: BTreeSet<i32>,
+    /// How the last transaction of this epoch ended.
+    committed: Option<bool>,
+}
+
+pub async fn run(side: &mut Side<'_>) {
+    let (topic, group) = (
+        side.create_topic("t", 2, 1, &[requests::ONE_SEGMENT]).await,
+        side.name("g"),
+    );
+    side.ask(3, &requests::find_coordinator(0, &group)).await;
+    let mut producers = ["x", "y"].map(|short| Producer {
+        name: side.name(short),
+        topic: topic.clone(),
+        group: group.clone(),
+        id: ProducerId(-1),
+        epochs: Vec::new(),
+        sequences: BTreeMap::new(),
+        added: BTreeSet::new(),
+        staged: BTreeSet::new(),
+        committed: None,
+    });
+    for producer in &mut producers {
+        side.step("", 1..=3, &requests::find_coordinator(1, &producer.name))
+            .await;
+        producer
+            .init(side, "first", requests::init_producer(Some(&producer.name)))
+            .await;
+    }
+    let mut have_overlapped = false;
+    for _ in 0..STEPS {
+        have_overlapped |= !producers[0].staged.is_disjoint(&producers[1].staged);
+        let producer = &mut producers[side.within(0..2usize)];
+        let partition = side.within(0..2);
+        match side.within(0..32) {
+            0..2 => producer.init_again(side).await,
+            2..12 => producer.produce(side, partition).await,
+            12..15 => producer.commit_offset(side, partition).await,
+            15..20 => producer.end(side).await,
+            20 => producer.add_wrongly(side).await,
+            21 => {
+                let request = produce_request(&topic, partition, batch(&some_records(side, 1)));
+                side.step("plain", 3..=9, &request).await;
+            }
+            22..25 => producer.inspect(side, partition).await,
+            _ => read(side, &topic, &group, partition, have_overlapped).await,
+        }
+    }
+    let request = fetch_request(&topic, &[0, 1], 0).with_isolation_level(1);
+    requests::fetch(side, "committed", 12, request).await;
+}
+
+async fn read(
+    side: &mut Side<'_>,
+    topic: &str,
+    group: &str,
+    partition: i32,
+    have_overlapped: bool,
+) {
+    let (case, isolation) = side.pick(&[("uncommitted", 0), ("committed", 1), ("committed", 1)]);
+    if side.one_in(3) {
+        let version = side.within(7..=8);
+        let case = if have_overlapped {
+            "after-overlap"
+        } else {
+            case
+        };
+        let request = requests::fetch_offsets(version, group, side.pick(&[None, Some(topic)]));
+        side.step(
+            case,
+            version..=version,
+            &request.with_require_stable(isolation == 1),
+        )
+        .await;
+        return;
+    }
+    let request = requests::list_offsets(topic, partition, -1, -1).with_isolation_level(isolation);
+    let end = side.step(case, 2..=7, &request).await.topics[0].partitions[0].offset;
+    let request = fetch_request(
+        topic,
+        &[partition],
+        side.within((end - 10).max(0)..=end + 1),
+    );
+    let version = side.within(4..=12);
+    requests::fetch(side, case, version, request.with_isolation_level(isolation)).await;
+}
+
+impl Producer {
+    fn epoch(&self) -> i16 {
+        *self.epochs.last().expect("initialized")
+    }
+
+    /// Mostly the current epoch.
+    fn any_epoch(&self, side: &Side) -> (&'static str, i16) {
+        match self.epochs.len() > 1 && side.one_in(8) {
+            true => ("fenced", side.pick(&self.epochs[..self.epochs.len() - 1])),
+            false => ("current", self.epoch()),
+        }
+    }
+
+    fn describe(&self) -> DescribeTransactionsRequest {
+        DescribeTransactionsRequest::default().with_transactional_ids(vec![text(&self.name)])
+    }
+
+    async fn init(&mut self, side: &mut Side<'_>, case: &str, request: InitProducerIdRequest) {
+        let version = side.within(if request.producer_epoch < 0 { 0 } else { 3 }..=4);
+        let granted = side.step(case, version..=version, &request).await;
+        if granted.error_code != 0 || self.epochs.last() == Some(&granted.producer_epoch) {
+            return;
+        }
+        let raised_by = granted.producer_epoch - self.epochs.last().unwrap_or(&-1);
+        side.record(
+            &format!("{case}-raises-epoch"),
+            version,
+            &request,
+            &raised_by,
+        );
+        self.id = granted.producer_id;
+        self.epochs.push(granted.producer_epoch);
+        side.aliases
+            .grants
+            .insert((self.id.0, granted.producer_epoch));
+        (self.added, self.staged, self.committed) = Default::default();
+        side.await_markers(&self.name).await;
+    }
+
+    async fn init_again(&mut self, side: &mut Side<'_>) {
+        let request = requests::init_producer(Some(&self.name));
+        let own = |epoch| {
+            request
+                .clone()
+                .with_producer_id(self.id)
+                .with_producer_epoch(epoch)
+        };
+        let (case, request) = match side.within(0..10) {
+            0 => ("no-timeout", request.with_transaction_timeout_ms(0)),
+            1 => (
+                "endless-timeout",
+                request.with_transaction_timeout_ms(i32::MAX),
+            ),
+            // Clients abort before they ask for a new epoch.
+            2..5 if self.added.is_empty() => ("bump", own(self.epoch())),
+            5..7 if self.epochs.len() > 1 && self.committed.is_none() && self.added.is_empty() => {
+                ("previous-epoch", own(self.epochs[self.epochs.len() - 2]))
+            }
+            _ if self.added.is_empty() => ("restart", request),
+            _ => ("restart-while-open", request),
+        };
+        self.init(side, case, request).await;
+    }
+
+    fn add_request(&self, epoch: i16, partitions: Vec<i32>) -> AddPartitionsToTxnRequest {
+        let topic = AddPartitionsToTxnTopic::default()
+            .with_name(topic_name(&self.topic))
+            .with_partitions(partitions);
+        AddPartitionsToTxnRequest::default()
+            .with_v3_and_below_transactional_id(text(&self.name))
+            .with_v3_and_below_producer_id(self.id)
+            .with_v3_and_below_producer_epoch(epoch)
+            .with_v3_and_below_topics(vec![topic])
+    }
+
+    async fn add_wrongly(&self, side: &mut Side<'_>) {
+        let request = self.add_request(self.epoch(), vec![0]);
+        let (case, request) = match side.within(0..4) {
+            0 => (
+                "unknown-partition",
+                self.add_request(self.epoch(), vec![0, 7]),
+            ),
+            1 => (
+                "unknown-id",
+                request.with_v3_and_below_transactional_id(text(&side.name("none"))),
+            ),
+            2 => (
+                "other-producer",
+                request.with_v3_and_below_producer_id(ProducerId(1 << 40)),
+            ),
+            _ => ("future-epoch", self.add_request(self.epoch() + 1, vec![0])),
+        };
+        side.step(case, 0..=3, &request).await;
+    }
+
+    /// The case of a write: who sends it, and whether the transaction has its partition.
+    fn write_case(&self, who: &str, partition: i32) -> String {
+        let added = if self.added.contains(&partition) {
+            "added"
+        } else {
+            "not-added"
+        };
+        format!("transactional-{who}-{added}")
+    }
+
+    async fn produce(&mut self, side: &mut Side<'_>, partition: i32) {
+        let (who, epoch) = self.any_epoch(side);
+        if !self.added.contains(&partition) && !side.one_in(8) {
+            side.step(who, 0..=3, &self.add_request(epoch, vec![partition]))
+                .await;
+            self.added.extend((who == "current").then_some(partition));
+        }
+        let (count, sequence) = (
+            side.within(1..3),
+            *self.sequences.entry((epoch, partition)).or_default(),
+        );
+        let mut records = some_records(side, count);
+        for record in &mut records {
+            (record.producer_id, record.producer_epoch) = (self.id.0, epoch);
+            (record.sequence, record.transactional) = (sequence, true);
+        }
+        let request = produce_request(&self.topic, partition, batch(&records))
+            .with_transactional_id(Some(text(&self.name)));
+        let response = side
+            .step(&self.write_case(who, partition), 3..=9, &request)
+            .await;
+        if response.responses[0].partition_responses[0].error_code == 0 {
+            self.sequences.insert((epoch, partition), sequence + count);
+            if side.one_in(6) {
+                side.step("transactional-retry", 3..=9, &request).await;
+            }
+        }
+    }
+
+    async fn commit_offset(&mut self, side: &mut Side<'_>, partition: i32) {
+        let (who, epoch) = self.any_epoch(side);
+        if !self.added.contains(&OFFSETS) && !side.one_in(8) {
+            let request = requests::add_offsets(&self.name, self.id, epoch, &self.group);
+            side.step(who, 0..=3, &request).await;
+            self.added.extend((who == "current").then_some(OFFSETS));
+        }
+        let (index, offset) = (
+            if side.one_in(10) { 7 } else { partition },
+            side.within(0..100),
+        );
+        let request = requests::commit_in_transaction(
+            &self.name,
+            self.id,
+            epoch,
+            &self.group,
+            &self.topic,
+            index,
+            offset,
+        );
+        let case = self.write_case(who, OFFSETS);
+        if side.one_in(8) {
+            let request = request
+                .with_member_id("nobody".into())
+                .with_generation_id(1);
+            side.step(&format!("{case}-stranger"), 3..=3, &request)
+                .await;
+        } else {
+            let response = side.step(&case, 0..=3, &request).await;
+            let is_staged = response.topics[0].partitions[0].error_code == 0;
+            self.staged.extend(is_staged.then_some(index));
+        }
+    }
+
+    async fn end(&mut self, side: &mut Side<'_>) {
+        let ((who, epoch), commit) = (self.any_epoch(side), !side.one_in(3));
+        let mut request = requests::end_transaction(&self.name, self.id, epoch, commit);
+        if side.one_in(20) {
+            request.transactional_id = text(&side.name("none"));
+            side.step("unknown-id", 0..=3, &request).await;
+            return;
+        }
+        let state = match self.committed {
+            _ if !self.added.is_empty() => "open",
+            Some(committed) if committed == commit => "repeated",
+            Some(_) => "reversed",
+            None => "empty",
+        };
+        let ended = side.step(&format!("{who}-{state}"), 0..=3, &request).await;
+        if ended.error_code == 0 && state == "open" {
+            self.added.clear();
+            self.staged.clear();
+            self.committed = Some(commit);
+            side.await_markers(&self.name).await;
+        }
+    }
+
+    async fn inspect(&self, side: &mut Side<'_>, partition: i32) {
+        let case = if self.added.is_empty() {
+            "idle"
+        } else {
+            "open"
+        };
+        match side.within(0..4) {
+            0 => {
+                let request =
+                    ListTransactionsRequest::default().with_producer_id_filters(vec![self.id]);
+                side.step(case, 0..=0, &request).await;
+            }
+            1 => {
+                let topic = TopicRequest::default()
+                    .with_name(topic_name(&self.topic))
+                    .with_partition_indexes(vec![partition, 7]);
+                side.step(
+                    "",
+                    0..=0,
+                    &DescribeProducersRequest::default().with_topics(vec![topic]),
+                )
+                .await;
+            }
+            _ => {
+                let mut request = self.describe();
+                request.transactional_ids.push(text(&side.name("none")));
+                side.step(case, 0..=0, &request).await;
+            }
+        }
+    }
+}

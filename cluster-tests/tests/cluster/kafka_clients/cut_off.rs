@@ -95,7 +95,8 @@ async fn a_node_that_is_cut_off_answers_only_for_partitions_that_work_on_its_sid
     .await;
     let mut refused = Process::spawn(kcat(&bootstrap).args(["-L", "-t", "shared", "-m", "3"]), "");
     assert!(!refused.wait().await.success(), "{}", refused.stdout());
-    run(kcat(&bootstrap).args(["-P", "-t", "own"]), "stored\n").await;
+    // kcat's first Metadata request may name no topic, which closes the connection. Without -E it then exits.
+    run(kcat(&bootstrap).args(["-P", "-E", "-t", "own"]), "stored\n").await;
     cluster.links.heal();
     eventually("the node answers again", async || {
         let mut listing = Process::spawn(kcat(&bootstrap).args(["-L", "-t", "shared"]), "");

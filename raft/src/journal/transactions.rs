@@ -17,13 +17,13 @@ use super::segment::Segment;
 use super::{Journal, ProducerState, ReadError};
 use crate::disk::{ClusterMark, read_if_file, replace_file};
 
-/// Segments whose index stays in memory.
+/// How many segments' indexes of aborted transactions are cached in memory.
 const CACHED_SEGMENTS: usize = 4;
 /// Bytes read at a time to build an index.
 const SCAN_BYTES: u64 = 4 << 20;
 
 imprint_proto::envelope! {
-    /// A producer's batches from `first_offset` up to its marker are aborted.
+    /// An aborted transaction: the producer's batches from `first_offset` up to the marker at `marker_offset`.
     #[derive(Debug, Clone, Copy, PartialEq, Eq)]
     #[non_exhaustive]
     pub struct AbortedRange: version 0, compat 0 {
@@ -42,13 +42,13 @@ imprint_proto::envelope! {
         group: u64,
         from: u64,
         upto: u64,
-        /// After the last marker: no later marker ends a transaction that began below this offset.
+        /// The last stable offset after the last marker: no later marker ends a transaction that began below it.
         stable_offset: u64,
         aborted: Vec<AbortedRange>,
     }
 }
 
-/// Recently used indexes by their segment's base offset, the latest last.
+/// An LRU cache of indexes, keyed by their segment's base offset. The most recently used is last.
 pub(super) type AbortedIndexes = Mutex<VecDeque<(u64, Arc<AbortedIndex>)>>;
 
 impl AbortedIndex {
@@ -77,7 +77,8 @@ impl AbortedIndex {
 }
 
 impl Journal {
-    /// The ticket to take before asking the coordinator about a transactional batch or marker; `None` if it need not be asked.
+    /// The [`Ticket`] to take before asking the coordinator to confirm a transactional batch or marker; `None` if no
+    /// confirmation is needed.
     pub fn ticket_for(&self, batch: &AdmittedBatch) -> Option<Ticket> {
         let stamp = batch.producer().filter(|_| batch.is_transactional())?;
         let inner = self.inner.lock();
@@ -85,7 +86,7 @@ impl Journal {
         inner.producers.needs_ticket(stamp, batch).then_some(ticket)
     }
 
-    /// The last stable offset at the commit point `commit`: every transaction below it has a committed marker in this log.
+    /// The last stable offset at the high watermark `commit`: every transaction below it has a committed marker in this log.
     ///
     /// `None` while the producer table is ahead of the log, after a snapshot or a repair. The table then counts transactions as
     /// ended whose markers have not arrived, and aborted batches would look committed.
@@ -114,12 +115,12 @@ impl Journal {
         (producers.open_count(), producers.max_open())
     }
 
-    /// The remembered producers, as of the committed entries.
+    /// The producers in the producer table, as of the committed entries.
     pub fn producer_states(&self) -> Vec<ProducerState> {
         self.inner.lock().producers.states()
     }
 
-    /// As [`Journal::aborted`], if memory alone can tell. Never blocks.
+    /// As [`Journal::aborted`], but returns `None` if that would need a disk read. Never blocks.
     pub fn aborted_cached(&self, offsets: Range<u64>) -> Option<Vec<AbortedRange>> {
         let end = self.inner.lock().producers.aborts_end();
         if offsets.is_empty() || offsets.start >= end {
@@ -156,7 +157,8 @@ impl Journal {
         Ok(found)
     }
 
-    /// An index that covers `offset` and the rest of its segment, or at least the part below `committed`.
+    /// The index of the segment that holds `offset`. It covers from `offset` to the segment's end or `committed`, whichever is
+    /// lower.
     fn aborted_index(&self, offset: u64, committed: u64) -> Result<Arc<AbortedIndex>, ReadError> {
         let (segment, segment_end) = {
             let shape = &self.inner.lock().shape;
@@ -221,7 +223,7 @@ impl Journal {
                     return Err(std::io::Error::other(text).into());
                 }
                 Ok(read) => read.batches.iter().for_each(|batch| index.push(batch)),
-                // Trimmed or damaged, but before what this read needs.
+                // The trimmed or damaged range is before the offsets that this read needs, so skip it.
                 Err(_) if index.upto < needed.start => {
                     (index.from, index.upto) = (needed.start, needed.start)
                 }
@@ -240,7 +242,7 @@ impl Journal {
         fits.then(|| Arc::new(index))
     }
 
-    /// Best effort: the index can be built again.
+    /// Saves the index as a sidecar. A failure is only logged, since the index can be rebuilt.
     fn save_aborted(&self, segment: &Segment, version: u32, index: &AbortedIndex) {
         let current = segment.beside.lock();
         let closed = self.inner.lock().closed;

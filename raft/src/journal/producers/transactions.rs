@@ -22,7 +22,7 @@ imprint_proto::envelope! {
     /// A producer's transactions in one partition.
     #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
     pub(crate) struct TransactionRow: version 0, compat 0 {
-        /// The first offset of its open transaction.
+        /// The first offset of the producer's open transaction.
         open: Option<u64>,
         last_marker: Option<MarkerRow>,
     }
@@ -38,11 +38,11 @@ imprint_proto::envelope! {
     }
 }
 
-/// Why the rules for transactions refuse a batch. Nothing was appended.
+/// Why the transaction checks refused a batch. Nothing was appended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum TransactionRefusal {
-    /// Its ticket is missing or cancelled. A retry asks the coordinator again.
+    /// The batch has no valid [`Ticket`], or its epoch is not the open transaction's. A retry asks the coordinator again.
     #[error("the producer's transaction changed while the batch was in flight")]
     Unconfirmed = 9,
     #[error("the producer has an open transaction here, so its batches must be transactional")]
@@ -77,24 +77,24 @@ impl From<TransactionRefusal> for VoidOutcome {
     }
 }
 
-/// What a partition remembers of a producer.
+/// A producer's state in one partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ProducerState {
     pub producer_id: u64,
     pub epoch: u16,
-    /// Of its last message in this epoch.
+    /// The sequence of the producer's last message in this epoch.
     pub last_sequence: Option<u32>,
-    /// Server time of its last batch or marker.
+    /// The append timestamp of the producer's last batch or marker.
     pub last_stamp_us: u64,
-    /// Of its last marker.
+    /// The coordinator term of the producer's last marker.
     pub coordinator_term: Option<u64>,
-    /// The first offset of its open transaction.
+    /// The first offset of the producer's open transaction.
     pub transaction_start: Option<u64>,
 }
 
 impl ProducerTable {
-    /// A producer as of the log's end.
+    /// A producer's state, counting uncommitted batches.
     pub(super) fn latest(&self, producer_id: u64) -> Option<&Producer> {
         let ahead = self.ahead.get(&producer_id).map(|ahead| &ahead.producer);
         ahead.or_else(|| self.committed.get(producer_id))
@@ -169,7 +169,7 @@ impl ProducerTable {
         }
     }
 
-    /// Checks a data batch whose epoch and sequence are in order.
+    /// Runs the transaction checks on a data batch that passed the sequence check.
     pub(in crate::journal) fn check_transaction(
         &self,
         stamp: ProducerStamp,
@@ -191,7 +191,8 @@ impl ProducerTable {
         }
     }
 
-    /// The batch to append at `offset` for a proposed marker, with the offsets that only log order can tell.
+    /// Checks a proposed marker, and builds the batch to append at `offset`. Fills in the transaction's first offset and the
+    /// last stable offset, which depend on log order.
     pub(in crate::journal) fn place_marker(
         &self,
         mut marker: Marker,
@@ -221,7 +222,7 @@ impl ProducerTable {
     /// The last stable offset, if the log holds the committed markers: see [`ProducerTable::markers_beyond`].
     pub(in crate::journal) fn stable_offset(&self, commit: u64) -> u64 {
         let oldest = self.committed.open.keys().next().copied();
-        // Empty unless the commit point was published before this table heard of it.
+        // Empty unless the high watermark advanced before this table applied the commit.
         let unheard = self
             .rest
             .iter()
@@ -233,14 +234,14 @@ impl ProducerTable {
             .fold(commit, u64::min)
     }
 
-    /// The table's position, if it covers markers at or after `commit`.
+    /// The last entry that the table covers, if the table includes a marker at or after offset `commit`.
     pub(in crate::journal) fn markers_beyond(&self, commit: u64) -> Option<LogPos> {
         self.committed
             .upto()
             .filter(|_| self.committed.markers_end > commit)
     }
 
-    /// The offset after the last committed abort marker that has data here; 0 if there is none.
+    /// The offset after the last committed marker that aborted messages in this partition; 0 if there is none.
     pub(in crate::journal) fn aborts_end(&self) -> u64 {
         self.committed.aborts_end
     }

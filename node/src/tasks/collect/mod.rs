@@ -11,7 +11,7 @@ use crate::version::FEATURES;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::gauge::ConstGauge,
+    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
 use std::{fmt, sync::Weak};
 
@@ -50,6 +50,7 @@ struct Row {
     bytes: u64,
     segments: u32,
     producers: u64,
+    producers_evicted: u64,
     leads: bool,
 }
 
@@ -87,6 +88,7 @@ impl NodeCollector {
                     bytes,
                     segments,
                     producers: replica.producers(),
+                    producers_evicted: replica.producers_evicted(),
                     leads: replica.is_leader(),
                 });
             }
@@ -152,6 +154,12 @@ impl NodeCollector {
                 let gauge = ConstGauge::new(number(read(row)));
                 gauge.encode(metric.encode_family(&row.labels)?)?;
             }
+        }
+        let name = "partition_producers_evicted";
+        let help = "Producers that this node's replica evicted before they expired, at limits.max_producers";
+        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+        for row in &rows {
+            ConstCounter::new(row.producers_evicted).encode(metric.encode_family(&row.labels)?)?;
         }
         Ok(())
     }
@@ -260,7 +268,7 @@ impl Collector for NodeCollector {
             Self::gauge(&mut encoder, name, help, value)?;
         }
         for (name, help, value) in (self.counts)() {
-            let counter = prometheus_client::metrics::counter::ConstCounter::new(value);
+            let counter = ConstCounter::new(value);
             let metric = encoder.encode_descriptor(name, help, None, counter.metric_type())?;
             counter.encode(metric)?;
         }

@@ -11,7 +11,7 @@ use imprint_proto::ids::Offset;
 use super::producers::ProducerTable;
 use super::segment::{Segment, SegmentName, Spot};
 use super::shape::Shape;
-use super::writer::Work;
+use super::writer::{Finished, Work};
 use super::{
     AppendError, ControlKind, Done, Inner, Journal, LogPos, NewEntry, StoredEntry, Turn,
     VoidOutcome, failed_before,
@@ -226,7 +226,9 @@ impl Journal {
                 }
                 let upto = inner.shape.pointers.last();
                 let offset = inner.shape.next_offset();
-                inner.queue.push(Work::Done { upto, offset, done });
+                inner
+                    .queue
+                    .push(Work::Finish(Finished::Synced { upto, offset, done }));
                 None
             }
         };

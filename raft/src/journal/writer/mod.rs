@@ -50,14 +50,8 @@ pub(super) enum Work {
     Disk(OnDisk),
     /// Compute more work, which goes to the front of the queue.
     Plan(Plan),
-    /// Once all earlier work is synced, advance the synced position to `upto` and `offset`, and call `done`.
-    Done {
-        upto: Option<LogPos>,
-        offset: u64,
-        done: Done,
-    },
-    /// Call back once all earlier work is done.
-    Tell(Done),
+    /// Call back once all earlier work is durable.
+    Finish(Finished),
 }
 
 /// The writer's pending work.
@@ -81,6 +75,24 @@ impl Queue {
         self.work.push_back(work);
     }
 
+    /// Pops the work that joins the current step, and adds the callbacks among it to `finished`. `join` absorbs an item, or
+    /// gives it back to end the step.
+    fn gather(
+        &mut self,
+        mut finished: Vec<Finished>,
+        mut join: impl FnMut(Work) -> Option<Work>,
+    ) -> Vec<Finished> {
+        while let Some(work) = self.work.pop_front() {
+            if let Work::Finish(callback) = work {
+                finished.push(callback);
+            } else if let Some(other) = join(work) {
+                self.work.push_front(other);
+                break;
+            }
+        }
+        finished
+    }
+
     fn push_front(&mut self, more: Vec<Work>) {
         for work in more.into_iter().rev() {
             self.work.push_front(work);
@@ -102,7 +114,8 @@ enum Step {
 }
 
 /// A callback to run when a step is durable.
-enum Finished {
+pub(super) enum Finished {
+    /// Also moves the synced position to this entry and offset.
     Synced {
         upto: Option<LogPos>,
         offset: u64,
@@ -144,13 +157,19 @@ impl Inner {
                 batch,
             } => Step::Write(self.gather(segment, pos, batch, max_bytes)),
             Work::Roll { seal, create } => Step::Roll { seal, create },
-            Work::State(records) => self.gather_records(records),
+            Work::State(mut records) => {
+                let finished = self.queue.gather(Vec::new(), |work| match work {
+                    Work::State(more) => {
+                        records.extend(more);
+                        None
+                    }
+                    other => Some(other),
+                });
+                Step::State(records, finished)
+            }
             Work::Disk(act) => Step::Disk(act),
             Work::Plan(plan) => Step::Plan(plan),
-            Work::Done { upto, offset, done } => {
-                self.gather_finished(Finished::Synced { upto, offset, done })
-            }
-            Work::Tell(done) => self.gather_finished(Finished::Told(done)),
+            Work::Finish(first) => Step::Finish(self.queue.gather(vec![first], Some)),
         })
     }
 
@@ -161,74 +180,30 @@ impl Inner {
         batch: StampedBatch,
         max_bytes: u64,
     ) -> Run {
-        let end = pos + batch.len();
-        let mut run = Run {
+        let mut end = pos + batch.len();
+        let mut batches = vec![batch];
+        let finished = self.queue.gather(Vec::new(), |work| match work {
+            Work::Write {
+                segment: target,
+                pos: at,
+                batch,
+            } if Arc::ptr_eq(&target, &segment)
+                && at == end
+                && end - pos + batch.len() <= max_bytes =>
+            {
+                end += batch.len();
+                batches.push(batch);
+                None
+            }
+            other => Some(other),
+        });
+        Run {
             segment,
             pos,
             end,
-            batches: vec![batch],
-            finished: Vec::new(),
-        };
-        while let Some(work) = self.queue.work.pop_front() {
-            match work {
-                Work::Write {
-                    segment,
-                    pos,
-                    batch,
-                } if Arc::ptr_eq(&segment, &run.segment)
-                    && pos == run.end
-                    && run.end - run.pos + batch.len() <= max_bytes =>
-                {
-                    run.end += batch.len();
-                    run.batches.push(batch);
-                }
-                Work::Done { upto, offset, done } => {
-                    run.finished.push(Finished::Synced { upto, offset, done })
-                }
-                Work::Tell(done) => run.finished.push(Finished::Told(done)),
-                other => {
-                    self.queue.work.push_front(other);
-                    break;
-                }
-            }
+            batches,
+            finished,
         }
-        run
-    }
-
-    fn gather_records(&mut self, first: Vec<Record>) -> Step {
-        let mut records = first;
-        let mut finished = Vec::new();
-        while let Some(work) = self.queue.work.pop_front() {
-            match work {
-                Work::State(more) => records.extend(more),
-                Work::Done { upto, offset, done } => {
-                    finished.push(Finished::Synced { upto, offset, done })
-                }
-                Work::Tell(done) => finished.push(Finished::Told(done)),
-                other => {
-                    self.queue.work.push_front(other);
-                    break;
-                }
-            }
-        }
-        Step::State(records, finished)
-    }
-
-    fn gather_finished(&mut self, first: Finished) -> Step {
-        let mut finished = vec![first];
-        while let Some(work) = self.queue.work.pop_front() {
-            match work {
-                Work::Done { upto, offset, done } => {
-                    finished.push(Finished::Synced { upto, offset, done })
-                }
-                Work::Tell(done) => finished.push(Finished::Told(done)),
-                other => {
-                    self.queue.work.push_front(other);
-                    break;
-                }
-            }
-        }
-        Step::Finish(finished)
     }
 
     /// Moves the synced position. Returns the new synced offset if it rose.
@@ -303,7 +278,8 @@ impl Journal {
     /// Queues work and waits until it is done.
     pub(super) async fn perform(self: &Arc<Self>, mut work: Vec<Work>) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
-        work.push(Work::Tell(Box::new(move |result| drop(tell.send(result)))));
+        let done = Box::new(move |result| drop(tell.send(result)));
+        work.push(Work::Finish(Finished::Told(done)));
         self.enqueue(work);
         told.await.unwrap_or_else(|_| Err(failed_before("stopped")))
     }
@@ -576,7 +552,7 @@ fn tell(finished: impl IntoIterator<Item = Finished>, reason: &str) {
 fn tell_all(work: impl IntoIterator<Item = Work>, reason: &str) {
     for item in work {
         match item {
-            Work::Done { done, .. } | Work::Tell(done) => done(Err(failed_before(reason))),
+            Work::Finish(callback) => callback.call(Err(failed_before(reason))),
             _ => {}
         }
     }

@@ -13,6 +13,9 @@
 //!
 //! Everything is kept in ordered maps and drawn from the caller's seed: the same calls give the same disk.
 
+mod changes;
+mod file;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
@@ -22,6 +25,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
+use changes::{Change, Draw, NameChange, apply_change, survivors};
+use file::SimFile;
 
 /// How a power cut treats unsynced changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -109,135 +114,6 @@ struct Node {
     pending: Vec<Change>,
     /// The length set by `allocate`, which stores no bytes.
     allocated: u64,
-}
-
-#[derive(Clone)]
-enum Change {
-    Write { pos: usize, bytes: Vec<u8> },
-    SetLen(usize),
-}
-
-#[derive(Clone)]
-enum NameChange {
-    Set(PathBuf, u64),
-    Rename(PathBuf, PathBuf),
-    RenameTree(PathBuf, PathBuf),
-    Remove(PathBuf),
-    RemoveTree(PathBuf),
-}
-
-impl NameChange {
-    fn touches(&self, dir: &Path) -> bool {
-        match self {
-            Self::Set(path, _) | Self::Remove(path) | Self::RemoveTree(path) => {
-                path.parent() == Some(dir)
-            }
-            Self::Rename(from, to) | Self::RenameTree(from, to) => {
-                from.parent() == Some(dir) || to.parent() == Some(dir)
-            }
-        }
-    }
-
-    fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
-        match self {
-            Self::Set(path, node) => drop(names.insert(path.clone(), *node)),
-            Self::Remove(path) => drop(names.remove(path)),
-            Self::RemoveTree(dir) => names.retain(|path, _| !path.starts_with(dir)),
-            Self::Rename(from, to) => {
-                if let Some(node) = names.remove(from) {
-                    names.insert(to.clone(), node);
-                }
-            }
-            Self::RenameTree(from, to) => {
-                let moved = std::mem::take(names).into_iter().map(|(path, node)| {
-                    let below = path.strip_prefix(from).map(|rest| to.join(rest));
-                    (below.unwrap_or(path), node)
-                });
-                *names = moved.collect();
-            }
-        }
-    }
-}
-
-const SECTOR: usize = 512;
-
-/// As `Vec::resize`, which fills byte by byte in an unoptimised build.
-fn set_len(contents: &mut Vec<u8>, len: usize) {
-    contents.truncate(len);
-    contents.extend_from_slice(&vec![0; len - contents.len()]);
-}
-
-fn apply_change(contents: &mut Vec<u8>, change: &Change) {
-    match change {
-        Change::SetLen(len) => set_len(contents, *len),
-        Change::Write { pos, bytes } => {
-            let end = pos + bytes.len();
-            if contents.len() < end {
-                set_len(contents, end);
-            }
-            contents[*pos..end].copy_from_slice(bytes);
-        }
-    }
-}
-
-/// A local splitmix64 generator, so that a seed gives the same crash whatever the versions of dependencies.
-struct Draw(u64);
-
-impl Draw {
-    fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-        z ^ (z >> 31)
-    }
-
-    fn coin(&mut self) -> bool {
-        self.next() & 1 == 1
-    }
-
-    /// A random number below `bound`, which must not be zero.
-    fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.next() % bound as u64).unwrap_or(0)
-    }
-}
-
-fn survivors(pending: &[Change], loss: Loss, draw: &mut Draw) -> Vec<Change> {
-    match loss {
-        Loss::DropAll => Vec::new(),
-        Loss::KeepAll => pending.to_vec(),
-        Loss::KeepSome => pending.iter().filter(|_| draw.coin()).cloned().collect(),
-        Loss::Tear => pending
-            .iter()
-            .flat_map(|change| tear(change, draw))
-            .collect(),
-    }
-}
-
-/// Picks the part of a change that survives a power cut: all, nothing, or some sectors of a write.
-fn tear(change: &Change, draw: &mut Draw) -> Vec<Change> {
-    match (draw.below(3), change) {
-        (0, _) => Vec::new(),
-        (1, Change::Write { pos, bytes }) => sectors(*pos, bytes)
-            .into_iter()
-            .filter(|_| draw.coin())
-            .collect(),
-        (_, whole) => vec![whole.clone()],
-    }
-}
-
-fn sectors(pos: usize, bytes: &[u8]) -> Vec<Change> {
-    let mut parts = Vec::new();
-    let mut at = 0;
-    while at < bytes.len() {
-        let end = bytes.len().min(at + SECTOR - (pos + at) % SECTOR);
-        parts.push(Change::Write {
-            pos: pos + at,
-            bytes: bytes[at..end].to_vec(),
-        });
-        at = end;
-    }
-    parts
 }
 
 impl State {
@@ -603,101 +479,5 @@ impl Drop for SimLock {
         if state.boots == self.boot {
             state.locks.remove(&self.path);
         }
-    }
-}
-
-#[derive(Debug)]
-struct SimFile {
-    disk: SimDisk,
-    node: u64,
-    boot: u64,
-}
-
-impl Drop for SimFile {
-    fn drop(&mut self) {
-        let mut state = self.disk.state.lock();
-        state.open_files = state.open_files.saturating_sub(1);
-    }
-}
-
-impl SimFile {
-    fn with<T>(&self, call: Call, act: impl FnOnce(&mut Node) -> T) -> io::Result<T> {
-        let mut state = self.disk.state.lock();
-        if state.boots != self.boot {
-            return Err(io::Error::other("opened before the power cut"));
-        }
-        let path = state.node(self.node)?.path.clone();
-        state.enter(call, &path)?;
-        if call == Call::Sync {
-            *state.syncs.entry(path).or_default() += 1;
-        }
-        Ok(act(state.node(self.node)?))
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        let lies = self.disk.state.lock().lies;
-        self.with(Call::Sync, |node| {
-            if lies {
-                return;
-            }
-            for change in node.pending.drain(..) {
-                apply_change(&mut node.durable, &change);
-            }
-        })
-    }
-}
-
-impl DiskFile for SimFile {
-    fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
-        let pos = usize::try_from(pos).map_err(io::Error::other)?;
-        self.with(Call::Read, |node| {
-            let there = node.now.get(pos..).unwrap_or_default();
-            let n = there.len().min(buf.len());
-            buf[..n].copy_from_slice(&there[..n]);
-            n
-        })
-    }
-
-    fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
-        let pos = usize::try_from(pos).map_err(io::Error::other)?;
-        let change = Change::Write {
-            pos,
-            bytes: parts.concat(),
-        };
-        self.with(Call::Write, |node| {
-            apply_change(&mut node.now, &change);
-            node.pending.push(change);
-        })
-    }
-
-    fn sync_data(&self) -> io::Result<()> {
-        self.sync()
-    }
-
-    fn sync_all(&self) -> io::Result<()> {
-        self.sync()
-    }
-
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        let len = usize::try_from(len).map_err(io::Error::other)?;
-        self.with(Call::SetLen, |node| {
-            apply_change(&mut node.now, &Change::SetLen(len));
-            node.pending.push(Change::SetLen(len));
-        })
-    }
-
-    fn id(&self) -> io::Result<FileId> {
-        Ok(FileId {
-            device: 0,
-            node: self.node,
-        })
-    }
-
-    fn len(&self) -> io::Result<u64> {
-        self.with(Call::Read, |node| node.allocated.max(node.now.len() as u64))
-    }
-
-    fn allocate(&self, len: u64) -> io::Result<()> {
-        self.with(Call::SetLen, |node| node.allocated = len)
     }
 }

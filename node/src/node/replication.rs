@@ -3,30 +3,30 @@
 //! The only place where this crate touches a group or a journal. Everything that reads a disk runs
 //! where the I/O seam says, never on the runtime's own threads.
 
-use crate::{
-    backend::*,
-    consumer_groups::{GroupsMachine, Shards},
-    controller::{ControllerState, Volumes},
-    formation::{Formation, FoundingMember},
-    version::{VersionBoard, mark},
-};
+mod cluster_view;
+mod counts;
+mod replicas;
+
+pub(super) use cluster_view::Formed;
+pub(super) use counts::{disk_counts, repair_counts};
+pub(super) use replicas::RaftReplicas;
+
+use crate::backend::*;
 use async_trait::async_trait;
-use bytes::Bytes;
 use imprint_proto::{
     batch::{AdmittedBatch, Ticket},
-    ids::{GroupId, NodeId, ReplicaId},
+    ids::{NodeId, ReplicaId},
     v1::AbortedTransaction,
 };
 use imprint_raft::causes::with_causes;
 use imprint_raft::disk::offloaded;
 use imprint_raft::{
-    consensus::{self, Group, GroupSpec, Groups, NoMachine, OpenGroupError},
+    consensus::{self, Group},
     disk::Io,
     journal::{self, BadRange, Journal, SegmentInfo},
     rpc::PeerTable,
-    statelog::StateLog,
 };
-use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// A group's replica on this node.
@@ -463,263 +463,4 @@ pub(super) fn bootstrap_delay(preferred: bool) -> Duration {
     } else {
         STAND_IN_AFTER
     }
-}
-
-/// The groups of this node.
-pub(super) struct RaftReplicas {
-    pub groups: Arc<Groups>,
-    pub state: Arc<StateLog>,
-    pub io: Io,
-    pub peers: Arc<PeerTable>,
-    /// Where the state of consumer groups is seen.
-    pub shards: Arc<Shards>,
-}
-
-#[async_trait]
-impl Replicas for RaftReplicas {
-    fn get(&self, group: GroupId) -> Option<Arc<dyn Replica>> {
-        let group = self.groups.get(group.0)?;
-        if group.is_renewing() {
-            return None;
-        }
-        Some(Arc::new(RaftReplica {
-            group,
-            io: self.io.clone(),
-            peers: Arc::clone(&self.peers),
-        }))
-    }
-
-    fn open_groups(&self) -> Vec<GroupId> {
-        let all = self.groups.all();
-        let ids = all.iter().map(|group| GroupId(group.id()));
-        ids.filter(|id| id.0 != 0).collect()
-    }
-
-    fn stored_groups(&self) -> Vec<GroupId> {
-        let ids = self.state.groups().into_iter().map(GroupId);
-        ids.filter(|id| id.0 != 0).collect()
-    }
-
-    fn down(&self) -> Vec<DownReplica> {
-        let down = self.groups.down_groups().into_iter();
-        down.map(|down| DownReplica {
-            group: GroupId(down.group),
-            damage: down.ranges.into_iter().map(damaged_range).collect(),
-            state: down.state,
-        })
-        .collect()
-    }
-
-    async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        let delay = bootstrap_delay(replica.preferred);
-        self.start(replica, Some(delay)).await
-    }
-
-    async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        self.start(replica, None).await
-    }
-
-    fn set_first_offset(&self, group: GroupId, offset: u64) {
-        self.groups.set_first_offset(group.0, offset);
-    }
-
-    async fn skip_renewal(&self, group: GroupId) -> Result<(), ReplicaError> {
-        let skipped = self.groups.skip_renewal(group.0).await;
-        skipped.map_err(|error| ReplicaError(error.to_string()))
-    }
-
-    fn replica_ids(&self) -> BTreeMap<u64, u64> {
-        self.groups.replica_ids()
-    }
-
-    fn reassign(&self, group: GroupId, nodes: BTreeMap<u64, NodeId>) {
-        self.groups.reassign(group.0, nodes);
-    }
-
-    async fn remove(&self, group: GroupId) -> Result<(), ReplicaError> {
-        let dropped = self.groups.drop_group(group.0).await;
-        dropped.map_err(|error| ReplicaError(with_causes(&error)))
-    }
-}
-
-impl RaftReplicas {
-    async fn start(
-        &self,
-        replica: OpenReplica,
-        bootstrap_delay: Option<Duration>,
-    ) -> Result<(), ReplicaError> {
-        let members = replica.members.into_iter();
-        let spec = GroupSpec {
-            group_id: replica.group.0,
-            replica_id: replica.replica.0,
-            members: members.map(|(id, node)| (id.0, node)).collect(),
-            bootstrap_delay,
-            machine: match replica.state {
-                LogState::Messages => Box::new(NoMachine),
-                LogState::Groups => match self.shards.transactions.machine(replica.group) {
-                    Some(machine) => Box::new(machine),
-                    None => Box::new(self.shards.machine(replica.group)),
-                },
-            },
-            segment_bytes: replica.roll.segment_bytes,
-            segment_span_us: replica.roll.segment_span_us,
-        };
-        match self.groups.open_group(spec).await {
-            // Kept there, it opens by itself.
-            Ok(_) | Err(OpenGroupError::Renewing { .. }) => Ok(()),
-            Err(error) => Err(ReplicaError(with_causes(&error))),
-        }
-    }
-}
-
-/// What formation knows, and what is noted of it on the disk.
-pub(super) struct Formed {
-    pub groups: Arc<Groups>,
-    pub formation: Arc<Formation>,
-    pub versions: Arc<VersionBoard>,
-    pub io: Io,
-    pub data_dir: PathBuf,
-}
-
-#[async_trait]
-impl ClusterView for Formed {
-    fn cluster_id(&self) -> Option<[u8; 16]> {
-        self.formation.cluster_id()
-    }
-
-    fn controller_nodes(&self) -> Vec<NodeId> {
-        let Some(record) = self.formation.record() else {
-            return Vec::new();
-        };
-        let mut members = Vec::from_iter(record.joined());
-        if let Some(controller) = self.groups.get(0) {
-            let raft = controller.members();
-            let votes = |member: &&FoundingMember| {
-                raft.contains(&(member.replica_id, NodeId(member.node_id), true))
-            };
-            // The log of a replica that is catching up may name only former members.
-            if members.iter().any(votes) {
-                members.retain(votes);
-            }
-        }
-        members
-            .iter()
-            .map(|member| NodeId(member.node_id))
-            .collect()
-    }
-
-    async fn follow_members(&self, state: &ControllerState) -> Result<(), String> {
-        let followed = self.formation.follow_state(state).await;
-        followed.map_err(|error| error.to_string())
-    }
-
-    fn waiting_for(&self) -> String {
-        self.formation.waiting_for()
-    }
-
-    async fn note_versions(&self, active: u32, noted: u32) -> Result<(), String> {
-        mark::note(&self.io, &self.data_dir, &self.versions, active, noted).await
-    }
-
-    async fn follow_volumes(&self, volumes: &Volumes) -> Result<(), String> {
-        let followed = self.formation.follow(volumes).await;
-        followed.map_err(|error| error.to_string())
-    }
-}
-
-impl consensus::Machine for crate::controller::ControllerMachine {
-    fn fresh(&self) -> Box<dyn consensus::Machine> {
-        Box::new(self.anew())
-    }
-
-    fn apply(&mut self, batch: &imprint_proto::batch::StampedBatch) -> Bytes {
-        self.apply_batch(batch)
-    }
-
-    fn snapshot(&self) -> Bytes {
-        self.encode_state()
-    }
-
-    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        self.restore_state(snapshot)
-    }
-}
-
-impl consensus::Machine for GroupsMachine {
-    fn fresh(&self) -> Box<dyn consensus::Machine> {
-        Box::new(self.anew())
-    }
-
-    fn apply(&mut self, batch: &imprint_proto::batch::StampedBatch) -> Bytes {
-        self.apply_batch(batch)
-    }
-
-    fn snapshot(&self) -> Bytes {
-        self.encode_state()
-    }
-
-    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        self.restore_state(snapshot)
-    }
-}
-
-/// The disk's counters, for the metrics page.
-pub(super) fn disk_counts(io: &Io) -> Vec<(&'static str, &'static str, u64)> {
-    let counts = io.watch.counts();
-    vec![
-        ("disk_syncs", "Syncs of files and directories", counts.syncs),
-        (
-            "disk_failures",
-            "Failed disk modifications, including those out of space",
-            counts.failures,
-        ),
-        (
-            "disk_written_bytes",
-            "Bytes written to files",
-            counts.written_bytes,
-        ),
-        (
-            "disk_read_bytes",
-            "Bytes read from files",
-            counts.read_bytes,
-        ),
-        (
-            "disk_no_space",
-            "Writes that failed for lack of disk space",
-            io.space.hits(),
-        ),
-    ]
-}
-
-/// The counters of repair and scrub, for the metrics page.
-pub(super) fn repair_counts(groups: &Groups) -> Vec<(&'static str, &'static str, u64)> {
-    let counts = groups.repair_counts();
-    vec![
-        (
-            "segments_repaired",
-            "Damaged segments repaired from other replicas or from memory",
-            counts.segments_repaired,
-        ),
-        (
-            "repair_bytes_fetched",
-            "Bytes fetched from other replicas for repairs",
-            counts.bytes_fetched,
-        ),
-        ("repair_failures", "Failed repair attempts", counts.failures),
-        (
-            "segments_scrubbed",
-            "Sealed segments verified by the scrub",
-            counts.segments_scrubbed,
-        ),
-        (
-            "scrub_bytes",
-            "Bytes read by the scrub",
-            counts.bytes_scrubbed,
-        ),
-        (
-            "scrub_findings",
-            "Segments that the scrub found damaged",
-            counts.scrub_findings,
-        ),
-    ]
 }

@@ -63,7 +63,7 @@ pub struct Seams {
     pub open_meta: OpenMeta,
 }
 
-/// See [`Seams::open_meta`].
+/// Opens the meta store in a data directory.
 pub type OpenMeta = fn(&std::path::Path) -> Result<Arc<dyn MetaStore>, MetaError>;
 
 /// sled, in the data directory.

@@ -47,7 +47,7 @@ use crate::statelog::{Record, StateLog};
 /// Reads of a deleted replica that are in flight get this long to finish.
 const CLOSE_DROPPED_AFTER: Duration = Duration::from_secs(2);
 
-/// Why a node can't hold replicas at all.
+/// Why [`Groups::new`] failed.
 #[derive(Debug, thiserror::Error)]
 pub enum NewGroupsError {
     #[error("the Raft timing is contradictory: {0}")]
@@ -61,27 +61,26 @@ pub enum NewGroupsError {
     },
 }
 
-/// What it takes to open one replica.
+/// The parameters for opening one replica.
 pub struct GroupSpec {
     pub group_id: u64,
     pub replica_id: u64,
-    /// The first members, used when `bootstrap` is set: replica id to node id and address.
+    /// Node id and address by replica id. Used to find the other replicas, and as the initial membership of a new Raft group.
     pub members: BTreeMap<u64, (NodeId, String)>,
-    /// Write the first membership if the log is still empty this long after a majority of the
-    /// members have opened their replicas. Zero for the member that should lead first, a few
-    /// seconds for the others, in case it is down; they would write the same. `None` for a replica that joins an
-    /// existing group.
+    /// How long to wait before bootstrapping. The replica then writes the initial membership once a majority of the members
+    /// are open, unless it has a log or a vote by then. Use zero for the preferred leader, and a few seconds for the others in
+    /// case that one is down; all write the same entry. `None` for a replica that joins an existing group.
     pub bootstrap_delay: Option<Duration>,
     pub machine: Box<dyn Machine>,
-    /// A segment is closed before the batch that would take it past this. Bytes.
+    /// A segment rolls before the batch that would take it past this many bytes.
     pub segment_bytes: u64,
-    /// A segment is closed before a batch stamped this many microseconds after its first one. This and `segment_bytes` are in
-    /// force until a change is proposed: they have to be the same on all replicas and at every start.
+    /// A segment rolls before a batch stamped this many microseconds after its first one. This and `segment_bytes` apply until
+    /// [`Group::change_roll`] replaces them, so both must be equal on all replicas and at every start.
     pub segment_span_us: Option<u64>,
 }
 
 impl GroupSpec {
-    /// What it takes to open the same replica again, from the state that its files give.
+    /// A copy of this spec with a fresh state machine, for reopening the replica.
     pub(super) fn again(&self) -> GroupSpec {
         GroupSpec {
             members: self.members.clone(),
@@ -96,7 +95,7 @@ impl GroupSpec {
 pub enum OpenGroupError {
     #[error("group {group}: {source}")]
     Journal { group: u64, source: OpenError },
-    /// It opens by itself once what is damaged was fetched from other replicas.
+    /// The replica opens automatically once the damaged data has been fetched from other replicas.
     #[error("group {group}: {reason}; it waits for its repair")]
     Damaged { group: u64, reason: String },
     #[error(
@@ -113,7 +112,7 @@ pub enum OpenGroupError {
          put the file back, or start with an empty directory after `imprint member replace`"
     )]
     Snapshot { group: u64, reason: String },
-    /// It opens by itself once the other voters have said which votes they gave.
+    /// The volume was replaced. The replica opens automatically once the other voters have reported their terms.
     #[error("group {group}: {reason}")]
     Renewing { group: u64, reason: String },
     #[error("group {group}: Raft did not start: {reason}")]
@@ -123,12 +122,12 @@ pub enum OpenGroupError {
 }
 
 impl OpenGroupError {
-    /// Whether the replica is kept, and opened as soon as that may be.
+    /// Whether the registry keeps the spec and opens the replica later without another call.
     pub(super) fn opens_by_itself(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Renewing { .. })
     }
 
-    /// Whether it was for want of room on the disk, and may work when there is some.
+    /// Whether the open failed for lack of disk space, so that a retry may succeed.
     pub fn is_no_space(&self) -> bool {
         match self {
             Self::Journal { source, .. } => source.is_no_space(),
@@ -155,20 +154,19 @@ pub struct Groups {
     pub(super) move_throttle: Arc<CatchUpLimit>,
     pub(super) assigned: Arc<Assigned>,
     pub(super) open: RwLock<BTreeMap<u64, Arc<Group>>>,
-    /// Groups that did not open because of damage.
+    /// Replicas that are too damaged to open and await repair.
     down: RwLock<BTreeMap<u64, Arc<Down>>>,
-    /// Groups that did not open for another reason, and which. Whoever opens them tries again.
+    /// The last error of each replica that failed to open for a reason other than damage. Retrying is up to the caller.
     refused: RwLock<BTreeMap<u64, String>>,
     pub(super) missed: Missed,
     /// See [`Groups::set_first_offset`].
     first_offsets: RwLock<BTreeMap<u64, u64>>,
-    /// Counts replicas that opened.
+    /// Incremented whenever a replica opens, to wake [`Groups::wait_open`].
     opened: watch::Sender<u64>,
-    /// Turns to answer what other nodes ask of the logs.
+    /// Limits how many repair requests from other nodes are served at once.
     pub(crate) answering: Semaphore,
-    /// What was repaired and scrubbed.
     pub(crate) repairs: RepairStats,
-    /// Opening and dropping take several steps.
+    /// Serializes opening, reopening and dropping a replica, each of which takes several steps.
     pub(super) turns: Turns,
 }
 
@@ -182,7 +180,7 @@ impl std::fmt::Debug for Groups {
 }
 
 impl Groups {
-    /// A registry without replicas. [`Groups::run`] must be spawned beside it.
+    /// Creates an empty registry. The caller must spawn [`Groups::run`].
     pub fn new(
         node_id: NodeId,
         config: GroupsConfig,
@@ -246,7 +244,7 @@ impl Groups {
             if let Some(group) = self.get(group_id) {
                 return group;
             }
-            // The sender is in this registry.
+            // Cannot fail: `self` owns the sender.
             if opened.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }
@@ -262,7 +260,7 @@ impl Groups {
         &self.io
     }
 
-    /// What was repaired and scrubbed since the start.
+    /// Repair and scrub counters since the node started.
     pub fn repair_counts(&self) -> RepairCounts {
         let mut counts = self.repairs.counts();
         let rewritten = &self.io().watch.rewritten_segments;
@@ -270,7 +268,7 @@ impl Groups {
         counts
     }
 
-    /// A group that did not open because of damage.
+    /// The replica of `group_id`, if it is too damaged to open.
     pub(crate) fn down(&self, group_id: u64) -> Option<Arc<Down>> {
         self.down.read().get(&group_id).cloned()
     }
@@ -283,8 +281,7 @@ impl Groups {
         self.down.write().remove(&group_id);
     }
 
-    /// The groups that wait for their repair, or for the other voters of a replica whose volume was lost, and those whose files
-    /// contradict each other.
+    /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, or unable to open.
     pub fn down_groups(&self) -> Vec<DownGroup> {
         let damaged = self.all_down();
         let damaged = damaged.iter().map(|down| down.describe());
@@ -313,7 +310,7 @@ impl Groups {
             .collect()
     }
 
-    /// Has a replica that is created from now on begin its log at `offset` instead of 0. Call it before each
+    /// Makes a newly created replica of `group` start its log at `offset` instead of 0. Call this before each
     /// [`Groups::open_group`], with the same offset on every node.
     pub fn set_first_offset(&self, group: u64, offset: u64) {
         self.first_offsets.write().insert(group, offset);
@@ -371,7 +368,7 @@ impl Groups {
         taken.map_err(|source| OpenGroupError::Io { group: id, source })?;
         let (commit_tx, commit) = watch::channel(0);
         let machine = match self.resume(&journal, spec.machine, commit_tx).await {
-            // The place that it goes on at lies in a hole.
+            // The position at which the state machine resumes lies in a damaged range.
             Err(OpenGroupError::Io { source, .. }) if journal.is_damaged() => {
                 let reason = source.to_string();
                 return Err(self.keep_down(again, Patient::Journal(journal), reason));
@@ -411,7 +408,7 @@ impl Groups {
         .await;
         let raft = match raft {
             Ok(raft) => raft,
-            // What it needs to start with lies in a hole.
+            // An entry that openraft reads at start-up lies in a damaged range.
             Err(error) if journal.is_damaged() => {
                 let reason = error.to_string();
                 return Err(self.keep_down(again, Patient::Journal(journal), reason));
@@ -426,8 +423,8 @@ impl Groups {
         store.set_open();
         store.watch_quorum(QuorumWatch::new(raft.metrics(), self, id));
         on_damage.send_replace(OnDamage::Wait);
-        // Before its task has told of itself once, it seems to have no members, and whoever asks them all would ask nobody. One that
-        // has ended already tells that, too.
+        // Until the core first publishes its metrics the membership looks empty, so a caller that queries all members would
+        // query none. A core that has already stopped also ends this wait.
         let _ = raft.metrics().changed().await;
         let keeper = keeper::spawn(raft.clone(), machine);
         let group = Arc::new(Group {
@@ -455,7 +452,7 @@ impl Groups {
         });
         self.doubt(&group);
         self.doubt_renewed(&group);
-        // A group that the lost volume was part of is founded by others, if it still has to be.
+        // A replica on a replaced volume never bootstraps its Raft group; the other members do, if that is still needed.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());
         if let Some(delay) = founds {
             self.founding.admit(&group).await;
@@ -470,7 +467,7 @@ impl Groups {
         Ok(group)
     }
 
-    /// A suspect or renewed replica must not campaign from its first moment on.
+    /// The openraft configuration for `group`. Elections start disabled for a replica that is suspect or on a replaced volume.
     fn config_of(&self, group: u64) -> Arc<Config> {
         if !self.suspects.has(group) && !self.renewal.concerns(group) {
             return Arc::clone(&self.raft_config);
@@ -481,7 +478,7 @@ impl Groups {
         })
     }
 
-    /// Keeps a damaged group for its repair.
+    /// Registers a replica whose journal is too damaged to open for repair, and returns the error to report.
     async fn take_down(&self, spec: GroupSpec, bad: BadRange) -> OpenGroupError {
         let group = spec.group_id;
         let reason = OpenError::Corrupt(bad).to_string();
@@ -528,7 +525,7 @@ impl Groups {
         })
     }
 
-    /// A replica that was created here keeps its id; another id on the same files is refused.
+    /// Checks that the stored replica id is `replica`. For a new replica, stores the id and the first offset.
     async fn check_marker(&self, group: u64, replica: u64) -> Result<(), OpenGroupError> {
         match self.state.replica_marker(group) {
             Some(found) if found != replica => Err(OpenGroupError::ForeignReplica {
@@ -573,7 +570,7 @@ impl Groups {
                 Journal::open_with(io, dir.clone(), state, group, config, &tables)
             };
             match open() {
-                // What recovery sets aside needs room.
+                // Recovery needs disk space to quarantine damaged data. Retry after freeing the reserve file.
                 Err(error) if error.is_no_space() && io.space.hit(io.disk.as_ref()) => open(),
                 other => other,
             }
@@ -583,7 +580,7 @@ impl Groups {
         .map_err(|source| OpenGroupError::Journal { group, source })
     }
 
-    /// Stops a replica and deletes what it stored.
+    /// Stops a replica and deletes its data.
     pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {
         let _turn = self.turns.of(group_id).await;
         self.forget_down(group_id);
@@ -612,7 +609,8 @@ impl Groups {
         })
     }
 
-    /// Deletes what a replica stored that isn't open: its state first, so that nothing of it votes again.
+    /// Deletes a replica that is not open. The drop is recorded in the state log first, so that a partly deleted replica never
+    /// votes.
     async fn drop_closed(&self, group: u64) -> Result<(), OpenGroupError> {
         let wrap = |source| OpenGroupError::Io { group, source };
         if self.state.group(group).is_some() {

@@ -7,7 +7,7 @@
 //!    that ended after the open one began. It is the same if no number is missing before it, or if it had begun by the time
 //!    of the last open batch.
 //!
-//! The second rule compares timestamps of different leaders, so it needs their clocks to agree within a transaction's duration.
+//! The second rule compares timestamps of different leaders, so it needs their clocks to agree within the pause between two transactions.
 
 use crate::transactions::{Phase, Transaction};
 use imprint_proto::batch::{Marker, StampedBatch};
@@ -99,10 +99,13 @@ impl Ending {
 pub(super) struct History(BTreeMap<u64, Ending>);
 
 impl History {
+    /// Later evidence decides the outcome. Markers are added last: a coordinator's record may be uncommitted, but a marker
+    /// follows a committed decision.
     pub fn add(&mut self, number: u64, ending: Ending) {
         let known = self.0.entry(number).or_insert(ending);
+        known.committed = ending.committed;
         known.epoch = known.epoch.or(ending.epoch);
-        known.is_native_commit |= ending.is_native_commit;
+        known.is_native_commit = ending.committed && (known.is_native_commit || ending.is_native_commit);
         known.open_at_us = known.open_at_us.into_iter().chain(ending.open_at_us).min();
         known.ended_us = known.ended_us.max(ending.ended_us);
     }
@@ -177,6 +180,7 @@ mod tests {
                 vec![(5, abort(90)), (6, commit(120))],
                 Committed,
             ),
+            ("a marker after an uncommitted decision", vec![(5, native(3, 115)), (5, abort(120))], Aborted),
             ("a gap", vec![(6, commit(120))], Ambiguous),
             ("an overlap", vec![(9, since(105))], Committed),
             ("no overlap", vec![(9, since(115))], Ambiguous),

@@ -111,7 +111,12 @@ impl Recovery {
         let since_us = search.since_us.saturating_sub(SEARCH_MARGIN_US);
         for since_us in [since_us, 0] {
             let mut orphans = search.found.orphans.iter();
-            if orphans.any(|orphan| orphan.outcome == Outcome::Ambiguous) {
+            // Pending offsets have no timestamp, so their transaction's marker may be older than `since_us`.
+            let is_open = |orphan: &Orphan| match orphan.part {
+                Part::Offsets(_) if orphan.outcome == Outcome::Unknown => true,
+                _ => orphan.outcome == Outcome::Ambiguous,
+            };
+            if orphans.any(is_open) {
                 search
                     .each(false, async |search, at, log| {
                         search.read_markers(at, log, since_us)

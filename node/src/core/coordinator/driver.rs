@@ -98,6 +98,8 @@ async fn coordinate(coordinator: &Coordinator, place: &Found, forget_after: Dura
         if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
             turn.forget(forget_after).await;
             done.forgot = Instant::now();
+            // A transaction's commit can bring a deleted topic's offsets to a group without members.
+            done.topics = None;
         }
     }
 }
@@ -178,7 +180,7 @@ impl Turn<'_> {
         }
         let changed = |(name, group): (&String, &Group)| changed_topics(name, group, &topics);
         let commands = shard.read(|state| match known {
-            // Only a member's join can have brought outdated topics.
+            // A member's join can bring outdated topics. The other groups wait for the next full scan.
             Some(_) => state.groups_with_members().flat_map(changed).collect(),
             None => state.groups().iter().flat_map(changed).collect(),
         });

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! * `router`: chooses a message's lane, and replaces all lanes when the topic is re-created.
-//! * `lane`: accumulates one partition's messages into batches, under a short lock.
-//! * `courier`: the partition's sender task. It owns the gRPC stream (`link`) and carries out the decisions of `flight`.
+//! * `accumulator`: accumulates one partition's messages into batches, under a short lock.
+//! * `sender`: the partition's sender task. It owns the gRPC stream (`link`) and carries out the decisions of `flight`.
 //! * `flight`: sequence numbers, ordering and retry decisions for in-flight batches. Does no I/O.
 //! * `rebatch`: splits batches that are too large or in the wrong partition.
 //! * `clock`: message timestamps.
@@ -18,15 +18,15 @@
 //!
 //! A message costs only the copy into its batch. Allocations, wake-ups and acknowledgements happen per batch.
 
+mod accumulator;
 mod ack;
 mod clock;
-mod courier;
 mod flight;
 mod identity;
-mod lane;
 mod link;
 mod rebatch;
 mod router;
+mod sender;
 mod spare;
 mod throttle;
 mod transactional;
@@ -36,7 +36,7 @@ pub use transactional::{TransactionOptions, TransactionalProducer};
 use crate::client::Client;
 use crate::error::{ClientError, Outcome};
 use crate::trace::{self, TraceContext, TraceSource};
-use ack::{Ack, Fate};
+use ack::{Ack, Resolution};
 use identity::Identities;
 use imprint_proto::batch::{
     BuildError, FRAME_HEADER_LEN, HeaderValue, Message, PRODUCER_HEADER_KEY, UserHeader,
@@ -45,7 +45,7 @@ use imprint_proto::limits::BatchLimits;
 use imprint_proto::v1;
 use parking_lot::Mutex;
 use router::{Router, Target};
-use spare::Spare;
+use spare::BufferPool;
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -78,7 +78,7 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    fn is_numbered(self) -> bool {
+    fn is_idempotent(self) -> bool {
         self == Guarantee::ExactlyOnce
     }
 }
@@ -232,8 +232,8 @@ impl Delivery {
         let mut place = self;
         let stored = loop {
             match place.ack.wait().await {
-                Fate::Answered(answer) => break answer.clone()?,
-                Fate::Moved(moved) => {
+                Resolution::Answered(answer) => break answer.clone()?,
+                Resolution::Moved(moved) => {
                     place = moved[place.index as usize].as_ref().map_err(Clone::clone)?
                 }
             }
@@ -249,18 +249,20 @@ impl Delivery {
 
 /// Results of all batches so far, for callers that don't await each message.
 #[derive(Debug, Default)]
-struct Tally {
+struct DeliveryStats {
     acknowledged: AtomicU64,
     first_failure: OnceLock<ProduceError>,
     /// The first failure that `flush` has not returned yet.
-    untold: Mutex<Option<ProduceError>>,
+    unreported_failure: Mutex<Option<ProduceError>>,
 }
 
-impl Tally {
+impl DeliveryStats {
     fn failed(&self, error: &ProduceError) {
         // Only the first one is kept.
         let _ = self.first_failure.set(error.clone());
-        self.untold.lock().get_or_insert_with(|| error.clone());
+        self.unreported_failure
+            .lock()
+            .get_or_insert_with(|| error.clone());
     }
 }
 
@@ -276,11 +278,11 @@ struct Shared {
     identities: Identities,
     transaction: Option<Arc<transactional::Transaction>>,
     budget: Semaphore,
-    spare: Spare,
+    spare: BufferPool,
     throttle: Throttle,
     /// Incremented for each completed batch. Modulo the partition count, it chooses the partition for messages without a key.
-    spread: AtomicU32,
-    tally: Tally,
+    round_robin: AtomicU32,
+    tally: DeliveryStats,
     /// The error that stopped the producer. Once it is set, every send fails with it.
     ended: OnceLock<ClientError>,
 }
@@ -291,8 +293,8 @@ impl Shared {
     async fn identity(
         &self,
         partition: u32,
-        last: Option<identity::Who>,
-    ) -> Result<identity::Who, ClientError> {
+        last: Option<identity::ProducerIdentity>,
+    ) -> Result<identity::ProducerIdentity, ClientError> {
         match (&self.transaction, last) {
             (Some(transaction), None) => {
                 transaction.add(&self.client, &self.topic, partition).await
@@ -423,11 +425,11 @@ impl Client {
             client: self.clone(),
             topic: Arc::from(topic),
             identities: Identities::new(self.clone(), &options.name, options.delivery_timeout),
-            spare: Spare::default(),
+            spare: BufferPool::default(),
             throttle: Throttle::default(),
             budget: Semaphore::new(options.buffer_bytes.max(1) as usize),
-            spread: AtomicU32::new(self.options().ambient.random_u64() as u32),
-            tally: Tally::default(),
+            round_robin: AtomicU32::new(self.options().ambient.random_u64() as u32),
+            tally: DeliveryStats::default(),
             ended: OnceLock::new(),
             limits,
             options,
@@ -499,7 +501,7 @@ impl Producer {
                 Target::Partition(partition)
             }
             (None, Some(key)) => Target::Key(key),
-            (None, None) => Target::Any(shared.spread.load(Ordering::Relaxed)),
+            (None, None) => Target::Any(shared.round_robin.load(Ordering::Relaxed)),
         };
         let trace = trace_of(&message, &shared.options);
         let bytes = frame_bytes(&message, trace.as_deref())?;
@@ -555,12 +557,12 @@ impl Producer {
             .for_each_lane(|lane| waiting.extend(lane.flush()));
         while let Some(ack) = waiting.pop() {
             // Failures are read from the tally below.
-            if let Fate::Moved(moved) = ack.wait().await {
+            if let Resolution::Moved(moved) = ack.wait().await {
                 let firsts = moved.iter().flatten().filter(|place| place.index == 0);
                 waiting.extend(firsts.map(|place| Arc::clone(&place.ack)));
             }
         }
-        let untold = self.shared.tally.untold.lock().take();
+        let untold = self.shared.tally.unreported_failure.lock().take();
         untold.map_or(Ok(()), Err)
     }
 

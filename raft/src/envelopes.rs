@@ -120,7 +120,7 @@ pub fn decoders() -> Vec<Decoder> {
         },
         Decoder {
             name: "batches for a repair",
-            read: |bytes| repair::decode_pieces(GROUP, bytes).is_ok(),
+            read: |bytes| repair::decode_repair_reply(GROUP, bytes).is_ok(),
             seeds: repair_seeds,
         },
         Decoder {
@@ -309,7 +309,7 @@ fn repair_seeds() -> Vec<Bytes> {
             batch,
         })
         .collect();
-    let parts = repair::encode_pieces(0, 43, true, &pieces);
+    let parts = repair::encode_repair_reply(0, 43, true, &pieces);
     vec![parts.concat().into()]
 }
 

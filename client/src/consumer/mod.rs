@@ -24,7 +24,7 @@ mod truncation;
 pub use error::ConsumeError;
 pub use fetched::{Fetched, Record, records_of};
 pub use place::ReadFrom;
-pub(crate) use reader::{Assignment, Read, Turn};
+pub(crate) use reader::{Assignment, FetchPermit, ReaderEvent};
 pub(crate) use readers::{Readers, endless};
 
 use crate::client::{Client, PollOptions, Position};
@@ -38,7 +38,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 /// Maximum concurrent calls when querying many partitions.
-const ASK_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_CALLS: usize = 16;
 
 /// What a consumer does when its next offset is below the log's start offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -108,7 +108,7 @@ impl Default for ConsumerOptions {
 
 /// One partition of a consumer.
 #[derive(Debug)]
-struct Part {
+struct PartitionState {
     partition_id: u64,
     /// The position of the next reply to return to the caller.
     next: Position,
@@ -133,7 +133,7 @@ enum State {
 pub struct Consumer {
     topic: Arc<str>,
     readers: Readers,
-    parts: BTreeMap<u32, Part>,
+    parts: BTreeMap<u32, PartitionState>,
     /// Resumed partitions whose held reply must be returned first.
     resumed: VecDeque<u32>,
     on_trimmed: OnTrimmed,
@@ -164,7 +164,7 @@ impl Client {
         };
         for partition in chosen {
             let partition_id = ids.get(&partition).copied();
-            let part = Part {
+            let part = PartitionState {
                 partition_id: partition_id.ok_or_else(|| consumer.unknown(partition))?,
                 next: *options.from_each.get(&partition).unwrap_or(&options.from),
                 until: options.until.get(&partition).copied(),
@@ -219,7 +219,7 @@ impl Client {
                     reply.stable_offset.unwrap_or(reply.commit_offset),
                 ))
             })
-            .buffer_unordered(ASK_AT_ONCE)
+            .buffer_unordered(MAX_CONCURRENT_CALLS)
             .try_collect()
             .await
     }
@@ -302,7 +302,7 @@ impl Consumer {
             return Poll::Ready(Some(Ok(held)));
         }
         loop {
-            let paused = |part: &Part| part.state == State::Paused;
+            let paused = |part: &PartitionState| part.state == State::Paused;
             if self.readers.is_empty() && !self.parts.values().any(paused) {
                 return Poll::Ready(None);
             }
@@ -311,13 +311,13 @@ impl Consumer {
                 continue;
             };
             match read {
-                Read::Done => part.state = State::Ended,
+                ReaderEvent::Done => part.state = State::Ended,
                 // Hold the reply until resume. An error is dropped: the restarted reader meets it again if it persists.
-                Read::Reply(reply, _) if part.state == State::Paused => {
+                ReaderEvent::Reply(reply, _) if part.state == State::Paused => {
                     part.held = reply.ok();
                     self.readers.stop(&partition);
                 }
-                Read::Reply(reply, _) => {
+                ReaderEvent::Reply(reply, _) => {
                     match &reply {
                         Ok(fetched) => part.next = Position::Offset(fetched.next_offset),
                         Err(error) if !error.is_transient() => part.state = State::Ended,
@@ -358,7 +358,7 @@ impl Consumer {
         });
     }
 
-    fn part(&mut self, partition: u32) -> Result<&mut Part, ConsumeError> {
+    fn part(&mut self, partition: u32) -> Result<&mut PartitionState, ConsumeError> {
         let unknown = self.unknown(partition);
         self.parts.get_mut(&partition).ok_or(unknown)
     }

@@ -31,21 +31,21 @@ pub enum ReadFrom {
 
 /// The replica selected for a partition's next read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Choice {
+pub(super) struct ReplicaChoice {
     /// `None` means any replica.
     pub node: Option<u64>,
     /// Whether `node` is only a preference, so that another replica may serve if it fails.
-    pub is_wish: bool,
+    pub is_preference: bool,
 }
 
 /// How long partition leaders are cached.
-const LEADERS_KNOWN_FOR: Duration = Duration::from_secs(1);
+const LEADER_CACHE_TTL: Duration = Duration::from_secs(1);
 /// How long replica lists and round-trip times are cached.
-const REPLICAS_KNOWN_FOR: Duration = Duration::from_secs(60);
+const REPLICA_CACHE_TTL: Duration = Duration::from_secs(60);
 /// How long a node that did not answer is skipped.
-const PASSED_OVER_FOR: Duration = Duration::from_secs(10);
+const EXCLUDED_FOR: Duration = Duration::from_secs(10);
 /// A node counts as equally near if its round trip is at most 1.5 times the shortest plus this allowance for network jitter.
-const NOISE: Duration = Duration::from_micros(300);
+const JITTER_ALLOWANCE: Duration = Duration::from_micros(300);
 
 #[derive(Debug, Clone, Default)]
 struct Replicas {
@@ -55,53 +55,59 @@ struct Replicas {
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ReplicaCache {
     /// For each topic: when its metadata was fetched, and its replicas by partition index.
     topics: HashMap<Arc<str>, (Instant, Arc<Vec<Replicas>>)>,
     distances: Option<(Instant, Arc<BTreeMap<u64, Duration>>)>,
-    passed_over: BTreeMap<u64, Instant>,
+    excluded_until: BTreeMap<u64, Instant>,
 }
 
 /// Selects replicas for all readers of a consumer, from cached metadata and round-trip times.
 #[derive(Debug)]
-pub(super) struct Places {
+pub(super) struct ReplicaSelector {
     client: Client,
     from: ReadFrom,
-    known: Mutex<Known>,
+    known: Mutex<ReplicaCache>,
     /// Held while refreshing the cache, so that only one reader queries the cluster.
-    asking: tokio::sync::Mutex<()>,
+    refresh_lock: tokio::sync::Mutex<()>,
 }
 
-impl Places {
-    pub fn new(client: Client, from: ReadFrom) -> Places {
-        Places {
+impl ReplicaSelector {
+    pub fn new(client: Client, from: ReadFrom) -> ReplicaSelector {
+        ReplicaSelector {
             client,
             from,
             known: Mutex::default(),
-            asking: tokio::sync::Mutex::default(),
+            refresh_lock: tokio::sync::Mutex::default(),
         }
     }
 
     /// Selects the replica for a partition's next read.
-    pub async fn choose(&self, partition: &TopicPartition) -> Choice {
+    pub async fn choose(&self, partition: &TopicPartition) -> ReplicaChoice {
         let node = match self.from {
             ReadFrom::Any => None,
             ReadFrom::Node(node) => {
                 let (node, is_wish) = (Some(node), false);
-                return Choice { node, is_wish };
+                return ReplicaChoice {
+                    node,
+                    is_preference: is_wish,
+                };
             }
             ReadFrom::Leader => {
-                let replicas = self.replicas(partition, LEADERS_KNOWN_FOR).await;
-                Some(replicas.leader).filter(|node| *node != 0 && !self.is_passed_over(*node))
+                let replicas = self.replicas(partition, LEADER_CACHE_TTL).await;
+                Some(replicas.leader).filter(|node| *node != 0 && !self.is_excluded(*node))
             }
             ReadFrom::Nearest => {
-                let mut nodes = self.replicas(partition, REPLICAS_KNOWN_FOR).await.nodes;
-                nodes.retain(|node| !self.is_passed_over(*node));
+                let mut nodes = self.replicas(partition, REPLICA_CACHE_TTL).await.nodes;
+                nodes.retain(|node| !self.is_excluded(*node));
                 nearest(&nodes, &*self.distances().await, partition.partition)
             }
         };
         let is_wish = node.is_some();
-        Choice { node, is_wish }
+        ReplicaChoice {
+            node,
+            is_preference: is_wish,
+        }
     }
 
     /// Whether a consumer that prefers the leader should leave `node`: its reply was stale, and another node leads.
@@ -114,24 +120,24 @@ impl Places {
         if self.from != ReadFrom::Leader || staleness.is_zero() {
             return false;
         }
-        let leader = self.replicas(partition, LEADERS_KNOWN_FOR).await.leader;
+        let leader = self.replicas(partition, LEADER_CACHE_TTL).await.leader;
         leader != 0 && Some(leader) != node
     }
 
-    /// Skips `node` for `PASSED_OVER_FOR`, after it failed to serve a read.
-    pub fn pass_over(&self, node: u64) {
-        let until = Instant::now() + PASSED_OVER_FOR;
+    /// Skips `node` for `EXCLUDED_FOR`, after it failed to serve a read.
+    pub fn exclude(&self, node: u64) {
+        let until = Instant::now() + EXCLUDED_FOR;
         let mut known = self.known.lock();
-        known.passed_over.insert(node, until);
+        known.excluded_until.insert(node, until);
         // The node's failure may have changed the leaders.
         known.topics.clear();
     }
 
-    fn is_passed_over(&self, node: u64) -> bool {
+    fn is_excluded(&self, node: u64) -> bool {
         let mut known = self.known.lock();
         let now = Instant::now();
-        known.passed_over.retain(|_, until| *until > now);
-        known.passed_over.contains_key(&node)
+        known.excluded_until.retain(|_, until| *until > now);
+        known.excluded_until.contains_key(&node)
     }
 
     /// A partition's leader and replicas, cached for `known_for`. Empty if the lookup fails.
@@ -143,7 +149,7 @@ impl Places {
         if let Some(all) = self.fresh_topic(&partition.topic, known_for) {
             return of(&all);
         }
-        let _one_asks = self.asking.lock().await;
+        let _one_asks = self.refresh_lock.lock().await;
         if let Some(all) = self.fresh_topic(&partition.topic, known_for) {
             return of(&all);
         }
@@ -170,12 +176,12 @@ impl Places {
         let fresh = || {
             let known = self.known.lock();
             let (measured, distances) = known.distances.as_ref()?;
-            (measured.elapsed() < REPLICAS_KNOWN_FOR).then(|| Arc::clone(distances))
+            (measured.elapsed() < REPLICA_CACHE_TTL).then(|| Arc::clone(distances))
         };
         if let Some(distances) = fresh() {
             return distances;
         }
-        let _one_asks = self.asking.lock().await;
+        let _one_asks = self.refresh_lock.lock().await;
         if let Some(distances) = fresh() {
             return distances;
         }
@@ -208,7 +214,7 @@ async fn measure(client: &Client) -> BTreeMap<u64, Duration> {
 fn nearest(nodes: &[u64], distances: &BTreeMap<u64, Duration>, spread: u32) -> Option<u64> {
     let far = |node: &u64| distances.get(node).copied();
     let best = nodes.iter().filter_map(far).min()?;
-    let equal = best + best / 2 + NOISE;
+    let equal = best + best / 2 + JITTER_ALLOWANCE;
     let near: Vec<u64> = nodes
         .iter()
         .copied()

@@ -1,6 +1,6 @@
 //! The reader task of one partition: fetches replies, verifies them and passes them to the consumer.
 //!
-//! The task prefetches one reply. It passes that on only after the consumer has released the previous one ([`Turn`]), so that
+//! The task prefetches one reply. It passes that on only after the consumer has released the previous one ([`FetchPermit`]), so that
 //! a partition with a backlog cannot starve the others. If the consumer is slow to take a reply, the reader closes its
 //! subscription, which frees buffers on the server and on the shared connection.
 
@@ -38,24 +38,24 @@ pub(crate) struct Assignment {
 
 /// An event from a reader task.
 #[derive(Debug)]
-pub(crate) enum Read {
-    Reply(Result<Fetched, ConsumeError>, Turn),
+pub(crate) enum ReaderEvent {
+    Reply(Result<Fetched, ConsumeError>, FetchPermit),
     /// Everything up to `until` was read.
     Done,
 }
 
 /// A permit that accompanies a reply. The partition's next reply is held back until this is dropped.
 #[derive(Debug)]
-pub(crate) struct Turn {
+pub(crate) struct FetchPermit {
     _permit: OwnedSemaphorePermit,
 }
 
 /// A reader's event, tagged with its partition and start number so that events of a replaced reader can be dropped.
 #[derive(Debug)]
-pub(super) struct Said {
+pub(super) struct TaggedEvent {
     pub partition: TopicPartition,
     pub start: u64,
-    pub read: Read,
+    pub read: ReaderEvent,
 }
 
 pub(super) struct Reader {
@@ -84,25 +84,25 @@ impl Reader {
     }
 
     /// Reads until `until`, a permanent error, or the consumer is dropped.
-    pub async fn run(mut self, replies: Sender<Said>) {
+    pub async fn run(mut self, replies: Sender<TaggedEvent>) {
         while !self.is_done() {
             let reply = self.fetch().await;
             let last = matches!(&reply, Err(error) if !error.is_transient());
-            let Some((room, turn)) = self.room(&replies).await else {
+            let Some((room, turn)) = self.wait_for_consumer(&replies).await else {
                 return;
             };
-            room.send(self.say(Read::Reply(reply, turn)));
+            room.send(self.tag(ReaderEvent::Reply(reply, turn)));
             if last {
                 return;
             }
         }
-        let done = self.say(Read::Done);
+        let done = self.tag(ReaderEvent::Done);
         // Fails only if the consumer was dropped.
         let _ = replies.send(done).await;
     }
 
-    fn say(&self, read: Read) -> Said {
-        Said {
+    fn tag(&self, read: ReaderEvent) -> TaggedEvent {
+        TaggedEvent {
             partition: self.assignment.partition.clone(),
             start: self.start,
             read,
@@ -110,11 +110,14 @@ impl Reader {
     }
 
     /// Waits until the consumer has released the previous reply and the channel has space. `None` if the consumer was dropped.
-    async fn room<'a>(&mut self, replies: &'a Sender<Said>) -> Option<(Permit<'a, Said>, Turn)> {
+    async fn wait_for_consumer<'a>(
+        &mut self,
+        replies: &'a Sender<TaggedEvent>,
+    ) -> Option<(Permit<'a, TaggedEvent>, FetchPermit)> {
         let turn = Arc::clone(&self.turn);
         let both = async {
             let _permit = turn.acquire_owned().await.ok()?;
-            Some((replies.reserve().await.ok()?, Turn { _permit }))
+            Some((replies.reserve().await.ok()?, FetchPermit { _permit }))
         };
         tokio::pin!(both);
         if let Ok(both) = timeout(SLOW_AFTER, &mut both).await {
@@ -135,7 +138,7 @@ impl Reader {
     async fn fetch(&mut self) -> Result<Fetched, ConsumeError> {
         let fetched = match self.source.next(self.assignment.position).await {
             Ok(reply) => self.accept(reply).await,
-            Err(error) => self.elsewhere(error).await,
+            Err(error) => self.handle_fetch_error(error).await,
         };
         if fetched.is_err() {
             self.source.close();
@@ -234,7 +237,7 @@ impl Reader {
 
     /// Handles a failed fetch. If the position was trimmed, applies `on_trimmed` and returns an empty reply that counts the
     /// skipped offsets.
-    async fn elsewhere(&mut self, error: ClientError) -> Result<Fetched, ConsumeError> {
+    async fn handle_fetch_error(&mut self, error: ClientError) -> Result<Fetched, ConsumeError> {
         let (Position::Offset(from), Some((start, end))) =
             (self.assignment.position, error.offsets())
         else {

@@ -3,7 +3,7 @@
 //! Each start gets a new number. Replies that carry an older number are dropped, so nothing prefetched before a seek is
 //! returned after it.
 
-use super::reader::{Assignment, Read, Reader, Said};
+use super::reader::{Assignment, Reader, ReaderEvent, TaggedEvent};
 use super::source::Shared;
 use super::{OnTrimmed, ReadOptions};
 use crate::client::{Client, Position};
@@ -26,8 +26,8 @@ struct Running {
 pub(crate) struct Readers {
     client: Client,
     shared: Arc<Shared>,
-    sender: mpsc::Sender<Said>,
-    replies: mpsc::Receiver<Said>,
+    sender: mpsc::Sender<TaggedEvent>,
+    replies: mpsc::Receiver<TaggedEvent>,
     running: HashMap<TopicPartition, Running>,
     starts: u64,
 }
@@ -79,7 +79,7 @@ impl Readers {
 
     /// Polls for the next event of any reader. A reader is removed after `Done` or a permanent error. Stays pending while
     /// there are no readers.
-    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<(TopicPartition, Read)> {
+    pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<(TopicPartition, ReaderEvent)> {
         loop {
             let Poll::Ready(Some(said)) = self.replies.poll_recv(context) else {
                 // `self` holds a sender, so the channel never closes.
@@ -90,8 +90,10 @@ impl Readers {
                 continue;
             }
             let ended = match &said.read {
-                Read::Done => true,
-                Read::Reply(reply, _) => reply.as_ref().is_err_and(|error| !error.is_transient()),
+                ReaderEvent::Done => true,
+                ReaderEvent::Reply(reply, _) => {
+                    reply.as_ref().is_err_and(|error| !error.is_transient())
+                }
             };
             if ended {
                 self.stop(&said.partition);
@@ -101,7 +103,7 @@ impl Readers {
     }
 
     /// The async form of [`Readers::poll_next`]. Cancellation safe.
-    pub async fn next(&mut self) -> (TopicPartition, Read) {
+    pub async fn next(&mut self) -> (TopicPartition, ReaderEvent) {
         std::future::poll_fn(|context| self.poll_next(context)).await
     }
 }

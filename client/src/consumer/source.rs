@@ -6,7 +6,7 @@
 //! The reader polls instead if the server does not support subscriptions, or if the client has used all its subscription
 //! slots. The slots exist because servers limit concurrent calls per connection.
 
-use super::place::{Choice, Places};
+use super::place::{ReplicaChoice, ReplicaSelector};
 use super::{ReadFrom, ReadOptions};
 use crate::client::{Client, PollOptions, Position, is_cut_off};
 use crate::error::ClientError;
@@ -24,20 +24,20 @@ use tonic::Code;
 /// Minimum fetch size, however many partitions share the buffer.
 const MIN_REPLY_BYTES: u32 = 64 << 10;
 /// With more partitions than this, each poll's wait is shortened in proportion.
-const WAITING_AT_ONCE: u32 = 32;
+const MAX_FULL_WAIT_POLLS: u32 = 32;
 /// Shortest wait of a poll, however many partitions there are.
 const MIN_WAIT: Duration = Duration::from_millis(50);
 /// The server sends an empty reply at least this often on an idle subscription, so that a dead node is noticed quickly.
 const MAX_IDLE: Duration = Duration::from_secs(2);
 /// Time allowed for a preferred node to reply, on top of `max_wait`.
-const WISH_PATIENCE: Duration = Duration::from_millis(1500);
+const PREFERRED_NODE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long to poll after a server rejected subscriptions as unimplemented, before checking whether it was upgraded.
 const POLL_FOR: Duration = Duration::from_secs(60);
 
 /// State shared by a consumer's readers: replica selection, and the reader count that divides the buffer.
 #[derive(Debug)]
 pub(super) struct Shared {
-    pub places: Places,
+    pub places: ReplicaSelector,
     options: ReadOptions,
     readers: AtomicU32,
 }
@@ -45,7 +45,7 @@ pub(super) struct Shared {
 impl Shared {
     pub fn new(client: Client, options: ReadOptions) -> Shared {
         Shared {
-            places: Places::new(client, options.from),
+            places: ReplicaSelector::new(client, options.from),
             options,
             readers: AtomicU32::new(0),
         }
@@ -70,8 +70,8 @@ impl ReadOptions {
     fn share(&self, readers: u32) -> PollOptions {
         let readers = readers.max(1);
         let max_bytes = (self.buffer_bytes / readers.saturating_add(1)).max(MIN_REPLY_BYTES);
-        let max_wait = match readers > WAITING_AT_ONCE {
-            true => (self.max_wait * WAITING_AT_ONCE / readers).max(MIN_WAIT),
+        let max_wait = match readers > MAX_FULL_WAIT_POLLS {
+            true => (self.max_wait * MAX_FULL_WAIT_POLLS / readers).max(MIN_WAIT),
             false => self.max_wait,
         };
         PollOptions {
@@ -85,11 +85,11 @@ impl ReadOptions {
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenSubscription {
     subscription: Subscription,
     node: Option<u64>,
     /// Equals `node` if that is only a preference; `None` if the caller required it.
-    wish: Option<u64>,
+    preferred_node: Option<u64>,
     max_bytes: u32,
     /// Whether the subscription has delivered any batch.
     progressed: bool,
@@ -102,9 +102,9 @@ pub(super) struct Source {
     client: Client,
     partition: TopicPartition,
     shared: Arc<Shared>,
-    open: Option<Open>,
+    open: Option<OpenSubscription>,
     /// Consecutive subscriptions that ended without delivering a batch. Determines the back-off.
-    fruitless: u32,
+    empty_subscriptions: u32,
     polls_until: Option<Instant>,
     /// Whether the last reply came from a replica that has lost contact with its leader.
     cut_off: bool,
@@ -120,7 +120,7 @@ impl Source {
             partition,
             shared,
             open: None,
-            fruitless: 0,
+            empty_subscriptions: 0,
             polls_until: None,
             cut_off: false,
             connections: 0,
@@ -156,7 +156,7 @@ impl Source {
         }
         match self.shared.options.from {
             ReadFrom::Node(_) => return,
-            ReadFrom::Nearest => self.shared.places.pass_over(node),
+            ReadFrom::Nearest => self.shared.places.exclude(node),
             ReadFrom::Any | ReadFrom::Leader => {}
         }
         self.close();
@@ -168,21 +168,21 @@ impl Source {
                 return Ok(reply);
             }
             let choice = self.shared.places.choose(&self.partition).await;
-            let patience = self.shared.options.max_wait + WISH_PATIENCE;
+            let patience = self.shared.options.max_wait + PREFERRED_NODE_TIMEOUT;
             let before = std::mem::replace(&mut self.connections, self.client.connections());
-            let asked = self.ask(choice, position);
-            let answer = match choice.is_wish {
+            let asked = self.subscribe_or_poll(choice, position);
+            let answer = match choice.is_preference {
                 true => timeout(patience, asked).await.ok(),
                 false => Some(asked.await),
             };
             self.reconnected |= self.client.connections() != before;
-            match (answer, choice.node.filter(|_| choice.is_wish)) {
+            match (answer, choice.node.filter(|_| choice.is_preference)) {
                 (Some(Ok(Some(reply))), _) => return Ok(reply),
                 // Subscribed: the next iteration takes the first reply.
                 (Some(Ok(None)), _) => {}
-                (None, Some(node)) => self.shared.places.pass_over(node),
-                (Some(Err(error)), Some(node)) if is_the_nodes(&error) => {
-                    self.shared.places.pass_over(node);
+                (None, Some(node)) => self.shared.places.exclude(node),
+                (Some(Err(error)), Some(node)) if is_node_specific(&error) => {
+                    self.shared.places.exclude(node);
                 }
                 (Some(Err(error)), _) => return Err(error),
                 (None, None) => {}
@@ -199,22 +199,22 @@ impl Source {
             Ok(Some(reply)) => {
                 open.progressed |= !reply.batches.is_empty();
                 let (node, max_bytes) = (open.node, open.max_bytes);
-                self.reconsider(&reply, node, max_bytes).await;
+                self.close_if_outdated(&reply, node, max_bytes).await;
                 return Ok(Some(reply));
             }
             Ok(None) => None,
             // The preferred node's replica is corrupt or has moved, so try another.
             Err(error)
                 if (is_damage(&error) || error.reason() == Some("NOT_A_REPLICA"))
-                    && open.wish.is_some() =>
+                    && open.preferred_node.is_some() =>
             {
-                if let Some(node) = open.wish {
-                    self.shared.places.pass_over(node);
+                if let Some(node) = open.preferred_node {
+                    self.shared.places.exclude(node);
                 }
                 self.close();
                 return Ok(None);
             }
-            Err(error) if !is_passing(&error) => {
+            Err(error) if !should_resubscribe(&error) => {
                 self.close();
                 return Err(error);
             }
@@ -225,24 +225,29 @@ impl Source {
         let server_lost = error.as_ref().is_some_and(ClientError::is_silence);
         // A proxy keeps the connection while the servers behind it change.
         self.reconnected |= error.as_ref().is_some_and(ClientError::is_transient);
-        if let Some(node) = open.wish.filter(|_| server_lost) {
-            self.shared.places.pass_over(node);
+        if let Some(node) = open.preferred_node.filter(|_| server_lost) {
+            self.shared.places.exclude(node);
         }
-        self.fruitless = match open.progressed || server_lost {
+        self.empty_subscriptions = match open.progressed || server_lost {
             true => 0,
-            false => self.fruitless + 1,
+            false => self.empty_subscriptions + 1,
         };
         self.close();
-        if self.fruitless > 0 {
+        if self.empty_subscriptions > 0 {
             let asked = error.and_then(|error| error.retry_after());
-            let pause = retry::pause(self.client.options(), self.fruitless - 1, asked);
+            let pause = retry::pause(self.client.options(), self.empty_subscriptions - 1, asked);
             tokio::time::sleep(pause).await;
         }
         Ok(None)
     }
 
     /// Closes the subscription after `reply` if its fetch size is now too large or the leader has moved.
-    async fn reconsider(&mut self, reply: &v1::PollResponse, node: Option<u64>, max_bytes: u32) {
+    async fn close_if_outdated(
+        &mut self,
+        reply: &v1::PollResponse,
+        node: Option<u64>,
+        max_bytes: u32,
+    ) {
         // Partitions added since subscribing have reduced this reader's part of the buffer.
         let too_large = max_bytes > self.shared.poll_options().max_bytes.saturating_mul(2);
         let staleness = Duration::from_millis(reply.staleness_ms);
@@ -253,9 +258,9 @@ impl Source {
     }
 
     /// Subscribes and returns `None`, or polls and returns the reply.
-    async fn ask(
+    async fn subscribe_or_poll(
         &mut self,
-        choice: Choice,
+        choice: ReplicaChoice,
         position: Position,
     ) -> Result<Option<v1::PollResponse>, ClientError> {
         let mut options = self.shared.poll_options();
@@ -266,7 +271,7 @@ impl Source {
             options.max_wait = Duration::ZERO;
             // A lagging replica would resolve it against its own log end, so ask the leader, unless the caller required a
             // node.
-            let is_order = choice.node.is_some() && !choice.is_wish;
+            let is_order = choice.node.is_some() && !choice.is_preference;
             options.linearizable = position != Position::First && !is_order;
         }
         let may_subscribe = self.polls_until.is_none_or(|until| until <= Instant::now());
@@ -281,10 +286,10 @@ impl Source {
                 .await;
             match subscribed {
                 Ok(subscription) => {
-                    self.open = Some(Open {
+                    self.open = Some(OpenSubscription {
                         subscription,
                         node: choice.node,
-                        wish: choice.node.filter(|_| choice.is_wish),
+                        preferred_node: choice.node.filter(|_| choice.is_preference),
                         max_bytes: options.max_bytes,
                         progressed: false,
                         _slot: slot,
@@ -304,7 +309,7 @@ impl Source {
 }
 
 /// Whether to resubscribe after a subscription ended with `error`.
-fn is_passing(error: &ClientError) -> bool {
+fn should_resubscribe(error: &ClientError) -> bool {
     // `Aborted` means that the server dropped this reader for being slow.
     error.code() == Code::Aborted || retry::next(error, Repeat::Harmless) == Next::TryAgain
 }
@@ -315,7 +320,7 @@ fn is_damage(error: &ClientError) -> bool {
 }
 
 /// Whether the error may be specific to one node, so that another replica is worth trying.
-fn is_the_nodes(error: &ClientError) -> bool {
+fn is_node_specific(error: &ClientError) -> bool {
     error.is_transient() || error.reason() == Some("NOT_A_REPLICA") || is_damage(error)
 }
 

@@ -53,7 +53,11 @@ impl LastRead {
             Err(error) if error.code() == Code::Unimplemented => return Ok(()),
             Err(error) => return Err(error.into()),
         };
-        if ended >= self.next_offset || self.is_there(client, topic, *partition, epoch).await? {
+        if ended >= self.next_offset
+            || self
+                .last_offset_survives(client, topic, *partition, epoch)
+                .await?
+        {
             return Ok(());
         }
         Err(ConsumeError::Truncated {
@@ -66,7 +70,7 @@ impl LastRead {
 
     /// Whether a linearizable read finds the last offset read still in `epoch`. An offset that was trimmed since counts as
     /// present.
-    async fn is_there(
+    async fn last_offset_survives(
         &self,
         client: &Client,
         topic: &str,

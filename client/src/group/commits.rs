@@ -7,7 +7,7 @@
 
 use super::admin::Groups;
 use super::error::GroupError;
-use super::tries::Note;
+use super::tries::CommitMetadata;
 use crate::partition::TopicPartition;
 use imprint_proto::v1;
 use parking_lot::Mutex;
@@ -18,16 +18,16 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Point {
+struct OffsetAndMetadata {
     next_offset: u64,
-    note: Note,
+    note: CommitMetadata,
 }
 
 #[derive(Debug)]
-struct Mark {
-    now: Point,
+struct CommitState {
+    finished: OffsetAndMetadata,
     /// The last value that the coordinator accepted.
-    committed: Option<Point>,
+    committed: Option<OffsetAndMetadata>,
 }
 
 /// A member's finished and committed offsets, by partition.
@@ -39,8 +39,8 @@ pub(super) struct Commits {
     /// The latest generation whose assignment the consumer has applied. It is sent with each commit, so that the coordinator
     /// refuses offsets of partitions that were reassigned since.
     generation: AtomicU64,
-    marks: Mutex<BTreeMap<TopicPartition, Mark>>,
-    turn: tokio::sync::Mutex<()>,
+    commit_states: Mutex<BTreeMap<TopicPartition, CommitState>>,
+    commit_lock: tokio::sync::Mutex<()>,
     /// Whether commits carry delivery counts as metadata. On when there is a dead-letter topic.
     pub with_notes: bool,
 }
@@ -52,8 +52,8 @@ impl Commits {
             group: group.to_owned(),
             member_id: member_id.to_owned(),
             generation: AtomicU64::new(0),
-            marks: Mutex::default(),
-            turn: tokio::sync::Mutex::default(),
+            commit_states: Mutex::default(),
+            commit_lock: tokio::sync::Mutex::default(),
             with_notes: false,
         }
     }
@@ -64,74 +64,80 @@ impl Commits {
     }
 
     /// Records that the consumer has released the partitions revoked up to `generation`.
-    pub fn acted_on(&self, generation: u64) {
+    pub fn set_generation(&self, generation: u64) {
         self.generation.store(generation, Ordering::Relaxed);
     }
 
-    fn point(&self, next_offset: u64, note: Note) -> Point {
+    fn point(&self, next_offset: u64, note: CommitMetadata) -> OffsetAndMetadata {
         let note = match self.with_notes {
             true => note,
-            false => Note::default(),
+            false => CommitMetadata::default(),
         };
-        Point { next_offset, note }
+        OffsetAndMetadata { next_offset, note }
     }
 
     /// Starts tracking a partition at `next_offset`. `committed` says whether the group already has that offset.
-    pub fn begin(&self, partition: &TopicPartition, next_offset: u64, note: Note, committed: bool) {
+    pub fn begin(
+        &self,
+        partition: &TopicPartition,
+        next_offset: u64,
+        note: CommitMetadata,
+        committed: bool,
+    ) {
         let now = self.point(next_offset, note);
-        let mark = Mark {
-            now,
+        let mark = CommitState {
+            finished: now,
             committed: committed.then_some(now),
         };
-        self.marks.lock().insert(partition.clone(), mark);
+        self.commit_states.lock().insert(partition.clone(), mark);
     }
 
     /// Marks all messages before `next_offset` as finished. Ignored if that would move backwards.
-    pub fn finish(&self, partition: &TopicPartition, next_offset: u64, note: Note) {
-        if let Some(mark) = self.marks.lock().get_mut(partition)
-            && next_offset >= mark.now.next_offset
+    pub fn finish(&self, partition: &TopicPartition, next_offset: u64, note: CommitMetadata) {
+        if let Some(mark) = self.commit_states.lock().get_mut(partition)
+            && next_offset >= mark.finished.next_offset
         {
-            mark.now = self.point(next_offset, note);
+            mark.finished = self.point(next_offset, note);
         }
     }
 
     /// Replaces the metadata for a partition's next commit. `note` receives the finished offset.
-    pub fn annotate(&self, partition: &TopicPartition, note: impl Fn(u64) -> Note) {
-        if let Some(mark) = self.marks.lock().get_mut(partition) {
-            let next_offset = mark.now.next_offset;
-            mark.now = self.point(next_offset, note(next_offset));
+    pub fn annotate(&self, partition: &TopicPartition, note: impl Fn(u64) -> CommitMetadata) {
+        if let Some(mark) = self.commit_states.lock().get_mut(partition) {
+            let next_offset = mark.finished.next_offset;
+            mark.finished = self.point(next_offset, note(next_offset));
         }
     }
 
     /// Treats the finished offset as committed. A transaction is committing a later one, so the coordinator would refuse it.
     pub fn supersede(&self, partition: &TopicPartition) {
-        if let Some(mark) = self.marks.lock().get_mut(partition) {
-            mark.committed = Some(mark.now);
+        if let Some(mark) = self.commit_states.lock().get_mut(partition) {
+            mark.committed = Some(mark.finished);
         }
     }
 
     /// Stops tracking a partition, discarding any uncommitted progress.
     pub fn forget(&self, partition: &TopicPartition) {
-        self.marks.lock().remove(partition);
+        self.commit_states.lock().remove(partition);
     }
 
     /// How far the finished offset is ahead of the committed one.
-    pub fn behind(&self, partition: &TopicPartition) -> u64 {
-        let marks = self.marks.lock();
+    pub fn uncommitted(&self, partition: &TopicPartition) -> u64 {
+        let marks = self.commit_states.lock();
         let Some(mark) = marks.get(partition) else {
             return 0;
         };
         let known = mark.committed.map_or(0, |point| point.next_offset);
-        mark.now.next_offset.saturating_sub(known)
+        mark.finished.next_offset.saturating_sub(known)
     }
 
     /// Commits every partition whose finished offset or metadata has changed.
     pub async fn flush(&self) -> Result<(), GroupError> {
-        let _turn = self.turn.lock().await;
-        let new = |(partition, mark): (&TopicPartition, &Mark)| {
-            (mark.committed != Some(mark.now)).then(|| (partition.clone(), mark.now))
+        let _turn = self.commit_lock.lock().await;
+        let new = |(partition, mark): (&TopicPartition, &CommitState)| {
+            (mark.committed != Some(mark.finished)).then(|| (partition.clone(), mark.finished))
         };
-        let due: Vec<_> = self.marks.lock().iter().filter_map(new).collect();
+        let due: Vec<_> = self.commit_states.lock().iter().filter_map(new).collect();
         match due.is_empty() {
             true => Ok(()),
             false => self.send(due).await,
@@ -141,15 +147,15 @@ impl Commits {
     /// Advances the finished offsets to `offsets`, ignoring lower ones, and commits everything that has changed.
     pub async fn commit(&self, offsets: &[(TopicPartition, u64)]) -> Result<(), GroupError> {
         for (partition, next_offset) in offsets {
-            let marks = self.marks.lock();
-            let note = marks.get(partition).map(|mark| mark.now.note);
+            let marks = self.commit_states.lock();
+            let note = marks.get(partition).map(|mark| mark.finished.note);
             drop(marks);
             self.finish(partition, *next_offset, note.unwrap_or_default());
         }
         self.flush().await
     }
 
-    async fn send(&self, due: Vec<(TopicPartition, Point)>) -> Result<(), GroupError> {
+    async fn send(&self, due: Vec<(TopicPartition, OffsetAndMetadata)>) -> Result<(), GroupError> {
         let offsets = due.iter().map(|(partition, point)| v1::OffsetCommit {
             topic: partition.topic.to_string(),
             partition: partition.partition,
@@ -166,7 +172,7 @@ impl Commits {
         let mut refused = Ok(());
         for ((partition, point), result) in due.into_iter().zip(results) {
             if result.reason.is_empty() {
-                if let Some(mark) = self.marks.lock().get_mut(&partition) {
+                if let Some(mark) = self.commit_states.lock().get_mut(&partition) {
                     mark.committed = Some(point);
                 }
             } else if refused.is_ok() {
@@ -183,7 +189,7 @@ impl Commits {
 }
 
 /// The auto-commit task. Runs until it is aborted.
-pub(super) async fn at_every(period: Duration, commits: Arc<Commits>) {
+pub(super) async fn auto_commit(period: Duration, commits: Arc<Commits>) {
     let mut ticks = interval(period.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -38,17 +38,17 @@ const MAX_REASON_BYTES: usize = 1000;
 
 /// Puts messages into the dead-letter topic.
 #[derive(Debug)]
-pub(super) struct Office {
+pub(super) struct DeadLetterProducer {
     pub max_deliveries: u32,
     topic: Arc<str>,
     group: String,
     producer: Producer,
     /// The copy in flight. Kept so that a cancelled `take` resumes waiting instead of sending a duplicate.
-    posted: Option<Posted>,
+    in_flight_copy: Option<InFlightCopy>,
 }
 
 #[derive(Debug)]
-struct Posted {
+struct InFlightCopy {
     original: Original,
     delivery: Delivery,
 }
@@ -56,20 +56,20 @@ struct Posted {
 /// A message's partition, offset and id. The id tells it from the message at that offset in a re-created topic.
 type Original = (TopicPartition, u64, u128);
 
-impl Office {
+impl DeadLetterProducer {
     pub async fn open(
         client: &Client,
         group: &str,
         letters: &DeadLetters,
-    ) -> Result<Office, GroupError> {
+    ) -> Result<DeadLetterProducer, GroupError> {
         let topic: Arc<str> = Arc::from(&*letters.topic);
         let producer = client.producer(&topic, ProducerOptions::default()).await;
-        Ok(Office {
+        Ok(DeadLetterProducer {
             max_deliveries: letters.max_deliveries.max(1),
             producer: producer.map_err(|error| failed(&topic, error.into()))?,
             group: group.to_owned(),
             topic,
-            posted: None,
+            in_flight_copy: None,
         })
     }
 
@@ -77,21 +77,23 @@ impl Office {
     /// resumes the wait.
     pub async fn take(&mut self, message: &Received, why: &str) -> Result<(), GroupError> {
         let original = (message.partition.clone(), message.offset, message.id());
-        let posted = self.posted.take_if(|posted| posted.original != original);
+        let posted = self
+            .in_flight_copy
+            .take_if(|posted| posted.original != original);
         drop(posted);
-        if self.posted.is_none() {
-            let delivery = self.post(message, why).await?;
-            self.posted = Some(Posted { original, delivery });
+        if self.in_flight_copy.is_none() {
+            let delivery = self.send_copy(message, why).await?;
+            self.in_flight_copy = Some(InFlightCopy { original, delivery });
         }
-        if let Some(posted) = &self.posted {
+        if let Some(posted) = &self.in_flight_copy {
             let stored = posted.delivery.answer().await;
-            self.posted = None;
+            self.in_flight_copy = None;
             stored.map_err(|error| failed(&self.topic, error))?;
         }
         Ok(())
     }
 
-    async fn post(&self, message: &Received, why: &str) -> Result<Delivery, GroupError> {
+    async fn send_copy(&self, message: &Received, why: &str) -> Result<Delivery, GroupError> {
         let told = [
             ("topic", message.partition.topic.to_string()),
             ("partition", message.partition.partition.to_string()),

@@ -49,9 +49,9 @@ pub trait GroupEvents: Send + Sync + 'static {
 
 /// The default callbacks, which do nothing.
 #[derive(Debug)]
-pub(super) struct Nobody;
+pub(super) struct NoEvents;
 
-impl GroupEvents for Nobody {}
+impl GroupEvents for NoEvents {}
 
 /// The argument of [`GroupEvents::revoked`]: the partitions being revoked, and a last chance to commit their offsets.
 #[derive(Debug, Clone, Copy)]

@@ -4,21 +4,21 @@
 //! All of this runs inside `next` and may be cancelled with it. Replies already received are kept.
 
 use super::error::GroupError;
-use super::held::{Held, State};
-use super::received::{Pending, Received};
+use super::held::{OwnedPartition, State};
+use super::received::{BufferedReply, Received};
 use super::tries;
-use super::{COUNTED_AT_ONCE, GroupConsumer};
+use super::{GroupConsumer, MAX_COUNTED_BATCH};
 use crate::client::Position;
-use crate::consumer::{ConsumeError, Read, endless};
+use crate::consumer::{ConsumeError, ReaderEvent, endless};
 use crate::partition::TopicPartition;
 use futures_util::FutureExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout};
 
 /// Back-off after a transient failure. A change of assignment ends it early.
-const TROUBLE_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 /// The dead-letter reason when no handler error is known, because the deliveries were counted by an earlier owner.
-const DIED: &str = "the process that handled it ended";
+const CRASH_REASON: &str = "the process that handled it ended";
 
 impl GroupConsumer {
     /// Returns the next message if one is ready. Otherwise waits for one event, or until `until`, and returns `None`.
@@ -27,7 +27,7 @@ impl GroupConsumer {
         until: Option<Instant>,
     ) -> Result<Option<Received>, GroupError> {
         let error = match self.advance(until).await {
-            Ok(true) => return Ok(self.hand_out()),
+            Ok(true) => return Ok(self.deliver()),
             Ok(false) => return Ok(None),
             Err(error) => error,
         };
@@ -36,23 +36,23 @@ impl GroupConsumer {
         }
         tracing::warn!(group = %self.group, %error, "trying again");
         self.options.events.trouble(&error);
-        self.unsettled = true;
+        self.needs_reconcile = true;
         // Continue after the pause or a change of assignment, whichever is first.
-        let _ = timeout(TROUBLE_PAUSE, self.share.changed()).await;
+        let _ = timeout(RETRY_BACKOFF, self.share.changed()).await;
         Ok(None)
     }
 
     /// Applies assignment changes and required commits. Returns true if a message is ready; otherwise waits for one event.
     async fn advance(&mut self, until: Option<Instant>) -> Result<bool, GroupError> {
-        self.settle().await?;
-        if self.start_untold {
+        self.reconcile().await?;
+        if self.start_uncommitted {
             self.commits.flush().await?;
-            self.start_untold = false;
+            self.start_uncommitted = false;
         }
-        if self.turns.is_over() {
-            self.let_others_in()?;
+        if self.turns.slice_expired() {
+            self.rotate_partitions()?;
         }
-        if self.may_hand_out().await? {
+        if self.prepare_delivery().await? {
             return Ok(true);
         }
         self.wait(until).await?;
@@ -60,18 +60,18 @@ impl GroupConsumer {
     }
 
     /// Ends the current partition's time slice, and queues it after all partitions that have a reply ready.
-    fn let_others_in(&mut self) -> Result<(), GroupError> {
-        self.read_due();
+    fn rotate_partitions(&mut self) -> Result<(), GroupError> {
+        self.resume_due();
         while let Some((partition, read)) = self.readers.next().now_or_never() {
             self.take_reply(partition, read)?;
         }
-        self.turns.pass_on();
+        self.turns.rotate();
         Ok(())
     }
 
     /// Waits for a reply, a change of membership state, a partition's retry time, or `until`.
     async fn wait(&mut self, until: Option<Instant>) -> Result<(), GroupError> {
-        let due = self.held.values().filter_map(Held::due);
+        let due = self.held.values().filter_map(OwnedPartition::due);
         let due = due.chain(until).min();
         let until_due = async {
             match due {
@@ -82,18 +82,23 @@ impl GroupConsumer {
         tokio::select! {
             (partition, read) = self.readers.next() => self.take_reply(partition, read),
             _ = self.share.changed() => {
-                self.unsettled = true;
+                self.needs_reconcile = true;
                 Ok(())
             }
             () = until_due => {
-                self.read_due();
+                self.resume_due();
                 Ok(())
             }
         }
     }
 
-    fn take_reply(&mut self, partition: TopicPartition, read: Read) -> Result<(), GroupError> {
-        let (Read::Reply(reply, turn), Some(held)) = (read, self.held.get_mut(&partition)) else {
+    fn take_reply(
+        &mut self,
+        partition: TopicPartition,
+        read: ReaderEvent,
+    ) -> Result<(), GroupError> {
+        let (ReaderEvent::Reply(reply, turn), Some(held)) = (read, self.held.get_mut(&partition))
+        else {
             return Ok(());
         };
         let mut fetched = match reply {
@@ -122,11 +127,16 @@ impl GroupConsumer {
             // The first reply resolves the start position of a partition without a committed offset.
             let start = fetched.wanted().start;
             let ids = (held.topic_id, held.partition_id);
-            *held = Held::new(ids, held.start, Some(start), tries::Note::default());
+            *held = OwnedPartition::new(
+                ids,
+                held.start,
+                Some(start),
+                tries::CommitMetadata::default(),
+            );
             self.commits
-                .begin(&partition, start, tries::Note::default(), false);
+                .begin(&partition, start, tries::CommitMetadata::default(), false);
             // Commit the start before delivering, or a successor would resolve it against a longer log and skip messages.
-            self.start_untold |= self.options.start != Position::First;
+            self.start_uncommitted |= self.options.start != Position::First;
         }
         if fetched.skipped > 0 {
             let next = fetched.next_offset;
@@ -140,12 +150,12 @@ impl GroupConsumer {
         if !fetched.batches().is_empty() {
             let generation = self.commits.generation();
             self.turns
-                .add(Pending::new(partition, generation, fetched, turn));
+                .add(BufferedReply::new(partition, generation, fetched, turn));
         } else if held.next < Some(fetched.next_offset) {
             // Only markers and aborted messages: they are finished when the messages before them are.
-            let is_idle = held.handed.is_none();
+            let is_idle = held.delivered_to.is_none();
             held.next = Some(fetched.next_offset);
-            held.handed = held.next;
+            held.delivered_to = held.next;
             if is_idle && self.options.commit_every.is_some() {
                 super::finish(&self.commits, &partition, held);
             }
@@ -155,7 +165,7 @@ impl GroupConsumer {
 
     /// Whether a message is ready for delivery. First dead-letters messages that have reached `max_deliveries`, and commits
     /// delivery counts where needed.
-    async fn may_hand_out(&mut self) -> Result<bool, GroupError> {
+    async fn prepare_delivery(&mut self) -> Result<bool, GroupError> {
         loop {
             let Some(message) = self.turns.peek() else {
                 return Ok(false);
@@ -165,7 +175,7 @@ impl GroupConsumer {
                 self.turns.forget(&partition);
                 continue;
             };
-            let Some(office) = &mut self.office else {
+            let Some(office) = &mut self.dead_letter_producer else {
                 return Ok(true);
             };
             let (partition, offset) = (&message.partition, message.offset);
@@ -176,17 +186,17 @@ impl GroupConsumer {
                 if let Some(note) = note {
                     self.commits.finish(partition, offset, note);
                 }
-                if note.is_some() || self.commits.behind(partition) >= COUNTED_AT_ONCE {
+                if note.is_some() || self.commits.uncommitted(partition) >= MAX_COUNTED_BATCH {
                     self.commits.flush().await?;
                 }
                 return Ok(true);
             }
             let mut message = message.clone();
             message.deliveries = tries;
-            let why = held.why.as_deref().unwrap_or(DIED);
+            let why = held.failure_reason.as_deref().unwrap_or(CRASH_REASON);
             office.take(&message, why).await?;
             self.options.events.gave_up(&message, why);
-            (held.next, held.why) = (Some(message.next_offset), None);
+            (held.next, held.failure_reason) = (Some(message.next_offset), None);
             let note = held.tries.while_reading(message.next_offset);
             self.commits
                 .finish(&message.partition, message.next_offset, note);
@@ -194,20 +204,20 @@ impl GroupConsumer {
         }
     }
 
-    fn hand_out(&mut self) -> Option<Received> {
+    fn deliver(&mut self) -> Option<Received> {
         let mut message = self.turns.pop()?;
         let held = self.held.get_mut(&message.partition)?;
         message.deliveries = held.tries.begin(message.offset);
         self.last = Some(message.partition.clone());
         self.busy.set(Some(Instant::now()));
-        self.note_handed(&message);
+        self.mark_delivered(&message);
         Some(message)
     }
 
-    pub(super) fn note_handed(&mut self, message: &Received) {
+    pub(super) fn mark_delivered(&mut self, message: &Received) {
         if let Some(held) = self.held.get_mut(&message.partition) {
             held.next = Some(message.next_offset);
-            held.handed = held.next;
+            held.delivered_to = held.next;
         }
     }
 
@@ -222,7 +232,7 @@ impl GroupConsumer {
     }
 
     /// Starts the partition's reader at the next undelivered message.
-    pub(super) fn read_on(&mut self, partition: &TopicPartition) {
+    pub(super) fn start_reading(&mut self, partition: &TopicPartition) {
         let Some(held) = self.held.get_mut(partition) else {
             return;
         };
@@ -233,15 +243,16 @@ impl GroupConsumer {
             .start(endless(partition.clone(), id, from, on_trimmed));
     }
 
-    fn read_due(&mut self) {
+    fn resume_due(&mut self) {
         let now = Instant::now();
-        let is_due = |(partition, held): (&TopicPartition, &Held)| {
+        let is_due = |(partition, held): (&TopicPartition, &OwnedPartition)| {
             held.due()
                 .is_some_and(|due| due <= now)
                 .then(|| partition.clone())
         };
         let due: Vec<TopicPartition> = self.held.iter().filter_map(is_due).collect();
-        due.iter().for_each(|partition| self.read_on(partition));
+        due.iter()
+            .for_each(|partition| self.start_reading(partition));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The consumer's state for one assigned partition.
 
-use super::tries::{Note, Tries};
+use super::tries::{CommitMetadata, DeliveryCounter};
 use crate::client::Position;
 use tokio::time::Instant;
 
@@ -15,7 +15,7 @@ pub(super) enum State {
 
 /// A partition that a member owns.
 #[derive(Debug)]
-pub(super) struct Held {
+pub(super) struct OwnedPartition {
     /// Changes when the topic is re-created under the same name.
     pub topic_id: u64,
     pub partition_id: u64,
@@ -24,25 +24,30 @@ pub(super) struct Held {
     /// The next offset to deliver; `None` until `start` has been resolved to an offset.
     pub next: Option<u64>,
     /// The offset after the last delivered message, while that message is not finished.
-    pub handed: Option<u64>,
+    pub delivered_to: Option<u64>,
     pub state: State,
-    pub tries: Tries,
+    pub tries: DeliveryCounter,
     /// The handler's error for the message at `next`, used as its dead-letter reason.
-    pub why: Option<String>,
+    pub failure_reason: Option<String>,
 }
 
-impl Held {
+impl OwnedPartition {
     /// `ids` is the topic id and the partition id. `found` is the metadata of the committed offset.
-    pub fn new(ids: (u64, u64), start: Position, next: Option<u64>, found: Note) -> Held {
-        Held {
+    pub fn new(
+        ids: (u64, u64),
+        start: Position,
+        next: Option<u64>,
+        found: CommitMetadata,
+    ) -> OwnedPartition {
+        OwnedPartition {
             topic_id: ids.0,
             partition_id: ids.1,
             start,
             next,
-            handed: None,
+            delivered_to: None,
             state: State::Reading,
-            tries: Tries::taken_over(next.unwrap_or(0), found),
-            why: None,
+            tries: DeliveryCounter::taken_over(next.unwrap_or(0), found),
+            failure_reason: None,
         }
     }
 

@@ -50,11 +50,11 @@ use crate::client::Client;
 use crate::consumer::{ConsumeError, ReadOptions, Readers};
 use crate::partition::TopicPartition;
 use commits::Commits;
-use dead_letters::Office;
+use dead_letters::DeadLetterProducer;
 use futures_util::{Stream, stream};
-use held::{Held, State};
+use held::{OwnedPartition, State};
 use imprint_proto::v1;
-use session::{Busy, Ends, Member, Share, Wishes};
+use session::{HandlingSince, Member, MemberState, OwnedPartitions, SessionChannels};
 use starts::Starts;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -65,11 +65,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 use tries::WINDOW;
-use turns::Turns;
+use turns::DeliveryQueue;
 
 /// With a dead-letter topic, the limit on both the batch size and the finished but uncommitted messages. Together they stay
 /// within the `WINDOW` that the next owner examines after a crash.
-const COUNTED_AT_ONCE: u64 = WINDOW / 2;
+const MAX_COUNTED_BATCH: u64 = WINDOW / 2;
 
 /// A member of a consumer group: delivers the messages of its assigned partitions at least once, and commits their offsets.
 ///
@@ -85,26 +85,26 @@ pub struct GroupConsumer {
     group: Arc<str>,
     member_id: String,
     options: GroupOptions,
-    share: watch::Receiver<Share>,
-    wishes: watch::Sender<Wishes>,
-    busy: Arc<Busy>,
+    share: watch::Receiver<MemberState>,
+    owned_partitions: watch::Sender<OwnedPartitions>,
+    busy: Arc<HandlingSince>,
     commits: Arc<Commits>,
     readers: Readers,
-    held: BTreeMap<TopicPartition, Held>,
+    held: BTreeMap<TopicPartition, OwnedPartition>,
     starts: Starts,
     /// Set by [`GroupConsumer::stop_at`].
     ends: Option<BTreeMap<TopicPartition, u64>>,
     /// The replies that are being delivered.
-    turns: Turns,
+    turns: DeliveryQueue,
     /// The partition of the last delivered message.
     last: Option<TopicPartition>,
     membership: u64,
     /// Forces `settle` to apply the assignment again, even if it has not changed.
-    unsettled: bool,
+    needs_reconcile: bool,
     skipped: u64,
     /// Whether a newly resolved start offset must be committed before the next delivery.
-    start_untold: bool,
-    office: Option<Office>,
+    start_uncommitted: bool,
+    dead_letter_producer: Option<DeadLetterProducer>,
     /// The heartbeat and auto-commit tasks. Empty after `close`.
     tasks: Vec<AbortOnDropHandle<()>>,
 }
@@ -139,7 +139,7 @@ impl Client {
             return Err(GroupError::CountsNeedCommits);
         }
         let office = match &options.dead_letters {
-            Some(letters) => Some(Office::open(self, group, letters).await?),
+            Some(letters) => Some(DeadLetterProducer::open(self, group, letters).await?),
             None => None,
         };
         let starts = Starts::new(self, topics, options.start).await?;
@@ -147,7 +147,7 @@ impl Client {
         let id = u128::from(ambient.random_u64()) << 64 | u128::from(ambient.random_u64());
         let member_id = format!("{id:032x}");
         let session_ms = options.session_timeout.as_millis();
-        let busy = Arc::<Busy>::default();
+        let busy = Arc::<HandlingSince>::default();
         let groups = self.groups();
         let member = Member {
             groups: groups.clone(),
@@ -162,13 +162,13 @@ impl Client {
             max_handling: options.max_handling,
             busy: Arc::clone(&busy),
         };
-        let (session, Ends { share, wishes }) = member.start().await?;
+        let (session, SessionChannels { share, wishes }) = member.start().await?;
         let mut commits = Commits::new(groups.clone(), group, &member_id);
         commits.with_notes = office.is_some();
         let commits = Arc::new(commits);
         let mut tasks = vec![AbortOnDropHandle::new(tokio::spawn(session.run()))];
         if let Some(period) = options.commit_every {
-            let ticking = tokio::spawn(commits::at_every(period, Arc::clone(&commits)));
+            let ticking = tokio::spawn(commits::auto_commit(period, Arc::clone(&commits)));
             tasks.push(AbortOnDropHandle::new(ticking));
         }
         let reading = ReadOptions {
@@ -184,19 +184,19 @@ impl Client {
             member_id,
             options,
             share,
-            wishes,
+            owned_partitions: wishes,
             busy,
             commits,
             held: BTreeMap::new(),
             starts,
             ends: None,
-            turns: Turns::default(),
+            turns: DeliveryQueue::default(),
             last: None,
             membership: 1,
-            unsettled: true,
+            needs_reconcile: true,
             skipped: 0,
-            start_untold: false,
-            office,
+            start_uncommitted: false,
+            dead_letter_producer: office,
             tasks,
         })
     }
@@ -272,17 +272,17 @@ impl GroupConsumer {
 
     /// Builds a batch from `first` and the following messages of the same reply.
     fn with_more(&mut self, first: Received, most: usize) -> Vec<Received> {
-        let alone = self.office.is_some() && self.is_careful(&first);
-        let most = match (alone, &self.office) {
+        let alone = self.dead_letter_producer.is_some() && self.is_careful(&first);
+        let most = match (alone, &self.dead_letter_producer) {
             (true, _) => 1,
-            (false, Some(_)) => most.min(COUNTED_AT_ONCE as usize),
+            (false, Some(_)) => most.min(MAX_COUNTED_BATCH as usize),
             (false, None) => most,
         };
         let mut batch = vec![first];
         while batch.len() < most
             && let Some(message) = self.turns.pop()
         {
-            self.note_handed(&message);
+            self.mark_delivered(&message);
             batch.push(message);
         }
         batch
@@ -336,16 +336,16 @@ impl GroupConsumer {
             return;
         };
         tracing::warn!(partition = %message.partition, offset = message.offset, why, "not handled");
-        held.handed = Some(message.offset);
+        held.delivered_to = Some(message.offset);
         held.tries.failed(message.offset);
         if self.options.commit_every.is_some() {
             finish(&self.commits, &message.partition, held);
         }
-        held.why = Some(why.to_owned());
+        held.failure_reason = Some(why.to_owned());
         held.next = Some(message.offset);
         let tries = held.tries.of(message.offset);
-        let gives_up = |office: &Office| tries >= office.max_deliveries;
-        let pause = match self.office.as_ref().is_some_and(gives_up) {
+        let gives_up = |office: &DeadLetterProducer| tries >= office.max_deliveries;
+        let pause = match self.dead_letter_producer.as_ref().is_some_and(gives_up) {
             true => Duration::ZERO,
             false => self.options.retry_after,
         };
@@ -387,7 +387,7 @@ impl GroupConsumer {
     /// Whether the member holds its whole assignment and knows of no pending rebalance.
     pub fn is_settled(&self) -> bool {
         let share = self.share.borrow();
-        !self.unsettled && !share.more_to_come && share.partitions.len() == self.held.len()
+        !self.needs_reconcile && !share.more_to_come && share.partitions.len() == self.held.len()
     }
 
     /// The number of offsets skipped because they were trimmed before the group had read them.
@@ -411,7 +411,7 @@ impl GroupConsumer {
     /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn resume(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
         if self.owned(partition)?.state == State::Paused {
-            self.read_on(partition);
+            self.start_reading(partition);
         }
         Ok(())
     }
@@ -422,12 +422,12 @@ impl GroupConsumer {
     /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn seek(&mut self, partition: &TopicPartition, next: u64) -> Result<(), GroupError> {
         let held = self.owned(partition)?;
-        (held.next, held.handed) = (Some(next), None);
+        (held.next, held.delivered_to) = (Some(next), None);
         match held.state {
             State::Paused => {}
             State::Reading | State::WaitsUntil(_) => {
                 self.stop_reading(partition);
-                self.read_on(partition);
+                self.start_reading(partition);
             }
         }
         Ok(())
@@ -443,7 +443,7 @@ impl GroupConsumer {
     pub async fn close(mut self) -> Result<(), GroupError> {
         self.take_over_added().await;
         let all: Vec<TopicPartition> = self.held.keys().cloned().collect();
-        let committed = self.let_go(all).await;
+        let committed = self.release(all).await;
         self.tasks.clear();
         if self.options.static_name.is_none() {
             let left = self.groups.leave(&self.group, &self.member_id);
@@ -463,7 +463,7 @@ impl GroupConsumer {
         self.busy.set(None);
     }
 
-    fn owned(&mut self, partition: &TopicPartition) -> Result<&mut Held, GroupError> {
+    fn owned(&mut self, partition: &TopicPartition) -> Result<&mut OwnedPartition, GroupError> {
         let unknown = ConsumeError::UnknownPartition {
             topic: partition.topic.to_string(),
             partition: partition.partition,
@@ -477,8 +477,8 @@ impl GroupConsumer {
 }
 
 /// Marks a partition's delivered messages as finished.
-fn finish(commits: &Commits, partition: &TopicPartition, held: &mut Held) {
-    if let Some(next) = held.handed.take() {
+fn finish(commits: &Commits, partition: &TopicPartition, held: &mut OwnedPartition) {
+    if let Some(next) = held.delivered_to.take() {
         commits.finish(partition, next, held.tries.while_reading(next));
     }
 }

@@ -1,7 +1,7 @@
 //! The settings of a group consumer, and their defaults.
 
 use super::dead_letters::DeadLetters;
-use super::events::{GroupEvents, Nobody};
+use super::events::{GroupEvents, NoEvents};
 use crate::client::Position;
 use crate::consumer::{OnTrimmed, ReadOptions};
 use std::fmt;
@@ -52,7 +52,7 @@ impl Default for GroupOptions {
             dead_letters: None,
             static_name: None,
             name: None,
-            events: Arc::new(Nobody),
+            events: Arc::new(NoEvents),
             reading: ReadOptions::default(),
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Payload and headers are zero-copy slices of their batch, which stays in memory as long as any of them does.
 
-use crate::consumer::{Fetched, Record, Turn, records_of};
+use crate::consumer::{FetchPermit, Fetched, Record, records_of};
 use crate::partition::TopicPartition;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -76,50 +76,50 @@ impl Received {
 
 /// How many messages are decoded from a reply at a time. Each refill rescans the batch from its start, so this must not be
 /// small. Decoding all at once could take more memory than the batch itself.
-const PIECE: usize = 4096;
+const DECODE_CHUNK: usize = 4096;
 
 /// The undelivered rest of a reply.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct BufferedReply {
     pub partition: TopicPartition,
     pub generation: u64,
     fetched: Fetched,
-    /// The first offset not yet decoded into `piece`.
+    /// The first offset not yet decoded into `decoded_messages`.
     next: u64,
-    piece: VecDeque<Received>,
-    _turn: Turn,
+    decoded_messages: VecDeque<Received>,
+    _turn: FetchPermit,
 }
 
-impl Pending {
+impl BufferedReply {
     /// Holds `turn`, so the partition's next reply arrives only after this value is dropped.
     pub fn new(
         partition: TopicPartition,
         generation: u64,
         fetched: Fetched,
-        turn: Turn,
-    ) -> Pending {
-        Pending {
+        turn: FetchPermit,
+    ) -> BufferedReply {
+        BufferedReply {
             _turn: turn,
             partition,
             generation,
             next: 0,
             fetched,
-            piece: VecDeque::new(),
+            decoded_messages: VecDeque::new(),
         }
     }
 
     /// The next message, without removing it.
     pub fn peek(&mut self) -> Option<&Received> {
-        if self.piece.is_empty() {
+        if self.decoded_messages.is_empty() {
             self.refill();
         }
-        self.piece.front()
+        self.decoded_messages.front()
     }
 
     /// Removes and returns the next message.
     pub fn pop(&mut self) -> Option<Received> {
         self.peek()?;
-        self.piece.pop_front()
+        self.decoded_messages.pop_front()
     }
 
     fn refill(&mut self) {
@@ -138,7 +138,7 @@ impl Pending {
             let records = records_of(batch)
                 .skip_while(|record| record.offset < next)
                 .take_while(|record| record.offset < wanted.end)
-                .take(PIECE);
+                .take(DECODE_CHUNK);
             let owned = records.map(|record| Received {
                 partition: self.partition.clone(),
                 offset: record.offset,
@@ -154,8 +154,8 @@ impl Pending {
                 },
                 headers: part_of(blob, record.headers),
             });
-            self.piece.extend(owned);
-            if let Some(last) = self.piece.back() {
+            self.decoded_messages.extend(owned);
+            if let Some(last) = self.decoded_messages.back() {
                 self.next = last.offset + 1;
                 return;
             }

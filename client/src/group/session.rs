@@ -3,8 +3,8 @@
 //! It runs separately from the consumer, so that handling a message may take longer than the session timeout. The two
 //! communicate through watch channels, and neither blocks the other:
 //!
-//! * [`Share`], from the task: the assignment and the state of the session.
-//! * [`Wishes`], from the consumer: the partitions that it has not released.
+//! * [`MemberState`], from the task: the assignment and the state of the session.
+//! * [`OwnedPartitions`], from the consumer: the partitions that it has not released.
 //!
 //! Heartbeats report a newly assigned partition as owned at once, even before the consumer reads it. They report a revoked one
 //! as owned until the consumer releases it, and only then does the next owner get it. A rebalance thus takes one reply, plus
@@ -32,7 +32,7 @@ const MEMBER_FENCED: &str = "MEMBER_FENCED";
 
 /// The member's assignment and session state, published by the heartbeat task.
 #[derive(Debug, Clone)]
-pub(super) struct Share {
+pub(super) struct MemberState {
     /// Incremented on each rejoin, which loses all partitions held before.
     pub membership: u64,
     pub generation: u64,
@@ -41,17 +41,17 @@ pub(super) struct Share {
     /// More partitions will be assigned once their current owners release them.
     pub more_to_come: bool,
     /// When the last successful heartbeat or join was sent.
-    heard: Instant,
+    last_heartbeat: Instant,
     session: Duration,
     /// The member left because a handler exceeded `max_handling`. It rejoins when the caller asks for the next message.
-    pub is_away: bool,
+    pub has_left: bool,
     /// The transient error of the last heartbeat or join, until one succeeds.
     pub trouble: Option<GroupError>,
     /// The permanent error that ended the heartbeat task.
-    pub over: Option<GroupError>,
+    pub fatal_error: Option<GroupError>,
 }
 
-impl Share {
+impl MemberState {
     /// Whether the session may have expired, so that other members may own these partitions.
     pub fn in_doubt(&self, now: Instant) -> bool {
         now > self.expires()
@@ -59,12 +59,12 @@ impl Share {
 
     /// When the session may expire, unless another heartbeat is answered.
     pub fn expires(&self) -> Instant {
-        self.heard + self.session
+        self.last_heartbeat + self.session
     }
 
     /// Whether the partitions that were assigned during `membership` are lost.
     pub fn has_ended(&self, membership: u64) -> bool {
-        self.membership != membership || self.is_away || self.over.is_some()
+        self.membership != membership || self.has_left || self.fatal_error.is_some()
     }
 
     /// Applies a join or heartbeat reply. Returns whether the consumer must be notified.
@@ -81,7 +81,7 @@ impl Share {
         self.generation = answer.generation;
         self.partitions = partitions;
         self.more_to_come = answer.more_to_come;
-        self.heard = sent;
+        self.last_heartbeat = sent;
         self.session = Duration::from_millis(answer.session_timeout_ms.into());
         self.trouble = None;
         changed
@@ -90,18 +90,18 @@ impl Share {
 
 /// The consumer's state, published to the heartbeat task.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wishes {
+pub(super) struct OwnedPartitions {
     /// Partitions that the consumer has not released.
     pub held: BTreeSet<TopicPartition>,
     /// Incremented when the caller asks for a message after exceeding `max_handling`. Triggers the rejoin.
-    pub returns: u64,
+    pub rejoin_requests: u64,
 }
 
 /// When the caller received the message that it is handling; `None` between messages.
 #[derive(Debug, Default)]
-pub(super) struct Busy(Mutex<Option<Instant>>);
+pub(super) struct HandlingSince(Mutex<Option<Instant>>);
 
-impl Busy {
+impl HandlingSince {
     pub fn set(&self, since: Option<Instant>) {
         *self.0.lock() = since;
     }
@@ -119,22 +119,22 @@ pub(super) struct Member {
     pub join: v1::JoinGroupRequest,
     /// The member leaves if handling one message or batch takes longer.
     pub max_handling: Duration,
-    pub busy: Arc<Busy>,
+    pub busy: Arc<HandlingSince>,
 }
 
 /// The consumer's ends of the channels to the heartbeat task.
 #[derive(Debug)]
-pub(super) struct Ends {
-    pub share: watch::Receiver<Share>,
-    pub wishes: watch::Sender<Wishes>,
+pub(super) struct SessionChannels {
+    pub share: watch::Receiver<MemberState>,
+    pub wishes: watch::Sender<OwnedPartitions>,
 }
 
 /// Why the heartbeat loop ended.
-enum Gone {
+enum HeartbeatExit {
     /// A heartbeat failed permanently, usually with `UNKNOWN_MEMBER`. The member must rejoin.
     Unknown,
     /// A handler exceeded `max_handling`.
-    TooBusy,
+    HandlerTimeout,
     /// The member was fenced and must not rejoin.
     Refused(GroupError),
     /// The consumer was dropped.
@@ -143,26 +143,26 @@ enum Gone {
 
 impl Member {
     /// Joins the group. The caller must then spawn [`Session::run`].
-    pub async fn start(self) -> Result<(Session, Ends), GroupError> {
+    pub async fn start(self) -> Result<(Session, SessionChannels), GroupError> {
         let sent = Instant::now();
         let answer = self.groups.join(self.join.clone()).await?;
-        let mut share = Share {
+        let mut share = MemberState {
             membership: 1,
             generation: 0,
             partitions: BTreeMap::new(),
             more_to_come: false,
-            heard: sent,
+            last_heartbeat: sent,
             session: Duration::ZERO,
-            is_away: false,
+            has_left: false,
             trouble: None,
-            over: None,
+            fatal_error: None,
         };
         share.take(&answer, sent);
         let (share, share_seen) = watch::channel(share);
         // Make the consumer apply the first assignment like any later change.
         let mut share_seen = share_seen;
         share_seen.mark_changed();
-        let (wishes, wishes_seen) = watch::channel(Wishes::default());
+        let (wishes, wishes_seen) = watch::channel(OwnedPartitions::default());
         let session = Session {
             interval: interval_of(&answer),
             member: self,
@@ -170,7 +170,7 @@ impl Member {
             wishes: wishes_seen,
             joins: 0,
         };
-        let ends = Ends {
+        let ends = SessionChannels {
             share: share_seen,
             wishes,
         };
@@ -182,8 +182,8 @@ impl Member {
 #[derive(Debug)]
 pub(super) struct Session {
     member: Member,
-    share: watch::Sender<Share>,
-    wishes: watch::Receiver<Wishes>,
+    share: watch::Sender<MemberState>,
+    wishes: watch::Receiver<OwnedPartitions>,
     interval: Duration,
     /// Join attempts since the last successful heartbeat. Determines the back-off.
     joins: u32,
@@ -194,25 +194,25 @@ impl Session {
     pub async fn run(mut self) {
         loop {
             let over = match self.heartbeats().await {
-                Gone::Closed => return,
-                Gone::Refused(error) => Some(error),
-                Gone::Unknown => self.join_anew().await.err(),
-                Gone::TooBusy => {
-                    self.stay_away().await;
-                    self.join_anew().await.err()
+                HeartbeatExit::Closed => return,
+                HeartbeatExit::Refused(error) => Some(error),
+                HeartbeatExit::Unknown => self.rejoin().await.err(),
+                HeartbeatExit::HandlerTimeout => {
+                    self.leave_until_polled().await;
+                    self.rejoin().await.err()
                 }
             };
             if over.is_some() {
-                self.share.send_modify(|share| share.over = over);
+                self.share.send_modify(|share| share.fatal_error = over);
                 return;
             }
         }
     }
 
-    async fn heartbeats(&mut self) -> Gone {
+    async fn heartbeats(&mut self) -> HeartbeatExit {
         loop {
             if self.member.busy.longer_than(self.member.max_handling) {
-                return Gone::TooBusy;
+                return HeartbeatExit::HandlerTimeout;
             }
             let request = self.heartbeat();
             let sent = Instant::now();
@@ -221,7 +221,7 @@ impl Session {
                 // The owned partitions changed. Report that at once, since another member may be waiting for one.
                 changed = self.wishes.changed() => match changed {
                     Ok(()) => continue,
-                    Err(_) => return Gone::Closed,
+                    Err(_) => return HeartbeatExit::Closed,
                 },
             };
             match answer {
@@ -230,18 +230,18 @@ impl Session {
                     self.interval = interval_of(&answer);
                     let changed = self.share_modified(|share| share.take(&answer, sent));
                     if !changed && self.pace(sent).await.is_err() {
-                        return Gone::Closed;
+                        return HeartbeatExit::Closed;
                     }
                 }
                 Err(error) if error.reason() == Some(MEMBER_FENCED) => {
                     let static_name = self.member.join.static_name.clone();
-                    return Gone::Refused(GroupError::Fenced { static_name });
+                    return HeartbeatExit::Refused(GroupError::Fenced { static_name });
                 }
                 // The call has used up its own retries; continue with a new heartbeat.
-                Err(error) if error.is_transient() => self.mention(error),
+                Err(error) if error.is_transient() => self.report_transient(error),
                 Err(error) => {
                     tracing::info!(group = %self.member.join.group, %error, "no longer a member");
-                    return Gone::Unknown;
+                    return HeartbeatExit::Unknown;
                 }
             }
         }
@@ -283,26 +283,26 @@ impl Session {
     }
 
     /// Leaves the group so that other members take over, and waits until the caller asks for messages again.
-    async fn stay_away(&mut self) {
+    async fn leave_until_polled(&mut self) {
         let join = &self.member.join;
         tracing::warn!(
             group = %join.group,
             longest = ?self.member.max_handling,
             "a message took too long to handle: its partition goes to another member"
         );
-        let returns = self.wishes.borrow().returns;
+        let returns = self.wishes.borrow().rejoin_requests;
         // Set before leaving, so that the consumer stops delivering before its partitions are reassigned.
-        self.share.send_modify(|share| share.is_away = true);
+        self.share.send_modify(|share| share.has_left = true);
         // If this fails, the session times out.
         let _ = self.member.groups.leave(&join.group, &join.member_id).await;
         // An error means that the consumer was dropped, which the heartbeat loop detects.
         let _ = self
             .wishes
-            .wait_for(|wishes| wishes.returns != returns)
+            .wait_for(|wishes| wishes.rejoin_requests != returns)
             .await;
     }
 
-    async fn join_anew(&mut self) -> Result<(), GroupError> {
+    async fn rejoin(&mut self) -> Result<(), GroupError> {
         loop {
             if self.joins > 0 {
                 let options = self.member.groups.options();
@@ -316,23 +316,23 @@ impl Session {
                     self.share.send_modify(|share| {
                         share.take(&answer, sent);
                         share.membership += 1;
-                        share.is_away = false;
+                        share.has_left = false;
                     });
                     return Ok(());
                 }
-                Err(error) if error.is_transient() => self.mention(error),
+                Err(error) if error.is_transient() => self.report_transient(error),
                 Err(error) => return Err(error.into()),
             }
         }
     }
 
-    fn mention(&self, error: ClientError) {
+    fn report_transient(&self, error: ClientError) {
         tracing::warn!(group = %self.member.join.group, %error, "the group can't be reached");
         self.share
             .send_modify(|share| share.trouble = Some(error.into()));
     }
 
-    fn share_modified(&self, change: impl FnOnce(&mut Share) -> bool) -> bool {
+    fn share_modified(&self, change: impl FnOnce(&mut MemberState) -> bool) -> bool {
         self.share.send_if_modified(change)
     }
 }

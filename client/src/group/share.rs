@@ -6,10 +6,10 @@
 use super::GroupConsumer;
 use super::error::GroupError;
 use super::events::Revoked;
-use super::held::Held;
-use super::session::Share;
+use super::held::OwnedPartition;
+use super::session::MemberState;
 use super::starts::Start;
-use super::tries::Note;
+use super::tries::CommitMetadata;
 use crate::client::Position;
 use crate::consumer::ConsumeError;
 use crate::partition::TopicPartition;
@@ -19,24 +19,24 @@ use tokio::time::{Instant, sleep_until};
 
 impl GroupConsumer {
     /// Waits until the consumer has applied the current assignment and its session is known to be alive.
-    pub(super) async fn settle(&mut self) -> Result<(), GroupError> {
+    pub(super) async fn reconcile(&mut self) -> Result<(), GroupError> {
         loop {
-            if self.unsettled || self.share.has_changed().unwrap_or(true) {
-                self.unsettled = true;
+            if self.needs_reconcile || self.share.has_changed().unwrap_or(true) {
+                self.needs_reconcile = true;
                 let share = self.share.borrow_and_update().clone();
-                self.follow(&share).await?;
-                self.unsettled = share.is_away;
+                self.apply_assignment(&share).await?;
+                self.needs_reconcile = share.has_left;
             }
-            if !self.unsettled && !self.share.borrow().in_doubt(Instant::now()) {
+            if !self.needs_reconcile && !self.share.borrow().in_doubt(Instant::now()) {
                 return Ok(());
             }
             // A closed channel needs no handling: the heartbeat task publishes its final error before it ends.
             let _ = self.share.changed().await;
-            self.unsettled = true;
+            self.needs_reconcile = true;
         }
     }
 
-    async fn follow(&mut self, share: &Share) -> Result<(), GroupError> {
+    async fn apply_assignment(&mut self, share: &MemberState) -> Result<(), GroupError> {
         if let Some(trouble) = &share.trouble {
             self.options.events.trouble(trouble);
         }
@@ -44,14 +44,15 @@ impl GroupConsumer {
             self.membership = share.membership;
             self.lose_all();
         }
-        if let Some(over) = &share.over {
+        if let Some(over) = &share.fatal_error {
             return Err(over.clone());
         }
-        if share.is_away {
-            self.wishes.send_modify(|wishes| wishes.returns += 1);
+        if share.has_left {
+            self.owned_partitions
+                .send_modify(|wishes| wishes.rejoin_requests += 1);
             return Ok(());
         }
-        let gone = |(partition, held): (&TopicPartition, &Held)| {
+        let gone = |(partition, held): (&TopicPartition, &OwnedPartition)| {
             let topic_id = share.partitions.get(partition);
             (topic_id != Some(&held.topic_id)).then(|| partition.clone())
         };
@@ -63,12 +64,12 @@ impl GroupConsumer {
             }
         }
         if !gone.is_empty()
-            && let Err(error) = self.let_go(gone).await
+            && let Err(error) = self.release(gone).await
         {
             // The partitions are released anyway; their next owner starts at the last committed offset.
             self.options.events.trouble(&error);
         }
-        self.commits.acted_on(share.generation);
+        self.commits.set_generation(share.generation);
         let new = share.partitions.keys();
         let new = new.filter(|partition| !self.held.contains_key(*partition));
         self.take_over(new.cloned().collect(), share).await
@@ -80,10 +81,10 @@ impl GroupConsumer {
     pub(super) async fn take_over_added(&mut self) {
         let share = self.share.borrow().clone();
         let is_new = |one| self.starts.is_added(one) && !self.held.contains_key(one);
-        let is_member = !share.is_away && share.over.is_none();
+        let is_member = !share.has_left && share.fatal_error.is_none();
         if is_member
             && share.partitions.keys().any(is_new)
-            && let Err(error) = self.follow(&share).await
+            && let Err(error) = self.apply_assignment(&share).await
         {
             self.options.events.trouble(&error);
         }
@@ -120,14 +121,14 @@ impl GroupConsumer {
             self.commits.forget(partition);
         }
         self.held.clear();
-        self.say_held();
+        self.publish_owned();
         tracing::warn!(group = %self.group, partitions = lost.len(), "partitions lost");
         self.options.events.lost(&lost);
     }
 
     /// Releases partitions: stops reading, calls `revoked`, commits, and tells the heartbeat task. They are released even if
     /// the commit fails.
-    pub(super) async fn let_go(&mut self, gone: Vec<TopicPartition>) -> Result<(), GroupError> {
+    pub(super) async fn release(&mut self, gone: Vec<TopicPartition>) -> Result<(), GroupError> {
         for partition in &gone {
             self.stop_reading(partition);
         }
@@ -140,7 +141,7 @@ impl GroupConsumer {
         }
         for partition in &gone {
             if let Some(held) = self.held.get(partition) {
-                let leaving = |next| held.tries.on_leaving(next);
+                let leaving = |next| held.tries.on_release(next);
                 self.commits.annotate(partition, leaving);
             }
         }
@@ -149,7 +150,7 @@ impl GroupConsumer {
             self.commits.forget(partition);
             self.held.remove(partition);
         }
-        self.say_held();
+        self.publish_owned();
         committed
     }
 
@@ -157,17 +158,20 @@ impl GroupConsumer {
     async fn take_over(
         &mut self,
         new: Vec<TopicPartition>,
-        share: &Share,
+        share: &MemberState,
     ) -> Result<(), GroupError> {
         if new.is_empty() {
             return Ok(());
         }
         let committed = self.groups.committed(&self.group, &new).await?;
-        let committed: BTreeMap<TopicPartition, (u64, Note)> = committed
+        let committed: BTreeMap<TopicPartition, (u64, CommitMetadata)> = committed
             .iter()
             .map(|one| {
                 let partition = TopicPartition::new(&one.topic, one.partition);
-                (partition, (one.next_offset, Note::read(&one.metadata)))
+                (
+                    partition,
+                    (one.next_offset, CommitMetadata::read(&one.metadata)),
+                )
             })
             .collect();
         let unread = new.iter().filter(|one| !committed.contains_key(*one));
@@ -185,17 +189,18 @@ impl GroupConsumer {
                 None => (None, self.options.start),
             };
             if let Some(start) = start {
-                self.commits.begin(partition, start, Note::default(), false);
-                self.start_untold = true;
+                self.commits
+                    .begin(partition, start, CommitMetadata::default(), false);
+                self.start_uncommitted = true;
             }
             let next = found.map(|(next, _)| next).or(start);
-            let note = found.map_or(Note::default(), |(_, note)| note);
+            let note = found.map_or(CommitMetadata::default(), |(_, note)| note);
             let topic_id = share.partitions.get(partition).copied();
-            let held = Held::new((topic_id.unwrap_or(0), id), position, next, note);
+            let held = OwnedPartition::new((topic_id.unwrap_or(0), id), position, next, note);
             self.held.insert(partition.clone(), held);
-            self.read_on(partition);
+            self.start_reading(partition);
         }
-        self.say_held();
+        self.publish_owned();
         self.options.events.assigned(&new);
         Ok(())
     }
@@ -233,8 +238,9 @@ impl GroupConsumer {
     }
 
     /// Publishes the held partitions to the heartbeat task, which stops claiming those that are neither held nor assigned.
-    fn say_held(&self) {
+    fn publish_owned(&self) {
         let held = self.held.keys().cloned().collect();
-        self.wishes.send_modify(|wishes| wishes.held = held);
+        self.owned_partitions
+            .send_modify(|wishes| wishes.held = held);
     }
 }

@@ -21,9 +21,9 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Time limit for resolving all start positions, so that a leaderless partition does not delay the others.
-const FOUND_WITHIN: Duration = Duration::from_secs(2);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum concurrent lookups.
-const ASK_AT_ONCE: usize = 16;
+const MAX_CONCURRENT_CALLS: usize = 16;
 
 /// The start position of a partition without a committed offset.
 #[derive(Debug, Clone, Copy)]
@@ -79,13 +79,13 @@ impl Starts {
             return Ok(BTreeMap::new());
         }
         let commits = &self.oldest_commits(group, &partitions).await?;
-        let until = Instant::now() + FOUND_WITHIN;
+        let until = Instant::now() + RESOLVE_TIMEOUT;
         let found = stream::iter(partitions).map(|partition| async move {
             let oldest_commit = commits.get(&*partition.topic).copied();
             let start = self.start_of(&partition, oldest_commit, until).await;
             (partition, start)
         });
-        Ok(found.buffer_unordered(ASK_AT_ONCE).collect().await)
+        Ok(found.buffer_unordered(MAX_CONCURRENT_CALLS).collect().await)
     }
 
     /// The server time of the oldest committed offset, in each topic of `partitions` that has one.

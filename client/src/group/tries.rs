@@ -1,7 +1,7 @@
 //! Counts the deliveries of a partition's next message, even across crashes of its consumers.
 //!
 //! A member counts handler failures in memory. A message that crashes the process can only be counted *before* its delivery,
-//! in the metadata of the committed offset ([`Note`]). A commit per message would be too slow, so:
+//! in the metadata of the committed offset ([`CommitMetadata`]). A commit per message would be too slow, so:
 //!
 //! 1. A member commits the flag `open` before its first delivery from a partition, and with every later commit. It clears the
 //!    flag when it releases the partition cleanly.
@@ -18,14 +18,14 @@ pub(super) const WINDOW: u64 = 2000;
 
 /// The metadata stored with a committed offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(super) struct Note {
+pub(super) struct CommitMetadata {
     /// A member was reading from this offset and has not released the partition cleanly.
     pub open: bool,
     /// The delivery count of the message at the committed offset.
     pub tries: u32,
 }
 
-impl Note {
+impl CommitMetadata {
     /// Encodes as `open tries=2`, omitting either part if it is unset.
     pub fn write(self) -> String {
         let open = if self.open { "open" } else { "" };
@@ -37,8 +37,8 @@ impl Note {
     }
 
     /// Parses commit metadata. Unknown words, such as those of other clients, are ignored.
-    pub fn read(metadata: &str) -> Note {
-        let mut note = Note::default();
+    pub fn read(metadata: &str) -> CommitMetadata {
+        let mut note = CommitMetadata::default();
         for word in metadata.split(' ') {
             if word == "open" {
                 note.open = true;
@@ -52,7 +52,7 @@ impl Note {
 
 /// The delivery count of the current message in one owned partition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Tries {
+pub(super) struct DeliveryCounter {
     /// The offset of the message that `count` refers to.
     at: u64,
     count: u32,
@@ -61,18 +61,18 @@ pub(super) struct Tries {
     /// Whether the `open` flag has been committed.
     opened: bool,
     /// Whether the message at `at` was delivered and has not failed.
-    in_hand: bool,
+    being_handled: bool,
 }
 
-impl Tries {
+impl DeliveryCounter {
     /// The state for a partition taken over at offset `next`, whose commit metadata is `found`.
-    pub fn taken_over(next: u64, found: Note) -> Tries {
-        Tries {
+    pub fn taken_over(next: u64, found: CommitMetadata) -> DeliveryCounter {
+        DeliveryCounter {
             at: next,
             count: found.tries,
             careful_below: if found.open { next + WINDOW } else { 0 },
             opened: false,
-            in_hand: false,
+            being_handled: false,
         }
     }
 
@@ -87,43 +87,43 @@ impl Tries {
     }
 
     /// The metadata to commit before delivering the message at `offset`, if a commit is needed.
-    pub fn before(&self, offset: u64) -> Option<Note> {
+    pub fn before(&self, offset: u64) -> Option<CommitMetadata> {
         let tries = match self.is_careful(offset) {
             true => self.of(offset) + 1,
             false if self.opened => return None,
             false => self.of(offset),
         };
-        Some(Note { open: true, tries })
+        Some(CommitMetadata { open: true, tries })
     }
 
     /// Counts a delivery of the message at `offset`, and returns the new count.
     pub fn begin(&mut self, offset: u64) -> u32 {
         self.count = self.of(offset) + 1;
         self.at = offset;
-        (self.opened, self.in_hand) = (true, true);
+        (self.opened, self.being_handled) = (true, true);
         self.count
     }
 
     /// Records a handler failure. A message in the middle of a batch was not counted on delivery, so it counts as one now.
     pub fn failed(&mut self, offset: u64) {
         self.count = self.of(offset).max(1);
-        (self.at, self.in_hand) = (offset, false);
+        (self.at, self.being_handled) = (offset, false);
     }
 
     /// The metadata for a commit at `next` while the member keeps the partition.
-    pub fn while_reading(&self, next: u64) -> Note {
-        Note {
+    pub fn while_reading(&self, next: u64) -> CommitMetadata {
+        CommitMetadata {
             open: true,
             tries: self.of(next),
         }
     }
 
     /// The metadata for the final commit at `next`, on a clean release. A delivery that the release interrupts is not counted.
-    pub fn on_leaving(&self, next: u64) -> Note {
-        Note {
+    pub fn on_release(&self, next: u64) -> CommitMetadata {
+        CommitMetadata {
             // Stay `open` if the message that crashed an earlier owner may still lie ahead.
             open: self.is_careful(next),
-            tries: self.of(next).saturating_sub(u32::from(self.in_hand)),
+            tries: self.of(next).saturating_sub(u32::from(self.being_handled)),
         }
     }
 }
@@ -140,21 +140,27 @@ mod tests {
             (false, 3, "tries=3"),
             (true, 3, "open tries=3"),
         ] {
-            let note = Note { open, tries };
+            let note = CommitMetadata { open, tries };
             assert_eq!(note.write(), text);
-            assert_eq!(Note::read(text), note);
+            assert_eq!(CommitMetadata::read(text), note);
         }
-        assert_eq!(Note::read("somebody else's"), Note::default());
-        assert_eq!(Note::read("tries=many"), Note::default());
+        assert_eq!(
+            CommitMetadata::read("somebody else's"),
+            CommitMetadata::default()
+        );
+        assert_eq!(
+            CommitMetadata::read("tries=many"),
+            CommitMetadata::default()
+        );
     }
 
     /// Members that die at `poison`, one after the other, committing every `every` messages. Gives how
     /// often each message was delivered until the poison is given up at `most` counted deliveries.
     fn die_until_given_up(poison: u64, every: u64, most: u32) -> Vec<u32> {
-        let (mut committed, mut found) = (0, Note::default());
+        let (mut committed, mut found) = (0, CommitMetadata::default());
         let mut handed = vec![0; poison as usize + 1];
         loop {
-            let mut tries = Tries::taken_over(committed, found);
+            let mut tries = DeliveryCounter::taken_over(committed, found);
             let from = committed;
             for offset in from..=poison {
                 if tries.of(offset) >= most {
@@ -198,28 +204,28 @@ mod tests {
 
     #[test]
     fn who_leaves_in_good_order_leaves_no_suspicion() {
-        let mut tries = Tries::taken_over(5, Note::default());
+        let mut tries = DeliveryCounter::taken_over(5, CommitMetadata::default());
         assert_eq!(
             tries.before(5),
-            Some(Note {
+            Some(CommitMetadata {
                 open: true,
                 tries: 0
             })
         );
         assert_eq!(tries.begin(5), 1);
-        assert_eq!(tries.on_leaving(5), Note::default());
+        assert_eq!(tries.on_release(5), CommitMetadata::default());
         assert_eq!(tries.before(6), None);
-        assert_eq!(tries.on_leaving(6), Note::default());
+        assert_eq!(tries.on_release(6), CommitMetadata::default());
         tries.failed(7);
         assert_eq!(
-            tries.on_leaving(7),
-            Note {
+            tries.on_release(7),
+            CommitMetadata {
                 open: false,
                 tries: 1
             }
         );
         // Once more, and this time the member stops while it is at work on it.
         assert_eq!(tries.begin(7), 2);
-        assert_eq!(tries.on_leaving(7).tries, 1);
+        assert_eq!(tries.on_release(7).tries, 1);
     }
 }

@@ -3,26 +3,26 @@
 //! A reply may hold thousands of messages, and handlers may be slow. So each partition gets a time slice, after which the next
 //! partition with messages is served. Order within a partition is kept.
 
-use super::received::{Pending, Received};
+use super::received::{BufferedReply, Received};
 use crate::partition::TopicPartition;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A partition's time slice: long enough to make switching cheap, short enough not to starve other partitions.
-const TURN: Duration = Duration::from_millis(100);
+const TIME_SLICE: Duration = Duration::from_millis(100);
 
 /// The queue of replies being delivered.
 #[derive(Debug, Default)]
-pub(super) struct Turns {
+pub(super) struct DeliveryQueue {
     /// Messages are delivered from the front reply.
-    replies: VecDeque<Pending>,
-    /// When the current time slice began; `None` until `is_over` starts it.
+    replies: VecDeque<BufferedReply>,
+    /// When the current time slice began; `None` until `slice_expired` starts it.
     since: Option<Instant>,
 }
 
-impl Turns {
-    pub fn add(&mut self, reply: Pending) {
+impl DeliveryQueue {
+    pub fn add(&mut self, reply: BufferedReply) {
         self.replies.push_back(reply);
     }
 
@@ -46,12 +46,13 @@ impl Turns {
     }
 
     /// Whether the current time slice has ended. The first call in a slice starts its clock.
-    pub fn is_over(&mut self) -> bool {
-        !self.replies.is_empty() && self.since.get_or_insert_with(Instant::now).elapsed() >= TURN
+    pub fn slice_expired(&mut self) -> bool {
+        !self.replies.is_empty()
+            && self.since.get_or_insert_with(Instant::now).elapsed() >= TIME_SLICE
     }
 
     /// Moves the front reply to the back of the queue and begins a new time slice.
-    pub fn pass_on(&mut self) {
+    pub fn rotate(&mut self) {
         self.since = None;
         if !self.replies.is_empty() {
             self.replies.rotate_left(1);

@@ -14,23 +14,23 @@ pub(super) struct Stored {
 }
 
 /// A batch's result. `Ok(None)` means stored, but the cluster no longer knows the offsets.
-pub(super) type Answer = Result<Option<Stored>, ProduceError>;
+pub(super) type BatchResult = Result<Option<Stored>, ProduceError>;
 
 /// How a batch ended: with a result, or by being split.
 #[derive(Debug)]
-pub(super) enum Fate {
-    Answered(Answer),
+pub(super) enum Resolution {
+    Answered(BatchResult),
     /// The batch was split. Holds each message's new delivery, by its index in the old batch.
     Moved(Vec<Result<Delivery, ProduceError>>),
 }
 
 #[derive(Debug)]
 pub(super) struct Ack {
-    answer: OnceLock<Fate>,
-    given: Notify,
+    answer: OnceLock<Resolution>,
+    resolved: Notify,
     /// Set once a caller awaits the result, so that the batch can be sent without lingering.
-    wanted: AtomicBool,
-    /// Wakes the partition's sender task when `wanted` is set.
+    has_waiter: AtomicBool,
+    /// Wakes the partition's sender task when `has_waiter` is set.
     wake: Arc<Notify>,
 }
 
@@ -38,46 +38,46 @@ impl Ack {
     pub fn new(wake: Arc<Notify>) -> Ack {
         Ack {
             answer: OnceLock::new(),
-            given: Notify::new(),
-            wanted: AtomicBool::new(false),
+            resolved: Notify::new(),
+            has_waiter: AtomicBool::new(false),
             wake,
         }
     }
 
-    pub async fn wait(&self) -> &Fate {
+    pub async fn wait(&self) -> &Resolution {
         loop {
             // Register before checking, so that a result set in between is not missed.
-            let given = self.given.notified();
+            let given = self.resolved.notified();
             if let Some(fate) = self.answer.get() {
                 return fate;
             }
-            if !self.wanted.swap(true, Ordering::Relaxed) {
+            if !self.has_waiter.swap(true, Ordering::Relaxed) {
                 self.wake.notify_one();
             }
             given.await;
         }
     }
 
-    pub fn is_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed)
+    pub fn is_awaited(&self) -> bool {
+        self.has_waiter.load(Ordering::Relaxed)
     }
 
     /// Sets the result and wakes the waiters. Later calls have no effect.
-    pub fn give(&self, answer: Answer) {
-        self.decide(Fate::Answered(answer));
+    pub fn complete(&self, answer: BatchResult) {
+        self.set_resolution(Resolution::Answered(answer));
     }
 
     /// Redirects the deliveries of a split batch to the batches that now hold their messages.
     pub fn forward(&self, moved: Vec<Result<Delivery, ProduceError>>) {
-        self.decide(Fate::Moved(moved));
+        self.set_resolution(Resolution::Moved(moved));
     }
 
-    fn decide(&self, fate: Fate) {
+    fn set_resolution(&self, fate: Resolution) {
         let _ = self.answer.set(fate);
-        self.given.notify_waiters();
+        self.resolved.notify_waiters();
     }
 
-    pub fn is_given(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         self.answer.get().is_some()
     }
 }

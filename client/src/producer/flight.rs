@@ -1,6 +1,6 @@
 //! One partition's in-flight batches, and the retry decision for each kind of failure.
 //!
-//! This module uses neither network nor clock; `courier` carries out its decisions.
+//! This module uses neither network nor clock; `sender` carries out its decisions.
 //!
 //! * A batch gets its sequence number before its first send, in queue order. Retries resend the same bytes.
 //! * A stream carries batches in order, starting with the oldest unacknowledged one. A stream error refers to that batch, so a
@@ -13,7 +13,7 @@
 //! * If the abandoned batch is certainly not stored, neither are those sent after it, and they get new sequence numbers. If it
 //!   is in doubt, so are they. Renumbering could then duplicate them, so they fail with it.
 
-use super::identity::{PRODUCER_ENDED, Who};
+use super::identity::{PRODUCER_ENDED, ProducerIdentity};
 use crate::error::{ClientError, Outcome};
 use crate::options::RetryUnknown;
 use crate::retry::{self, Next, Repeat};
@@ -25,28 +25,28 @@ use std::collections::VecDeque;
 
 /// Classifies the error that a batch received.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum ErrorClass {
     /// Transient: resend the batch unchanged.
-    Later,
+    Transient,
     /// A duplicate of a stored batch whose offsets the cluster no longer knows.
-    StoredBefore,
+    Duplicate,
     /// The log lacks earlier sequence numbers of this producer.
     Gap,
     /// The producer cannot continue: it was fenced, or it is named and has lost a batch.
-    Over,
+    Fatal,
     /// Permanent: a retry would fail too.
     Refused,
 }
 
-impl Verdict {
-    pub fn of(error: &ClientError) -> Verdict {
+impl ErrorClass {
+    pub fn of(error: &ClientError) -> ErrorClass {
         match error.reason() {
-            Some("DUPLICATE_SEQUENCE") => Verdict::StoredBefore,
-            Some("SEQUENCE_GAP") => Verdict::Gap,
-            Some("PRODUCER_FENCED" | PRODUCER_ENDED) => Verdict::Over,
+            Some("DUPLICATE_SEQUENCE") => ErrorClass::Duplicate,
+            Some("SEQUENCE_GAP") => ErrorClass::Gap,
+            Some("PRODUCER_FENCED" | PRODUCER_ENDED) => ErrorClass::Fatal,
             _ => match retry::next(error, Repeat::Writes(RetryUnknown::Yes)) {
-                Next::TryAgain => Verdict::Later,
-                Next::GiveUp => Verdict::Refused,
+                Next::TryAgain => ErrorClass::Transient,
+                Next::GiveUp => ErrorClass::Refused,
             },
         }
     }
@@ -54,17 +54,17 @@ impl Verdict {
 
 /// An in-flight batch. `cargo` is the caller's data, handed back with the batch's result.
 #[derive(Debug)]
-pub(super) struct Sent<T> {
+pub(super) struct InFlightBatch<T> {
     batch: ProducerBatch,
     pub messages: u32,
     /// How many times the batch was sent.
     pub tries: u32,
     /// Whether an attempt ended without a definite reply, so that the batch may be stored.
     in_doubt: bool,
-    pub cargo: T,
+    pub context: T,
 }
 
-impl<T> Sent<T> {
+impl<T> InFlightBatch<T> {
     pub fn len_bytes(&self) -> u64 {
         self.batch.as_bytes().len() as u64
     }
@@ -85,70 +85,70 @@ impl<T> Sent<T> {
 
 /// What to do with the oldest batch after its stream failed.
 #[derive(Debug)]
-pub(super) enum Then<T> {
+pub(super) enum RetryDecision<T> {
     /// Resend it and all later batches.
-    Again,
+    Resend,
     /// Acknowledge it: an earlier attempt stored it.
-    Stored(Sent<T>),
-    /// Fail it with [`Flight::give_up`].
+    Stored(InFlightBatch<T>),
+    /// Fail it with [`InFlightBatches::give_up`].
     GiveUp,
 }
 
 /// Whether the send window can take another batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Room {
+pub(super) enum SendWindow {
     /// Yes: the batch can be sent now.
-    OnStream,
+    SendNow,
     /// The window is full, but one batch may be built ahead, so that its checksums are ready when the next acknowledgement
     /// arrives.
-    Ahead,
+    BuildAhead,
     None,
 }
 
 #[derive(Debug)]
-enum Numbering {
+enum Sequencing {
     /// Not idempotent: batches carry no producer id, and a retry may duplicate them.
     Off,
     /// Nothing can be sent until there is a producer id and epoch, which must differ from `last`.
-    Wanted {
-        last: Option<Who>,
+    NeedsIdentity {
+        last: Option<ProducerIdentity>,
     },
     Running {
-        who: Who,
+        who: ProducerIdentity,
         next: u32,
     },
 }
 
 /// One partition's unacknowledged batches, and its next sequence number.
 #[derive(Debug)]
-pub(super) struct Flight<T> {
-    numbering: Numbering,
+pub(super) struct InFlightBatches<T> {
+    numbering: Sequencing,
     /// Oldest first.
-    sent: VecDeque<Sent<T>>,
+    sent: VecDeque<InFlightBatch<T>>,
     /// How many batches at the front of `sent` were sent on the current stream.
     on_stream: usize,
     bytes_on_stream: u64,
     /// Maximum number of batches in flight.
     limit: usize,
     /// Whether a batch that may already be stored can be retried.
-    repeats: bool,
+    retries_in_doubt: bool,
     /// Whether the current stream has acknowledged a batch.
-    settled: bool,
+    stream_acknowledged: bool,
 }
 
-impl<T> Flight<T> {
-    pub fn new(numbered: bool, repeats: bool, limit: usize) -> Flight<T> {
-        Flight {
+impl<T> InFlightBatches<T> {
+    pub fn new(numbered: bool, repeats: bool, limit: usize) -> InFlightBatches<T> {
+        InFlightBatches {
             numbering: match numbered {
-                true => Numbering::Wanted { last: None },
-                false => Numbering::Off,
+                true => Sequencing::NeedsIdentity { last: None },
+                false => Sequencing::Off,
             },
             sent: VecDeque::new(),
             on_stream: 0,
             bytes_on_stream: 0,
             limit: limit.max(1),
-            repeats,
-            settled: false,
+            retries_in_doubt: repeats,
+            stream_acknowledged: false,
         }
     }
 
@@ -157,7 +157,7 @@ impl<T> Flight<T> {
     }
 
     /// The batch that the next reply refers to.
-    pub fn oldest(&self) -> Option<&Sent<T>> {
+    pub fn oldest(&self) -> Option<&InFlightBatch<T>> {
         self.sent.front()
     }
 
@@ -167,9 +167,9 @@ impl<T> Flight<T> {
     }
 
     /// `Some(previous identity)` if a new producer id or epoch is needed before anything can be sent.
-    pub fn wants_identity(&self) -> Option<Option<Who>> {
+    pub fn wants_identity(&self) -> Option<Option<ProducerIdentity>> {
         match self.numbering {
-            Numbering::Wanted { last } => Some(last),
+            Sequencing::NeedsIdentity { last } => Some(last),
             _ => None,
         }
     }
@@ -179,7 +179,7 @@ impl<T> Flight<T> {
     ///
     /// # Errors
     /// A batch has no producer header, which cannot happen to batches that this producer built.
-    pub fn identify(&mut self, who: Who) -> Result<(), BuildError> {
+    pub fn identify(&mut self, who: ProducerIdentity) -> Result<(), BuildError> {
         let mut next = 0;
         for sent in &mut self.sent {
             sent.batch = sent.batch.restamped(who.stamp(next))?;
@@ -187,25 +187,25 @@ impl<T> Flight<T> {
         }
         // The cluster remembers only the last few batches. With more in flight, it might not recognize a retry.
         self.limit = self.limit.min(who.remembered.max(1) as usize);
-        self.numbering = Numbering::Running { who, next };
+        self.numbering = Sequencing::Running { who, next };
         Ok(())
     }
 
     /// Whether another batch may be added.
-    pub fn room(&self) -> Room {
+    pub fn send_window(&self) -> SendWindow {
         let waits = self.on_stream < self.sent.len();
-        if waits || self.wants_identity().is_some() || !self.takes_new() {
-            Room::None
+        if waits || self.wants_identity().is_some() || !self.accepts_first_sends() {
+            SendWindow::None
         } else if self.sent.len() < self.limit {
-            Room::OnStream
+            SendWindow::SendNow
         } else {
-            Room::Ahead
+            SendWindow::BuildAhead
         }
     }
 
     /// Whether the current stream may carry a batch that was never sent before.
-    fn takes_new(&self) -> bool {
-        self.settled || self.on_stream == 0
+    fn accepts_first_sends(&self) -> bool {
+        self.stream_acknowledged || self.on_stream == 0
     }
 
     /// Builds a batch with the next sequence number and queues it after the others.
@@ -215,22 +215,22 @@ impl<T> Flight<T> {
     pub fn add(&mut self, builder: BatchBuilder, cargo: T) -> Result<(), (T, BuildError)> {
         let messages = builder.count();
         let built = match &self.numbering {
-            Numbering::Running { who, next } => builder.build_stamped(who.stamp(*next)),
-            Numbering::Off | Numbering::Wanted { .. } => builder.build(),
+            Sequencing::Running { who, next } => builder.build_stamped(who.stamp(*next)),
+            Sequencing::Off | Sequencing::NeedsIdentity { .. } => builder.build(),
         };
         let batch = match built {
             Ok(batch) => batch,
             Err(error) => return Err((cargo, error)),
         };
-        if let Numbering::Running { next, .. } = &mut self.numbering {
+        if let Sequencing::Running { next, .. } = &mut self.numbering {
             *next = sequence_after(*next, messages);
         }
-        self.sent.push_back(Sent {
+        self.sent.push_back(InFlightBatch {
             batch,
             messages,
             tries: 0,
             in_doubt: false,
-            cargo,
+            context: cargo,
         });
         Ok(())
     }
@@ -240,7 +240,7 @@ impl<T> Flight<T> {
         if self.wants_identity().is_some() {
             return None;
         }
-        let takes_new = self.takes_new();
+        let takes_new = self.accepts_first_sends();
         if self.on_stream >= self.limit {
             return None;
         }
@@ -260,42 +260,42 @@ impl<T> Flight<T> {
     }
 
     /// Removes the oldest batch, which was acknowledged. `None` if the server acknowledged more batches than were sent.
-    pub fn stored(&mut self) -> Option<Sent<T>> {
+    pub fn stored(&mut self) -> Option<InFlightBatch<T>> {
         self.on_stream = self.on_stream.checked_sub(1)?;
         let sent = self.sent.pop_front()?;
         self.bytes_on_stream -= sent.batch.as_bytes().len() as u64;
-        self.settled = true;
+        self.stream_acknowledged = true;
         Some(sent)
     }
 
     /// Decides what to do after the stream failed. The error refers to the oldest batch, if one was sent.
-    pub fn stream_failed(&mut self, verdict: Verdict, outcome: Outcome) -> Then<T> {
+    pub fn stream_failed(&mut self, verdict: ErrorClass, outcome: Outcome) -> RetryDecision<T> {
         let was_in_doubt = self.oldest().is_some_and(|oldest| oldest.in_doubt);
         let refused = outcome != Outcome::Unknown;
         if self.leave_stream(refused) == 0 {
-            return Then::Again;
+            return RetryDecision::Resend;
         }
         match verdict {
-            Verdict::Later if self.repeats || refused => Then::Again,
-            Verdict::Gap => {
+            ErrorClass::Transient if self.retries_in_doubt || refused => RetryDecision::Resend,
+            ErrorClass::Gap => {
                 if !was_in_doubt {
-                    self.begin_anew();
+                    self.restart_sequence();
                 }
-                Then::Again
+                RetryDecision::Resend
             }
-            Verdict::StoredBefore if was_in_doubt => match self.sent.pop_front() {
-                Some(oldest) => Then::Stored(oldest),
-                None => Then::Again,
+            ErrorClass::Duplicate if was_in_doubt => match self.sent.pop_front() {
+                Some(oldest) => RetryDecision::Stored(oldest),
+                None => RetryDecision::Resend,
             },
-            _ => Then::GiveUp,
+            _ => RetryDecision::GiveUp,
         }
     }
 
     /// Handles a sequence gap by asking for a new epoch. All earlier batches were acknowledged, so the log that lacks them
     /// belongs to a re-created topic or a deposed leader. No in-flight batch is or will be in it, so renumbering is safe.
-    fn begin_anew(&mut self) {
-        if let Numbering::Running { who, .. } = self.numbering {
-            self.numbering = Numbering::Wanted { last: Some(who) };
+    fn restart_sequence(&mut self) {
+        if let Sequencing::Running { who, .. } = self.numbering {
+            self.numbering = Sequencing::NeedsIdentity { last: Some(who) };
             self.sent.iter_mut().for_each(|sent| sent.in_doubt = false);
         }
     }
@@ -304,27 +304,27 @@ impl<T> Flight<T> {
     /// will be; then neither are those after it, and their sequence numbers are free again.
     pub fn take_back(&mut self) -> Vec<(ProducerBatch, T)> {
         debug_assert_eq!(self.on_stream, 0, "no reply is outstanding");
-        if let Numbering::Running { next, .. } = &mut self.numbering {
+        if let Sequencing::Running { next, .. } = &mut self.numbering {
             for sent in &self.sent {
                 *next = sequence_distance(sent.messages, *next);
             }
         }
         self.sent
             .drain(..)
-            .map(|sent| (sent.batch, sent.cargo))
+            .map(|sent| (sent.batch, sent.context))
             .collect()
     }
 
     /// Removes the oldest batch. If it is in doubt and has a sequence number, also removes the batches sent after it.
-    pub fn give_up(&mut self) -> impl Iterator<Item = Sent<T>> {
+    pub fn give_up(&mut self) -> impl Iterator<Item = InFlightBatch<T>> {
         self.leave_stream(false);
         let in_doubt = self.oldest().is_some_and(|oldest| oldest.in_doubt);
         let gone = match (&self.numbering, in_doubt) {
-            (Numbering::Off, _) | (_, false) => 1,
+            (Sequencing::Off, _) | (_, false) => 1,
             _ => self.sent.iter().take_while(|sent| sent.tries > 0).count(),
         };
-        if let Numbering::Running { who, .. } = self.numbering {
-            self.numbering = Numbering::Wanted { last: Some(who) };
+        if let Sequencing::Running { who, .. } = self.numbering {
+            self.numbering = Sequencing::NeedsIdentity { last: Some(who) };
             // The log refuses batches after a sequence gap, so the remaining ones are not stored.
             let behind = self.sent.iter_mut().skip(gone);
             behind.for_each(|sent| sent.in_doubt = false);
@@ -340,7 +340,7 @@ impl<T> Flight<T> {
         let unanswered = self.sent.iter_mut().take(on_stream).skip(known);
         unanswered.for_each(|sent| sent.in_doubt = true);
         self.bytes_on_stream = 0;
-        self.settled = false;
+        self.stream_acknowledged = false;
         on_stream
     }
 }

@@ -36,14 +36,14 @@ fn payload(number: u32, welcome: bool) -> Vec<u8> {
 }
 
 impl Log {
-    fn offer(&mut self, bytes: &Bytes) -> Result<(), Verdict> {
+    fn offer(&mut self, bytes: &Bytes) -> Result<(), ErrorClass> {
         let admitted = AdmittedBatch::admit(bytes.clone(), 1, &BatchLimits::default());
         let admitted = admitted.map_err(|(error, _)| error).expect("well built");
         let stamp = admitted.producer().expect("signed");
         let batch = admitted.stamp(0, 0).expect("stamped");
         let (first, rest) = (batch.frames().next().expect("one")).payload.split_at(4);
         if rest == [0] {
-            return Err(Verdict::Refused);
+            return Err(ErrorClass::Refused);
         }
         self.judge(stamp, batch.message_count())?;
         let number = u32::from_le_bytes(first.try_into().expect("four bytes"));
@@ -51,15 +51,15 @@ impl Log {
         Ok(())
     }
 
-    /// `Err(StoredBefore)` also where it is remembered; the caller tells the two apart.
-    fn judge(&mut self, stamp: ProducerStamp, count: u32) -> Result<(), Verdict> {
+    /// `Err(Duplicate)` also where it is remembered; the caller tells the two apart.
+    fn judge(&mut self, stamp: ProducerStamp, count: u32) -> Result<(), ErrorClass> {
         let known = self.producers.entry(stamp.producer_id).or_insert(Known {
             epoch: stamp.epoch,
             next: stamp.first_sequence,
             last: VecDeque::new(),
         });
         if stamp.epoch < known.epoch {
-            return Err(Verdict::Over);
+            return Err(ErrorClass::Fatal);
         }
         if stamp.epoch > known.epoch {
             assert_eq!(stamp.first_sequence, 0, "a new epoch begins at 0");
@@ -69,10 +69,10 @@ impl Log {
             };
         }
         if stamp.first_sequence > known.next {
-            return Err(Verdict::Gap);
+            return Err(ErrorClass::Gap);
         }
         if stamp.first_sequence < known.next {
-            return Err(Verdict::StoredBefore);
+            return Err(ErrorClass::Duplicate);
         }
         known.next += count;
         known.last.push_back((stamp.first_sequence, count));
@@ -98,7 +98,7 @@ impl Log {
 #[derive(Default)]
 struct Stream {
     arriving: VecDeque<Bytes>,
-    answers: VecDeque<Result<(), Verdict>>,
+    answers: VecDeque<Result<(), ErrorClass>>,
 }
 
 impl Stream {
@@ -108,7 +108,7 @@ impl Stream {
             return;
         };
         let answer = match log.offer(&batch) {
-            Err(Verdict::StoredBefore) if log.remembers(&batch) => Ok(()),
+            Err(ErrorClass::Duplicate) if log.remembers(&batch) => Ok(()),
             other => other,
         };
         if answer.is_err() {
@@ -121,7 +121,7 @@ impl Stream {
     fn refuse(&mut self) {
         if self.arriving.pop_front().is_some() {
             self.arriving.clear();
-            self.answers.push_back(Err(Verdict::Later));
+            self.answers.push_back(Err(ErrorClass::Transient));
         }
     }
 }
@@ -145,7 +145,7 @@ enum Event {
 }
 
 struct World {
-    flight: Flight<u32>,
+    flight: InFlightBatches<u32>,
     log: Log,
     stream: Stream,
     broken: Vec<Stream>,
@@ -157,7 +157,7 @@ struct World {
 impl World {
     fn new() -> World {
         World {
-            flight: Flight::new(true, true, 5),
+            flight: InFlightBatches::new(true, true, 5),
             log: Log::default(),
             stream: Stream::default(),
             broken: Vec::new(),
@@ -180,18 +180,18 @@ impl World {
         self.leave_stream();
         let over: Vec<_> = self.flight.give_up().collect();
         for sent in over {
-            self.report(sent.cargo, Err(sent.outcome()));
+            self.report(sent.context, Err(sent.outcome()));
         }
     }
 
-    fn failed(&mut self, verdict: Verdict, outcome: Outcome) {
+    fn failed(&mut self, verdict: ErrorClass, outcome: Outcome) {
         match self.flight.stream_failed(verdict, outcome) {
-            Then::Again => self.leave_stream(),
-            Then::Stored(sent) => {
+            RetryDecision::Resend => self.leave_stream(),
+            RetryDecision::Stored(sent) => {
                 self.leave_stream();
-                self.report(sent.cargo, Ok(()));
+                self.report(sent.context, Ok(()));
             }
-            Then::GiveUp => self.give_up(),
+            RetryDecision::GiveUp => self.give_up(),
         }
     }
 
@@ -203,12 +203,12 @@ impl World {
             Event::Hears => match self.stream.answers.pop_front() {
                 Some(Ok(())) => {
                     let sent = self.flight.stored().expect("it was sent");
-                    self.report(sent.cargo, Ok(()));
+                    self.report(sent.context, Ok(()));
                 }
                 Some(Err(verdict)) => self.failed(verdict, Outcome::Refused),
                 None => {}
             },
-            Event::Breaks => self.failed(Verdict::Later, Outcome::Unknown),
+            Event::Breaks => self.failed(ErrorClass::Transient, Outcome::Unknown),
             Event::TooLate if !self.flight.is_empty() => self.give_up(),
             Event::TooLate => {}
             Event::ArrivesLate(which) if !self.broken.is_empty() => {
@@ -221,7 +221,7 @@ impl World {
     }
 
     fn gather(&mut self, messages: u32, welcome: bool) {
-        if self.flight.room() == Room::None {
+        if self.flight.send_window() == SendWindow::None {
             return;
         }
         let mut builder = BatchBuilder::for_producer(BatchLimits::default());
@@ -239,7 +239,7 @@ impl World {
 
     fn go_on(&mut self) {
         if let Some(last) = self.flight.wants_identity() {
-            let who = Who {
+            let who = ProducerIdentity {
                 producer_id: 7,
                 epoch: last.map_or(0, |last| last.epoch + 1),
                 remembered: TOLD,
@@ -370,13 +370,21 @@ fn nothing_new_is_sent_before_a_new_stream_has_brought_an_answer() {
     let mut world = World::new();
     world.go_on();
     world.happens(GOOD);
-    assert_eq!(world.flight.room(), Room::None, "the first one goes alone");
+    assert_eq!(
+        world.flight.send_window(),
+        SendWindow::None,
+        "the first one goes alone"
+    );
     world.happens(Event::Arrives);
     world.happens(Event::Hears);
     world.happens(GOOD);
-    assert_eq!(world.flight.room(), Room::OnStream);
+    assert_eq!(world.flight.send_window(), SendWindow::SendNow);
     world.happens(Event::Breaks);
-    assert_eq!(world.flight.room(), Room::None, "one is in doubt");
+    assert_eq!(
+        world.flight.send_window(),
+        SendWindow::None,
+        "one is in doubt"
+    );
     world.settle();
 }
 
@@ -384,17 +392,17 @@ fn nothing_new_is_sent_before_a_new_stream_has_brought_an_answer() {
 fn one_batch_is_made_ready_while_as_many_as_may_be_are_under_way() {
     let mut world = after(1);
     for _ in 0..TOLD {
-        assert_eq!(world.flight.room(), Room::OnStream);
+        assert_eq!(world.flight.send_window(), SendWindow::SendNow);
         world.happens(GOOD);
     }
-    assert_eq!(world.flight.room(), Room::Ahead);
+    assert_eq!(world.flight.send_window(), SendWindow::BuildAhead);
     world.happens(GOOD);
-    assert_eq!(world.flight.room(), Room::None);
+    assert_eq!(world.flight.send_window(), SendWindow::None);
     assert_eq!(world.stream.arriving.len(), TOLD as usize);
     world.happens(Event::Arrives);
     world.happens(Event::Hears);
     assert_eq!(world.stream.arriving.len(), TOLD as usize);
-    assert_eq!(world.flight.room(), Room::Ahead);
+    assert_eq!(world.flight.send_window(), SendWindow::BuildAhead);
     world.settle();
 }
 
@@ -417,8 +425,8 @@ fn a_batch_made_ready_goes_on_a_new_stream_only_behind_an_answer() {
 
 #[test]
 fn a_stream_takes_what_its_window_holds_and_one_batch_always() {
-    let mut flight = Flight::new(false, true, 5);
-    let add = |flight: &mut Flight<()>| {
+    let mut flight = InFlightBatches::new(false, true, 5);
+    let add = |flight: &mut InFlightBatches<()>| {
         let mut builder = BatchBuilder::new(BatchLimits::default());
         builder.push(Message::default()).expect("fits");
         flight.add(builder, ()).expect("built");

@@ -21,14 +21,14 @@ pub const PRODUCER_ENDED: &str = "PRODUCER_ENDED";
 
 /// A producer id and epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Who {
+pub(super) struct ProducerIdentity {
     pub producer_id: u64,
     pub epoch: u16,
     /// How many recent batches the cluster remembers for deduplication.
     pub remembered: u32,
 }
 
-impl Who {
+impl ProducerIdentity {
     pub fn stamp(self, first_sequence: u32) -> ProducerStamp {
         ProducerStamp {
             producer_id: self.producer_id,
@@ -38,7 +38,7 @@ impl Who {
     }
 
     /// Whether `self` can replace `other`: it has a different producer id or a later epoch.
-    fn follows(self, other: Who) -> bool {
+    fn follows(self, other: ProducerIdentity) -> bool {
         self.producer_id != other.producer_id || self.epoch > other.epoch
     }
 }
@@ -49,8 +49,8 @@ pub(super) struct Identities {
     client: Client,
     name: String,
     /// The longest time that a batch may be retried.
-    repeats_for: Duration,
-    latest: tokio::sync::Mutex<Option<Who>>,
+    max_retry_time: Duration,
+    latest: tokio::sync::Mutex<Option<ProducerIdentity>>,
 }
 
 impl Identities {
@@ -58,13 +58,16 @@ impl Identities {
         Identities {
             client,
             name: name.to_owned(),
-            repeats_for,
+            max_retry_time: repeats_for,
             latest: tokio::sync::Mutex::default(),
         }
     }
 
     /// The identity that a lane uses after `last`, or its first one.
-    pub async fn after(&self, last: Option<Who>) -> Result<Who, ClientError> {
+    pub async fn after(
+        &self,
+        last: Option<ProducerIdentity>,
+    ) -> Result<ProducerIdentity, ClientError> {
         let mut latest = self.latest.lock().await;
         if let Some(known) = *latest
             && last.is_none_or(|last| known.follows(last))
@@ -73,19 +76,19 @@ impl Identities {
         }
         if let Some(last) = last {
             if !self.name.is_empty() {
-                return Err(self.over());
+                return Err(self.ended_error());
             }
             if last.epoch < MAX_PRODUCER_EPOCH {
                 let epoch = last.epoch + 1;
-                return Ok(Who { epoch, ..last });
+                return Ok(ProducerIdentity { epoch, ..last });
             }
         }
-        let who = self.ask().await?;
+        let who = self.init_producer_id().await?;
         *latest = Some(who);
         Ok(who)
     }
 
-    async fn ask(&self) -> Result<Who, ClientError> {
+    async fn init_producer_id(&self) -> Result<ProducerIdentity, ClientError> {
         let plan = Plan {
             want: Want::Any,
             // A retry only bumps the epoch again, and the last reply is the one used.
@@ -106,7 +109,7 @@ impl Identities {
         self.check(&granted)
     }
 
-    fn over(&self) -> ClientError {
+    fn ended_error(&self) -> ClientError {
         let name = &self.name;
         let message = format!(
             "an earlier message of producer {name:?} failed; create a new producer to continue"
@@ -120,7 +123,7 @@ impl Identities {
         )
     }
 
-    fn check(&self, granted: &v1::InitProducerResponse) -> Result<Who, ClientError> {
+    fn check(&self, granted: &v1::InitProducerResponse) -> Result<ProducerIdentity, ClientError> {
         let epoch = u16::try_from(granted.epoch).unwrap_or(u16::MAX);
         if epoch > MAX_PRODUCER_EPOCH {
             return Err(unusable(format!(
@@ -130,13 +133,13 @@ impl Identities {
         }
         // A batch that is retried after the cluster forgot its producer would be stored twice.
         let forgotten_after = Duration::from_millis(granted.expires_after_ms);
-        if self.repeats_for >= forgotten_after {
+        if self.max_retry_time >= forgotten_after {
             return Err(unusable(format!(
                 "delivery_timeout is {:?}, but the cluster remembers a silent producer for {forgotten_after:?} only",
-                self.repeats_for
+                self.max_retry_time
             )));
         }
-        Ok(Who {
+        Ok(ProducerIdentity {
             producer_id: granted.producer_id,
             epoch,
             remembered: granted.remembered_batches,

@@ -21,7 +21,7 @@ pub(super) enum Reply {
 
 /// An open stream that sends batches and receives their replies in order.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct BatchStream {
     pub address: Arc<str>,
     /// The id of the topic that the stream writes to; 0 from servers that do not report it.
     pub topic_id: u64,
@@ -33,10 +33,10 @@ pub(super) struct Link {
     leader: u64,
     pub opened: Instant,
     /// One of the client's stream slots, which exist because servers limit concurrent calls per connection.
-    _place: Option<OwnedSemaphorePermit>,
+    _stream_slot: Option<OwnedSemaphorePermit>,
 }
 
-impl Link {
+impl BatchStream {
     /// Opens a stream for up to `most` in-flight batches at the server that `plan` selects. If that server names another node
     /// as leader, switches to the leader when possible.
     pub async fn open(
@@ -45,7 +45,7 @@ impl Link {
         most: usize,
         plan: &Plan,
         progress: &Progress,
-    ) -> Result<Link, ClientError> {
+    ) -> Result<BatchStream, ClientError> {
         let place = client.stream_place().await;
         let (address, channel) = client.reach(&plan.want, progress)?;
         let opening = Opening { client, key, most };
@@ -74,7 +74,7 @@ impl Link {
         }
     }
 
-    /// Queues a batch on the stream. A failure surfaces in [`Link::answer`].
+    /// Queues a batch on the stream. A failure surfaces in [`BatchStream::answer`].
     pub fn send(&self, batch: Bytes) {
         let request = v1::SendStreamRequest {
             batch,
@@ -105,7 +105,7 @@ impl Link {
         moved
     }
 
-    pub fn silent(&self) -> ClientError {
+    pub fn timeout_error(&self) -> ClientError {
         ClientError::timed_out(&self.address)
     }
 
@@ -134,7 +134,7 @@ impl Opening<'_> {
         address: &Arc<str>,
         channel: Channel,
         place: Option<OwnedSemaphorePermit>,
-    ) -> Result<(Link, v1::NodeRef), ClientError> {
+    ) -> Result<(BatchStream, v1::NodeRef), ClientError> {
         // Never full: one slot for the opening request, and one for each batch that may be in flight.
         let (batches, queue) = mpsc::channel(self.most + 1);
         let first = v1::SendStreamRequest {
@@ -160,7 +160,7 @@ impl Opening<'_> {
             return Err(broken("the stream did not open", address));
         };
         let leader = opened.leader.unwrap_or_default();
-        let link = Link {
+        let link = BatchStream {
             address: Arc::clone(address),
             batches,
             answers,
@@ -168,7 +168,7 @@ impl Opening<'_> {
             window_bytes: opened.window_bytes,
             leader: leader.node_id,
             opened: Instant::now(),
-            _place: place,
+            _stream_slot: place,
         };
         Ok((link, leader))
     }

@@ -4,7 +4,7 @@
 //! Messages keep their id, timestamp, headers, order and deadline. The old batch's [`Ack`](super::ack::Ack) forwards each
 //! [`Delivery`] to the message's new batch.
 
-use super::lane::{Gathering, Lane, Load};
+use super::accumulator::{Accumulator, BatchContext, PendingBatch};
 use super::router::Target;
 use super::{Delivery, KEY_HEADER, ProduceError};
 use imprint_proto::batch::{
@@ -13,14 +13,14 @@ use imprint_proto::batch::{
 use std::collections::BTreeMap;
 
 /// A batch that is not stored in the current topic.
-pub(super) type Unsent = (ProducerBatch, Load);
+pub(super) type Unsent = (ProducerBatch, BatchContext);
 
 /// Distributes the messages over the lanes that `route` names, and gives each lane's new batches to `queue` in order.
 pub(super) fn split<'a>(
-    from: &Lane,
+    from: &Accumulator,
     (batch, load): Unsent,
-    route: impl Fn(Target<'_>) -> Result<&'a Lane, ProduceError>,
-    mut queue: impl FnMut(&Lane, Gathering),
+    route: impl Fn(Target<'_>) -> Result<&'a Accumulator, ProduceError>,
+    mut queue: impl FnMut(&Accumulator, PendingBatch),
 ) {
     let mut pieces = BTreeMap::new();
     let mut cost_left = load.cost;
@@ -62,11 +62,11 @@ pub(super) fn split<'a>(
 /// Adds a message to the last batch, or to a new one. An oversized message gets its own batch, so that the server's refusal
 /// fails no other message.
 fn append<'a>(
-    lane: &Lane,
-    pieces: &'a mut Vec<Gathering>,
+    lane: &Accumulator,
+    pieces: &'a mut Vec<PendingBatch>,
     message: Message<'_>,
     bytes: u64,
-) -> Result<&'a mut Gathering, ProduceError> {
+) -> Result<&'a mut PendingBatch, ProduceError> {
     let added = pieces.last_mut().is_some_and(|last| {
         last.builder.len_bytes() + bytes <= lane.shared.batch_bytes()
             && last.builder.push(message).is_ok()
@@ -74,7 +74,7 @@ fn append<'a>(
     if !added {
         let mut builder = lane.builder();
         builder.push(message)?;
-        pieces.push(lane.gather(builder, message.origin_timestamp_us));
+        pieces.push(lane.new_batch(builder, message.origin_timestamp_us));
     }
     let last = pieces.len() - 1;
     Ok(&mut pieces[last])

@@ -4,9 +4,9 @@
 //! moves its remaining messages to the lanes of the new topic and ends. New messages wait until all have ended. The
 //! messages of one key are in one lane at any time, so they keep their order and land in one partition.
 
-use super::lane::Lane;
+use super::accumulator::Accumulator;
 use super::rebatch::{self, Unsent};
-use super::{ProduceError, Shared, batch_limit_of, courier};
+use super::{ProduceError, Shared, batch_limit_of, sender};
 use crate::error::ClientError;
 use crate::partitioner::Partitioner;
 use imprint_proto::v1;
@@ -36,9 +36,9 @@ struct Table {
     topic_id: u64,
     partitioner: Partitioner,
     /// One per partition, created on its first message.
-    lanes: Vec<OnceLock<Arc<Lane>>>,
+    lanes: Vec<OnceLock<Arc<Accumulator>>>,
     /// Lanes of deleted topics of the same name whose sender tasks still run, oldest first.
-    retired: Vec<Arc<Lane>>,
+    retired: Vec<Arc<Accumulator>>,
     /// Whether the producer was dropped.
     closed: bool,
 }
@@ -48,7 +48,7 @@ impl Table {
         u32::try_from(self.lanes.len()).unwrap_or(u32::MAX)
     }
 
-    fn started(&self) -> impl Iterator<Item = &Arc<Lane>> {
+    fn started(&self) -> impl Iterator<Item = &Arc<Accumulator>> {
         self.lanes.iter().filter_map(OnceLock::get)
     }
 
@@ -129,7 +129,7 @@ impl Router {
     pub async fn with_lane<T>(
         self: &Arc<Self>,
         target: Target<'_>,
-        push: impl FnOnce(&Lane) -> Result<T, ProduceError>,
+        push: impl FnOnce(&Accumulator) -> Result<T, ProduceError>,
     ) -> Result<T, ProduceError> {
         loop {
             let ended = {
@@ -175,16 +175,16 @@ impl Router {
     }
 
     /// Moves a retired lane's messages to the current lanes.
-    pub fn reroute(self: &Arc<Self>, from: &Lane, unsent: Vec<Unsent>) {
+    pub fn reroute(self: &Arc<Self>, from: &Accumulator, unsent: Vec<Unsent>) {
         let table = self.table.read();
         for batch in unsent {
             let route = |target: Target<'_>| Ok(&**self.lane(&table, self.choose(&table, target)?));
-            rebatch::split(from, batch, route, Lane::requeue);
+            rebatch::split(from, batch, route, Accumulator::requeue);
         }
     }
 
     /// Called by each lane's task as it ends.
-    pub fn lane_ended(&self, lane: &Arc<Lane>) {
+    pub fn lane_ended(&self, lane: &Arc<Accumulator>) {
         let mut table = self.table.write();
         if lane.is_retired() {
             table.retired.retain(|other| !Arc::ptr_eq(other, lane));
@@ -197,7 +197,7 @@ impl Router {
     }
 
     /// Calls `visit` with every lane, under a lock that keeps messages from moving between lanes.
-    pub fn for_each_lane(&self, visit: impl FnMut(&Arc<Lane>)) {
+    pub fn for_each_lane(&self, visit: impl FnMut(&Arc<Accumulator>)) {
         #[allow(clippy::readonly_write_lock, reason = "excludes `reroute`")]
         let table = self.table.write();
         table.retired.iter().chain(table.started()).for_each(visit);
@@ -228,10 +228,10 @@ impl Router {
         })
     }
 
-    fn lane<'a>(self: &Arc<Self>, table: &'a Table, partition: u32) -> &'a Arc<Lane> {
+    fn lane<'a>(self: &Arc<Self>, table: &'a Table, partition: u32) -> &'a Arc<Accumulator> {
         table.lanes[partition as usize].get_or_init(|| {
-            let lane = Lane::new(&self.shared, table.topic_id, partition);
-            tokio::spawn(courier::run(Arc::clone(self), Arc::clone(&lane)));
+            let lane = Accumulator::new(&self.shared, table.topic_id, partition);
+            tokio::spawn(sender::run(Arc::clone(self), Arc::clone(&lane)));
             lane
         })
     }

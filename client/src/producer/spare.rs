@@ -6,15 +6,15 @@ use imprint_proto::batch::ProducerBatch;
 use parking_lot::Mutex;
 
 /// Pool capacity: about as many batches as one disk sync in the cluster acknowledges at once.
-const MOST: usize = 8;
+const MAX_BUFFERS: usize = 8;
 /// Smaller buffers are cheap to allocate and are not pooled.
-const LEAST_BYTES: usize = 64 << 10;
+const MIN_BUFFER_BYTES: usize = 64 << 10;
 
 /// A producer's pool of batch buffers.
 #[derive(Debug, Default)]
-pub(super) struct Spare(Mutex<Vec<Vec<u8>>>);
+pub(super) struct BufferPool(Mutex<Vec<Vec<u8>>>);
 
-impl Spare {
+impl BufferPool {
     pub fn take(&self) -> Option<Vec<u8>> {
         self.0.lock().pop()
     }
@@ -22,12 +22,12 @@ impl Spare {
     /// Adds a batch's buffer to the pool, unless the buffer is small or still shared, or the pool is full.
     pub fn give(&self, batch: ProducerBatch) {
         let bytes = batch.into_bytes();
-        if bytes.len() < LEAST_BYTES {
+        if bytes.len() < MIN_BUFFER_BYTES {
             return;
         }
         if let Ok(bytes) = bytes.try_into_mut() {
             let mut kept = self.0.lock();
-            if kept.len() < MOST {
+            if kept.len() < MAX_BUFFERS {
                 kept.push(bytes.into());
             }
         }
@@ -58,29 +58,29 @@ mod tests {
 
     #[test]
     fn memory_is_kept_once_nobody_has_it_and_within_the_bound() {
-        let spare = Spare::default();
-        let shared = batch(LEAST_BYTES);
+        let spare = BufferPool::default();
+        let shared = batch(MIN_BUFFER_BYTES);
         let held = shared.as_bytes().clone();
         spare.give(shared);
         assert!(spare.take().is_none(), "somebody reads it");
         drop(held);
         spare.give(batch(1));
         assert!(spare.take().is_none(), "not worth it");
-        for _ in 0..2 * MOST {
-            spare.give(batch(LEAST_BYTES));
+        for _ in 0..2 * MAX_BUFFERS {
+            spare.give(batch(MIN_BUFFER_BYTES));
         }
         let taken = std::iter::from_fn(|| spare.take());
         let capacities: Vec<usize> = taken.map(|buffer| buffer.capacity()).collect();
-        assert_eq!(capacities.len(), MOST);
-        assert!(capacities.iter().all(|bytes| *bytes > LEAST_BYTES));
+        assert_eq!(capacities.len(), MAX_BUFFERS);
+        assert!(capacities.iter().all(|bytes| *bytes > MIN_BUFFER_BYTES));
     }
 
     #[test]
     fn a_batch_in_used_memory_is_the_same_batch() {
-        let fresh = batch(LEAST_BYTES);
-        let mut builder =
-            BatchBuilder::new(BatchLimits::default()).in_memory_of(vec![0xff; 3 * LEAST_BYTES]);
-        let payload = &vec![7; LEAST_BYTES];
+        let fresh = batch(MIN_BUFFER_BYTES);
+        let mut builder = BatchBuilder::new(BatchLimits::default())
+            .in_memory_of(vec![0xff; 3 * MIN_BUFFER_BYTES]);
+        let payload = &vec![7; MIN_BUFFER_BYTES];
         let message = Message {
             payload,
             ..Message::default()

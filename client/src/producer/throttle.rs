@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use tonic::Code;
 
 /// A timeout this soon after a throttling pause is reported as `QUOTA_EXCEEDED`.
-const BLAMED_FOR: Duration = Duration::from_secs(1);
+const QUOTA_ERROR_WINDOW: Duration = Duration::from_secs(1);
 
 /// A delivery deadline that is extended by time spent waiting for the quota.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,7 +72,7 @@ impl Throttle {
     /// `QUOTA_EXCEEDED` if the producer is being throttled or just was. Reported instead of a plain timeout.
     pub fn timeout_error(&self) -> Option<ClientError> {
         let until = self.state.lock().paused_until?;
-        (until.elapsed() < BLAMED_FOR).then(|| {
+        (until.elapsed() < QUOTA_ERROR_WINDOW).then(|| {
             let quota = *self.quota.borrow();
             let message = format!(
                 "not stored in time under the user's write quota of {quota} bytes per second"

@@ -2,7 +2,7 @@
 //!
 //! Each transaction has its own epoch and its own producers, so a late batch of one cannot end up in the next.
 
-use super::identity::Who;
+use super::identity::ProducerIdentity;
 use super::{Delivery, Guarantee, NewMessage, ProduceError, Producer, ProducerOptions};
 use crate::client::Client;
 use crate::error::{ClientError, Outcome};
@@ -65,13 +65,13 @@ impl Transaction {
         client: &Client,
         topic: &str,
         partition: u32,
-    ) -> Result<Who, ClientError> {
+    ) -> Result<ProducerIdentity, ClientError> {
         self.begun.store(true, Ordering::Release);
         client
             .transactions()
             .add(&self.identity, topic, partition)
             .await?;
-        Ok(Who {
+        Ok(ProducerIdentity {
             producer_id: self.identity.producer_id,
             epoch: u16::try_from(self.identity.epoch).unwrap_or(u16::MAX),
             remembered: REMEMBERED_BATCHES as u32,

@@ -29,9 +29,9 @@
 //! lower-numbered rule. It keeps the lowest-numbered violation, and skips the checks that could only find a higher one.
 
 use super::frame::{FrameIter, FrameView, Frames};
-use super::header::{BatchHeader, Seal, reserved_fault};
+use super::header::{BatchHeader, ChecksumInput, reserved_fault};
 use super::marker::{Marker, Ticket};
-use super::producer::{Flagged, ProducerHeaderError, ProducerStamp, TRANSACTIONAL};
+use super::producer::{ProducerHeaderError, ProducerStamp, StampWithFlags, TRANSACTIONAL};
 use super::user_headers::{self, HeadersError};
 use super::{BatchError, HEADER_LEN, StampedBatch, TilingError};
 use crate::limits::BatchLimits;
@@ -127,8 +127,8 @@ pub enum StampError {
 pub struct AdmittedBatch {
     header: BatchHeader,
     blob: Bytes,
-    seal: Seal,
-    producer: Option<Flagged>,
+    seal: ChecksumInput,
+    producer: Option<StampWithFlags>,
     ticket: Option<Ticket>,
     matches_by_sequence: bool,
     may_start_anywhere: bool,
@@ -211,7 +211,7 @@ impl AdmittedBatch {
     pub(super) fn assembled(
         header: BatchHeader,
         blob: Bytes,
-        seal: Seal,
+        seal: ChecksumInput,
     ) -> Result<Self, ProducerHeaderError> {
         let frames = FrameIter::new(&blob, header.message_count);
         let producer = ProducerStamp::of_frames(frames, TRANSACTIONAL)?;
@@ -299,7 +299,7 @@ impl AdmittedBatch {
     /// The checksum that [`AdmittedBatch::stamp`] would give the batch at this offset and timestamp. It equals the checksum of
     /// the batch stored there only if this one is a retry of it.
     pub fn checksum_at(&self, base_offset: u64, base_timestamp: u64) -> u64 {
-        self.seal.checksum_under(&BatchHeader {
+        self.seal.checksum_with(&BatchHeader {
             base_offset,
             base_timestamp,
             ..self.header
@@ -336,7 +336,7 @@ fn inspect(
     bytes: &[u8],
     limits: &BatchLimits,
     allowed_flags: u8,
-) -> Result<(BatchHeader, Seal, Option<Flagged>), AdmissionError> {
+) -> Result<(BatchHeader, ChecksumInput, Option<StampWithFlags>), AdmissionError> {
     let header = inspect_header(bytes, limits)?;
     let mut seal = inspect_frames(&header, &bytes[HEADER_LEN..], limits)?;
     let computed = seal.checksum(&header);
@@ -407,8 +407,8 @@ fn inspect_frames(
     header: &BatchHeader,
     blob: &[u8],
     limits: &BatchLimits,
-) -> Result<Seal, AdmissionError> {
-    let mut seal = Seal::for_frames(header.message_count, blob.len());
+) -> Result<ChecksumInput, AdmissionError> {
+    let mut seal = ChecksumInput::for_frames(header.message_count, blob.len());
     let mut least_delta = u32::MAX;
     let mut fault = LowestFault::default();
     for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {

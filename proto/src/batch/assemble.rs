@@ -2,8 +2,10 @@
 //!
 //! The frames are written here and are valid by construction, so they are hashed once and not inspected again.
 
-use super::frame::{COVERED, OFFSET_DELTA, PAYLOAD_LENGTH, TIMESTAMP_DELTA, USER_HEADERS_LENGTH};
-use super::header::{BatchHeader, Seal};
+use super::frame::{
+    CHECKSUMMED_FROM, OFFSET_DELTA, PAYLOAD_LENGTH, TIMESTAMP_DELTA, USER_HEADERS_LENGTH,
+};
+use super::header::{BatchHeader, ChecksumInput};
 use super::{AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, HeaderKind, ProducerHeaderError};
 use crate::wire::wire_len;
 use xxhash_rust::xxh3::xxh3_64;
@@ -12,7 +14,7 @@ use xxhash_rust::xxh3::xxh3_64;
 /// size limits.
 pub(crate) struct Assembler {
     blob: Vec<u8>,
-    seal: Seal,
+    seal: ChecksumInput,
     count: u32,
     frame_at: usize,
     headers_at: usize,
@@ -22,7 +24,7 @@ impl Assembler {
     pub fn with_capacity(messages: u32, bytes: usize) -> Self {
         Self {
             blob: Vec::with_capacity(bytes),
-            seal: Seal::for_frames(messages, bytes),
+            seal: ChecksumInput::for_frames(messages, bytes),
             count: 0,
             frame_at: 0,
             headers_at: 0,
@@ -60,8 +62,8 @@ impl Assembler {
         let headers = wire_len(self.blob.len() - self.headers_at);
         let frame = &mut self.blob[self.frame_at..];
         put(frame, USER_HEADERS_LENGTH, headers);
-        let checksum = xxh3_64(&frame[COVERED..]);
-        frame[..COVERED].copy_from_slice(&checksum.to_le_bytes());
+        let checksum = xxh3_64(&frame[CHECKSUMMED_FROM..]);
+        frame[..CHECKSUMMED_FROM].copy_from_slice(&checksum.to_le_bytes());
         self.seal.push(checksum);
         self.count += 1;
     }

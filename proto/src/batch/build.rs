@@ -7,10 +7,10 @@
 //! checksums in one pass.
 
 use super::frame::{
-    CHECKSUM, COVERED, FrameIter, ID, OFFSET_DELTA, PAYLOAD_LENGTH, TIMESTAMP_DELTA,
+    CHECKSUM, CHECKSUMMED_FROM, FrameIter, ID, OFFSET_DELTA, PAYLOAD_LENGTH, TIMESTAMP_DELTA,
     USER_HEADERS_LENGTH,
 };
-use super::header::{BatchHeader, Seal};
+use super::header::{BatchHeader, ChecksumInput};
 use super::producer::{self, ProducerStamp};
 use super::user_headers::{self, HeadersError, UserHeader};
 use super::{FRAME_HEADER_LEN, HEADER_LEN};
@@ -100,14 +100,15 @@ impl ProducerBatch {
         let (mut header, mut frames) = (self.header(), self.frames());
         let first = frames.next().ok_or(BuildError::NoMessages)?;
         let headers_at = HEADER_LEN + FRAME_HEADER_LEN + first.payload.len();
-        let value = producer::place_in(first.user_headers).ok_or(BuildError::NoPlaceForStamp)?;
+        let value =
+            producer::value_position(first.user_headers).ok_or(BuildError::NoPlaceForStamp)?;
         let mut bytes = self.0.to_vec();
         let flags = first.user_headers[value + producer::VALUE_LEN - 1];
         put(&mut bytes, headers_at + value, &stamp.encode_flags(flags));
         let end = headers_at + first.user_headers.len();
-        let checksum = xxh3_64(&bytes[HEADER_LEN + COVERED..end]);
+        let checksum = xxh3_64(&bytes[HEADER_LEN + CHECKSUMMED_FROM..end]);
         put(&mut bytes, HEADER_LEN + CHECKSUM, &checksum.to_le_bytes());
-        let mut seal = Seal::for_frames(header.message_count, bytes.len());
+        let mut seal = ChecksumInput::for_frames(header.message_count, bytes.len());
         seal.push(checksum);
         frames.for_each(|frame| seal.push(frame.checksum));
         header.batch_checksum = seal.checksum(&header);
@@ -127,14 +128,14 @@ pub struct BatchBuilder {
     earliest: u64,
     latest: u64,
     /// Where the producer header goes; `None` for a batch without one.
-    producer: Option<ProducerPlace>,
+    producer: Option<ProducerHeaderSlot>,
     /// The producer header's flags.
     flags: u8,
 }
 
 /// Whether space for the producer header is reserved yet.
 #[derive(Clone, Copy, Debug)]
-enum ProducerPlace {
+enum ProducerHeaderSlot {
     /// Not yet: the first push adds it to the first frame.
     Wanted,
     /// The header's value begins at this byte of the batch.
@@ -168,7 +169,7 @@ impl BatchBuilder {
     pub(super) fn with_flags(limits: BatchLimits, flags: u8) -> Self {
         Self {
             flags,
-            producer: Some(ProducerPlace::Wanted),
+            producer: Some(ProducerHeaderSlot::Wanted),
             ..Self::new(limits)
         }
     }
@@ -218,7 +219,7 @@ impl BatchBuilder {
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
         let time = message.origin_timestamp_us;
         let (earliest, latest) = (self.earliest.min(time), self.latest.max(time));
-        self.check_room(&message, latest - earliest)?;
+        self.check_limits(&message, latest - earliest)?;
         let start = self.bytes.len();
         match self.put_frame(&message, start) {
             Ok(()) => {
@@ -234,7 +235,7 @@ impl BatchBuilder {
     }
 
     /// Checks the limits that can be checked before the message is copied.
-    fn check_room(&self, message: &Message<'_>, span_us: u64) -> Result<(), BuildError> {
+    fn check_limits(&self, message: &Message<'_>, span_us: u64) -> Result<(), BuildError> {
         if self.count() >= self.limits.max_messages {
             return Err(BuildError::TooManyMessages {
                 limit: self.limits.max_messages,
@@ -257,7 +258,7 @@ impl BatchBuilder {
     fn headers_len(&self, message: &Message<'_>) -> usize {
         let own: usize = message.headers.iter().map(UserHeader::encoded_len).sum();
         match self.producer {
-            Some(ProducerPlace::Wanted) => own + producer::header_len(),
+            Some(ProducerHeaderSlot::Wanted) => own + producer::header_len(),
             _ => own,
         }
     }
@@ -277,7 +278,7 @@ impl BatchBuilder {
         let headers_at = self.bytes.len();
         user_headers::encode_into(message.headers, &mut self.bytes);
         let place = match self.producer {
-            Some(ProducerPlace::Wanted) => Some(producer::reserve(&mut self.bytes)),
+            Some(ProducerHeaderSlot::Wanted) => Some(producer::reserve(&mut self.bytes)),
             _ => None,
         };
         let block = &self.bytes[headers_at..];
@@ -299,7 +300,7 @@ impl BatchBuilder {
             &(message.payload.len() as u32).to_le_bytes(),
         );
         if let Some(at) = place {
-            self.producer = Some(ProducerPlace::At(at));
+            self.producer = Some(ProducerHeaderSlot::At(at));
         }
         Ok(())
     }
@@ -323,8 +324,8 @@ impl BatchBuilder {
     pub fn build_stamped(mut self, stamp: ProducerStamp) -> Result<ProducerBatch, BuildError> {
         match self.producer {
             None => Err(BuildError::NoPlaceForStamp),
-            Some(ProducerPlace::Wanted) => Err(BuildError::NoMessages),
-            Some(ProducerPlace::At(at)) => {
+            Some(ProducerHeaderSlot::Wanted) => Err(BuildError::NoMessages),
+            Some(ProducerHeaderSlot::At(at)) => {
                 put(&mut self.bytes, at, &stamp.encode_flags(self.flags));
                 self.close()
             }
@@ -348,8 +349,8 @@ impl BatchBuilder {
     }
 
     /// Fills in each frame's timestamp delta and checksum.
-    fn close_frames(&mut self) -> Seal {
-        let mut seal = Seal::for_frames(self.count(), self.bytes.len());
+    fn close_frames(&mut self) -> ChecksumInput {
+        let mut seal = ChecksumInput::for_frames(self.count(), self.bytes.len());
         for (at, &(start, time)) in self.frames.iter().enumerate() {
             let end = self
                 .frames
@@ -359,7 +360,7 @@ impl BatchBuilder {
             // This always fits, because `push` refuses a longer time span.
             let distance = (time - self.earliest) as u32;
             put(frame, TIMESTAMP_DELTA, &distance.to_le_bytes());
-            let checksum = xxh3_64(&frame[COVERED..]);
+            let checksum = xxh3_64(&frame[CHECKSUMMED_FROM..]);
             put(frame, CHECKSUM, &checksum.to_le_bytes());
             seal.push(checksum);
         }

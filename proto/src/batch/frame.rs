@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const CHECKSUM: usize = 0;
 /// A frame's checksum covers its bytes from this position on.
-pub(super) const COVERED: usize = 8;
+pub(super) const CHECKSUMMED_FROM: usize = 8;
 pub(super) const ID: usize = 8;
 pub(super) const OFFSET_DELTA: usize = 24;
 pub(super) const TIMESTAMP_DELTA: usize = 28;
@@ -70,7 +70,7 @@ impl<'a> FrameView<'a> {
 
     /// Bytes of the whole frame, its header included.
     pub fn len_bytes(&self) -> usize {
-        COVERED + self.covered.len()
+        CHECKSUMMED_FROM + self.covered.len()
     }
 
     /// The user headers, decoded one by one.
@@ -123,7 +123,7 @@ impl<'a> Frames<'a> {
                 found: self.index,
             });
         }
-        let frame = cut_frame(rest, self.index, self.at)?;
+        let frame = parse_frame(rest, self.index, self.at)?;
         self.at += frame.len_bytes();
         self.index += 1;
         Ok(Some(frame))
@@ -157,7 +157,7 @@ impl<'a> Iterator for Frames<'a> {
 
 /// Parses the frame at the start of `rest`, which begins at byte `at` of the blob.
 #[inline(always)]
-fn cut_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, TilingError> {
+fn parse_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, TilingError> {
     let Some((header, body)) = rest.split_at_checked(FRAME_HEADER_LEN) else {
         return Err(TilingError::HeaderCut {
             index,
@@ -192,7 +192,7 @@ fn cut_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, Tiling
         timestamp_delta: u32_at(header, TIMESTAMP_DELTA),
         payload,
         user_headers: &after[..user_headers_length as usize],
-        covered: &rest[COVERED..FRAME_HEADER_LEN + body_length as usize],
+        covered: &rest[CHECKSUMMED_FROM..FRAME_HEADER_LEN + body_length as usize],
     })
 }
 
@@ -201,7 +201,7 @@ fn cut_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, Tiling
 pub fn whole_frames(blob: &[u8], message_count: u32) -> Option<usize> {
     let mut at = 0;
     for index in 0..message_count {
-        let frame = cut_frame(blob.get(at..)?, index, at).ok()?;
+        let frame = parse_frame(blob.get(at..)?, index, at).ok()?;
         if frame.computed_checksum() != frame.checksum {
             return None;
         }

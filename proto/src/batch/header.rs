@@ -18,7 +18,7 @@ const MESSAGE_COUNT: usize = 48;
 const RESERVED: usize = 52;
 
 /// The length of the header fields at the start of the batch checksum's input.
-const SEALED_FIELDS_LEN: usize = 44;
+const CHECKSUMMED_FIELDS_LEN: usize = 44;
 
 /// The fields of a batch header. All integers are little-endian on the wire.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -123,8 +123,8 @@ impl BatchHeader {
         self.batch_length.saturating_sub(HEADER_LEN as u64)
     }
 
-    fn sealed_fields(&self) -> [u8; SEALED_FIELDS_LEN] {
-        let mut out = [0; SEALED_FIELDS_LEN];
+    fn checksummed_fields(&self) -> [u8; CHECKSUMMED_FIELDS_LEN] {
+        let mut out = [0; CHECKSUMMED_FIELDS_LEN];
         out[0..8].copy_from_slice(&self.partition_id.to_le_bytes());
         out[8..16].copy_from_slice(&self.base_offset.to_le_bytes());
         out[16..24].copy_from_slice(&self.base_timestamp.to_le_bytes());
@@ -147,14 +147,14 @@ pub(super) fn reserved_fault(bytes: &[u8]) -> Option<(usize, u8)> {
 /// It is collected during a pass over the frames that is needed anyway, and is contiguous, so that the checksum takes one call.
 /// Stamping overwrites the header fields and hashes again.
 #[derive(Clone, Debug)]
-pub(super) struct Seal(Vec<u8>);
+pub(super) struct ChecksumInput(Vec<u8>);
 
-impl Seal {
+impl ChecksumInput {
     /// Allocates for `message_count` frames, but for no more than fit in `blob_len` bytes, because the count is untrusted.
     pub(super) fn for_frames(message_count: u32, blob_len: usize) -> Self {
         let frames = (message_count as usize).min(blob_len / super::FRAME_HEADER_LEN);
-        let mut input = Vec::with_capacity(SEALED_FIELDS_LEN + 8 * frames);
-        input.resize(SEALED_FIELDS_LEN, 0);
+        let mut input = Vec::with_capacity(CHECKSUMMED_FIELDS_LEN + 8 * frames);
+        input.resize(CHECKSUMMED_FIELDS_LEN, 0);
         Self(input)
     }
 
@@ -166,15 +166,15 @@ impl Seal {
 
     /// Computes the batch checksum with the fields of `header`.
     pub(super) fn checksum(&mut self, header: &BatchHeader) -> u64 {
-        self.0[..SEALED_FIELDS_LEN].copy_from_slice(&header.sealed_fields());
+        self.0[..CHECKSUMMED_FIELDS_LEN].copy_from_slice(&header.checksummed_fields());
         xxh3_64(&self.0)
     }
 
-    /// As [`Seal::checksum`], but does not modify the buffer.
-    pub(super) fn checksum_under(&self, header: &BatchHeader) -> u64 {
+    /// As [`ChecksumInput::checksum`], but does not modify the buffer.
+    pub(super) fn checksum_with(&self, header: &BatchHeader) -> u64 {
         let mut hash = Xxh3::new();
-        hash.update(&header.sealed_fields());
-        hash.update(&self.0[SEALED_FIELDS_LEN..]);
+        hash.update(&header.checksummed_fields());
+        hash.update(&self.0[CHECKSUMMED_FIELDS_LEN..]);
         hash.digest()
     }
 }

@@ -23,7 +23,7 @@ pub(super) const TRANSACTIONAL: u8 = 1;
 pub(super) const CONTROL: u8 = 2;
 
 /// A decoded producer header: id, epoch and sequence, then the flags.
-pub(super) type Flagged = (ProducerStamp, u8);
+pub(super) type StampWithFlags = (ProducerStamp, u8);
 
 crate::envelope! {
     /// The encoded value of the producer header.
@@ -100,7 +100,7 @@ impl ProducerStamp {
         Self::decode_flags(value, 0).map(|(stamp, _)| stamp)
     }
 
-    fn decode_flags(value: &[u8], allowed: u8) -> Result<Flagged, ProducerHeaderError> {
+    fn decode_flags(value: &[u8], allowed: u8) -> Result<StampWithFlags, ProducerHeaderError> {
         let record: ProducerRecord = envelope::decode(Bytes::copy_from_slice(value))
             .map_err(ProducerHeaderError::Envelope)?;
         let ProducerRecord {
@@ -135,7 +135,7 @@ impl ProducerStamp {
     pub(super) fn of_frames(
         mut frames: FrameIter<'_>,
         allowed: u8,
-    ) -> Result<Option<Flagged>, ProducerHeaderError> {
+    ) -> Result<Option<StampWithFlags>, ProducerHeaderError> {
         let first = frames.next();
         first.map_or(Ok(None), |frame| {
             Self::of_headers(frame.user_headers, allowed)
@@ -145,7 +145,7 @@ impl ProducerStamp {
     pub(super) fn of_headers(
         block: &[u8],
         allowed: u8,
-    ) -> Result<Option<Flagged>, ProducerHeaderError> {
+    ) -> Result<Option<StampWithFlags>, ProducerHeaderError> {
         if block.is_empty() {
             return Ok(None);
         }
@@ -173,7 +173,7 @@ pub(super) fn reserve(out: &mut Vec<u8>) -> usize {
 }
 
 /// The position of the producer header's value in a block of user headers.
-pub(super) fn place_in(block: &[u8]) -> Option<usize> {
+pub(super) fn value_position(block: &[u8]) -> Option<usize> {
     let value = user_headers::find(block, PRODUCER_HEADER_KEY)?.value;
     let at = value.as_ptr().addr() - block.as_ptr().addr();
     (value.len() == VALUE_LEN).then_some(at)

@@ -5,9 +5,9 @@
 //! them since, and committed batches must stay readable.
 
 use super::frame::{FrameIter, Frames};
-use super::header::{BatchHeader, Seal};
+use super::header::{BatchHeader, ChecksumInput};
 use super::marker::Marker;
-use super::producer::{CONTROL, Flagged, ProducerStamp, TRANSACTIONAL};
+use super::producer::{CONTROL, ProducerStamp, StampWithFlags, TRANSACTIONAL};
 use super::{HEADER_LEN, TilingError};
 use bytes::Bytes;
 
@@ -216,7 +216,7 @@ impl StampedBatch {
         Marker::of(self.frames())
     }
 
-    pub(super) fn producer_header(&self) -> Option<Flagged> {
+    pub(super) fn producer_header(&self) -> Option<StampWithFlags> {
         ProducerStamp::of_frames(self.frames(), TRANSACTIONAL | CONTROL).ok()?
     }
 
@@ -272,7 +272,7 @@ fn whole_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// Verifies the header, the frame structure, and the frame and batch checksums.
-pub(super) fn verify_whole(bytes: &[u8]) -> Result<(BatchHeader, Seal), BatchError> {
+pub(super) fn verify_whole(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput), BatchError> {
     let header = whole_header(bytes)?;
     let mut seal = verify_frames(&header, &bytes[HEADER_LEN..])?;
     let computed = seal.checksum(&header);
@@ -285,8 +285,8 @@ pub(super) fn verify_whole(bytes: &[u8]) -> Result<(BatchHeader, Seal), BatchErr
     Ok((header, seal))
 }
 
-fn verify_frames(header: &BatchHeader, blob: &[u8]) -> Result<Seal, BatchError> {
-    let mut seal = Seal::for_frames(header.message_count, blob.len());
+fn verify_frames(header: &BatchHeader, blob: &[u8]) -> Result<ChecksumInput, BatchError> {
+    let mut seal = ChecksumInput::for_frames(header.message_count, blob.len());
     for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {
         let frame = frame?;
         if frame.offset_delta != index {

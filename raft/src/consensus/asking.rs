@@ -9,7 +9,7 @@ use super::codec::{GroupStateMessage, GroupStateReply};
 use crate::rpc::{CallOptions, Class, PeerTable, methods};
 
 /// The most Raft groups in one request.
-const GROUPS_PER_QUESTION: usize = 512;
+const GROUPS_PER_REQUEST: usize = 512;
 
 /// Asks `node` for the state of its replicas of `groups`. `None` if the node is unknown or the call fails.
 pub(super) async fn ask_group_state(
@@ -42,7 +42,7 @@ pub(super) async fn ask_group_states(
     }
     let asks = by_node
         .iter()
-        .flat_map(|(node, groups)| groups.chunks(GROUPS_PER_QUESTION).map(|part| (*node, part)))
+        .flat_map(|(node, groups)| groups.chunks(GROUPS_PER_REQUEST).map(|part| (*node, part)))
         .map(|(node, part)| async move {
             let reply = ask_group_state(peers, node, part.to_vec()).await;
             Some((node, part.to_vec(), reply?))

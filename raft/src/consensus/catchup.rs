@@ -35,21 +35,21 @@ pub(crate) struct CatchUpLimit {
     /// 0: no limit.
     bytes_per_second: AtomicU64,
     /// When the bytes charged so far will have been worked off at the configured rate.
-    paid_at: Mutex<Option<Instant>>,
+    next_read_at: Mutex<Option<Instant>>,
 }
 
 impl CatchUpLimit {
     pub(crate) fn new(bytes_per_second: u64) -> Arc<Self> {
         Arc::new(CatchUpLimit {
             bytes_per_second: bytes_per_second.into(),
-            paid_at: Mutex::new(None),
+            next_read_at: Mutex::new(None),
         })
     }
 
     /// Waits until the rate allows another read.
     pub(crate) async fn ready(&self) {
         loop {
-            let paid_at = *self.paid_at.lock();
+            let paid_at = *self.next_read_at.lock();
             match paid_at {
                 Some(at) if at > Instant::now() => tokio::time::sleep_until(at).await,
                 _ => return,
@@ -73,7 +73,7 @@ impl CatchUpLimit {
             return;
         }
         let micros = bytes.saturating_mul(1_000_000) / rate;
-        let mut paid_at = self.paid_at.lock();
+        let mut paid_at = self.next_read_at.lock();
         let now = Instant::now();
         let from = paid_at.map_or(now, |at| at.max(now));
         // Overflows only with an absurdly low rate. The charge is then dropped.
@@ -92,7 +92,7 @@ impl Groups {
             .swap(bytes_per_second, Ordering::Relaxed)
             != bytes_per_second
         {
-            *limit.paid_at.lock() = None;
+            *limit.next_read_at.lock() = None;
         }
     }
 }

@@ -194,7 +194,7 @@ pub(crate) enum CodecError {
     #[error("the message can't be decoded: {0}")]
     Envelope(#[from] EnvelopeError),
     #[error("found entry {index}, expected entry {expected}")]
-    OutOfPlace { index: u64, expected: u64 },
+    UnexpectedIndex { index: u64, expected: u64 },
     #[error("index {0} is the highest possible, so no entry can follow it")]
     LastIndex(u64),
     #[error("entry {index} has kind {kind}, which this version doesn't know")]
@@ -392,19 +392,19 @@ impl PartsWriter {
         if bytes.len() < SHARE_FROM_BYTES {
             self.put(&bytes);
         } else {
-            self.cut();
+            self.flush_small();
             self.parts.push(bytes);
         }
     }
 
-    fn cut(&mut self) {
+    fn flush_small(&mut self) {
         if !self.small.is_empty() {
             self.parts.push(self.small.split().freeze());
         }
     }
 
     fn finish(mut self) -> Vec<Bytes> {
-        self.cut();
+        self.flush_small();
         self.parts
     }
 }
@@ -414,7 +414,7 @@ pub(crate) fn append_request(
     message: AppendMessage,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
     let group = message.group;
-    check_places(message.prev.as_ref(), &message.entries)?;
+    check_indexes(message.prev.as_ref(), &message.entries)?;
     let entries = message
         .entries
         .into_iter()
@@ -429,12 +429,12 @@ pub(crate) fn append_request(
 }
 
 /// Checks that the entry indexes are consecutive and start right after `prev`. openraft and the journal rely on that.
-fn check_places(prev: Option<&LogIdWire>, entries: &[EntryWire]) -> Result<(), CodecError> {
+fn check_indexes(prev: Option<&LogIdWire>, entries: &[EntryWire]) -> Result<(), CodecError> {
     let after = |index: u64| index.checked_add(1).ok_or(CodecError::LastIndex(index));
     let mut expected = prev.map_or(Ok(0), |prev| after(prev.index))?;
     for entry in entries {
         if entry.index != expected {
-            return Err(CodecError::OutOfPlace {
+            return Err(CodecError::UnexpectedIndex {
                 index: entry.index,
                 expected,
             });

@@ -21,32 +21,32 @@ use super::codec::{
 };
 use super::group::Group;
 use super::groups::Groups;
-use super::inbound::{Lane, answer_heartbeat, is_heartbeat};
+use super::inbound::{AppendQueue, answer_heartbeat, is_heartbeat};
 use super::repair;
 use super::snapshot::Snap;
 use super::types::{AppRecord, Entry, StoredMembership, decode_membership};
 use crate::rpc::{ConnInfo, Replier, methods, status};
 
 /// The smallest number of append queues that triggers a sweep of closed ones.
-const LANES_BEFORE_SWEEP: usize = 64;
+const QUEUES_BEFORE_SWEEP: usize = 64;
 
 /// Routes incoming Raft messages to this node's replicas.
 pub struct RaftDispatcher {
     groups: Arc<Groups>,
-    lanes: Mutex<Lanes>,
+    append_queues: Mutex<AppendQueues>,
 }
 
 /// The append queues, by connection id and Raft group id. Closed queues are swept out whenever the map has doubled in size.
-struct Lanes {
-    open: BTreeMap<(u64, u64), Lane>,
+struct AppendQueues {
+    open: BTreeMap<(u64, u64), AppendQueue>,
     sweep_at: usize,
 }
 
-impl Lanes {
+impl AppendQueues {
     fn sweep(&mut self) {
         if self.open.len() >= self.sweep_at {
             self.open.retain(|_, lane| !lane.is_closed());
-            self.sweep_at = (self.open.len() * 2).max(LANES_BEFORE_SWEEP);
+            self.sweep_at = (self.open.len() * 2).max(QUEUES_BEFORE_SWEEP);
         }
     }
 }
@@ -55,9 +55,9 @@ impl RaftDispatcher {
     pub fn new(groups: Arc<Groups>) -> Self {
         RaftDispatcher {
             groups,
-            lanes: Mutex::new(Lanes {
+            append_queues: Mutex::new(AppendQueues {
                 open: BTreeMap::new(),
-                sweep_at: LANES_BEFORE_SWEEP,
+                sweep_at: QUEUES_BEFORE_SWEEP,
             }),
         }
     }
@@ -124,7 +124,7 @@ impl RaftDispatcher {
                 return reply.error(status::HANDLER_FAILED, &e.to_string());
             }
         };
-        group.note_heard(&request);
+        group.note_leader_commit(&request);
         group.wake_for_append(&request);
         if is_heartbeat(&group, &request) {
             return answer_heartbeat(group, request, reply);
@@ -139,14 +139,14 @@ impl RaftDispatcher {
                 entry.log_id
             );
             reply.error(status::NOT_READY, &reason);
-            *group.held_up.lock() = format!(
+            *group.blocked_reason.lock() = format!(
                 "{reason}: replication resumes at offset {} once a replica has it again, or once its whole segment is trimmed",
                 group.journal().next_offset()
             );
             return;
         }
         if !request.entries.is_empty() {
-            group.held_up.lock().clear();
+            group.blocked_reason.lock().clear();
         }
         self.push(conn.conn_id, group, request, reply);
     }
@@ -158,21 +158,21 @@ impl RaftDispatcher {
         request: openraft::raft::AppendEntriesRequest<super::types::TypeConfig>,
         reply: Replier,
     ) {
-        let mut lanes = self.lanes.lock();
+        let mut lanes = self.append_queues.lock();
         lanes.sweep();
         let key = (conn_id, group.id());
         if let Some(old) = lanes.open.get(&key)
-            && !old.leads_into(&group)
+            && !old.feeds_replica(&group)
         {
             lanes.open.remove(&key);
         }
         let lane = lanes
             .open
             .entry(key)
-            .or_insert_with(|| Lane::open(Arc::clone(&group)));
+            .or_insert_with(|| AppendQueue::open(Arc::clone(&group)));
         if let Err(refused) = lane.push(request, reply) {
             let (request, reply) = *refused;
-            let fresh = Lane::open(group);
+            let fresh = AppendQueue::open(group);
             if let Err(refused) = fresh.push(request, reply) {
                 refused
                     .1
@@ -197,7 +197,9 @@ impl RaftDispatcher {
         }
         group.wake_for_vote();
         let request = message.request();
-        if pre_vote && let Some(leader) = group.loyal_to(request.vote.leader_id.voted_for) {
+        if pre_vote
+            && let Some(leader) = group.healthy_leader_vote(request.vote.leader_id.voted_for)
+        {
             return reply.ok(vec![encode_vote_reply(&VoteResponse::new(
                 leader, None, false,
             ))]);
@@ -303,7 +305,7 @@ impl RaftDispatcher {
                 let (groups, ids) = (&self.groups, message.groups.iter());
                 // The sender may be looking for a quiesced leader, so wake the groups that this node leads.
                 let asked = ids.clone().filter_map(|id| groups.get(*id));
-                asked.for_each(|group| group.show_leader());
+                asked.for_each(|group| group.wake_if_leader());
                 let answer = GroupStateReply {
                     open: ids.clone().map(|id| groups.get(*id).is_some()).collect(),
                     suspect: ids.clone().map(|id| groups.suspects.has(*id)).collect(),

@@ -25,14 +25,14 @@ use super::types::TypeConfig;
 use crate::rpc::PeerTable;
 
 /// A replica counts as having readers for this long after the last read.
-const READERS_STAY: Duration = Duration::from_secs(2);
+const READER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tracks when a follower was last up to date with its leader, and when it last had a reader.
 #[derive(Debug, Default)]
-pub(crate) struct Heard(Mutex<HeardState>);
+pub(crate) struct Freshness(Mutex<FreshnessState>);
 
 #[derive(Debug, Default)]
-struct HeardState {
+struct FreshnessState {
     /// The last time at which this replica was known to be up to date.
     up_to_date: Option<Instant>,
     /// A commit index (plus one) from the leader that is not applied yet, and when it arrived. Newer ones do not replace it,
@@ -42,10 +42,10 @@ struct HeardState {
     read: Option<Instant>,
 }
 
-impl Heard {
+impl Freshness {
     fn note(&self, committed: u64, applied: u64, now: Instant) {
         let mut state = self.0.lock();
-        state.look(applied);
+        state.note_applied(applied);
         // Already known to lag. A delayed append with an older commit index does not change that.
         if state.awaited.is_some() {
             return;
@@ -59,13 +59,13 @@ impl Heard {
 
     fn up_to_date(&self, applied: u64) -> Option<Instant> {
         let mut state = self.0.lock();
-        state.look(applied);
+        state.note_applied(applied);
         state.up_to_date
     }
 }
 
-impl HeardState {
-    fn look(&mut self, applied: u64) {
+impl FreshnessState {
+    fn note_applied(&mut self, applied: u64) {
         if let Some((_, when)) = self.awaited.take_if(|(index, _)| applied >= *index) {
             self.up_to_date = self.up_to_date.max(Some(when));
         }
@@ -85,18 +85,18 @@ fn is_of_term(id: Option<&super::types::LogId>, term: u64) -> bool {
 
 impl Group {
     pub(super) fn note_reader(&self) {
-        self.heard.0.lock().read = Some(Instant::now());
+        self.freshness_tracker.0.lock().read = Some(Instant::now());
     }
 
     /// Whether a state machine or a consumer on this node waits for commits.
     pub(super) fn has_readers(&self) -> bool {
-        let read = self.heard.0.lock().read;
-        self.keeps_state || read.is_some_and(|read| read.elapsed() < READERS_STAY)
+        let read = self.freshness_tracker.0.lock().read;
+        self.keeps_state || read.is_some_and(|read| read.elapsed() < READER_TIMEOUT)
     }
 
     /// Records the commit index of an AppendEntries request, if it comes from the current leader and names an entry of the
     /// current term.
-    pub(crate) fn note_heard(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    pub(crate) fn note_leader_commit(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let applied = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
@@ -108,13 +108,14 @@ impl Group {
             next_index(metrics.last_applied.as_ref())
         };
         let committed = next_index(request.leader_commit.as_ref());
-        self.heard.note(committed, applied, Instant::now());
+        self.freshness_tracker
+            .note(committed, applied, Instant::now());
     }
 
     /// Whether this replica has caught up with a leader's commit index at least once since it was opened.
     pub(super) fn has_been_up_to_date(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let applied = next_index(metrics.last_applied.as_ref());
-        self.heard.up_to_date(applied).is_some()
+        self.freshness_tracker.up_to_date(applied).is_some()
     }
 
     /// How long ago this replica last knew that it was up to date. Zero only on a leader that reaches a quorum. `None` if
@@ -131,7 +132,7 @@ impl Group {
             return Some(Duration::ZERO);
         }
         let leader = metrics.current_leader?;
-        let majority = majority_heard(&metrics, peers, now)?;
+        let majority = majority_answered_at(&metrics, peers, now)?;
         let heard = match (leads, asleep) {
             (true, true) => majority,
             (true, false) => now.checked_sub(metrics.last_quorum_acked?.elapsed())?,
@@ -140,7 +141,7 @@ impl Group {
                 peers.in_contact(NodeId(membership.get_node(&leader)?.node_id))?
             }
             (false, false) => self
-                .heard
+                .freshness_tracker
                 .up_to_date(next_index(metrics.last_applied.as_ref()))?,
         };
         Some(age(heard.min(majority)).max(Duration::from_millis(1)))
@@ -148,7 +149,7 @@ impl Group {
 }
 
 /// The latest time since which a majority of each voter set, counting this replica, has answered a ping.
-fn majority_heard(
+fn majority_answered_at(
     metrics: &RaftMetrics<TypeConfig>,
     peers: &PeerTable,
     now: Instant,
@@ -172,7 +173,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn what_is_applied_late_counts_from_when_it_was_heard() {
-        let heard = Heard::default();
+        let heard = Freshness::default();
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
         assert_eq!(heard.up_to_date(9), None, "nothing was heard yet");

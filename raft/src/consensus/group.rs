@@ -19,10 +19,10 @@ use openraft::{Raft, ServerState};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use super::freshness::Heard;
+use super::freshness::Freshness;
 use super::integrity::fitness::Fitness;
 use super::integrity::prove::Disputes;
-use super::keeper::KeeperTask;
+use super::keeper::SnapshotTaskHandle;
 use super::leadership::Sleep;
 use super::machine::GroupMachine;
 use super::membership::assigned::Assigned;
@@ -106,27 +106,27 @@ pub struct Group {
     pub(super) peers: Arc<PeerTable>,
     /// Bounds the heartbeats that were answered but that openraft has not finished.
     pub(super) heartbeats: Arc<Semaphore>,
-    pub(super) heard: Heard,
+    pub(super) freshness_tracker: Freshness,
     pub(super) installing: Installing,
     /// True if the group has a state machine, so that snapshots compact its log instead of trims.
     pub(super) keeps_state: bool,
     pub(super) files: Arc<SnapshotFiles>,
-    pub(super) keeper: KeeperTask,
+    pub(super) snapshot_task: SnapshotTaskHandle,
     pub(super) assigned: Arc<Assigned>,
     /// The reasons, if any, why this replica must not lead.
     pub(crate) fitness: Fitness,
     /// Set when a leader's log contradicts an entry that is committed here.
     pub(crate) forked: AtomicBool,
     /// Why the last repair attempt failed; empty if none did.
-    pub(crate) unrepaired: parking_lot::Mutex<String>,
+    pub(crate) repair_error: parking_lot::Mutex<String>,
     /// Why replication is blocked on an entry that is damaged at the leader; empty if it is not.
-    pub(super) held_up: parking_lot::Mutex<String>,
+    pub(super) blocked_reason: parking_lot::Mutex<String>,
     /// Segments whose bytes differ between replicas, with no majority.
     pub(super) disputes: parking_lot::Mutex<Disputes>,
     /// Whether a log read that hits damage fails or waits for the repair.
     pub(crate) on_damage: watch::Sender<OnDamage>,
     /// The spec for reopening this replica. Taken by the task that closes it for a repair.
-    pub(crate) again: parking_lot::Mutex<Option<super::groups::GroupSpec>>,
+    pub(crate) reopen_spec: parking_lot::Mutex<Option<super::groups::GroupSpec>>,
 }
 
 impl std::fmt::Debug for Group {
@@ -165,15 +165,15 @@ impl Group {
 
     /// Why the last repair failed, or else why replication is blocked on damage at the leader. Empty if neither applies.
     pub fn unrepaired(&self) -> String {
-        let unrepaired = self.unrepaired.lock().clone();
+        let unrepaired = self.repair_error.lock().clone();
         match unrepaired.is_empty() {
-            true => self.held_up.lock().clone(),
+            true => self.blocked_reason.lock().clone(),
             false => unrepaired,
         }
     }
 
-    pub(crate) fn say_unrepaired(&self, reason: String) {
-        *self.unrepaired.lock() = reason;
+    pub(crate) fn set_repair_error(&self, reason: String) {
+        *self.repair_error.lock() = reason;
     }
 
     /// Whether the local log contains this entry or has been purged past it.
@@ -275,7 +275,7 @@ impl Group {
         if let Some(known) = self.known_outcome(&batch) {
             return known;
         }
-        if self.has_no_room() && !self.may_use_reserve(batch.marker(), batch.frames()) {
+        if self.is_out_of_space() && !self.may_use_reserve(batch.marker(), batch.frames()) {
             return Err(ProposeError::NoRoom);
         }
         let record = || AppRecord::Admitted {
@@ -297,7 +297,7 @@ impl Group {
             Judgement::New => None,
             Judgement::Refused(why) => Some(Err(ProposeError::Producer(why))),
             Judgement::Repeat(stored) => {
-                let repeat = repeated(self.epoch(), messages, stored);
+                let repeat = duplicate_result(self.epoch(), messages, stored);
                 // The producer table learns of a commit just before the high watermark moves. Acknowledge only readable
                 // offsets.
                 (repeat.last_offset < self.commit_offset()).then_some(Ok(repeat))
@@ -333,7 +333,7 @@ impl Group {
         }
         match self.write(|| AppRecord::Trim { upto }, deadline).await? {
             (_, Applied::Trimmed { start_offset }) => Ok(start_offset),
-            (_, other) => Err(no_outcome(&other)),
+            (_, other) => Err(unexpected_result(&other)),
         }
     }
 
@@ -425,7 +425,7 @@ impl Group {
     }
 }
 
-fn repeated(epoch: u64, messages: u32, stored: StoredBefore) -> Proposed {
+fn duplicate_result(epoch: u64, messages: u32, stored: StoredBefore) -> Proposed {
     let last_offset = stored.base_offset.saturating_add(u64::from(messages));
     Proposed {
         base_offset: stored.base_offset,
@@ -457,7 +457,9 @@ pub(super) fn proposed(
             duplicate: false,
         }),
         Applied::Voided(outcome) => Err(match VoidOutcome::decode(outcome) {
-            Ok(VoidOutcome::Repeat(stored)) => return Ok(repeated(epoch, messages, stored)),
+            Ok(VoidOutcome::Repeat(stored)) => {
+                return Ok(duplicate_result(epoch, messages, stored));
+            }
             Ok(VoidOutcome::Producer(why)) => ProposeError::Producer(why),
             Ok(VoidOutcome::OffsetMismatch { expected, next }) => {
                 ProposeError::OffsetMismatch { expected, next }
@@ -474,11 +476,11 @@ pub(super) fn proposed(
             Ok(other) => ProposeError::Refused(format!("{other:?}")),
             Err(e) => ProposeError::Refused(format!("the recorded reason can't be decoded: {e}")),
         }),
-        other => Err(no_outcome(&other)),
+        other => Err(unexpected_result(&other)),
     }
 }
 
-fn no_outcome(applied: &Applied) -> ProposeError {
+fn unexpected_result(applied: &Applied) -> ProposeError {
     ProposeError::Unknown(format!("applying the entry answered: {applied}"))
 }
 

@@ -19,24 +19,26 @@ use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
 use super::catchup::{CatchUpLimit, QuorumWatch};
-use super::freshness::Heard;
+use super::freshness::Freshness;
 use super::group::Group;
 use super::inbound::PENDING_HEARTBEATS;
 use super::integrity::fitness::Fitness;
-use super::integrity::reopen::Missed;
+use super::integrity::reopen::ReopenRetries;
 use super::integrity::suspect::Suspects;
 use super::keeper;
 use super::leadership::{PRE_VOTES_IN_FLIGHT, Sleep};
 use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
 use super::membership::assigned::Assigned;
-use super::membership::bootstrap::{Bootstrap, Founding};
-use super::membership::renewal::Renewal;
+use super::membership::bootstrap::{Bootstrap, BootstrapLimit};
+use super::membership::renewal::VolumeReplacement;
 use super::network::GroupNetwork;
-use super::repair::{ANSWERS_AT_A_TIME, Down, DownGroup, Patient, RepairCounts, RepairStats};
+use super::repair::{
+    DamagedLog, DownGroup, MAX_CONCURRENT_REPAIR_READS, OfflineReplica, RepairCounts, RepairStats,
+};
 use super::settings::{GroupsConfig, raft_config};
 use super::snapshot::{Owner, producer_tables};
 use super::store::{Installing, LogStore, OnDamage};
-use super::turns::Turns;
+use super::turns::ReplicaLocks;
 use crate::causes::with_causes;
 use crate::disk::Io;
 use crate::disk::offloaded;
@@ -81,7 +83,7 @@ pub struct GroupSpec {
 
 impl GroupSpec {
     /// A copy of this spec with a fresh state machine, for reopening the replica.
-    pub(super) fn again(&self) -> GroupSpec {
+    pub(super) fn for_reopen(&self) -> GroupSpec {
         GroupSpec {
             members: self.members.clone(),
             machine: self.machine.fresh(),
@@ -146,28 +148,28 @@ pub struct Groups {
     pub(super) data_dir: PathBuf,
     pub(crate) state: Arc<StateLog>,
     pub(crate) suspects: Arc<Suspects>,
-    pub(super) renewal: Arc<Renewal>,
+    pub(super) renewal: Arc<VolumeReplacement>,
     raft_config: Arc<Config>,
     catch_up: Arc<CatchUpLimit>,
-    founding: Founding,
+    bootstrap_limit: BootstrapLimit,
     pre_votes: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,
     pub(super) assigned: Arc<Assigned>,
     pub(super) open: RwLock<BTreeMap<u64, Arc<Group>>>,
     /// Replicas that are too damaged to open and await repair.
-    down: RwLock<BTreeMap<u64, Arc<Down>>>,
+    down: RwLock<BTreeMap<u64, Arc<OfflineReplica>>>,
     /// The last error of each replica that failed to open for a reason other than damage. Retrying is up to the caller.
-    refused: RwLock<BTreeMap<u64, String>>,
-    pub(super) missed: Missed,
+    open_errors: RwLock<BTreeMap<u64, String>>,
+    pub(super) reopen_retries: ReopenRetries,
     /// See [`Groups::set_first_offset`].
     first_offsets: RwLock<BTreeMap<u64, u64>>,
     /// Incremented whenever a replica opens, to wake [`Groups::wait_open`].
     opened: watch::Sender<u64>,
     /// Limits how many repair requests from other nodes are served at once.
-    pub(crate) answering: Semaphore,
+    pub(crate) repair_permits: Semaphore,
     pub(crate) repairs: RepairStats,
     /// Serializes opening, reopening and dropping a replica, each of which takes several steps.
-    pub(super) turns: Turns,
+    pub(super) replica_locks: ReplicaLocks,
 }
 
 impl std::fmt::Debug for Groups {
@@ -193,14 +195,15 @@ impl Groups {
             .validate()
             .map_err(|e| NewGroupsError::Timing(e.to_string()))?;
         let suspects = Suspects::load(&io, &data_dir, || state.groups());
-        let renewal = Renewal::load(&io, &data_dir).map_err(|source| NewGroupsError::Marker {
-            path: Renewal::path(&data_dir),
-            source,
-        })?;
+        let renewal =
+            VolumeReplacement::load(&io, &data_dir).map_err(|source| NewGroupsError::Marker {
+                path: VolumeReplacement::path(&data_dir),
+                source,
+            })?;
         let catch_up = CatchUpLimit::new(config.catch_up_bytes_per_second);
         let groups = Arc::new(Groups {
             catch_up,
-            founding: Founding::new(),
+            bootstrap_limit: BootstrapLimit::new(),
             pre_votes: Arc::new(Semaphore::new(PRE_VOTES_IN_FLIGHT)),
             move_throttle: CatchUpLimit::new(0),
             assigned: Arc::default(),
@@ -215,13 +218,13 @@ impl Groups {
             raft_config: Arc::new(raft_config),
             open: RwLock::new(BTreeMap::new()),
             down: RwLock::new(BTreeMap::new()),
-            refused: RwLock::new(BTreeMap::new()),
-            missed: Missed::default(),
+            open_errors: RwLock::new(BTreeMap::new()),
+            reopen_retries: ReopenRetries::default(),
             first_offsets: RwLock::default(),
             opened: watch::Sender::new(0),
-            answering: Semaphore::new(ANSWERS_AT_A_TIME),
+            repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIR_READS),
             repairs: RepairStats::default(),
-            turns: Turns::default(),
+            replica_locks: ReplicaLocks::default(),
         });
         let weak = Arc::downgrade(&groups);
         groups.io.set_last_words(move |group, failed| {
@@ -269,21 +272,21 @@ impl Groups {
     }
 
     /// The replica of `group_id`, if it is too damaged to open.
-    pub(crate) fn down(&self, group_id: u64) -> Option<Arc<Down>> {
+    pub(crate) fn down(&self, group_id: u64) -> Option<Arc<OfflineReplica>> {
         self.down.read().get(&group_id).cloned()
     }
 
-    pub(crate) fn all_down(&self) -> Vec<Arc<Down>> {
+    pub(crate) fn all_offline(&self) -> Vec<Arc<OfflineReplica>> {
         self.down.read().values().cloned().collect()
     }
 
-    pub(crate) fn forget_down(&self, group_id: u64) {
+    pub(crate) fn remove_offline(&self, group_id: u64) {
         self.down.write().remove(&group_id);
     }
 
     /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, or unable to open.
     pub fn down_groups(&self) -> Vec<DownGroup> {
-        let damaged = self.all_down();
+        let damaged = self.all_offline();
         let damaged = damaged.iter().map(|down| down.describe());
         let renewing = self.renewal.describe().into_iter();
         let renewing = renewing.map(|(group, state)| DownGroup {
@@ -297,7 +300,7 @@ impl Groups {
             ranges: Vec::new(),
             state: group.renewal_state(),
         });
-        let refused = self.refused.read();
+        let refused = self.open_errors.read();
         let refused = refused.iter().map(|(group, reason)| DownGroup {
             group: *group,
             ranges: Vec::new(),
@@ -322,12 +325,12 @@ impl Groups {
     /// With [`OpenGroupError::Damaged`] the replica is repaired in the background and then opened; with
     /// [`OpenGroupError::Renewing`] it is opened once the other voters have answered.
     pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
-        let _turn = self.turns.of(spec.group_id).await;
+        let _turn = self.replica_locks.lock_replica(spec.group_id).await;
         self.assigned.insert(&spec);
-        self.open_in_turn(spec).await
+        self.open_locked(spec).await
     }
 
-    pub(super) async fn open_in_turn(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
+    pub(super) async fn open_locked(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
         if let Some(group) = self.get(spec.group_id) {
             return Ok(group);
         }
@@ -343,9 +346,9 @@ impl Groups {
         let started = self.start(spec).await;
         match &started {
             Err(error) if !matches!(error, OpenGroupError::Damaged { .. }) => {
-                self.refused.write().insert(id, with_causes(error));
+                self.open_errors.write().insert(id, with_causes(error));
             }
-            _ => drop(self.refused.write().remove(&id)),
+            _ => drop(self.open_errors.write().remove(&id)),
         }
         let group = started?;
         self.open.write().insert(group.id, Arc::clone(&group));
@@ -355,29 +358,29 @@ impl Groups {
 
     async fn start(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
         let id = spec.group_id;
-        let again = spec.again();
-        self.check_marker(id, spec.replica_id).await?;
+        let again = spec.for_reopen();
+        self.check_replica_id(id, spec.replica_id).await?;
         let journal = match self.open_journal(&spec).await {
             Err(OpenGroupError::Journal {
                 source: OpenError::Corrupt(bad),
                 ..
-            }) => return Err(self.take_down(spec, bad).await),
+            }) => return Err(self.take_offline(spec, bad).await),
             opened => opened?,
         };
-        let taken = self.take_term(&journal).await;
+        let taken = self.save_fencing_vote(&journal).await;
         taken.map_err(|source| OpenGroupError::Io { group: id, source })?;
         let (commit_tx, commit) = watch::channel(0);
         let machine = match self.resume(&journal, spec.machine, commit_tx).await {
             // The position at which the state machine resumes lies in a damaged range.
             Err(OpenGroupError::Io { source, .. }) if journal.is_damaged() => {
                 let reason = source.to_string();
-                return Err(self.keep_down(again, Patient::Journal(journal), reason));
+                return Err(self.register_offline(again, DamagedLog::Journal(journal), reason));
             }
             resumed => resumed?,
         };
         if journal.lacks_producers() {
             let reason = "its producer state depends on a damaged range of its log".to_owned();
-            return Err(self.keep_down(again, Patient::Journal(journal), reason));
+            return Err(self.register_offline(again, DamagedLog::Journal(journal), reason));
         }
         let (keeps_state, files) = (machine.keeps_state(), machine.files());
         let network = GroupNetwork {
@@ -411,7 +414,7 @@ impl Groups {
             // An entry that openraft reads at start-up lies in a damaged range.
             Err(error) if journal.is_damaged() => {
                 let reason = error.to_string();
-                return Err(self.keep_down(again, Patient::Journal(journal), reason));
+                return Err(self.register_offline(again, DamagedLog::Journal(journal), reason));
             }
             Err(error) => {
                 return Err(OpenGroupError::Raft {
@@ -436,26 +439,26 @@ impl Groups {
             sleep: Sleep::new(),
             peers: Arc::clone(&self.peers),
             heartbeats: Arc::new(Semaphore::new(PENDING_HEARTBEATS)),
-            heard: Heard::default(),
+            freshness_tracker: Freshness::default(),
             installing,
             keeps_state,
             files,
             assigned: Arc::clone(&self.assigned),
-            keeper,
+            snapshot_task: keeper,
             fitness: Fitness::default(),
             forked: AtomicBool::new(false),
-            unrepaired: parking_lot::Mutex::default(),
-            held_up: parking_lot::Mutex::default(),
+            repair_error: parking_lot::Mutex::default(),
+            blocked_reason: parking_lot::Mutex::default(),
             disputes: parking_lot::Mutex::default(),
             on_damage,
-            again: parking_lot::Mutex::new(Some(again)),
+            reopen_spec: parking_lot::Mutex::new(Some(again)),
         });
-        self.doubt(&group);
-        self.doubt_renewed(&group);
+        self.restrict_if_suspect(&group);
+        self.restrict_if_replaced(&group);
         // A replica on a replaced volume never bootstraps its Raft group; the other members do, if that is still needed.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());
         if let Some(delay) = founds {
-            self.founding.admit(&group).await;
+            self.bootstrap_limit.admit(&group).await;
             let bootstrap = Bootstrap {
                 group: Arc::clone(&group),
                 members: spec.members,
@@ -469,7 +472,7 @@ impl Groups {
 
     /// The openraft configuration for `group`. Elections start disabled for a replica that is suspect or on a replaced volume.
     fn config_of(&self, group: u64) -> Arc<Config> {
-        if !self.suspects.has(group) && !self.renewal.concerns(group) {
+        if !self.suspects.has(group) && !self.renewal.is_pending_for(group) {
             return Arc::clone(&self.raft_config);
         }
         Arc::new(Config {
@@ -479,23 +482,30 @@ impl Groups {
     }
 
     /// Registers a replica whose journal is too damaged to open for repair, and returns the error to report.
-    async fn take_down(&self, spec: GroupSpec, bad: BadRange) -> OpenGroupError {
+    async fn take_offline(&self, spec: GroupSpec, bad: BadRange) -> OpenGroupError {
         let group = spec.group_id;
         let reason = OpenError::Corrupt(bad).to_string();
         let (io, state) = (self.io.clone(), Arc::clone(&self.state));
         let dir = self.group_dir(group);
         let rescue = offloaded(&self.io, move || Rescue::open(io, dir, state, group)).await;
         match rescue {
-            Ok(Ok(rescue)) => self.keep_down(spec, Patient::Rescue(Arc::new(rescue)), reason),
+            Ok(Ok(rescue)) => {
+                self.register_offline(spec, DamagedLog::Rescue(Arc::new(rescue)), reason)
+            }
             Ok(Err(source)) => OpenGroupError::Journal { group, source },
             Err(source) => OpenGroupError::Io { group, source },
         }
     }
 
-    fn keep_down(&self, spec: GroupSpec, patient: Patient, reason: String) -> OpenGroupError {
+    fn register_offline(
+        &self,
+        spec: GroupSpec,
+        patient: DamagedLog,
+        reason: String,
+    ) -> OpenGroupError {
         let group = spec.group_id;
         tracing::error!(group, %reason, "a damaged group stays down until it is repaired");
-        let down = Down::new(spec, patient);
+        let down = OfflineReplica::new(spec, patient);
         self.down.write().insert(group, down);
         OpenGroupError::Damaged { group, reason }
     }
@@ -526,7 +536,7 @@ impl Groups {
     }
 
     /// Checks that the stored replica id is `replica`. For a new replica, stores the id and the first offset.
-    async fn check_marker(&self, group: u64, replica: u64) -> Result<(), OpenGroupError> {
+    async fn check_replica_id(&self, group: u64, replica: u64) -> Result<(), OpenGroupError> {
         match self.state.replica_marker(group) {
             Some(found) if found != replica => Err(OpenGroupError::ForeignReplica {
                 group,
@@ -582,11 +592,11 @@ impl Groups {
 
     /// Stops a replica and deletes its data.
     pub async fn drop_group(&self, group_id: u64) -> Result<(), OpenGroupError> {
-        let _turn = self.turns.of(group_id).await;
-        self.forget_down(group_id);
-        self.refused.write().remove(&group_id);
+        let _turn = self.replica_locks.lock_replica(group_id).await;
+        self.remove_offline(group_id);
+        self.open_errors.write().remove(&group_id);
         self.renewal.forget(group_id);
-        self.missed.forget(group_id);
+        self.reopen_retries.forget(group_id);
         self.first_offsets.write().remove(&group_id);
         self.assigned.remove(group_id);
         let Some(group) = self.open.write().remove(&group_id) else {
@@ -636,7 +646,7 @@ impl Groups {
 
     /// Stops every replica; their files stay.
     pub async fn shutdown(&self) {
-        let _turn = self.turns.of_all().await;
+        let _turn = self.replica_locks.lock_all().await;
         let groups = std::mem::take(&mut *self.open.write());
         let stops = groups.values().map(|group| async {
             group.stop().await;

@@ -1,14 +1,14 @@
 //! Incoming AppendEntries: one ordered, pipelined queue per connection and Raft group.
 //!
 //! The transport delivers requests in arrival order and must not be blocked; openraft takes a stream of requests and answers
-//! in order. A [`Lane`] joins the two: a queue, a task that feeds the stream, and the pending replies in request order.
+//! in order. A [`AppendQueue`] joins the two: a queue, a task that feeds the stream, and the pending replies in request order.
 //!
 //! Invariants:
 //! * A queue's requests reach openraft in arrival order, and each is answered exactly once.
 //! * When openraft ends a stream early (a conflict, a higher vote), the requests already fed to that stream are rejected too.
 //!   Later ones go through a new stream.
 //! * Memory is bounded by the transport's in-flight limits, since a pending reply holds its permit.
-//! * A queue that has been idle for [`LANE_IDLE`] ends, so dead connections leave nothing behind.
+//! * A queue that has been idle for [`QUEUE_IDLE_TIMEOUT`] ends, so dead connections leave nothing behind.
 //!
 //! Heartbeats bypass the queues: see [`answer_heartbeat`].
 
@@ -27,7 +27,7 @@ use super::types::{TypeConfig, log_pos};
 use crate::rpc::{Replier, status};
 
 /// An append queue's task ends after this long without a request.
-const LANE_IDLE: Duration = Duration::from_secs(10);
+const QUEUE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Heartbeats that a replica accepts while its disk is stuck: 25 s of them by default. It refuses further ones.
 pub(super) const PENDING_HEARTBEATS: usize = 256;
@@ -36,22 +36,22 @@ type Request = AppendEntriesRequest<TypeConfig>;
 
 /// The append queue of one connection and replica. A task feeds its requests to openraft in order.
 #[derive(Clone)]
-pub(crate) struct Lane {
+pub(crate) struct AppendQueue {
     queue: mpsc::UnboundedSender<(Request, Replier)>,
     into: Weak<Group>,
 }
 
-impl Lane {
+impl AppendQueue {
     /// Creates a queue for `group` and spawns its task.
-    pub(crate) fn open(group: Arc<Group>) -> Lane {
+    pub(crate) fn open(group: Arc<Group>) -> AppendQueue {
         let (queue, requests) = mpsc::unbounded_channel();
         let into = Arc::downgrade(&group);
         tokio::spawn(run(group, requests));
-        Lane { queue, into }
+        AppendQueue { queue, into }
     }
 
     /// Whether the queue feeds this instance of the replica. Reopening a replica after a repair creates a new instance.
-    pub(crate) fn leads_into(&self, group: &Arc<Group>) -> bool {
+    pub(crate) fn feeds_replica(&self, group: &Arc<Group>) -> bool {
         std::ptr::eq(self.into.as_ptr(), Arc::as_ptr(group))
     }
 
@@ -82,7 +82,7 @@ pub(super) fn is_heartbeat(group: &Group, request: &Request) -> bool {
 /// has not helped to elect anybody else.
 pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Replier) {
     const BUSY: &str = "this replica is waiting for its disk";
-    let Some((request, reply)) = unless_forked(&group, (request, reply)) else {
+    let Some((request, reply)) = reject_if_diverged(&group, (request, reply)) else {
         return;
     };
     let Ok(pending) = Arc::clone(&group.heartbeats).try_acquire_owned() else {
@@ -115,8 +115,8 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
 }
 
 async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, Replier)>) {
-    while let Ok(Some(first)) = tokio::time::timeout(LANE_IDLE, requests.recv()).await {
-        if let Some(first) = unless_forked(&group, first) {
+    while let Ok(Some(first)) = tokio::time::timeout(QUEUE_IDLE_TIMEOUT, requests.recv()).await {
+        if let Some(first) = reject_if_diverged(&group, first) {
             run_stream(&group, first, &mut requests).await;
         }
     }
@@ -128,7 +128,7 @@ async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, 
 
 /// Passes the request through, unless it contradicts an entry committed here ([`Group::check_fork`]). Then replies with an
 /// error.
-fn unless_forked(
+fn reject_if_diverged(
     group: &Group,
     (request, reply): (Request, Replier),
 ) -> Option<(Request, Replier)> {
@@ -170,9 +170,9 @@ async fn run_stream(
                     break;
                 }
             }
-            request = tokio::time::timeout(LANE_IDLE, requests.recv()) => match request {
+            request = tokio::time::timeout(QUEUE_IDLE_TIMEOUT, requests.recv()) => match request {
                 Ok(Some(next)) => {
-                    if let Some((request, reply)) = unless_forked(group, next) {
+                    if let Some((request, reply)) = reject_if_diverged(group, next) {
                         waiting.push_back(reply);
                         let _ = feed.send(request);
                     }

@@ -13,64 +13,64 @@ use tokio::task::JoinHandle;
 
 use super::group::GroupRaft;
 use super::machine::GroupMachine;
-use super::snapshot::Place;
+use super::snapshot::SnapshotPosition;
 use super::types::{TypeConfig, log_id};
 
 /// How long to wait for a snapshot to be built, and then for openraft's core to report it.
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(30);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 /// The most snapshots in one run. More than one is needed only if the log grows as fast as they are written.
-const SNAPSHOTS_PER_TURN: usize = 4;
+const SNAPSHOTS_PER_RUN: usize = 4;
 
 /// The handle of a replica's snapshot task. Dropping it aborts the task.
-pub(super) struct KeeperTask {
+pub(super) struct SnapshotTaskHandle {
     task: JoinHandle<()>,
     machine: GroupMachine,
 }
 
-impl KeeperTask {
+impl SnapshotTaskHandle {
     /// Wakes the task, for example after the start offset has advanced.
     pub(super) fn note_due(&self) {
         self.machine.note_due();
     }
 }
 
-impl Drop for KeeperTask {
+impl Drop for SnapshotTaskHandle {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
 /// Spawns the snapshot task, which runs once immediately.
-pub(super) fn spawn(raft: GroupRaft, machine: GroupMachine) -> KeeperTask {
+pub(super) fn spawn(raft: GroupRaft, machine: GroupMachine) -> SnapshotTaskHandle {
     machine.note_due();
-    let keeper = Keeper {
+    let keeper = SnapshotTask {
         raft,
         machine: machine.clone(),
     };
-    KeeperTask {
+    SnapshotTaskHandle {
         task: tokio::spawn(keeper.run()),
         machine,
     }
 }
 
-struct Keeper {
+struct SnapshotTask {
     raft: GroupRaft,
     machine: GroupMachine,
 }
 
-impl Keeper {
+impl SnapshotTask {
     /// Runs until openraft's core stops.
     async fn run(self) {
         loop {
             self.machine.wait_due().await;
-            if self.turn().await.is_err() {
+            if self.snapshot_and_purge().await.is_err() {
                 return;
             }
         }
     }
 
-    async fn turn(&self) -> Result<(), Fatal<TypeConfig>> {
-        for _ in 0..SNAPSHOTS_PER_TURN {
+    async fn snapshot_and_purge(&self) -> Result<(), Fatal<TypeConfig>> {
+        for _ in 0..SNAPSHOTS_PER_RUN {
             if !self.machine.wants_snapshot() {
                 break;
             }
@@ -78,7 +78,7 @@ impl Keeper {
             built.mark_unchanged();
             self.raft.trigger().snapshot().await?;
             // openraft ignores the trigger while another snapshot is being built. The next iteration then triggers again.
-            let _ = tokio::time::timeout(SNAPSHOT_PATIENCE, built.changed()).await;
+            let _ = tokio::time::timeout(SNAPSHOT_TIMEOUT, built.changed()).await;
         }
         match self.machine.purge_target() {
             Some(target) => self.purge(target).await,
@@ -86,13 +86,13 @@ impl Keeper {
         }
     }
 
-    async fn purge(&self, target: Place) -> Result<(), Fatal<TypeConfig>> {
+    async fn purge(&self, target: SnapshotPosition) -> Result<(), Fatal<TypeConfig>> {
         let journal = self.machine.journal();
         if journal.purged().is_some_and(|purged| purged >= target.pos) {
             return Ok(());
         }
         let wanted = Some(log_id(target.pos));
-        let known = self.raft.wait(Some(SNAPSHOT_PATIENCE));
+        let known = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
         let known = known.metrics(|m| m.snapshot >= wanted, "the core knows the snapshot");
         if known.await.is_err() {
             // The next run tries again, or ends the task if the core has stopped.

@@ -29,7 +29,7 @@ use crate::journal::Row;
 pub struct Lane {
     group: Arc<Group>,
     term: u64,
-    row: Row,
+    sequencer: Row,
 }
 
 /// A submitted proposal whose outcome can be awaited later. Dropping this does not cancel the proposal.
@@ -49,11 +49,11 @@ pub enum Submitted {
 
 /// Whether this replica still leads in a given term.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Standing {
+enum LeaderStatus {
     /// It leads and holds the lease.
     Leads,
     /// It leads, but must renew its lease before proposing: the group was quiesced, or a voter was slow.
-    LeaseRanOut,
+    NeedsLeaseRenewal,
     /// It no longer leads in that term.
     Over { leader: Option<NodeId> },
 }
@@ -76,31 +76,34 @@ impl Group {
         Ok(Lane {
             group: Arc::clone(self),
             term,
-            row: Row::default(),
+            sequencer: Row::default(),
         })
     }
 
-    fn standing(&self, term: u64) -> Standing {
+    fn leader_status(&self, term: u64) -> LeaderStatus {
         {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
             if metrics.state == ServerState::Leader && metrics.current_term == term {
                 return match self.has_lease(&metrics) {
-                    true => Standing::Leads,
-                    false => Standing::LeaseRanOut,
+                    true => LeaderStatus::Leads,
+                    false => LeaderStatus::NeedsLeaseRenewal,
                 };
             }
         }
         // If this replica leads again in a later term, do not name it as the leader to retry at.
         let leader = self.leader().filter(|_| !self.is_leader());
-        Standing::Over { leader }
+        LeaderStatus::Over { leader }
     }
 }
 
 impl Lane {
     /// Whether this replica still leads in the pipeline's term, as far as it knows.
     pub fn is_open(&self) -> bool {
-        !matches!(self.group.standing(self.term), Standing::Over { .. })
+        !matches!(
+            self.group.leader_status(self.term),
+            LeaderStatus::Over { .. }
+        )
     }
 
     /// Submits a batch without waiting for its commit. May wait to renew the leader lease.
@@ -120,11 +123,11 @@ impl Lane {
             return Ok(Submitted::Known(stored));
         }
         // Take the position before any check can fail: the gap then makes the journal reject all later batches.
-        let turn = self.row.next_turn();
+        let turn = self.sequencer.next_turn();
         if let Some(Err(refused)) = known {
             return Err(refused);
         }
-        if self.group.has_no_room() {
+        if self.group.is_out_of_space() {
             return Err(ProposeError::NoRoom);
         }
         self.renew(deadline).await?;
@@ -147,15 +150,15 @@ impl Lane {
 
     async fn renew(&self, deadline: Instant) -> Result<(), ProposeError> {
         self.group.wake();
-        let mut standing = self.group.standing(self.term);
-        if standing == Standing::LeaseRanOut {
+        let mut standing = self.group.leader_status(self.term);
+        if standing == LeaderStatus::NeedsLeaseRenewal {
             self.group.renew_lease(deadline).await;
-            standing = self.group.standing(self.term);
+            standing = self.group.leader_status(self.term);
         }
         match standing {
-            Standing::Leads => Ok(()),
-            Standing::Over { leader } => Err(ProposeError::NotLeader { leader }),
-            Standing::LeaseRanOut => Err(ProposeError::NotLeader { leader: None }),
+            LeaderStatus::Leads => Ok(()),
+            LeaderStatus::Over { leader } => Err(ProposeError::NotLeader { leader }),
+            LeaderStatus::NeedsLeaseRenewal => Err(ProposeError::NotLeader { leader: None }),
         }
     }
 }

@@ -25,7 +25,9 @@ use openraft::{EntryPayload, OptionalSend};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::snapshot::{Found, Owner, Place, Snap, SnapshotFiles, SnapshotMetaOf, SnapshotOf};
+use super::snapshot::{
+    FoundSnapshots, Owner, Snap, SnapshotFiles, SnapshotMetaOf, SnapshotOf, SnapshotPosition,
+};
 use super::types::{
     AppRecord, Applied, Entry, LogId, StoredMembership, TypeConfig, decode_membership, log_id,
     log_pos,
@@ -121,14 +123,14 @@ struct MachineState {
     membership: StoredMembership,
     next_offset: u64,
     last_stamp_us: u64,
-    grown: Grown,
+    since_snapshot: LogGrowth,
     /// A roll entry was applied after the last batch.
     rolled: bool,
 }
 
 /// The bytes and entries applied since the last snapshot.
 #[derive(Debug, Default)]
-struct Grown {
+struct LogGrowth {
     bytes: u64,
     entries: u64,
 }
@@ -158,7 +160,7 @@ impl GroupMachine {
             membership: StoredMembership::default(),
             next_offset: journal.start_offset(),
             last_stamp_us: 0,
-            grown: Grown::default(),
+            since_snapshot: LogGrowth::default(),
             rolled: false,
         };
         let newest = files.newest().map(|place| place.pos);
@@ -182,7 +184,7 @@ impl GroupMachine {
     }
 
     /// Resumes a data partition at its saved commit position, with the membership as of that entry.
-    async fn resume_data(&self, found: Found) -> Result<(), ResumeError> {
+    async fn resume_data(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
         if let Some((_, snap)) = found.good.first() {
             self.finish_install(snap).await?;
@@ -193,7 +195,7 @@ impl GroupMachine {
         let reader = Arc::clone(journal);
         let offset = offloaded(journal.io(), move || match committed {
             // The next entry is trimmed and may be damaged beyond repair. Use the start offset: all below it is committed.
-            Some(pos) if reader.begins_behind(pos.index.saturating_add(1)) => Ok(None),
+            Some(pos) if reader.is_trimmed_index(pos.index.saturating_add(1)) => Ok(None),
             Some(pos) => reader.offset_after(pos.index),
             None => Ok(None),
         })
@@ -212,7 +214,7 @@ impl GroupMachine {
 
     /// Restores the newest usable snapshot that the log continues from. Without one, replay starts at the beginning of the
     /// log, which is an error if the log has been purged.
-    async fn resume_state(&self, found: Found) -> Result<(), ResumeError> {
+    async fn resume_state(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
         let purged = journal.purged();
         let mut why = found
@@ -263,7 +265,7 @@ impl GroupMachine {
         journal.note_stamp(snap.last_stamp_us);
         journal.note_committed(at);
         if self.0.keeps_state {
-            self.write_before(snap.clone()).await?;
+            self.write_previous(snap.clone()).await?;
         }
         Ok(())
     }
@@ -274,7 +276,7 @@ impl GroupMachine {
         state.membership = snap.membership.clone();
         state.next_offset = snap.next_offset;
         state.last_stamp_us = snap.last_stamp_us;
-        state.grown = Grown::default();
+        state.since_snapshot = LogGrowth::default();
         self.raise_commit(snap.next_offset);
     }
 
@@ -288,19 +290,20 @@ impl GroupMachine {
 
     async fn write(&self, snap: Snap) -> io::Result<()> {
         let files = Arc::clone(&self.0.files);
-        self.on_disk(move || files.write(&snap)).await?;
+        self.write_retrying(move || files.write(&snap)).await?;
         let newest = self.0.files.newest().map(|place| place.pos);
         self.0.built.send_replace(newest);
         Ok(())
     }
 
-    async fn write_before(&self, snap: Snap) -> io::Result<()> {
+    async fn write_previous(&self, snap: Snap) -> io::Result<()> {
         let files = Arc::clone(&self.0.files);
-        self.on_disk(move || files.write_before(&snap)).await
+        self.write_retrying(move || files.write_previous(&snap))
+            .await
     }
 
     /// Runs a file write, waiting for disk space if needed, so that a full disk does not stop the replica.
-    async fn on_disk(
+    async fn write_retrying(
         &self,
         write: impl Fn() -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
@@ -315,7 +318,7 @@ impl GroupMachine {
         self.0.journal.trim(upto).await?;
         let mut state = self.0.state.lock();
         state.applied = Some(id);
-        state.grown.entries += 1;
+        state.since_snapshot.entries += 1;
         self.0.due.notify_one();
         Ok(Applied::Trimmed {
             start_offset: self.0.journal.start_offset(),
@@ -329,13 +332,13 @@ impl GroupMachine {
             state.membership = StoredMembership::new(Some(id), membership);
         }
         state.applied = Some(id);
-        state.grown.entries += 1;
+        state.since_snapshot.entries += 1;
         let applied = match &entry.payload {
             EntryPayload::Normal(AppRecord::Stamped(batch)) => {
                 let reply = state.machine.apply(batch);
                 state.next_offset = batch.next_offset();
                 state.last_stamp_us = batch.base_timestamp();
-                state.grown.bytes += batch.len();
+                state.since_snapshot.bytes += batch.len();
                 // The old segment still exists if this batch was appended before the snapshot task saw the roll entry.
                 if std::mem::take(&mut state.rolled) {
                     self.note_due();
@@ -348,7 +351,7 @@ impl GroupMachine {
                     reply,
                 }
             }
-            EntryPayload::Normal(AppRecord::Settings(settings)) if settings.rolls_at_once() => {
+            EntryPayload::Normal(AppRecord::Settings(settings)) if settings.is_roll_entry() => {
                 state.rolled = true;
                 self.note_due();
                 Applied::None
@@ -361,7 +364,7 @@ impl GroupMachine {
             }
             _ => Applied::None,
         };
-        if self.0.keeps_state && self.0.every.is_reached(&state.grown) {
+        if self.0.keeps_state && self.0.every.is_reached(&state.since_snapshot) {
             self.0.due.notify_one();
         }
         applied
@@ -390,7 +393,7 @@ impl GroupMachine {
         let applied = self.0.state.lock().applied.as_ref().map(log_pos);
         let journal = Arc::clone(&self.0.journal);
         let cut = offloaded(self.0.journal.io(), move || journal.cut(applied)).await??;
-        cut.map(|cut| Snap::of_cut(cut).map_err(io::Error::other))
+        cut.map(|cut| Snap::from_snapshot_point(cut).map_err(io::Error::other))
             .transpose()
     }
 
@@ -410,14 +413,14 @@ impl GroupMachine {
         let state = self.0.state.lock();
         if self.0.keeps_state {
             let at = state.applied.as_ref().map(log_pos);
-            return self.0.every.is_reached(&state.grown) && at > newest;
+            return self.0.every.is_reached(&state.since_snapshot) && at > newest;
         }
         let applied = state.applied.as_ref().map(log_pos);
         self.0.journal.cut_pos(applied) > newest
     }
 
     /// How far the log may be purged. A state machine keeps the log after its older snapshot, in case the newest is damaged.
-    pub(super) fn purge_target(&self) -> Option<Place> {
+    pub(super) fn purge_target(&self) -> Option<SnapshotPosition> {
         if self.0.keeps_state {
             self.0.files.before()
         } else {
@@ -445,7 +448,7 @@ impl GroupMachine {
 }
 
 impl SnapshotEvery {
-    fn is_reached(&self, grown: &Grown) -> bool {
+    fn is_reached(&self, grown: &LogGrowth) -> bool {
         grown.bytes >= self.bytes || grown.entries >= self.entries
     }
 }
@@ -505,7 +508,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         self.0.journal.install_cut(snap.cut()).await?;
         self.0.journal.note_committed(log_pos(&snap.last));
         if self.0.keeps_state {
-            self.write_before(snap.clone()).await?;
+            self.write_previous(snap.clone()).await?;
         }
         self.adopt(&snap);
         Ok(())
@@ -546,7 +549,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupMachine {
         // Sync the log first, so that a power cut cannot leave the snapshot ahead of it.
         self.0.journal.drain().await?;
         self.write(snap.clone()).await?;
-        self.0.state.lock().grown = Grown::default();
+        self.0.state.lock().since_snapshot = LogGrowth::default();
         self.0.due.notify_one();
         Ok(snap.into_openraft())
     }

@@ -84,10 +84,10 @@ impl Groups {
                     if asking.is_empty() {
                         let groups = Arc::clone(&self);
                         asking.spawn(async move {
-                            groups.open_missed().await;
-                            groups.call_leaders().await;
-                            groups.look_at_suspects().await;
-                            groups.look_at_renewed().await;
+                            groups.retry_failed_opens().await;
+                            groups.wake_missing_leaders().await;
+                            groups.check_suspects().await;
+                            groups.advance_replacement().await;
                             groups.put_idle_to_sleep().await;
                         });
                     }
@@ -120,19 +120,19 @@ impl Groups {
                 if new_process {
                     self.fail_over_from(node);
                 }
-                self.greet(node);
+                self.resume_replication_to(node);
             }
         }
     }
 
     /// Resumes replication to `node` at once in the groups that this node leads.
-    fn greet(&self, node: NodeId) {
+    fn resume_replication_to(&self, node: NodeId) {
         for group in self.all() {
             let there = group.members().into_iter().find(|(_, at, _)| *at == node);
             if let Some((replica, ..)) = there
                 && group.is_leader()
             {
-                group.show_leader();
+                group.wake_if_leader();
                 tokio::spawn(async move {
                     group
                         .raft()
@@ -147,7 +147,7 @@ impl Groups {
 
     /// Wakes the quiesced leaders that local replicas are waiting for and cannot wake by campaigning. Querying the group's
     /// state makes its leader send a heartbeat.
-    async fn call_leaders(&self) {
+    async fn wake_missing_leaders(&self) {
         let missing = self.all().into_iter().filter(|group| group.misses_leader());
         let questions: BTreeMap<u64, Vec<NodeId>> = missing
             .map(|group| (group.id, self.assigned.others(group.id)))
@@ -166,7 +166,7 @@ impl Groups {
             .into_iter()
             .filter(|group| !group.is_asleep())
             .filter(|group| group.sleep.idle_for() >= after)
-            .filter_map(|group| group.settled(crowded).map(|item| (group, item)))
+            .filter_map(|group| group.quiesce_request(crowded).map(|item| (group, item)))
             .take(GROUPS_PER_MESSAGE)
             .collect();
         if idle.is_empty() {
@@ -176,7 +176,7 @@ impl Groups {
         for (group, item) in &idle {
             // Check again: a write may have arrived while the followers were being asked.
             let unchanged = group
-                .settled(crowded)
+                .quiesce_request(crowded)
                 .is_some_and(|now| now.last == item.last);
             if !refused.contains(&group.id) && unchanged {
                 group.fall_asleep(after);
@@ -253,7 +253,7 @@ impl Group {
     }
 
     /// If this replica is a quiesced leader, wakes it and sends a heartbeat.
-    pub(super) fn show_leader(&self) {
+    pub(super) fn wake_if_leader(&self) {
         if self.is_asleep() && self.is_leader() {
             self.wake();
             self.send_heartbeat();
@@ -262,7 +262,7 @@ impl Group {
 
     /// The quiesce request for this group, if this replica leads and the whole log is applied here and matched by every
     /// member. With `skip_dead`, unreachable members are ignored as long as a quorum is reachable.
-    fn settled(&self, skip_dead: bool) -> Option<QuiesceItem> {
+    fn quiesce_request(&self, skip_dead: bool) -> Option<QuiesceItem> {
         let metrics = self.raft().metrics();
         let m = metrics.borrow_watched();
         let applied = m.last_applied?;

@@ -103,7 +103,7 @@ pub(crate) enum SnapshotError {
     #[error("{0}")]
     Membership(#[from] super::types::MembershipError),
     #[error("the snapshot has no valid last log index")]
-    NoPlace,
+    NoLastIndex,
     #[error("the snapshot's producer table is invalid: {0}")]
     Producers(#[from] producers::record::TableError),
     #[error("the snapshot belongs to another Raft group or cluster")]
@@ -139,7 +139,7 @@ impl Snap {
         // The log continues after the snapshot, so index `u64::MAX` is invalid too.
         let last = meta.last_log_id.filter(|last| last.index < u64::MAX);
         Ok(Snap {
-            last: last.ok_or(SnapshotError::NoPlace)?,
+            last: last.ok_or(SnapshotError::NoLastIndex)?,
             membership: meta.last_membership.clone(),
             next_offset: body.next_offset,
             last_stamp_us: body.last_stamp_us,
@@ -167,7 +167,7 @@ impl Snap {
     }
 
     /// Builds a data partition's snapshot from its journal's snapshot point.
-    pub(crate) fn of_cut(cut: Cut) -> Result<Self, SnapshotError> {
+    pub(crate) fn from_snapshot_point(cut: Cut) -> Result<Self, SnapshotError> {
         let membership = match cut.membership {
             Some((pos, bytes)) => {
                 StoredMembership::new(Some(super::types::log_id(pos)), decode_membership(bytes)?)
@@ -204,8 +204,8 @@ impl Snap {
         }
     }
 
-    pub(crate) fn place(&self) -> Place {
-        Place {
+    pub(crate) fn snapshot_position(&self) -> SnapshotPosition {
+        SnapshotPosition {
             pos: log_pos(&self.last),
             next_offset: self.next_offset,
         }
@@ -266,7 +266,7 @@ pub(crate) fn encode_snapshot(snapshot: &SnapshotOf) -> Bytes {
 /// The non-empty producer tables in a replica's readable snapshot files, newest first. Blocks.
 pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: Owner) -> Vec<Bytes> {
     let read = |name: &&str| read_file(disk, &dir.join(name)).ok();
-    let files = [NEWEST, BEFORE].iter().filter_map(read);
+    let files = [NEWEST, PREVIOUS].iter().filter_map(read);
     let snaps = files.filter_map(|bytes| Snap::from_file(bytes.into(), owner).ok());
     let tables = snaps.map(|snap| snap.producers);
     tables.filter(|table| !table.is_empty()).collect()
@@ -274,7 +274,7 @@ pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: Owner) -> Vec<
 
 /// Rewrites a replica's valid snapshot files without their producer tables. Blocks.
 pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    for name in [NEWEST, BEFORE] {
+    for name in [NEWEST, PREVIOUS] {
         let path = dir.join(name);
         let Some(bytes) = read_if_there(disk, &path)? else {
             continue;
@@ -311,7 +311,7 @@ pub(crate) fn start_cut(snapshot: Bytes) -> Result<StartCut, SnapshotError> {
 
 /// The last entry that a snapshot covers, and the offset after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SnapshotPosition {
     pub(crate) pos: LogPos,
     pub(crate) next_offset: u64,
 }
@@ -325,14 +325,14 @@ pub(crate) struct Damaged {
 
 /// A replica's snapshot files: the valid ones, newest first, and the unusable ones.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct FoundSnapshots {
     pub(crate) good: Vec<(PathBuf, Snap)>,
     pub(crate) damaged: Vec<Damaged>,
 }
 
 /// The file name of a replica's newest snapshot.
 pub(crate) const NEWEST: &str = "snapshot";
-const BEFORE: &str = "snapshot.before";
+const PREVIOUS: &str = "snapshot.before";
 
 /// A replica's newest and previous snapshot files. All methods but [`SnapshotFiles::newest`] and [`SnapshotFiles::before`] do
 /// blocking I/O or wait for it.
@@ -341,19 +341,19 @@ pub(crate) struct SnapshotFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     owner: Owner,
-    kept: Mutex<Kept>,
+    kept: Mutex<ValidSnapshots>,
 }
 
 /// The positions of the snapshot files that are known to be valid.
 #[derive(Debug, Default)]
-struct Kept {
-    newest: Option<Place>,
-    before: Option<Place>,
+struct ValidSnapshots {
+    newest: Option<SnapshotPosition>,
+    before: Option<SnapshotPosition>,
     /// The replica has stopped, and a reopened one may own the files now.
     closed: bool,
 }
 
-impl Kept {
+impl ValidSnapshots {
     fn check_open(&self) -> io::Result<()> {
         match self.closed {
             true => Err(io::Error::other("the replica has stopped")),
@@ -373,25 +373,25 @@ impl SnapshotFiles {
     }
 
     /// The position of the newest snapshot, if its file is valid.
-    pub(crate) fn newest(&self) -> Option<Place> {
+    pub(crate) fn newest(&self) -> Option<SnapshotPosition> {
         self.kept.lock().newest
     }
 
     /// The position of the previous snapshot, if its file is valid.
-    pub(crate) fn before(&self) -> Option<Place> {
+    pub(crate) fn before(&self) -> Option<SnapshotPosition> {
         self.kept.lock().before
     }
 
     /// Reads both files and remembers which are good.
-    pub(crate) fn find(&self) -> io::Result<Found> {
+    pub(crate) fn find(&self) -> io::Result<FoundSnapshots> {
         let mut kept = self.kept.lock();
-        let mut found = Found::default();
-        for (name, place) in [(NEWEST, 0), (BEFORE, 1)] {
+        let mut found = FoundSnapshots::default();
+        for (name, place) in [(NEWEST, 0), (PREVIOUS, 1)] {
             let path = self.dir.join(name);
             let good = match self.read(&path)? {
                 None => None,
                 Some(Ok(snap)) => {
-                    let at = snap.place();
+                    let at = snap.snapshot_position();
                     found.good.push((path, snap));
                     Some(at)
                 }
@@ -423,19 +423,19 @@ impl SnapshotFiles {
     pub(crate) fn write(&self, snap: &Snap) -> io::Result<()> {
         let mut kept = self.kept.lock();
         kept.check_open()?;
-        let at = snap.place();
+        let at = snap.snapshot_position();
         if kept.newest.is_some_and(|newest| newest.pos >= at.pos) {
             return Ok(());
         }
-        let (newest, before) = (self.dir.join(NEWEST), self.dir.join(BEFORE));
+        let (newest, before) = (self.dir.join(NEWEST), self.dir.join(PREVIOUS));
         if kept.newest.is_some() {
             if kept.before.is_none() {
-                self.set_aside(&before, BEFORE)?;
+                self.quarantine_file(&before, PREVIOUS)?;
             }
             self.disk.rename(&newest, &before)?;
             kept.before = kept.newest.take();
         } else {
-            self.set_aside(&newest, NEWEST)?;
+            self.quarantine_file(&newest, NEWEST)?;
         }
         replace_file(&*self.disk, &newest, &[&snap.file_bytes(self.owner)])?;
         kept.newest = Some(at);
@@ -448,20 +448,20 @@ impl SnapshotFiles {
     }
 
     /// Writes `snap` as the previous snapshot too. An older one is useless once the log starts at `snap`.
-    pub(crate) fn write_before(&self, snap: &Snap) -> io::Result<()> {
+    pub(crate) fn write_previous(&self, snap: &Snap) -> io::Result<()> {
         let mut kept = self.kept.lock();
         kept.check_open()?;
-        let before = self.dir.join(BEFORE);
+        let before = self.dir.join(PREVIOUS);
         if kept.before.is_none() {
-            self.set_aside(&before, BEFORE)?;
+            self.quarantine_file(&before, PREVIOUS)?;
         }
         replace_file(&*self.disk, &before, &[&snap.file_bytes(self.owner)])?;
-        kept.before = Some(snap.place());
+        kept.before = Some(snap.snapshot_position());
         Ok(())
     }
 
     /// Moves an unusable snapshot file to quarantine, if it exists.
-    fn set_aside(&self, path: &Path, name: &str) -> io::Result<()> {
+    fn quarantine_file(&self, path: &Path, name: &str) -> io::Result<()> {
         if !self.disk.exists(path)? {
             return Ok(());
         }

@@ -24,7 +24,7 @@ use crate::disk::SpaceLevel;
 
 impl Group {
     /// Whether this replica refuses ordinary batches for lack of disk space.
-    pub(crate) fn has_no_room(&self) -> bool {
+    pub(crate) fn is_out_of_space(&self) -> bool {
         let gate = &self.journal.io().space;
         match self.keeps_state {
             _ if self.id == 0 => false,
@@ -57,7 +57,7 @@ impl Group {
         let is_new = |entry: &&Entry| self.needs_space(entry) && !self.holds(&entry.log_id);
         let first = request.entries.iter().find(is_new)?.log_id.index;
         let is_committed = request.leader_commit.is_some_and(|id| first <= id.index);
-        if self.has_no_room() {
+        if self.is_out_of_space() {
             let is_needed = !is_committed && !gate.is_exhausted() && self.quorum_lacks_space();
             return (!is_needed).then_some("the disk is full");
         }

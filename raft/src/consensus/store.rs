@@ -49,7 +49,7 @@ pub(crate) enum OnDamage {
 const APPLY_READ_MAX_BYTES: u64 = 1 << 20;
 
 /// The most trimmed entries that one read skips.
-const PASSED_AT_A_TIME: u64 = 1024;
+const SKIPPED_PER_READ: u64 = 1024;
 
 /// Log storage and log reader of one group; clones share the journal.
 #[derive(Clone, Debug)]
@@ -113,8 +113,8 @@ impl LogStore {
         loop {
             damage.borrow_and_update();
             match read_entries(&self.journal, from, to, max_bytes).await {
-                Err(_) if self.journal.is_damaged() && self.journal.begins_behind(from) => {
-                    return self.pass_over(from, to).await;
+                Err(_) if self.journal.is_damaged() && self.journal.is_trimmed_index(from) => {
+                    return self.skip_trimmed(from, to).await;
                 }
                 Err(_)
                     if *on_damage.borrow_and_update() == OnDamage::Wait
@@ -132,10 +132,10 @@ impl LogStore {
 
     /// Reads a trimmed range of a damaged log, with `Damaged` placeholders for the batches. Trimmed batches cannot be repaired
     /// and are not needed.
-    async fn pass_over(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
+    async fn skip_trimmed(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let to = to
             .min(self.journal.first_index_kept())
-            .min(from.saturating_add(PASSED_AT_A_TIME));
+            .min(from.saturating_add(SKIPPED_PER_READ));
         let mut passed = Vec::new();
         for index in from..to {
             match self.journal.data_pos(index) {
@@ -159,20 +159,20 @@ impl LogStore {
             && let Some(throttle) = quorum.throttle_learners(from).await
         {
             let entries = self
-                .read_or_name(from, to, throttle.slice(max_bytes))
+                .read_or_placeholder(from, to, throttle.slice(max_bytes))
                 .await?;
             throttle.charge(entries.iter().map(data_bytes).sum());
             return Ok(entries);
         }
         if self.journal.is_near_end(from) {
-            return self.read_or_name(from, to, max_bytes).await;
+            return self.read_or_placeholder(from, to, max_bytes).await;
         }
         tokio::select! {
             biased;
-            () = self.quorum_needs_lagging_replica() => return self.read_or_name(from, to, max_bytes).await,
+            () = self.quorum_needs_lagging_replica() => return self.read_or_placeholder(from, to, max_bytes).await,
             () = self.limit.ready() => {}
         }
-        let entries = self.read_or_name(from, to, max_bytes).await?;
+        let entries = self.read_or_placeholder(from, to, max_bytes).await?;
         self.limit.charge(entries.iter().map(data_bytes).sum());
         Ok(entries)
     }
@@ -180,8 +180,13 @@ impl LogStore {
     /// Reads entries, but returns a `Damaged` placeholder for a batch that is damaged or in an unverified, possibly foreign
     /// segment. Waiting for the repair instead would block writes, because a new leader finds each follower's match index by
     /// sending entries.
-    async fn read_or_name(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
-        let proved = self.journal.proved_upto(from);
+    async fn read_or_placeholder(
+        &self,
+        from: u64,
+        to: u64,
+        max_bytes: u64,
+    ) -> io::Result<Vec<Entry>> {
+        let proved = self.journal.verified_upto(from);
         if let Some(pos) = self.journal.data_pos(from).filter(|_| proved <= from) {
             return Ok(vec![damaged(pos)]);
         }

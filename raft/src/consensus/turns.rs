@@ -6,38 +6,38 @@
 use tokio::sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 /// The number of lock stripes. Raft groups share them, so that deleted groups leave no locks to clean up.
-const TURNS: u64 = 64;
+const LOCK_STRIPES: u64 = 64;
 
 /// Striped locks that serialize opening, closing and dropping each replica.
 #[derive(Debug)]
-pub(super) struct Turns {
+pub(super) struct ReplicaLocks {
     all: RwLock<()>,
     shared: Vec<Mutex<()>>,
 }
 
 /// Held while a replica is opened, closed or dropped.
-pub(super) type Turn<'a> = (RwLockReadGuard<'a, ()>, MutexGuard<'a, ()>);
+pub(super) type ReplicaGuard<'a> = (RwLockReadGuard<'a, ()>, MutexGuard<'a, ()>);
 
-impl Default for Turns {
+impl Default for ReplicaLocks {
     fn default() -> Self {
         Self {
             all: RwLock::default(),
-            shared: (0..TURNS).map(|_| Mutex::default()).collect(),
+            shared: (0..LOCK_STRIPES).map(|_| Mutex::default()).collect(),
         }
     }
 }
 
-impl Turns {
+impl ReplicaLocks {
     /// Locks the replica of `group`.
-    pub async fn of(&self, group: u64) -> Turn<'_> {
+    pub async fn lock_replica(&self, group: u64) -> ReplicaGuard<'_> {
         let all = self.all.read().await;
-        // The remainder is below `TURNS`, so the cast is lossless.
-        let shared = &self.shared[(group % TURNS) as usize];
+        // The remainder is below `LOCK_STRIPES`, so the cast is lossless.
+        let shared = &self.shared[(group % LOCK_STRIPES) as usize];
         (all, shared.lock().await)
     }
 
     /// Locks all replicas, for shutdown.
-    pub async fn of_all(&self) -> RwLockWriteGuard<'_, ()> {
+    pub async fn lock_all(&self) -> RwLockWriteGuard<'_, ()> {
         self.all.write().await
     }
 }

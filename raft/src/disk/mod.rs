@@ -35,11 +35,11 @@ pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
 pub(crate) use tails::TailBudget;
 pub use warm::{Cooling, DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
-pub(crate) use window::{SCAN_BYTES, Window, is_lost, scan_len, unless_lost};
+pub(crate) use window::{SCAN_BYTES, Window, ignore_media_error, is_media_error, scan_len};
 
 use crate::seams::Clock;
-use end::End;
-use watched::Home;
+use end::FailureState;
+use watched::DataDirIdentity;
 
 /// How [`Disk::open`] opens a file. All modes but `Read` allow writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,11 +191,11 @@ pub struct Io {
     /// The free space level, and the writes that wait for disk space.
     pub space: Arc<SpaceGate>,
     /// The data directory, once [`Io::has_home`] has set it.
-    home: Arc<OnceLock<Home>>,
+    home: Arc<OnceLock<DataDirIdentity>>,
     /// Set once the node has joined a cluster.
     cluster: Arc<OnceLock<ClusterMark>>,
     /// Whether a write or sync has failed, and the callback that records the failure.
-    end: Arc<End>,
+    failure_state: Arc<FailureState>,
 }
 
 impl Io {
@@ -215,7 +215,7 @@ impl Io {
             space: Arc::default(),
             home,
             cluster: Arc::default(),
-            end: Arc::default(),
+            failure_state: Arc::default(),
         }
     }
 
@@ -224,7 +224,7 @@ impl Io {
     /// The directory is never recreated afterwards, and if another takes its path, nothing is created, renamed or removed in
     /// that one. A directory that was moved away is consistent, and would lack anything written at its old path.
     pub fn has_home(&self, data: &Path) {
-        let _ = self.home.set(Home {
+        let _ = self.home.set(DataDirIdentity {
             path: data.to_owned(),
             id: self.disk.file_id(data).ok().flatten(),
         });
@@ -271,24 +271,25 @@ impl Io {
     /// callback with a timeout, then calls `on_fatal`. `group` is the Raft group that owns the failed file, if any. The caller
     /// must hold no locks.
     pub fn fatal(&self, group: Option<u64>, what: &str) {
-        self.end.note();
+        self.failure_state.mark_failed();
         tracing::error!(
             reason = what,
             "a write or sync failed: no more writes are accepted"
         );
-        self.end.come(self.offload.as_ref(), group, what);
+        self.failure_state
+            .record_and_wait(self.offload.as_ref(), group, what);
         (self.on_fatal)(what);
     }
 
     /// Whether a write or sync has failed: nothing may be acknowledged any more.
     pub fn has_failed(&self) -> bool {
-        self.end.has_failed()
+        self.failure_state.has_failed()
     }
 
     /// Sets the fatal hook that records a failed write or sync before `on_fatal` exits the process. It gets the Raft group and
     /// the reason, and may block. Only the first call has an effect.
     pub fn set_last_words(&self, words: impl Fn(Option<u64>, &str) + Send + Sync + 'static) {
-        self.end.set_last_words(Box::new(words));
+        self.failure_state.set_recorder(Box::new(words));
     }
 
     /// Runs an idempotent write, retrying while it waits for disk space. Any other failure is fatal to the process. Once

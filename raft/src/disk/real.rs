@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
 
 /// The most attempts to remove a directory while files are being added to it.
-const REMOVALS: usize = 16;
+const REMOVE_ATTEMPTS: usize = 16;
 
 /// The operating system's file system, accessed with positioned reads and writes.
 #[derive(Debug, Default, Clone, Copy)]
@@ -27,12 +27,12 @@ struct RealLock(#[expect(dead_code, reason = "held for their locks alone")] Vec<
 
 impl DirLock for RealLock {}
 
-fn named<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
+fn with_path<T>(path: &Path, result: io::Result<T>) -> io::Result<T> {
     result.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", path.display())))
 }
 
 /// Rejects a pipe or other special file with `UnexpectedEof`, as if it were empty: it cannot be read by position.
-fn no_pipe(file: File) -> io::Result<File> {
+fn reject_special_file(file: File) -> io::Result<File> {
     let kind = file.metadata()?.file_type();
     if kind.is_file() || kind.is_dir() {
         return Ok(file);
@@ -50,10 +50,10 @@ fn exclusive(path: &Path, file: File) -> io::Result<Box<dyn DirLock>> {
         let what = format!("{}: another process holds it", path.display());
         io::Error::new(io::ErrorKind::WouldBlock, what)
     };
-    if !named(path, fs4::fs_std::FileExt::try_lock_exclusive(&file))? {
+    if !with_path(path, fs4::fs_std::FileExt::try_lock_exclusive(&file))? {
         return Err(taken());
     }
-    let dir = named(path, File::open(super::parent(path)?))?;
+    let dir = with_path(path, File::open(super::parent(path)?))?;
     match fs4::fs_std::FileExt::try_lock_exclusive(&dir) {
         Ok(false) => Err(taken()),
         Ok(true) => Ok(Box::new(RealLock(vec![file, dir]))),
@@ -79,7 +79,7 @@ impl Disk for RealDisk {
         }
         // Opening must not block if a pipe or a socket has taken the file's place.
         options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
-        let file = named(path, options.open(path).and_then(no_pipe))?;
+        let file = with_path(path, options.open(path).and_then(reject_special_file))?;
         Ok(Arc::new(RealFile(file)))
     }
 
@@ -90,7 +90,7 @@ impl Disk for RealDisk {
             missing.push(dir);
             at = dir.parent();
         }
-        named(path, fs::create_dir_all(path))?;
+        with_path(path, fs::create_dir_all(path))?;
         for made in missing.iter().rev() {
             let above = made
                 .parent()
@@ -104,13 +104,13 @@ impl Disk for RealDisk {
     fn create_dir(&self, path: &Path) -> io::Result<()> {
         match fs::create_dir(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            made => named(path, made).and_then(|()| self.sync_dir(super::parent(path)?)),
+            made => with_path(path, made).and_then(|()| self.sync_dir(super::parent(path)?)),
         }
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in named(path, fs::read_dir(path))? {
+        for entry in with_path(path, fs::read_dir(path))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort_unstable();
@@ -118,11 +118,11 @@ impl Disk for RealDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        named(from, fs::rename(from, to))
+        with_path(from, fs::rename(from, to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        named(path, fs::remove_file(path))
+        with_path(path, fs::remove_file(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -132,25 +132,26 @@ impl Disk for RealDisk {
             match fs::remove_dir_all(path) {
                 // A concurrent job created a file in the directory. Try again.
                 Err(error)
-                    if error.kind() == io::ErrorKind::DirectoryNotEmpty && tries < REMOVALS => {}
-                removed => return named(path, removed),
+                    if error.kind() == io::ErrorKind::DirectoryNotEmpty
+                        && tries < REMOVE_ATTEMPTS => {}
+                removed => return with_path(path, removed),
             }
         }
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        named(path, File::open(path).and_then(|dir| dir.sync_all()))
+        with_path(path, File::open(path).and_then(|dir| dir.sync_all()))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        named(path, path.try_exists())
+        with_path(path, path.try_exists())
     }
 
     fn is_file(&self, path: &Path) -> io::Result<bool> {
         match fs::metadata(path) {
             Ok(found) => Ok(found.is_file()),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(false),
-            Err(e) => named(path, Err(e)),
+            Err(e) => with_path(path, Err(e)),
         }
     }
 
@@ -158,16 +159,16 @@ impl Disk for RealDisk {
         match fs::metadata(path) {
             Ok(found) => Ok(Some(id_of(&found))),
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(e) => named(path, Err(e)),
+            Err(e) => with_path(path, Err(e)),
         }
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {
-        Ok(named(path, fs::metadata(path))?.len())
+        Ok(with_path(path, fs::metadata(path))?.len())
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
-        let file = named(
+        let file = with_path(
             path,
             OpenOptions::new()
                 .read(true)
@@ -188,11 +189,11 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         // Opening must not block if a pipe has taken the file's place.
         options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
-        exclusive(path, named(path, options.read(true).open(path))?)
+        exclusive(path, with_path(path, options.read(true).open(path))?)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
-        let found = named(path, rustix::fs::statvfs(path).map_err(io::Error::from))?;
+        let found = with_path(path, rustix::fs::statvfs(path).map_err(io::Error::from))?;
         Ok(Space {
             free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
             total_bytes: found.f_blocks.saturating_mul(found.f_frsize),
@@ -411,7 +412,7 @@ mod tests {
             std::thread::scope(|scope| {
                 let add = || {
                     // Fewer than the attempts, and none once the directory is gone.
-                    for n in 0..REMOVALS - 1 {
+                    for n in 0..REMOVE_ATTEMPTS - 1 {
                         drop(File::create(path.join(format!("{n}"))));
                     }
                 };

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
-use changes::{Change, Draw, NameChange, apply_change, survivors};
+use changes::{Change, NameChange, SplitMix, apply_change, survivors};
 use file::SimFile;
 
 /// How a power cut treats unsynced changes.
@@ -101,7 +101,7 @@ struct State {
     power_off_at: Option<u64>,
     syncs: BTreeMap<PathBuf, u64>,
     fault: Option<FaultHook>,
-    lies: bool,
+    ignores_syncs: bool,
     open_files: usize,
     space: Option<Space>,
 }
@@ -141,7 +141,7 @@ impl State {
             .ok_or_else(|| io::Error::other("the file is gone"))
     }
 
-    fn cut_power(&mut self, loss: Loss, draw: &mut Draw) {
+    fn cut_power(&mut self, loss: Loss, draw: &mut SplitMix) {
         let kept = match loss {
             Loss::DropAll => 0,
             Loss::KeepAll => self.pending_names.len(),
@@ -186,7 +186,7 @@ impl SimDisk {
 
     /// Simulates a power cut and a reboot. Open files and locks become invalid.
     pub fn crash(&self, seed: u64, loss: Loss) {
-        self.state.lock().cut_power(loss, &mut Draw(seed));
+        self.state.lock().cut_power(loss, &mut SplitMix(seed));
     }
 
     /// Simulates a process crash. Open files and locks become invalid; unsynced changes stay visible and unsynced.
@@ -236,7 +236,7 @@ impl SimDisk {
 
     /// Makes syncs succeed without making anything durable, to check that a test detects data loss.
     pub fn ignore_syncs(&self, lies: bool) {
-        self.state.lock().lies = lies;
+        self.state.lock().ignores_syncs = lies;
     }
 
     /// Sets the result of [`Disk::space`]. Writes fail for lack of space only if a fault hook makes them.
@@ -409,7 +409,7 @@ impl Disk for SimDisk {
         let mut state = self.state.lock();
         state.enter(Call::SyncDir, path)?;
         *state.syncs.entry(path.to_owned()).or_default() += 1;
-        if state.lies {
+        if state.ignores_syncs {
             return Ok(());
         }
         let pending = std::mem::take(&mut state.pending_names);

@@ -84,12 +84,12 @@ pub struct SpaceGate {
     level: AtomicU8,
     exhausted: AtomicBool,
     /// Bytes of data after which the monitor is woken; 0: never.
-    until_news: AtomicU64,
-    attended: AtomicBool,
+    bytes_until_wake: AtomicU64,
+    has_monitor: AtomicBool,
     closed: AtomicBool,
     hits: AtomicU64,
     inner: Mutex<Inner>,
-    news: Notify,
+    monitor_wake: Notify,
 }
 
 #[derive(Default)]
@@ -136,22 +136,22 @@ impl SpaceGate {
 
     /// Completes [`SpaceGate::news`] after `bytes` more bytes of data are written. 0 disables this.
     pub fn wake_after(&self, bytes: u64) {
-        self.until_news.store(bytes, Ordering::Relaxed);
+        self.bytes_until_wake.store(bytes, Ordering::Relaxed);
     }
 
     fn count_written(&self, bytes: u64) {
         let count = |left: u64| (left > 0).then(|| left.saturating_sub(bytes));
-        let before = self
-            .until_news
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
+        let before =
+            self.bytes_until_wake
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, count);
         if before.is_ok_and(|left| left <= bytes) {
-            self.news.notify_one();
+            self.monitor_wake.notify_one();
         }
     }
 
     /// Declares that a disk monitor will call [`SpaceGate::retry`], which allows writers to wait for space.
     pub fn attend(&self) {
-        self.attended.store(true, Ordering::Release);
+        self.has_monitor.store(true, Ordering::Release);
     }
 
     /// Registers an existing reserve file, which is deleted to free space when a write finds the disk full.
@@ -174,10 +174,10 @@ impl SpaceGate {
     pub fn hit(&self, disk: &dyn Disk) -> bool {
         self.hits.fetch_add(1, Ordering::Relaxed);
         self.set_exhausted(true);
-        if self.attended.load(Ordering::Acquire) && !self.is_full() {
+        if self.has_monitor.load(Ordering::Acquire) && !self.is_full() {
             self.set_level(SpaceLevel::Full);
             // Wake the monitor only on the change to `Full`. Otherwise waiting writers would retry in a busy loop.
-            self.news.notify_one();
+            self.monitor_wake.notify_one();
         }
         let reserve = self.inner.lock().reserve.take();
         let Some(path) = reserve else { return false };
@@ -227,7 +227,7 @@ impl SpaceGate {
     /// Whether `error` is a full disk and a monitor is running, so that the writer may wait instead of failing. If the gate is
     /// closed the writer gives up, which is not a disk failure either.
     pub fn may_pass(&self, error: &io::Error) -> bool {
-        is_no_space(error) && self.attended.load(Ordering::Acquire)
+        is_no_space(error) && self.has_monitor.load(Ordering::Acquire)
     }
 
     /// Parks `waiter` until there may be disk space. If the gate is closed, `waiter` runs at once and must give up. `key` is
@@ -286,7 +286,7 @@ impl SpaceGate {
     /// Completes when a failed write has raised the level to `Full`, or the count of [`SpaceGate::wake_after`] is reached. An
     /// event since the last call counts.
     pub async fn news(&self) {
-        self.news.notified().await;
+        self.monitor_wake.notified().await;
     }
 }
 

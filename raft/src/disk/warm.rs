@@ -40,12 +40,12 @@ pub struct WarmFiles {
 struct List {
     /// By LRU position; the highest was used last.
     warm: BTreeMap<u64, Entry>,
-    last_place: u64,
+    last_position: u64,
     bytes: u64,
 }
 
 struct Entry {
-    thing: Weak<dyn Cooling>,
+    cached: Weak<dyn Cooling>,
     bytes: u64,
 }
 
@@ -65,7 +65,7 @@ impl List {
     fn drop_dead(&mut self) {
         let bytes = &mut self.bytes;
         self.warm.retain(|_, entry| {
-            let alive = entry.thing.strong_count() > 0;
+            let alive = entry.cached.strong_count() > 0;
             *bytes -= if alive { 0 } else { entry.bytes };
             alive
         });
@@ -98,21 +98,27 @@ impl WarmFiles {
         let cold = {
             let mut list = self.list.lock();
             let place = thing.place().load(Ordering::Relaxed);
-            let same = |entry: &Entry| std::ptr::addr_eq(entry.thing.as_ptr(), Arc::as_ptr(thing));
+            let same = |entry: &Entry| std::ptr::addr_eq(entry.cached.as_ptr(), Arc::as_ptr(thing));
             let mine = list.warm.get(&place).filter(|entry| same(entry));
-            if mine.is_some_and(|entry| place == list.last_place && entry.bytes == bytes) {
+            if mine.is_some_and(|entry| place == list.last_position && entry.bytes == bytes) {
                 return;
             }
             if mine.is_some() {
                 list.remove(place);
             }
-            list.last_place += 1;
-            let place = list.last_place;
+            list.last_position += 1;
+            let place = list.last_position;
             thing.place().store(place, Ordering::Relaxed);
             let weak = Arc::downgrade(thing);
             list.bytes += bytes;
-            list.warm.insert(place, Entry { thing: weak, bytes });
-            self.over_bound(&mut list)
+            list.warm.insert(
+                place,
+                Entry {
+                    cached: weak,
+                    bytes,
+                },
+            );
+            self.evict_excess(&mut list)
         };
         cold.iter().for_each(|thing| thing.cool_down());
     }
@@ -121,7 +127,7 @@ impl WarmFiles {
         list.warm.len() > 1 && (list.warm.len() > self.max_files || list.bytes > self.max_bytes)
     }
 
-    fn over_bound(&self, list: &mut List) -> Vec<Arc<dyn Cooling>> {
+    fn evict_excess(&self, list: &mut List) -> Vec<Arc<dyn Cooling>> {
         if self.is_over(list) {
             list.drop_dead();
         }
@@ -131,7 +137,7 @@ impl WarmFiles {
                 break;
             };
             let oldest = *oldest;
-            cold.extend(list.remove(oldest).and_then(|entry| entry.thing.upgrade()));
+            cold.extend(list.remove(oldest).and_then(|entry| entry.cached.upgrade()));
         }
         cold
     }

@@ -160,18 +160,18 @@ impl fmt::Debug for DiskWatch {
 pub struct WatchedDisk {
     inner: Arc<dyn Disk>,
     watch: Arc<DiskWatch>,
-    home: Arc<OnceLock<Home>>,
+    home: Arc<OnceLock<DataDirIdentity>>,
 }
 
 /// The data directory.
 #[derive(Debug)]
-pub(super) struct Home {
+pub(super) struct DataDirIdentity {
     pub path: PathBuf,
     /// The directory's id when it was registered; `None` if the disk reported none.
     pub id: Option<FileId>,
 }
 
-impl Home {
+impl DataDirIdentity {
     /// Whether the directory was removed, moved or replaced. False if the disk cannot tell.
     pub fn is_lost(&self, disk: &dyn Disk) -> bool {
         self.id.is_some() && disk.file_id(&self.path).is_ok_and(|now| now != self.id)
@@ -189,12 +189,12 @@ impl WatchedDisk {
     }
 
     /// The data directory, which must not be recreated or replaced once [`super::Io::has_home`] has set it.
-    pub(super) fn home(&self) -> &Arc<OnceLock<Home>> {
+    pub(super) fn home(&self) -> &Arc<OnceLock<DataDirIdentity>> {
         &self.home
     }
 
     /// Fails if `path` is under the data directory and that directory was removed, moved or replaced.
-    fn check_home(&self, path: &Path) -> io::Result<()> {
+    fn check_data_dir(&self, path: &Path) -> io::Result<()> {
         let home = self.home.get().filter(|home| path.starts_with(&home.path));
         match home.filter(|home| home.is_lost(self.inner.as_ref())) {
             Some(lost) => Err(io::Error::other(super::moved_away(&lost.path))),
@@ -225,7 +225,7 @@ impl WatchedDisk {
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
         self.watch.change(&path.into(), what, || {
-            self.check_home(path)?;
+            self.check_data_dir(path)?;
             act()
         })
     }
@@ -428,7 +428,7 @@ mod tests {
         let (sim, disk, _) = watched();
         let (home, inside) = (Path::new("/d/home"), Path::new("/d/home/groups/7"));
         disk.create_dir_all(home).expect("made");
-        let known = Home {
+        let known = DataDirIdentity {
             path: home.into(),
             id: None,
         };
@@ -451,7 +451,9 @@ mod tests {
         disk.create_dir_all(&home).expect("made");
         let id = disk.file_id(&home).expect("known");
         let path = home.clone();
-        disk.home().set(Home { path, id }).expect("the first");
+        disk.home()
+            .set(DataDirIdentity { path, id })
+            .expect("the first");
         let file = home.join("file");
         disk.open(&file, OpenMode::CreateNew).expect("made");
         disk.rename(&home, &moved).expect("a free name");

@@ -58,7 +58,9 @@ impl<'a> Window<'a> {
         self.at = pos;
         self.buf.resize(len.max(read_ahead), 0);
         let read = match file.read_at(&mut self.buf[kept..], pos + kept as u64) {
-            Err(error) if self.skips_unreadable && is_lost(&error) => self.read_blocks(file, kept),
+            Err(error) if self.skips_unreadable && is_media_error(&error) => {
+                self.read_blocks(file, kept)
+            }
             read => read,
         };
         self.buf
@@ -78,7 +80,7 @@ impl<'a> Window<'a> {
         {
             match file.read_at(block, at) {
                 Ok(_) => {}
-                Err(error) if is_lost(&error) => {
+                Err(error) if is_media_error(&error) => {
                     block.fill(0);
                     self.skipped.get_or_insert_with(|| error.to_string());
                 }
@@ -140,7 +142,7 @@ pub(crate) fn scan_len(at: u64, end: u64) -> usize {
 }
 
 /// Whether an error means a bad device or file, as opposed to a temporary shortage such as of file descriptors.
-pub(crate) fn is_lost(error: &io::Error) -> bool {
+pub(crate) fn is_media_error(error: &io::Error) -> bool {
     const EIO: i32 = 5;
     const EBADMSG: i32 = 74;
     const EUCLEAN: i32 = 117;
@@ -156,10 +158,10 @@ pub(crate) fn is_lost(error: &io::Error) -> bool {
     by_number || by_kind
 }
 
-/// Turns an error for which [`is_lost`] is true into `Ok(None)`.
-pub(crate) fn unless_lost<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+/// Turns an error for which [`is_media_error`] is true into `Ok(None)`.
+pub(crate) fn ignore_media_error<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
-        Err(error) if is_lost(&error) => Ok(None),
+        Err(error) if is_media_error(&error) => Ok(None),
         result => result.map(Some),
     }
 }

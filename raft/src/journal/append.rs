@@ -8,13 +8,13 @@ use std::sync::Arc;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use imprint_proto::ids::Offset;
 
+use super::log_metadata::LogMetadata;
 use super::producers::ProducerTable;
-use super::segment::{Segment, SegmentName, Spot};
-use super::shape::Shape;
+use super::segment::{IndexEntry, Segment, SegmentName};
 use super::writer::{Finished, Work};
 use super::{
     AppendError, ControlKind, Done, Inner, Journal, LogPos, NewEntry, StoredEntry, Turn,
-    VoidOutcome, failed_before,
+    VoidOutcome, journal_failed_error,
 };
 use crate::statelog::{Control, Record};
 
@@ -25,7 +25,7 @@ enum Staged {
 }
 
 /// The batch with its offset and timestamp assigned, or the reason for rejecting it.
-type Placed = Result<StampedBatch, VoidOutcome>;
+type StampOutcome = Result<StampedBatch, VoidOutcome>;
 
 /// The end of the log as it will be after the entries staged so far.
 struct Cursor<'a> {
@@ -37,7 +37,7 @@ struct Cursor<'a> {
 }
 
 impl Cursor<'_> {
-    fn check_place(&self, found: LogPos) -> Result<(), AppendError> {
+    fn check_position(&self, found: LogPos) -> Result<(), AppendError> {
         let follows = match self.last {
             None => true,
             Some(last) => last.index.checked_add(1) == Some(found.index) && found.term >= last.term,
@@ -54,7 +54,7 @@ impl Cursor<'_> {
 
     fn take(&mut self, entry: NewEntry, now_us: u64) -> Result<Staged, AppendError> {
         let pos = entry.pos();
-        self.check_place(pos)?;
+        self.check_position(pos)?;
         let staged = match entry {
             NewEntry::Control { kind, .. } => Staged::Control { pos, kind },
             NewEntry::Data { batch, .. } => self.take_stamped(pos, batch)?,
@@ -113,8 +113,8 @@ impl Cursor<'_> {
         expected_offset: Option<u64>,
         turn: Option<Turn>,
         now_us: u64,
-    ) -> Result<Placed, AppendError> {
-        if turn.as_ref().is_some_and(|turn| !turn.has_come()) {
+    ) -> Result<StampOutcome, AppendError> {
+        if turn.as_ref().is_some_and(|turn| !turn.is_next_in_order()) {
             return Ok(Err(VoidOutcome::OutOfTurn));
         }
         let placed = self.stamp(pos, batch, expected_offset, now_us)?;
@@ -152,7 +152,7 @@ impl Cursor<'_> {
         batch: AdmittedBatch,
         expected_offset: Option<u64>,
         now_us: u64,
-    ) -> Result<Placed, AppendError> {
+    ) -> Result<StampOutcome, AppendError> {
         // This check comes first, so that a retry gets its original offsets even though `expected_offset` is stale by now.
         let batch = match self.check_producer(batch, pos.term) {
             Ok(batch) => batch,
@@ -173,7 +173,7 @@ impl Cursor<'_> {
 }
 
 fn stage(
-    shape: &Shape,
+    shape: &LogMetadata,
     producers: &mut ProducerTable,
     entries: Vec<NewEntry>,
     now_us: u64,
@@ -210,14 +210,16 @@ impl Journal {
             if let Some(reason) = inner.failed.clone() {
                 Some((
                     AppendError::Failed(reason.to_string()),
-                    failed_before(&reason),
+                    journal_failed_error(&reason),
                     done,
                 ))
             } else if inner.closed {
-                Some((AppendError::Closed, failed_before("closed"), done))
+                Some((AppendError::Closed, journal_failed_error("closed"), done))
             } else {
                 let inner = &mut *inner;
-                if inner.keeping.lacks() && entries.iter().any(NewEntry::names_producer) {
+                if inner.producer_persistence.is_incomplete()
+                    && entries.iter().any(NewEntry::has_producer)
+                {
                     return Err(AppendError::ProducersUnknown);
                 }
                 let staged = stage(&inner.shape, &mut inner.producers, entries, now_us)?;
@@ -253,7 +255,7 @@ impl Journal {
         for work in self.note_producers(inner) {
             inner.queue.push(work);
         }
-        inner.keeping.save_at(pos.index);
+        inner.producer_persistence.save_at(pos.index);
     }
 
     fn install_control(&self, inner: &mut Inner, pos: LogPos, kind: ControlKind) {
@@ -284,7 +286,7 @@ impl Journal {
 
     fn install_data(&self, inner: &mut Inner, pos: LogPos, batch: StampedBatch) {
         let rolls = inner.shape.rolls(&batch);
-        if inner.keeping.grew(batch.len()) || rolls {
+        if inner.producer_persistence.count_appended(batch.len()) || rolls {
             self.checkpoint_producers(inner, pos);
         }
         let shape = &mut inner.shape;
@@ -307,7 +309,7 @@ impl Journal {
             return;
         };
         let file_pos = active.len();
-        let spot = Spot {
+        let spot = IndexEntry {
             index: pos.index,
             offset: batch.base_offset(),
             pos: file_pos,

@@ -1,4 +1,4 @@
-//! Changes other than appends: votes, truncation, purge, trim, close and drop. Snapshots are in [`super::begin`].
+//! Changes other than appends: votes, truncation, purge, trim, close and drop. Snapshots are in [`super::snapshot`].
 //!
 //! Each passes through the writer's queue, so everything before it is written and synced.
 //!
@@ -16,7 +16,7 @@ use imprint_proto::ids::Offset;
 
 use super::segment::Segment;
 use super::writer::Work;
-use super::{Journal, LogPos, VoteRecord, failed_before};
+use super::{Journal, LogPos, VoteRecord, journal_failed_error};
 use crate::disk::{OpenMode, remove_if_there};
 use crate::statelog::{CleanStop, PendingCut, Record, drop_controls};
 
@@ -60,7 +60,7 @@ impl Journal {
     }
 
     /// Deletes the sidecars of fully trimmed segments. On a full disk that can free enough to record their purge. Blocks.
-    pub(crate) fn forget_beside_trimmed(&self) -> io::Result<()> {
+    pub(crate) fn remove_trimmed_sidecars(&self) -> io::Result<()> {
         let trimmed: Vec<Arc<Segment>> = {
             let inner = self.inner.lock();
             let shape = &inner.shape;
@@ -71,7 +71,7 @@ impl Journal {
         };
         trimmed
             .iter()
-            .try_for_each(|segment| self.forget_beside(segment))
+            .try_for_each(|segment| self.remove_sidecars(segment))
     }
 
     /// Waits until all earlier appends are synced.
@@ -87,7 +87,7 @@ impl Journal {
             journal.state.wal.release(journal.group)?;
             Ok(journal.plan_close())
         }));
-        self.perform(vec![Self::naming(), plan]).await
+        self.perform(vec![Self::relink_work(), plan]).await
     }
 
     /// Deletes the replica: first its state in the state log, then its directory. After a crash between the two, the next start
@@ -114,7 +114,8 @@ impl Journal {
         let journal = Arc::clone(self);
         let job = move || drop(tell.send(remove(&journal)));
         self.io.offload.run(Box::new(job));
-        told.await.unwrap_or_else(|_| Err(failed_before("stopped")))
+        told.await
+            .unwrap_or_else(|_| Err(journal_failed_error("stopped")))
     }
 
     fn plan_truncate(self: &Arc<Self>, last: Option<u64>) -> io::Result<Vec<Work>> {
@@ -158,7 +159,7 @@ impl Journal {
         };
         let gone = {
             let mut inner = self.inner.lock();
-            let gone = inner.shape.cut_after(keep, end, stamp);
+            let gone = inner.shape.truncate_in_memory(keep, end, stamp);
             inner.tail.truncate(keep.map_or(0, |pos| pos.index + 1));
             inner
                 .producers
@@ -189,7 +190,7 @@ impl Journal {
             cut,
             purged: None,
         };
-        let files = move |journal: &Self| journal.cut_files(&gone, kept.as_ref(), len);
+        let files = move |journal: &Self| journal.truncate_files(&gone, kept.as_ref(), len);
         Ok(vec![
             Work::State(vec![begin]),
             Work::Disk(Box::new(files)),
@@ -198,7 +199,7 @@ impl Journal {
     }
 
     /// Deletes the segments in `gone`, newest first. Then truncates `kept` to `len` bytes and makes it the active segment.
-    pub(super) fn cut_files(
+    pub(super) fn truncate_files(
         &self,
         gone: &[Arc<Segment>],
         kept: Option<&Arc<Segment>>,
@@ -207,7 +208,7 @@ impl Journal {
         self.state.wal.release(self.group)?;
         for segment in gone.iter().rev() {
             segment.extent.lock().closed = true;
-            self.forget_beside(segment)?;
+            self.remove_sidecars(segment)?;
             // A segment whose first batch is still queued may have no file yet.
             remove_if_there(self.io.disk.as_ref(), &segment.path())?;
         }
@@ -215,7 +216,7 @@ impl Journal {
             self.io.disk.sync_dir(&self.dir)?;
         }
         let Some(segment) = kept else { return Ok(()) };
-        self.uncover(segment)?;
+        self.invalidate_sidecars(segment)?;
         let file = self.io.disk.open(&segment.path(), OpenMode::Write)?;
         segment.with(|body| {
             body.sealed = false;
@@ -224,7 +225,7 @@ impl Journal {
         // The lock waits for a preallocation write in flight, so that its zeros are truncated too.
         let mut extent = segment.extent.lock();
         file.set_len(len)?;
-        (extent.frontier, extent.zeroed_end, extent.closed) = (len, len, false);
+        (extent.claimed_end, extent.zeroed_end, extent.closed) = (len, len, false);
         drop(extent);
         file.sync_all()
     }
@@ -277,20 +278,20 @@ impl Journal {
             let mut inner = self.inner.lock();
             let expired = inner.shape.expired();
             let gone: Vec<_> = inner.shape.segments.drain(..expired).collect();
-            let below = inner.shape.useless_controls_below();
+            let below = inner.shape.first_needed_control();
             drop_controls(&mut inner.shape.controls, below, |control| &control.kind);
             let segments = &inner.shape.segments;
             let is_there = |base| segments.iter().any(|s| s.name.base_offset == base);
             self.damage
                 .forget_missing_below(inner.shape.start_offset(), is_there);
             if inner.shape.segments.is_empty() && !gone.is_empty() {
-                return self.plan_emptying(&mut inner.shape, gone);
+                return self.plan_delete_all_segments(&mut inner.shape, gone);
             }
             (gone, below)
         };
         let remove = move |journal: &Self| {
             for segment in &gone {
-                journal.forget_beside(segment)?;
+                journal.remove_sidecars(segment)?;
                 remove_if_there(journal.io.disk.as_ref(), &segment.path())?;
             }
             if gone.is_empty() {

@@ -27,7 +27,7 @@ impl Inner {
         ReadableEnd {
             offset,
             sealed,
-            cuts: self.shape.cuts,
+            cuts: self.shape.truncation_count,
         }
     }
 
@@ -43,7 +43,7 @@ impl Inner {
 
 impl Journal {
     /// Returns the segment's file, opening it if necessary.
-    pub(super) fn readable(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
+    pub(super) fn open_for_read(&self, segment: &Arc<Segment>) -> io::Result<Arc<dyn DiskFile>> {
         let (sealed, file) = segment.with(|body| (body.sealed, body.file.clone()));
         let file = match file {
             Some(file) => file,
@@ -59,14 +59,14 @@ impl Journal {
             }
         };
         if sealed {
-            self.keep_warm(segment);
+            self.touch_lru(segment);
         }
         Ok(file)
     }
 
     /// Records a use of a sealed segment in the node's LRU of open files, which may close another. Call this after setting the
     /// segment's file or index, so that the LRU knows of everything that is open.
-    pub(super) fn keep_warm(&self, segment: &Arc<Segment>) {
+    pub(super) fn touch_lru(&self, segment: &Arc<Segment>) {
         let bytes = segment.with(|body| body.index_bytes());
         self.io.warm.touch(segment, bytes);
     }
@@ -81,7 +81,7 @@ impl Journal {
 
     /// Builds a segment's sparse index by scanning its batch headers.
     pub(super) fn load(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
-        let file = self.readable(segment)?;
+        let file = self.open_for_read(segment)?;
         let index_of = |from, _: &_| Ok(self.inner.lock().index_of(from));
         let mut end = self.inner.lock().readable_end(segment);
         if end.sealed {
@@ -106,12 +106,12 @@ impl Journal {
             return Err(ReadError::Corrupt(walked.bad_range(segment, end.offset)));
         }
         if end.sealed && marks.is_empty() {
-            self.hold_against_sealed(segment, end.offset, &walked)?;
+            self.compare_headers_with_digest(segment, end.offset, &walked)?;
         }
         walked.index.retain(|spot| spot.offset < end.offset);
         walked.index.shrink_to_fit();
         let inner = self.inner.lock();
-        if inner.shape.cuts == end.cuts {
+        if inner.shape.truncation_count == end.cuts {
             segment.with(|body| {
                 // Keep an index that was set meanwhile: it may include later appends.
                 body.index.get_or_insert(walked.index);
@@ -120,7 +120,7 @@ impl Journal {
         }
         drop(inner);
         if end.sealed {
-            self.keep_warm(segment);
+            self.touch_lru(segment);
         }
         Ok(())
     }

@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::Xxh3;
 use super::config::ReadError;
 use super::integrity::check::CheckError;
 use super::integrity::damage::{BadRange, DamageKind};
-use super::segment::{Seek, Segment, Spot};
+use super::segment::{IndexEntry, Seek, Segment};
 use super::{Journal, StoredEntry};
 use crate::disk::Window;
 
@@ -65,13 +65,13 @@ impl Journal {
             if let Some(StoredEntry::Data { batch, .. }) = inner.tail.get(behind) {
                 return Ok(Some(batch.base_offset()));
             }
-            (shape.segment_by_index(behind), shape.cuts)
+            (shape.segment_by_index(behind), shape.truncation_count)
         };
         let Some(segment) = segment else {
             return Ok(None);
         };
         let located = self.locate_index(&segment, index + 1);
-        let located = self.judged(&segment, cuts, located)?;
+        let located = self.mark_on_error(&segment, cuts, located)?;
         Ok(Some(located.header.base_offset))
     }
 
@@ -102,7 +102,7 @@ impl Journal {
             (
                 inner.shape.start_offset(),
                 inner.shape.segments.iter().cloned().collect::<Vec<_>>(),
-                inner.shape.cuts,
+                inner.shape.truncation_count,
             )
         };
         let (mut low, mut high) = (0, segments.len());
@@ -110,7 +110,7 @@ impl Journal {
             let middle = low.midpoint(high);
             let before = segments
                 .get(middle)
-                .map(|segment| self.judged(segment, cuts, self.first_stamp(segment)))
+                .map(|segment| self.mark_on_error(segment, cuts, self.first_stamp(segment)))
                 .transpose()?;
             if before.is_some_and(|first| first < stamp_us) {
                 low = middle + 1
@@ -122,14 +122,14 @@ impl Journal {
             return Ok(start);
         };
         let found = self.search_stamp(segment, stamp_us);
-        Ok(self.judged(segment, cuts, found)?.max(start))
+        Ok(self.mark_on_error(segment, cuts, found)?.max(start))
     }
 
     fn first_stamp(&self, segment: &Arc<Segment>) -> Result<u64, ReadError> {
         if let Some(stamp) = segment.with(|body| body.first_stamp) {
             return Ok(stamp);
         }
-        let file = self.readable(segment)?;
+        let file = self.open_for_read(segment)?;
         let header = header_at(
             segment,
             &mut Window::new(file.as_ref()),
@@ -143,7 +143,7 @@ impl Journal {
     fn search_stamp(&self, segment: &Arc<Segment>, stamp_us: u64) -> Result<u64, ReadError> {
         let end = self.inner.lock().disk_end(segment);
         let spot = self.spot_before(segment, Seek::Stamp(stamp_us))?;
-        let file = self.readable(segment)?;
+        let file = self.open_for_read(segment)?;
         let mut window = Window::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         while offset < end {
@@ -163,7 +163,7 @@ impl Journal {
             let begin = self.first_index_kept();
             match self.digest_from(begin, upto_offset) {
                 // Trimmed while it was read.
-                Err(_) if self.begins_behind(begin) => {}
+                Err(_) if self.is_trimmed_index(begin) => {}
                 digest => return digest,
             }
         }
@@ -191,7 +191,7 @@ impl Journal {
             let base = segments
                 .first()
                 .map_or(upto_offset, |(segment, _)| segment.name.base_offset);
-            (segments, base, inner.shape.cuts)
+            (segments, base, inner.shape.truncation_count)
         };
         let mut whole = Xxh3::new();
         let mut digests = Vec::with_capacity(segments.len());
@@ -207,19 +207,19 @@ impl Journal {
                 segment.len()
             } else {
                 let last = self.locate_offset(&segment, end_offset - 1);
-                let last = self.judged(&segment, cuts, last)?;
+                let last = self.mark_on_error(&segment, cuts, last)?;
                 last.pos + last.header.batch_length
             };
             let mut own = Xxh3::new();
             let hashed = self.hash(&segment, len, &mut [&mut whole, &mut own]);
-            self.judged(&segment, cuts, hashed.map_err(ReadError::Io))?;
+            self.mark_on_error(&segment, cuts, hashed.map_err(ReadError::Io))?;
             let found = SegmentDigest {
                 base_offset: segment.name.base_offset,
                 end_offset,
                 xxh3: own.digest(),
             };
             if whole_segment {
-                self.hold_against_kept(&found)?;
+                self.compare_with_digest_file(&found)?;
             }
             digests.push(found);
             segment_bytes.push(len);
@@ -235,7 +235,7 @@ impl Journal {
 
     /// Checks a sealed segment in full if `found` differs from its digest file or there is none, so that any damage is marked
     /// and repaired.
-    fn hold_against_kept(&self, found: &SegmentDigest) -> Result<(), ReadError> {
+    fn compare_with_digest_file(&self, found: &SegmentDigest) -> Result<(), ReadError> {
         if self.known_digest(found.base_offset).as_ref() == Some(found) {
             return Ok(());
         }
@@ -251,7 +251,7 @@ impl Journal {
     }
 
     fn hash(&self, segment: &Arc<Segment>, len: u64, into: &mut [&mut Xxh3]) -> io::Result<()> {
-        let file = self.readable(segment)?;
+        let file = self.open_for_read(segment)?;
         let mut buf = vec![0; 256 << 10];
         let mut pos = 0;
         while pos < len {
@@ -265,8 +265,12 @@ impl Journal {
         Ok(())
     }
 
-    pub(super) fn spot_before(&self, segment: &Arc<Segment>, at: Seek) -> Result<Spot, ReadError> {
-        let start = Spot {
+    pub(super) fn spot_before(
+        &self,
+        segment: &Arc<Segment>,
+        at: Seek,
+    ) -> Result<IndexEntry, ReadError> {
+        let start = IndexEntry {
             index: segment.name.first_index,
             offset: segment.name.base_offset,
             pos: 0,
@@ -274,7 +278,7 @@ impl Journal {
         };
         // The LRU may evict the index between loading and using it, so retry.
         for _ in 0..16 {
-            match segment.spot_before(at) {
+            match segment.index_entry_before(at) {
                 Ok(spot) => return Ok(spot.unwrap_or(start)),
                 Err(_) => self.load(segment)?,
             }
@@ -330,10 +334,10 @@ impl Journal {
     fn step_to(
         &self,
         segment: &Arc<Segment>,
-        spot: Spot,
+        spot: IndexEntry,
         enough: &mut dyn FnMut(&BatchHeader) -> bool,
     ) -> Result<Located, ReadError> {
-        let file = self.readable(segment)?;
+        let file = self.open_for_read(segment)?;
         let mut window = Window::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         loop {

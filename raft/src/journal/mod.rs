@@ -14,23 +14,23 @@
 //! A failed write or sync is final: every pending and later callback gets the error, and `Io::fatal` is called once. A write
 //! that finds the disk full waits instead; see `writer`.
 //!
-//! `pointers` and `shape` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
+//! `pointers` and `log_metadata` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
 //! corruption later, `repair` replaces it with another replica's bytes, and `producers` deduplicates batches.
 //!
 //! `inner` is locked briefly, and never during a callback or I/O. A segment's own locks are taken inside it. The journal must
 //! not know openraft, gRPC, or what messages mean.
 
 mod append;
-mod begin;
 mod config;
 mod cut;
 mod files;
 pub(crate) mod integrity;
+mod log_metadata;
 mod lookup;
 mod names;
 mod page_cache;
-pub(crate) mod places;
 mod pointers;
+pub(crate) mod position_resolver;
 pub(crate) mod producers;
 pub(crate) mod quarantine;
 mod read;
@@ -39,7 +39,7 @@ pub(crate) mod repair;
 mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
-mod shape;
+mod snapshot;
 mod tail;
 pub(crate) mod transactions;
 mod turn;
@@ -58,7 +58,6 @@ use imprint_proto::batch::{AdmittedBatch, StampedBatch};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-pub use begin::Cut;
 pub use config::{AppendError, JournalConfig, OpenError, ReadError};
 pub use integrity::check::{CheckError, Checked, KeptDigests};
 pub use integrity::damage::{BadRange, DamageKind};
@@ -66,11 +65,12 @@ pub use lookup::{GroupDigest, SegmentDigest};
 pub use producers::transactions::{ProducerState, TransactionRefusal};
 pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};
 pub use read::{ReadBatches, StampedRead};
-pub(crate) use recovery::foreign::{Belongs, follow, misnamed};
+pub(crate) use recovery::foreign::{Belongs, misnamed, names_in_order};
 pub use recovery::{Rescue, RescueError, StartCut};
 pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
+pub use snapshot::Cut;
 pub use transactions::AbortedRange;
 pub use turn::{Row, Turn};
 pub use unknown::{group_dir, set_aside_unknown_groups};
@@ -79,10 +79,10 @@ pub use void::VoidOutcome;
 pub use crate::statelog::{ControlKind, Done, LogPos, RollSettings, StateLog, VoteRecord};
 
 use crate::disk::Io;
-use integrity::damage::DamageBook;
-use integrity::proof::Unproved;
-use producers::{Keeping, ProducerTable};
-use shape::Shape;
+use integrity::damage::DamageMap;
+use integrity::proof::Unverified;
+use log_metadata::LogMetadata;
+use producers::{PersistState, ProducerTable};
 use tail::TailCache;
 use writer::Queue;
 
@@ -117,7 +117,7 @@ impl NewEntry {
     }
 
     /// Whether this is a proposed batch of an idempotent producer, which needs the sequence check.
-    fn names_producer(&self) -> bool {
+    fn has_producer(&self) -> bool {
         matches!(self, Self::Admit { batch, .. } if batch.producer().is_some())
     }
 }
@@ -161,16 +161,16 @@ pub struct Journal {
     cfg: JournalConfig,
     state: Arc<StateLog>,
     inner: Mutex<Inner>,
-    damage: DamageBook,
-    unproved: Unproved,
+    damage: DamageMap,
+    unproved: Unverified,
     aborted: transactions::AbortedIndexes,
-    room: Notify,
+    unsynced_drained: Notify,
 }
 
 struct Inner {
-    shape: Shape,
+    shape: LogMetadata,
     producers: ProducerTable,
-    keeping: Keeping,
+    producer_persistence: PersistState,
     tail: TailCache,
     queue: Queue,
     vote: Option<VoteRecord>,
@@ -182,10 +182,10 @@ struct Inner {
     /// On a full disk, writes fail instead of waiting for space.
     stop_waiting: bool,
     /// Offsets in the active segment whose checksums recovery did not verify, because the shutdown was clean.
-    unread: Option<Range<u64>>,
+    unverified_range: Option<Range<u64>>,
 }
 
-fn failed_before(reason: &str) -> io::Error {
+fn journal_failed_error(reason: &str) -> io::Error {
     io::Error::other(format!("the journal has failed: {reason}"))
 }
 
@@ -273,7 +273,7 @@ impl Journal {
     /// Backpressure for appends: waits until fewer than `max_unsynced_bytes` are unsynced, or the journal has failed.
     pub async fn wait_for_room(&self) {
         loop {
-            let freed = self.room.notified();
+            let freed = self.unsynced_drained.notified();
             {
                 let inner = self.inner.lock();
                 if inner.failed.is_some()
@@ -287,13 +287,13 @@ impl Journal {
     }
 
     /// The offsets in the active segment that recovery did not verify after a clean shutdown. Later calls return `None`.
-    pub(crate) fn take_unread(&self) -> Option<Range<u64>> {
-        self.inner.lock().unread.take()
+    pub(crate) fn take_unverified_range(&self) -> Option<Range<u64>> {
+        self.inner.lock().unverified_range.take()
     }
 
     /// The first of `places` that conflicts with a committed entry here: same index, different term. `places` must be
     /// ascending.
-    pub(crate) fn committed_otherwise(
+    pub(crate) fn first_committed_conflict(
         &self,
         places: impl Iterator<Item = LogPos>,
     ) -> Option<LogPos> {

@@ -6,7 +6,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::integrity::damage::Companion;
+use super::integrity::damage::Sidecar;
 use super::quarantine::{Quarantine, Reason};
 use super::segment::Segment;
 use super::writer::Work;
@@ -14,30 +14,30 @@ use super::{CheckError, Journal};
 use crate::disk::{DiskFile, OpenMode, is_no_space};
 
 /// Bytes copied between syncs. A single sync of a large file could be mistaken for a hung disk.
-const PIECE: usize = 8 << 20;
+const COPY_CHUNK_BYTES: usize = 8 << 20;
 
 /// The active segment, and its open file.
-type Written = (Arc<Segment>, Arc<dyn DiskFile>);
+type ActiveFile = (Arc<Segment>, Arc<dyn DiskFile>);
 
 impl Journal {
     /// Whether the active segment's open file was removed, moved or replaced. Blocks briefly.
     pub fn writes_without_name(&self) -> io::Result<bool> {
-        Ok(self.nameless()?.is_some())
+        Ok(self.unlinked_active()?.is_some())
     }
 
     /// Rewrites the active segment from its open file if that was removed, moved or replaced. Runs in order with the appends.
     /// On a full disk it logs an error and changes nothing.
     pub async fn name_again(self: &Arc<Self>) -> io::Result<()> {
-        self.perform(vec![Self::naming()]).await
+        self.perform(vec![Self::relink_work()]).await
     }
 
     /// The writer's work item for [`Journal::name_again`].
-    pub(super) fn naming() -> Work {
+    pub(super) fn relink_work() -> Work {
         Work::Disk(Box::new(|journal| {
-            let Some((segment, file)) = journal.nameless()? else {
+            let Some((segment, file)) = journal.unlinked_active()? else {
                 return Ok(());
             };
-            match journal.write_again(&segment, file.as_ref()) {
+            match journal.rewrite_unlinked(&segment, file.as_ref()) {
                 Err(error) if is_no_space(&error) => {
                     tracing::error!(
                         group = journal.group, path = %segment.path().display(), %error,
@@ -74,7 +74,7 @@ impl Journal {
     }
 
     /// The active segment and its open file. `None` before the first append and during a roll.
-    pub(super) fn written(&self) -> Option<Written> {
+    pub(super) fn open_active(&self) -> Option<ActiveFile> {
         let inner = self.inner.lock();
         let segments = inner.shape.segments.iter().rev();
         segments.cloned().find_map(|segment| {
@@ -84,20 +84,20 @@ impl Journal {
     }
 
     /// The active segment, if its path no longer leads to its open file.
-    fn nameless(&self) -> io::Result<Option<Written>> {
-        let Some((segment, file)) = self.written() else {
+    fn unlinked_active(&self) -> io::Result<Option<ActiveFile>> {
+        let Some((segment, file)) = self.open_active() else {
             return Ok(None);
         };
         let named = self.io.disk.file_id(&segment.path())?;
         Ok((named != Some(file.id()?)).then_some((segment, file)))
     }
 
-    fn write_again(&self, segment: &Segment, file: &dyn DiskFile) -> io::Result<()> {
+    fn rewrite_unlinked(&self, segment: &Segment, file: &dyn DiskFile) -> io::Result<()> {
         let (disk, path) = (self.io.disk.as_ref(), segment.path());
         // Stop preallocating: the zeros would go to the file that is being replaced.
         segment.extent.lock().closed = true;
         disk.create_dir_all(&self.dir)?;
-        let aside = Companion::Mend.path(&path);
+        let aside = Sidecar::Mend.path(&path);
         if let Err(error) = copy(file, disk.open(&aside, OpenMode::Truncate)?.as_ref()) {
             // If this fails too, the next start removes the file.
             drop(disk.remove_file(&aside));
@@ -121,7 +121,7 @@ impl Journal {
 
 fn copy(from: &dyn DiskFile, to: &dyn DiskFile) -> io::Result<()> {
     let len = from.len()?;
-    let mut piece = vec![0; PIECE.min(usize::try_from(len).unwrap_or(PIECE))];
+    let mut piece = vec![0; COPY_CHUNK_BYTES.min(usize::try_from(len).unwrap_or(COPY_CHUNK_BYTES))];
     let mut at = 0;
     while at < len {
         let got = from.read_at(&mut piece, at)?;

@@ -24,7 +24,10 @@ impl Journal {
         let (file, sealed) = run
             .segment
             .with(|body| Some((body.file.clone()?, body.sealed)))?;
-        let spot = run.segment.spot_before(Seek::Offset(offset)).ok()??;
+        let spot = run
+            .segment
+            .index_entry_before(Seek::Offset(offset))
+            .ok()??;
         let ahead = if spot.offset == offset {
             0
         } else {
@@ -51,8 +54,8 @@ impl Journal {
         let wanted = Some(run.bytes_from(&first)).filter(|bytes| *bytes <= MAX_BYTES)?;
         let bytes = file.read_cached(wanted as usize, first.pos)?;
         if sealed {
-            self.keep_warm(&run.segment);
+            self.touch_lru(&run.segment);
         }
-        self.cut_run(&run, run.below, &first, bytes).ok()
+        self.verify_run(&run, run.below, &first, bytes).ok()
     }
 }

@@ -18,9 +18,9 @@ pub(crate) enum Reason {
     /// A file that does not belong here, such as an older copy or another log's segment.
     Foreign,
     /// Data after the point of an interrupted truncation.
-    CutBegun,
+    InterruptedTruncation,
     /// A tail that was truncated on the leader's authority.
-    CutByLeader,
+    TruncatedByLeader,
     /// Segments dropped for a snapshot, because all peers have trimmed the missing range.
     BelowStart,
     /// Data that an operator gave up, because no replica has an intact copy.
@@ -33,8 +33,8 @@ impl fmt::Display for Reason {
             Self::TornTail => "torn-tail",
             Self::Damaged => "damaged",
             Self::Foreign => "foreign",
-            Self::CutBegun => "cut-begun",
-            Self::CutByLeader => "cut-by-leader",
+            Self::InterruptedTruncation => "cut-begun",
+            Self::TruncatedByLeader => "cut-by-leader",
             Self::BelowStart => "below-start",
             Self::GivenUp => "given-up",
         })
@@ -49,7 +49,7 @@ pub(crate) struct Quarantine<'a> {
 }
 
 /// Bytes copied at a time.
-const COPY: usize = 256 << 10;
+const COPY_CHUNK_BYTES: usize = 256 << 10;
 
 impl<'a> Quarantine<'a> {
     /// The quarantine of the data directory that contains `group_dir`, which is `groups/<id>`.
@@ -85,7 +85,8 @@ impl<'a> Quarantine<'a> {
         let mut window = Window::new(file);
         let mut at = range.start;
         while at < range.end {
-            let len = usize::try_from((range.end - at).min(COPY as u64)).unwrap_or(COPY);
+            let len = usize::try_from((range.end - at).min(COPY_CHUNK_BYTES as u64))
+                .unwrap_or(COPY_CHUNK_BYTES);
             match window.get(at, len, len) {
                 Ok(bytes) => aside.write_all_at(&[bytes], at - range.start)?,
                 Err(error) => {

@@ -10,9 +10,9 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch, peek_length};
 
 use super::config::ReadError;
+use super::log_metadata::LogMetadata;
 use super::lookup::{Located, corrupt};
-use super::segment::{Segment, Spot};
-use super::shape::Shape;
+use super::segment::{IndexEntry, Segment};
 use super::{Inner, Journal, LogPos, StoredEntry};
 
 /// The result of a client's read: whole batches that share memory with the log.
@@ -27,7 +27,7 @@ pub struct StampedRead {
 }
 
 impl StampedRead {
-    fn of(shape: &Shape, offset: u64, batches: Vec<StampedBatch>) -> Self {
+    fn of(shape: &LogMetadata, offset: u64, batches: Vec<StampedBatch>) -> Self {
         let next_offset = batches.last().map_or(offset, StampedBatch::next_offset);
         let first = batches.first().map_or(offset, StampedBatch::base_offset);
         Self {
@@ -217,7 +217,7 @@ impl Inner {
     }
 
     /// The number of batches from `spot` up to, but not including, the Raft index `index`.
-    pub(super) fn batches_between(&self, spot: Spot, index: u64) -> u64 {
+    pub(super) fn batches_between(&self, spot: IndexEntry, index: u64) -> u64 {
         let controls = self
             .shape
             .controls
@@ -269,15 +269,15 @@ impl Journal {
                 let inner = self.inner.lock();
                 (
                     inner.plan_entries(&mut at, to, &mut out, &mut budget)?,
-                    inner.shape.cuts,
+                    inner.shape.truncation_count,
                 )
             };
             let Next::Disk { run, first } = next else {
                 return Ok(out);
             };
             let batches = match self.read_entries(&run, first, &budget) {
-                Err(_) if self.inner.lock().shape.cuts != cuts => continue,
-                result => self.judged(&run.segment, cuts, result)?,
+                Err(_) if self.inner.lock().shape.truncation_count != cuts => continue,
+                result => self.mark_on_error(&run.segment, cuts, result)?,
             };
             if batches.is_empty() {
                 return Ok(out);
@@ -400,7 +400,7 @@ impl Journal {
                         max_count: u64::MAX,
                         max_bytes: budget.left,
                     },
-                    inner.shape.cuts,
+                    inner.shape.truncation_count,
                 )
             };
             let read = match source {
@@ -410,8 +410,8 @@ impl Journal {
                     .ok_or(io::Error::from(io::ErrorKind::WouldBlock))?),
             };
             let more = match read {
-                Err(_) if self.inner.lock().shape.cuts != cuts => continue,
-                result => match self.judged(&run.segment, cuts, result) {
+                Err(_) if self.inner.lock().shape.truncation_count != cuts => continue,
+                result => match self.mark_on_error(&run.segment, cuts, result) {
                     // Return the valid batches before the damage. The next read gets the error.
                     Err(ReadError::Corrupt(_)) if !batches.is_empty() => break,
                     Err(ReadError::Corrupt(range)) if !range.holds(at) && tries < 3 => {
@@ -498,13 +498,13 @@ impl Journal {
     ) -> Result<Vec<StampedBatch>, ReadError> {
         let wanted = usize::try_from(run.bytes_from(first)).map_err(io::Error::other)?;
         let bytes = self
-            .readable(&run.segment)?
+            .open_for_read(&run.segment)?
             .read_to_vec(wanted, first.pos)?;
-        self.cut_run(run, below.min(run.below), first, bytes)
+        self.verify_run(run, below.min(run.below), first, bytes)
     }
 
     /// Splits `bytes`, which were read starting at `first`, into whole batches and verifies them.
-    pub(super) fn cut_run(
+    pub(super) fn verify_run(
         &self,
         run: &Run,
         below: u64,
@@ -516,7 +516,7 @@ impl Journal {
         let mut batches = Vec::new();
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
         while offset < below && (batches.len() as u64) < run.max_count {
-            let Some(batch) = cut_batch(&mut rest, self.group, offset, stamp)
+            let Some(batch) = split_off_batch(&mut rest, self.group, offset, stamp)
                 .map_err(|found| corrupt(segment, pos, offset, found))?
             else {
                 break;
@@ -547,7 +547,7 @@ fn without_partial_batch(mut bytes: Vec<u8>) -> Bytes {
 }
 
 /// Splits the next batch off `rest` and verifies it; `None` if it is incomplete.
-fn cut_batch(
+fn split_off_batch(
     rest: &mut Bytes,
     group: u64,
     offset: u64,

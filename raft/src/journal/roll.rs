@@ -9,26 +9,26 @@ use std::sync::Arc;
 
 use imprint_proto::batch::StampedBatch;
 
+use super::log_metadata::LogMetadata;
 use super::segment::Segment;
-use super::shape::Shape;
 use super::writer::Work;
 use super::{ControlKind, Journal, LogPos, RollSettings};
 use crate::statelog::{PendingCut, Record};
 
 impl RollSettings {
     /// Whether an entry with these settings is a roll entry.
-    pub(crate) fn rolls_at_once(self) -> bool {
+    pub(crate) fn is_roll_entry(self) -> bool {
         self.segment_span_us == Some(0)
     }
 }
 
 impl ControlKind {
     pub(super) fn is_roll(&self) -> bool {
-        matches!(self, Self::Settings(settings) if settings.rolls_at_once())
+        matches!(self, Self::Settings(settings) if settings.is_roll_entry())
     }
 }
 
-impl Shape {
+impl LogMetadata {
     /// Whether appending this batch opens a segment.
     pub(super) fn rolls(&self, batch: &StampedBatch) -> bool {
         let Some(active) = self.segments.back() else {
@@ -41,7 +41,7 @@ impl Shape {
             .saturating_sub(first_stamp.unwrap_or(u64::MAX));
         let too_old = self.roll.segment_span_us.is_some_and(|span| age >= span);
         let jumped = self
-            .jump
+            .purged_past_end
             .is_some_and(|jump| active.name.first_index <= jump);
         too_long || too_old || jumped || self.roll_entries().next().is_some()
     }
@@ -72,9 +72,13 @@ impl Journal {
     ///
     /// It is recorded as a pending truncation, which recovery finishes after a crash. Later appends wait in the writer's queue
     /// until it is done, so recovery never deletes a new segment along with these.
-    pub(super) fn plan_emptying(&self, shape: &mut Shape, gone: Vec<Arc<Segment>>) -> Vec<Work> {
+    pub(super) fn plan_delete_all_segments(
+        &self,
+        shape: &mut LogMetadata,
+        gone: Vec<Arc<Segment>>,
+    ) -> Vec<Work> {
         assert_eq!(shape.start_offset(), shape.next_offset(), "all is trimmed");
-        shape.cuts += 1;
+        shape.truncation_count += 1;
         shape.purged_stamp = shape.last_stamp;
         let group = self.group;
         let begin = Record::Base {
@@ -87,10 +91,12 @@ impl Journal {
                 whole: true,
             }),
         };
-        let below = shape.useless_controls_below();
+        let below = shape.first_needed_control();
         vec![
             Work::State(vec![begin, Record::ControlsDropped { group, below }]),
-            Work::Disk(Box::new(move |journal| journal.cut_files(&gone, None, 0))),
+            Work::Disk(Box::new(move |journal| {
+                journal.truncate_files(&gone, None, 0)
+            })),
             Work::State(vec![Record::CutDone { group }]),
         ]
     }

@@ -68,7 +68,7 @@ impl SegmentName {
 
 /// An entry of the sparse index: the location of one batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Spot {
+pub struct IndexEntry {
     /// Raft index.
     pub index: u64,
     /// Offset of the first message.
@@ -84,25 +84,25 @@ pub struct Spot {
 pub struct Segment {
     pub name: SegmentName,
     dir: Arc<Path>,
-    body: Mutex<Body>,
+    body: Mutex<SegmentState>,
     /// Keeps the preallocation job from writing zeros over appended batches.
     pub(super) extent: Mutex<Extent>,
     place: AtomicU64,
     /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
     /// appends. Taken before any other lock.
-    pub(super) beside: Mutex<u32>,
+    pub(super) sidecar_lock: Mutex<u32>,
 }
 
 /// A segment's mutable state.
 #[derive(Debug, Clone, Default)]
-pub struct Body {
+pub struct SegmentState {
     /// Total size of the batches, including those still queued for writing.
     pub len: u64,
     /// Timestamp of the first batch, if known.
     pub first_stamp: Option<u64>,
 
     /// The sparse index; `None` while it is not loaded.
-    pub index: Option<Vec<Spot>>,
+    pub index: Option<Vec<IndexEntry>>,
     /// Open while the segment is active or in the LRU of open files.
     pub file: Option<Arc<dyn DiskFile>>,
     /// Whether the segment is closed to writes.
@@ -113,7 +113,7 @@ pub struct Body {
 #[derive(Debug, Default)]
 pub(super) struct Extent {
     /// End of the bytes that the writer has claimed. Zeros are written only after it.
-    pub frontier: u64,
+    pub claimed_end: u64,
     /// End of the synced zeros.
     pub zeroed_end: u64,
     /// A preallocation job is queued or running.
@@ -135,10 +135,10 @@ impl Segment {
         Self {
             name,
             dir: Arc::clone(dir),
-            body: Mutex::new(Body::default()),
+            body: Mutex::new(SegmentState::default()),
             extent: Mutex::new(Extent::default()),
             place: AtomicU64::new(0),
-            beside: Mutex::default(),
+            sidecar_lock: Mutex::default(),
         }
     }
 
@@ -147,7 +147,7 @@ impl Segment {
     }
 
     /// Runs `act` under the segment's lock. `act` must be short and take no other lock.
-    pub fn with<T>(&self, act: impl FnOnce(&mut Body) -> T) -> T {
+    pub fn with<T>(&self, act: impl FnOnce(&mut SegmentState) -> T) -> T {
         act(&mut self.body.lock())
     }
 
@@ -158,7 +158,7 @@ impl Segment {
 
     /// The index entry from which to scan for `at`: the last one at or before an index or offset, or the last one before a
     /// time.
-    pub fn spot_before(&self, at: Seek) -> Result<Option<Spot>, NotLoaded> {
+    pub fn index_entry_before(&self, at: Seek) -> Result<Option<IndexEntry>, NotLoaded> {
         let body = self.body.lock();
         let index = body.index.as_ref().ok_or(NotLoaded)?;
         let behind = match at {
@@ -201,15 +201,15 @@ pub enum Seek {
 #[derive(Debug, Clone, Copy)]
 pub struct NotLoaded;
 
-impl Body {
+impl SegmentState {
     /// Bytes of the index in memory.
     pub fn index_bytes(&self) -> u64 {
         let spots = self.index.as_ref().map_or(0, Vec::capacity);
-        spots as u64 * size_of::<Spot>() as u64
+        spots as u64 * size_of::<IndexEntry>() as u64
     }
 
     /// Adds a batch at the end.
-    pub fn push(&mut self, spot: Spot, batch_len: u64) {
+    pub fn push(&mut self, spot: IndexEntry, batch_len: u64) {
         if self.len == 0 {
             self.first_stamp = Some(spot.stamp);
         }
@@ -229,7 +229,7 @@ impl Body {
 }
 
 /// Adds a batch to a sparse index if it is far enough from the last one in it.
-pub fn index_push(index: &mut Vec<Spot>, spot: Spot) {
+pub fn index_push(index: &mut Vec<IndexEntry>, spot: IndexEntry) {
     let far = index.last().is_none_or(|last| {
         spot.pos.saturating_sub(last.pos) >= INDEX_STEP
             || spot.index.saturating_sub(last.index) >= INDEX_STEP_ENTRIES

@@ -21,7 +21,7 @@ pub struct TailCache {
     bytes: u64,
     /// Total bytes ever pushed, including evicted entries.
     pushed: u64,
-    /// One sample every [`MARK_BYTES`]: an entry's index, and the value of `pushed` before it.
+    /// One sample every [`SAMPLE_BYTES`]: an entry's index, and the value of `pushed` before it.
     marks: VecDeque<(u64, u64)>,
 }
 
@@ -32,12 +32,12 @@ struct TailEntry {
 }
 
 /// Entries within this multiple of the cache's size limit are assumed to be in the page cache.
-const NEAR_TIMES: u64 = 16;
+const PAGE_CACHE_FACTOR: u64 = 16;
 /// Uncommitted entries may fill this multiple of the size limit. With the defaults, that is the bytes that producers may have
 /// in flight to a partition.
-const UNCOMMITTED_TIMES: u64 = 4;
+const UNCOMMITTED_FACTOR: u64 = 4;
 /// Bytes between two samples in `marks`.
-const MARK_BYTES: u64 = 1 << 20;
+const SAMPLE_BYTES: u64 = 1 << 20;
 
 /// The bytes charged for every entry, in addition to a batch's own length.
 const ENTRY_OVERHEAD_BYTES: u64 = 96;
@@ -112,7 +112,7 @@ impl TailCache {
     /// Adds the log's next entry. `offset` is the log end offset before it.
     pub fn push(&mut self, offset: u64, entry: StoredEntry) {
         let last = self.marks.back();
-        if last.is_none_or(|(_, pushed)| self.pushed - pushed >= MARK_BYTES) {
+        if last.is_none_or(|(_, pushed)| self.pushed - pushed >= SAMPLE_BYTES) {
             self.marks.push_back((entry.pos().index, self.pushed));
         }
         self.pushed += cost(&entry);
@@ -122,9 +122,9 @@ impl TailCache {
     }
 
     /// Evicts old entries above `max_bytes` or the node's budget, but none after `synced_index`. Entries after
-    /// `committed_index` are about to be replicated and applied, so they may take [`UNCOMMITTED_TIMES`] times `max_bytes`.
+    /// `committed_index` are about to be replicated and applied, so they may take [`UNCOMMITTED_FACTOR`] times `max_bytes`.
     pub fn shrink(&mut self, max_bytes: u64, synced_index: u64, committed_index: u64) {
-        let near = max_bytes.saturating_mul(NEAR_TIMES);
+        let near = max_bytes.saturating_mul(PAGE_CACHE_FACTOR);
         let is_far = |mark: Option<&(u64, u64)>| mark.is_some_and(|m| self.pushed - m.1 > near);
         while is_far(self.marks.front()) {
             self.marks.pop_front();
@@ -132,7 +132,7 @@ impl TailCache {
         self.evict(max_bytes, synced_index.min(committed_index));
         let affordable = self.bytes.saturating_sub(self.budget.excess());
         self.evict(
-            max_bytes.saturating_mul(UNCOMMITTED_TIMES).min(affordable),
+            max_bytes.saturating_mul(UNCOMMITTED_FACTOR).min(affordable),
             synced_index,
         );
     }
@@ -152,7 +152,7 @@ impl TailCache {
         }
     }
 
-    /// Whether the entry is probably in the page cache: within [`NEAR_TIMES`] times the size limit from the end of the log.
+    /// Whether the entry is probably in the page cache: within [`PAGE_CACHE_FACTOR`] times the size limit from the end of the log.
     pub fn is_near(&self, index: u64) -> bool {
         self.marks.front().is_some_and(|(first, _)| index >= *first)
     }

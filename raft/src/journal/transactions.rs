@@ -12,7 +12,7 @@ use imprint_proto::batch::{AdmittedBatch, StampedBatch, Ticket};
 use imprint_proto::envelope;
 use parking_lot::Mutex;
 
-use super::integrity::damage::Companion;
+use super::integrity::damage::Sidecar;
 use super::segment::Segment;
 use super::{Journal, ProducerState, ReadError};
 use crate::disk::{ClusterMark, read_if_file, replace_file};
@@ -171,7 +171,7 @@ impl Journal {
             }
             (segment, segment_end)
         };
-        let (base, version) = (segment.name.base_offset, *segment.beside.lock());
+        let (base, version) = (segment.name.base_offset, *segment.sidecar_lock.lock());
         let cached = self
             .aborted
             .lock()
@@ -234,7 +234,7 @@ impl Journal {
     }
 
     fn load_aborted(&self, segment: &Segment, end: u64) -> Option<Arc<AbortedIndex>> {
-        let path = Companion::Aborted.path(&segment.path());
+        let path = Sidecar::Aborted.path(&segment.path());
         let bytes = read_if_file(self.io.disk.as_ref(), &path).ok()??;
         let index: AbortedIndex = envelope::decode_checked(bytes).ok()?;
         let fits = (index.group, index.upto) == (self.group, end)
@@ -244,12 +244,12 @@ impl Journal {
 
     /// Saves the index as a sidecar. A failure is only logged, since the index can be rebuilt.
     fn save_aborted(&self, segment: &Segment, version: u32, index: &AbortedIndex) {
-        let current = segment.beside.lock();
+        let current = segment.sidecar_lock.lock();
         let closed = self.inner.lock().closed;
         if *current != version || closed || self.io.space.is_full() {
             return;
         }
-        let path = Companion::Aborted.path(&segment.path());
+        let path = Sidecar::Aborted.path(&segment.path());
         if let Err(error) = replace_file(
             self.io.disk.as_ref(),
             &path,

@@ -34,7 +34,7 @@ pub struct Turn {
 
 impl Turn {
     /// Whether all earlier proposals of the pipeline are in the log.
-    pub(super) fn has_come(&self) -> bool {
+    pub(super) fn is_next_in_order(&self) -> bool {
         self.taken.load(Ordering::Relaxed) == self.number
     }
 
@@ -52,10 +52,10 @@ mod tests {
     fn a_turn_that_was_passed_over_ends_the_row() {
         let mut row = Row::default();
         let turns: Vec<Turn> = (0..4).map(|_| row.next_turn()).collect();
-        assert!(turns[0].has_come() && !turns[1].has_come());
+        assert!(turns[0].is_next_in_order() && !turns[1].is_next_in_order());
         turns[0].take();
-        assert!(turns[1].has_come());
-        assert!(!turns[2].has_come(), "the second was never taken");
-        assert!(!turns[3].has_come() && !row.next_turn().has_come());
+        assert!(turns[1].is_next_in_order());
+        assert!(!turns[2].is_next_in_order(), "the second was never taken");
+        assert!(!turns[3].is_next_in_order() && !row.next_turn().is_next_in_order());
     }
 }

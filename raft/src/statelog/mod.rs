@@ -58,7 +58,7 @@ const COMPACT_FLOOR_BYTES: u64 = 1 << 20;
 
 /// Disk space reserved after the end of each copy. A trim or a topic's deletion must be recorded here before it can free any
 /// space.
-const KEPT_BYTES: u64 = 256 << 10;
+const RESERVED_BYTES: u64 = 256 << 10;
 
 /// The durable Raft state of all Raft groups on a node: votes, control entries and checkpoints, in a log kept as two copies.
 pub struct StateLog {
@@ -83,7 +83,7 @@ struct Inner {
     peers: peers::PeerStarts,
     /// The next flush must write `peers`.
     peers_changed: bool,
-    lazy_wanted: bool,
+    flush_requested: bool,
     /// Forces a compaction after the next flush, to recreate a copy that was removed or replaced.
     rewrite_wanted: bool,
     running: bool,
@@ -98,26 +98,26 @@ struct Files {
     len: u64,
     compacted_len: u64,
     /// Disk space is reserved up to this byte of each copy.
-    kept_to: u64,
+    reserved_to: u64,
 }
 
 /// A group commit: the records that are written to both copies with one sync each.
-struct Flight {
+struct GroupCommit {
     bytes: Bytes,
     pos: u64,
     records: Vec<Record>,
-    dones: Vec<Done>,
+    callbacks: Vec<Done>,
 }
 
 /// Joins the two parallel writes of a group commit. The one that finishes last completes it.
-struct Landing {
+struct Completion {
     left: AtomicUsize,
     error: Mutex<Option<io::Error>>,
-    flight: Mutex<Option<Flight>>,
+    flight: Mutex<Option<GroupCommit>>,
 }
 
 /// How one copy's write ended.
-enum Landed {
+enum CopyOutcome {
     /// The other copy's write is still in flight.
     First,
     /// Both copies' writes have finished.
@@ -209,7 +209,7 @@ impl StateLog {
             if inner.unflushed.is_empty() || inner.failed.is_some() {
                 return;
             }
-            inner.lazy_wanted = true;
+            inner.flush_requested = true;
         }
         self.start();
     }
@@ -232,7 +232,7 @@ impl StateLog {
             if inner.files.generation != files.generation || inner.failed.is_some() {
                 return;
             }
-            (inner.rewrite_wanted, inner.lazy_wanted) = (true, true);
+            (inner.rewrite_wanted, inner.flush_requested) = (true, true);
         }
         tracing::error!(
             dir = %self.dir.display(),
@@ -296,8 +296,8 @@ impl StateLog {
 
     /// Flushes until nothing is queued. Exactly one such job exists while `running` is set.
     fn work(self: Arc<Self>) {
-        while let Some((flight, files)) = self.take_off() {
-            let landing = Arc::new(Landing {
+        while let Some((flight, files)) = self.next_group_commit() {
+            let landing = Arc::new(Completion {
                 left: AtomicUsize::new(2),
                 error: Mutex::new(None),
                 flight: Mutex::new(Some(flight)),
@@ -305,54 +305,54 @@ impl StateLog {
             let (log, second) = (Arc::clone(&self), Arc::clone(&landing));
             let file = Arc::clone(&files.copies[1]);
             self.io.offload.run(Box::new(move || {
-                if let Landed::Last = log.land(&second, &file) {
+                if let CopyOutcome::Last = log.write_copy(&second, &file) {
                     log.work();
                 }
             }));
-            match self.land(&landing, &files.copies[0]) {
-                Landed::Last => {}
-                Landed::First | Landed::Waits => return,
+            match self.write_copy(&landing, &files.copies[0]) {
+                CopyOutcome::Last => {}
+                CopyOutcome::First | CopyOutcome::Waits => return,
             }
         }
     }
 
     /// Retries a copy's write after the disk was full.
-    fn land_again(self: Arc<Self>, landing: Arc<Landing>, file: Arc<dyn DiskFile>) {
+    fn retry_copy(self: Arc<Self>, landing: Arc<Completion>, file: Arc<dyn DiskFile>) {
         let offload = Arc::clone(&self.io.offload);
         offload.run(Box::new(move || {
-            if let Landed::Last = self.land(&landing, &file) {
+            if let CopyOutcome::Last = self.write_copy(&landing, &file) {
                 self.work();
             }
         }));
     }
 
-    /// Reserves [`KEPT_BYTES`] of disk space after the end of both copies, if at most half of that is left.
-    fn keep_room(&self) {
+    /// Reserves [`RESERVED_BYTES`] of disk space after the end of both copies, if at most half of that is left.
+    fn reserve_space(&self) {
         let files = self.inner.lock().files.clone();
-        if files.len + KEPT_BYTES / 2 < files.kept_to {
+        if files.len + RESERVED_BYTES / 2 < files.reserved_to {
             return;
         }
         let mut kept = files
             .copies
             .iter()
-            .map(|copy| copy.keep_room(files.len, KEPT_BYTES));
+            .map(|copy| copy.keep_room(files.len, RESERVED_BYTES));
         // A failure is ignored here: a later write reports the full disk.
         if kept.all(|kept| kept.is_ok()) {
             let mut inner = self.inner.lock();
             if inner.files.generation == files.generation {
-                inner.files.kept_to = files.len + KEPT_BYTES;
+                inner.files.reserved_to = files.len + RESERVED_BYTES;
             }
         }
     }
 
     /// Encodes everything that is queued as the next group commit. If nothing is, clears `running` and returns `None`.
-    fn take_off(&self) -> Option<(Flight, Files)> {
+    fn next_group_commit(&self) -> Option<(GroupCommit, Files)> {
         let mut inner = self.inner.lock();
-        if inner.queue.is_empty() && !inner.lazy_wanted {
+        if inner.queue.is_empty() && !inner.flush_requested {
             inner.running = false;
             return None;
         }
-        inner.lazy_wanted = false;
+        inner.flush_requested = false;
         let unflushed = std::mem::take(&mut inner.unflushed);
         let lazy: Vec<_> = unflushed
             .into_iter()
@@ -375,18 +375,22 @@ impl StateLog {
             .iter()
             .for_each(|record| record::encode_into(record, &mut bytes));
         Some((
-            Flight {
+            GroupCommit {
                 bytes: bytes.freeze(),
                 pos: files.len,
                 records,
-                dones,
+                callbacks: dones,
             },
             files,
         ))
     }
 
     /// Writes and syncs one copy. If the other copy is done too, completes the group commit.
-    fn land(self: &Arc<Self>, landing: &Arc<Landing>, file: &Arc<dyn DiskFile>) -> Landed {
+    fn write_copy(
+        self: &Arc<Self>,
+        landing: &Arc<Completion>,
+        file: &Arc<dyn DiskFile>,
+    ) -> CopyOutcome {
         let flown = landing
             .flight
             .lock()
@@ -400,9 +404,9 @@ impl StateLog {
                     tracing::debug!(%error, "the state log is waiting for disk space");
                     let (log, landing) = (Arc::clone(self), Arc::clone(landing));
                     let file = Arc::clone(file);
-                    let again = move || log.land_again(landing, file);
+                    let again = move || log.retry_copy(landing, file);
                     self.io.space.wait(GATE_KEY, again);
-                    return Landed::Waits;
+                    return CopyOutcome::Waits;
                 }
                 written => {
                     if let Err(error) = written.and_then(|()| file.sync_data()) {
@@ -412,23 +416,23 @@ impl StateLog {
             }
         }
         if landing.left.fetch_sub(1, Ordering::AcqRel) > 1 {
-            return Landed::First;
+            return CopyOutcome::First;
         }
         let flight = landing.flight.lock().take();
         let error = landing.error.lock().take();
         match (flight, error) {
             // Another log's sync failed meanwhile. The node is stopping, and must acknowledge no more votes.
             (Some(flight), None) if self.io.has_failed() => {
-                self.end("the disk has failed", flight.dones);
+                self.end("the disk has failed", flight.callbacks);
             }
-            (Some(flight), None) => self.arrived(flight),
-            (Some(flight), Some(error)) => self.failed_with(&error, flight.dones),
+            (Some(flight), None) => self.complete_commit(flight),
+            (Some(flight), Some(error)) => self.failed_with(&error, flight.callbacks),
             (None, _) => {}
         }
-        Landed::Last
+        CopyOutcome::Last
     }
 
-    fn arrived(&self, flight: Flight) {
+    fn complete_commit(&self, flight: GroupCommit) {
         let len = {
             let mut state = self.state.lock();
             flight.records.iter().for_each(|record| state.apply(record));
@@ -442,7 +446,7 @@ impl StateLog {
                 std::mem::take(&mut inner.rewrite_wanted),
             )
         };
-        flight.dones.into_iter().for_each(|done| done(Ok(())));
+        flight.callbacks.into_iter().for_each(|done| done(Ok(())));
         let worth_it = wanted || len > COMPACT_FLOOR_BYTES.max(compacted_len.saturating_mul(2));
         if worth_it && let Err(error) = self.compact() {
             if is_no_space(&error) {
@@ -453,7 +457,7 @@ impl StateLog {
             self.fail(&format!("compacting the state log: {error}"), Vec::new());
             return;
         }
-        self.keep_room();
+        self.reserve_space();
     }
 
     fn compact(&self) -> io::Result<()> {
@@ -491,7 +495,7 @@ impl StateLog {
         let queued = {
             let mut inner = self.inner.lock();
             inner.failed.get_or_insert_with(|| reason.into());
-            inner.lazy_wanted = false;
+            inner.flush_requested = false;
             std::mem::take(&mut inner.queue)
         };
         for done in dones

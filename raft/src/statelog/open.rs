@@ -132,7 +132,7 @@ impl StateLog {
             dropped: BTreeSet::new(),
             peers,
             peers_changed: false,
-            lazy_wanted: false,
+            flush_requested: false,
             rewrite_wanted: false,
             running: false,
             failed: None,
@@ -166,7 +166,7 @@ pub(crate) fn examine(disk: &dyn Disk, dir: &Path) -> io::Result<Examined> {
 }
 
 /// Repairs both copies as a start would, for the offline tools.
-pub(crate) fn mend_copies(disk: &dyn Disk, dir: &Path) -> Result<(), StateLogError> {
+pub(crate) fn repair_copies(disk: &dyn Disk, dir: &Path) -> Result<(), StateLogError> {
     let wrap = |source| StateLogError::Io {
         dir: dir.to_owned(),
         source,
@@ -259,7 +259,7 @@ fn open_files(
         generation,
         len,
         compacted_len,
-        kept_to: 0,
+        reserved_to: 0,
     })
 }
 
@@ -281,19 +281,19 @@ pub(super) fn write_copies(
         record::encode_flush(0, Some(peers), &mut bytes);
     }
     let written = COPIES.iter().try_for_each(|name| {
-        let file = disk.open(&aside(dir, name), OpenMode::Truncate)?;
+        let file = disk.open(&temp_path(dir, name), OpenMode::Truncate)?;
         file.write_all_at(&[&bytes], 0)?;
         file.sync_all()
     });
     if let Err(error) = written {
         for name in COPIES {
             // If this fails too, the next compaction overwrites the file.
-            let _ = disk.remove_file(&aside(dir, name));
+            let _ = disk.remove_file(&temp_path(dir, name));
         }
         return Err(error);
     }
     for name in COPIES {
-        let renamed = disk.rename(&aside(dir, name), &dir.join(name));
+        let renamed = disk.rename(&temp_path(dir, name), &dir.join(name));
         // Hide the error's kind: once renaming has begun, a full disk must not be treated as temporary.
         renamed.map_err(|error| io::Error::other(error.to_string()))?;
         disk.sync_dir(dir)?;
@@ -302,6 +302,6 @@ pub(super) fn write_copies(
     open_files(disk, dir, generation, len, len)
 }
 
-fn aside(dir: &Path, name: &str) -> PathBuf {
+fn temp_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.new"))
 }

@@ -12,7 +12,7 @@ use crate::seams::Entropy;
 use crate::statelog::{Record, StateLog, VoteRecord};
 
 /// The minimum number of terms to skip: more elections than a Raft group can have between two nodes' backups.
-const TERMS_PASSED_OVER: u64 = 1_000;
+const MIN_TERM_BUMP: u64 = 1_000;
 
 /// Bumps the term of every replica that has ever voted, by 1,000 to 1,999. Call this before the replicas are opened. Blocks
 /// until the new terms are durable.
@@ -21,7 +21,7 @@ const TERMS_PASSED_OVER: u64 = 1_000;
 /// The state log could not be written. Some terms may have been raised.
 pub fn pass_over_terms(state: &Arc<StateLog>, entropy: &dyn Entropy) -> io::Result<()> {
     // Random, so that a second restore of the same backups does not reuse the terms of the first.
-    let more = TERMS_PASSED_OVER + entropy.next_u64() % TERMS_PASSED_OVER;
+    let more = MIN_TERM_BUMP + entropy.next_u64() % MIN_TERM_BUMP;
     let voted = state.groups().into_iter().filter_map(|group| {
         let vote = state.group(group)?.vote?;
         let vote = VoteRecord {

@@ -105,7 +105,8 @@ impl History {
         let known = self.0.entry(number).or_insert(ending);
         known.committed = ending.committed;
         known.epoch = known.epoch.or(ending.epoch);
-        known.is_native_commit = ending.committed && (known.is_native_commit || ending.is_native_commit);
+        known.is_native_commit =
+            ending.committed && (known.is_native_commit || ending.is_native_commit);
         known.open_at_us = known.open_at_us.into_iter().chain(ending.open_at_us).min();
         known.ended_us = known.ended_us.max(ending.ended_us);
     }
@@ -180,7 +181,11 @@ mod tests {
                 vec![(5, abort(90)), (6, commit(120))],
                 Committed,
             ),
-            ("a marker after an uncommitted decision", vec![(5, native(3, 115)), (5, abort(120))], Aborted),
+            (
+                "a marker after an uncommitted decision",
+                vec![(5, native(3, 115)), (5, abort(120))],
+                Aborted,
+            ),
             ("a gap", vec![(6, commit(120))], Ambiguous),
             ("an overlap", vec![(9, since(105))], Committed),
             ("no overlap", vec![(9, since(115))], Ambiguous),

@@ -18,11 +18,11 @@ use crate::rpc::PeerTable;
 #[repr(u8)]
 pub(crate) enum Unfit {
     /// Its log has a damaged range, and another replica may be able to lead.
-    Hole = 1,
+    DamagedRange = 1,
     /// A write or sync failed in an earlier run, or its log was reset, so it may lack acknowledged entries.
     Suspect = 2,
     /// Its volume replaced a lost one, and it has not caught up yet.
-    Renewed = 4,
+    ReplacedVolume = 4,
     /// Its node is shutting down.
     Stopping = 8,
 }
@@ -118,7 +118,7 @@ mod tests {
         let fitness = Fitness::default();
         assert!(!fitness.set(Unfit::Stopping, true));
         assert!(fitness.is_fit_except(Unfit::Stopping));
-        assert!(!fitness.set(Unfit::Hole, true));
+        assert!(!fitness.set(Unfit::DamagedRange, true));
         assert!(!fitness.is_fit_except(Unfit::Stopping));
     }
 
@@ -126,10 +126,10 @@ mod tests {
     fn fit_again_when_the_last_reason_is_gone() {
         let fitness = Fitness::default();
         assert!(fitness.is_fit());
-        assert!(!fitness.set(Unfit::Hole, true));
+        assert!(!fitness.set(Unfit::DamagedRange, true));
         assert!(!fitness.set(Unfit::Suspect, true));
-        assert!(!fitness.set(Unfit::Hole, false));
-        assert!(fitness.has(Unfit::Suspect) && !fitness.has(Unfit::Hole));
+        assert!(!fitness.set(Unfit::DamagedRange, false));
+        assert!(fitness.has(Unfit::Suspect) && !fitness.has(Unfit::DamagedRange));
         assert!(fitness.set(Unfit::Suspect, false));
         assert!(fitness.is_fit());
     }

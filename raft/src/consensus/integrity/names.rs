@@ -20,18 +20,18 @@ use crate::disk::{Io, moved_away, offloaded, read_if_file};
 use crate::{identity, version_mark};
 
 /// How often to check that the data directory and the files in active use still exist.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Sealed segments are checked only once in this many rounds.
-const LOOKS_PER_LIST: u64 = 5;
+const CHECKS_PER_LISTING: u64 = 5;
 
 /// The last seen contents of the files that only start-up reads. The node never removes them, so a missing one is rewritten.
 #[derive(Default)]
-struct SmallFiles([Option<Bytes>; 3]);
+struct StartupFiles([Option<Bytes>; 3]);
 
-impl SmallFiles {
+impl StartupFiles {
     const NAMES: [&str; 3] = [identity::FILE_NAME, FORMATION, version_mark::FILE_NAME];
 
-    fn keep(&mut self, io: &Io, data: &Path) {
+    fn restore_missing(&mut self, io: &Io, data: &Path) {
         for (name, held) in Self::NAMES.into_iter().zip(&mut self.0) {
             let path = data.join(name);
             let there = match read_if_file(io.disk.as_ref(), &path) {
@@ -57,31 +57,31 @@ impl SmallFiles {
 impl Groups {
     /// Checks periodically for removed or moved files and restores them. Runs until the node stops; spawn it once.
     pub async fn watch_names(self: Arc<Self>) {
-        let mut small = self.keep_small(SmallFiles::default()).await;
+        let mut small = self.restore_startup_files(StartupFiles::default()).await;
         for look in 1_u64.. {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(FILE_CHECK_INTERVAL).await;
             let io = self.io().clone();
             let has_lost_home = offloaded(self.io(), move || io.has_lost_home()).await;
             if has_lost_home.unwrap_or(false) {
                 self.io().fatal(None, &moved_away(&self.data_dir));
                 return;
             }
-            small = self.keep_small(small).await;
-            self.look_at_files(look.is_multiple_of(LOOKS_PER_LIST))
+            small = self.restore_startup_files(small).await;
+            self.check_log_files(look.is_multiple_of(CHECKS_PER_LISTING))
                 .await;
         }
     }
 
-    async fn keep_small(&self, mut small: SmallFiles) -> SmallFiles {
+    async fn restore_startup_files(&self, mut small: StartupFiles) -> StartupFiles {
         let (io, data) = (self.io().clone(), self.data_dir.clone());
         let kept = offloaded(self.io(), move || {
-            small.keep(&io, &data);
+            small.restore_missing(&io, &data);
             small
         });
         kept.await.unwrap_or_default()
     }
 
-    async fn look_at_files(&self, sealed_too: bool) {
+    async fn check_log_files(&self, sealed_too: bool) {
         let state = Arc::clone(&self.state);
         let journals: Vec<_> = self.all().iter().map(|g| Arc::clone(g.journal())).collect();
         let looked = offloaded(self.io(), move || {
@@ -110,7 +110,7 @@ impl Groups {
         for journal in looked.await.unwrap_or_default() {
             // This queues after writes that may be waiting for disk space. The timeout keeps it from delaying the other
             // checks.
-            let named = tokio::time::timeout(LOOK_EVERY, journal.name_again());
+            let named = tokio::time::timeout(FILE_CHECK_INTERVAL, journal.name_again());
             if let Ok(Err(error)) = named.await {
                 // A failed write has ended the process, or the journal is closed.
                 tracing::debug!(group = journal.group(), %error, "could not restore the active segment's file");

@@ -25,13 +25,13 @@ use crate::journal::{CheckError, SegmentDigest};
 
 /// The interval between rounds that compare unverified and disputed segments.
 const COMPARE_EVERY: Duration = Duration::from_secs(2);
-const SAY_AGAIN_AFTER: Duration = Duration::from_secs(60);
+const DISPUTE_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The most segments in one comparison, and the most disputed segments that a replica tracks.
 const COMPARED_AT_ONCE: usize = 256;
 
 /// The hashes that other replicas report for one segment.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-struct Heard {
+struct PeerHashes {
     /// From replicas that have a saved digest.
     proved: Vec<u64>,
     /// From replicas without a saved digest. 0 if the replica has not hashed the segment yet.
@@ -43,18 +43,18 @@ impl Groups {
     pub async fn prove(self: Arc<Self>) {
         loop {
             tokio::time::sleep(COMPARE_EVERY).await;
-            self.prove_segments().await;
+            self.verify_segments().await;
         }
     }
 
     /// Runs one round: hashes the segments without a digest, and compares them and the disputed ones with the other replicas.
-    pub(crate) async fn prove_segments(&self) {
-        for group in self.in_turn() {
+    pub(crate) async fn verify_segments(&self) {
+        for group in self.iter_open() {
             let unproved = group.journal().unproved();
             for some in unproved.chunks(COMPARED_AT_ONCE) {
                 let mut digests = Vec::with_capacity(some.len());
                 for base in some {
-                    digests.extend(self.look_at(&group, *base).await);
+                    digests.extend(self.unverified_digest(&group, *base).await);
                 }
                 self.compare(&group, &digests).await;
             }
@@ -69,8 +69,8 @@ impl Groups {
     }
 
     /// The digest of an unverified segment, computed on first use. `None` if the segment is damaged or cannot be read.
-    async fn look_at(&self, group: &Arc<Group>, base: u64) -> Option<SegmentDigest> {
-        let found = group.journal().found_digest(base);
+    async fn unverified_digest(&self, group: &Arc<Group>, base: u64) -> Option<SegmentDigest> {
+        let found = group.journal().computed_digest(base);
         if found.is_some() {
             return found;
         }
@@ -88,7 +88,7 @@ impl Groups {
             return;
         };
         let sources = self.sources_of(group);
-        let mut heard: BTreeMap<(u64, u64), Heard> = BTreeMap::new();
+        let mut heard: BTreeMap<(u64, u64), PeerHashes> = BTreeMap::new();
         let mut answered = 0;
         for node in &sources.nodes {
             let Ok(reply) = sources.digests(*node, first.base_offset).await else {
@@ -108,23 +108,23 @@ impl Groups {
         for one in own {
             let others = heard.remove(&(one.base_offset, one.end_offset));
             let others = others.unwrap_or_default();
-            let is_proved = group.journal().found_digest(one.base_offset).is_none();
+            let is_proved = group.journal().computed_digest(one.base_offset).is_none();
             let vote = match is_proved {
-                true => vote(one.xxh3, &others, replicas),
-                false if answered < replicas / 2 => Vote::Early,
-                false => first_vote(one.xxh3, &others),
+                true => verdict_with_digest(one.xxh3, &others, replicas),
+                false if answered < replicas / 2 => DigestVerdict::TooEarly,
+                false => verdict_without_digest(one.xxh3, &others),
             };
-            self.conclude(group, one, vote).await;
+            self.apply_verdict(group, one, vote).await;
         }
     }
 
-    async fn conclude(&self, group: &Arc<Group>, own: &SegmentDigest, vote: Vote) {
+    async fn apply_verdict(&self, group: &Arc<Group>, own: &SegmentDigest, vote: DigestVerdict) {
         let base = own.base_offset;
         let same = match vote {
-            Vote::Early => return,
-            Vote::Unclear => return group.dispute(base),
-            Vote::Same => true,
-            Vote::Outvoted => false,
+            DigestVerdict::TooEarly => return,
+            DigestVerdict::Unclear => return group.dispute(base),
+            DigestVerdict::Same => true,
+            DigestVerdict::Outvoted => false,
         };
         group.disputes.lock().bases.remove(&base);
         if !same {
@@ -147,7 +147,7 @@ pub(crate) struct Disputes {
     /// Base offsets, at most [`COMPARED_AT_ONCE`].
     bases: BTreeSet<u64>,
     /// When a dispute was last logged.
-    said: Option<Instant>,
+    logged_at: Option<Instant>,
 }
 
 impl Group {
@@ -167,14 +167,14 @@ impl Group {
         disputes.bases.iter().copied().collect()
     }
 
-    /// Records a disputed segment. Every round finds it again, so the error is logged at most once per [`SAY_AGAIN_AFTER`].
+    /// Records a disputed segment. Every round finds it again, so the error is logged at most once per [`DISPUTE_LOG_INTERVAL`].
     fn dispute(&self, base: u64) {
         let mut disputes = self.disputes.lock();
         if disputes.bases.len() < COMPARED_AT_ONCE {
             disputes.bases.insert(base);
         }
-        let said = &mut disputes.said;
-        if said.is_none_or(|at| at.elapsed() >= SAY_AGAIN_AFTER) {
+        let said = &mut disputes.logged_at;
+        if said.is_none_or(|at| at.elapsed() >= DISPUTE_LOG_INTERVAL) {
             *said = Some(Instant::now());
             tracing::error!(
                 group = self.id,
@@ -187,14 +187,14 @@ impl Group {
 
 /// The result of comparing a local segment's hash with the other replicas' hashes.
 #[derive(Debug, PartialEq, Eq)]
-enum Vote {
+enum DigestVerdict {
     /// No replica differs, or those that differ are outvoted.
     Same,
     /// Other replicas agree on different bytes, and outvote the local copy.
     Outvoted,
     Unclear,
     /// Too few replicas answered, or some have not hashed the segment yet.
-    Early,
+    TooEarly,
 }
 
 /// Returns how many of `others` equal `own`, and the size of the largest set that agrees on a different hash.
@@ -208,31 +208,31 @@ fn count(own: u64, others: &[u64]) -> (usize, usize) {
 }
 
 /// The verdict on a segment that has a saved digest.
-fn vote(own: u64, others: &Heard, replicas: usize) -> Vote {
+fn verdict_with_digest(own: u64, others: &PeerHashes, replicas: usize) -> DigestVerdict {
     let (same, differ) = count(own, &others.proved);
     if differ == 0 || same + 1 > replicas / 2 {
-        Vote::Same
+        DigestVerdict::Same
     } else if differ > replicas / 2 {
-        Vote::Outvoted
+        DigestVerdict::Outvoted
     } else {
-        Vote::Unclear
+        DigestVerdict::Unclear
     }
 }
 
 /// The verdict on a segment without a saved digest. Call only after enough replicas for a majority have answered.
-fn first_vote(own: u64, others: &Heard) -> Vote {
+fn verdict_without_digest(own: u64, others: &PeerHashes) -> DigestVerdict {
     let (same, differ) = match others.proved.is_empty() {
         false => count(own, &others.proved),
-        true if others.unproved.contains(&0) => return Vote::Early,
+        true if others.unproved.contains(&0) => return DigestVerdict::TooEarly,
         true => {
             let (same, differ) = count(own, &others.unproved);
             (same + 1, differ)
         }
     };
     match same.cmp(&differ) {
-        std::cmp::Ordering::Greater => Vote::Same,
-        std::cmp::Ordering::Less => Vote::Outvoted,
-        std::cmp::Ordering::Equal => Vote::Unclear,
+        std::cmp::Ordering::Greater => DigestVerdict::Same,
+        std::cmp::Ordering::Less => DigestVerdict::Outvoted,
+        std::cmp::Ordering::Equal => DigestVerdict::Unclear,
     }
 }
 
@@ -240,8 +240,8 @@ fn first_vote(own: u64, others: &Heard) -> Vote {
 mod tests {
     use super::*;
 
-    fn heard(proved: &[u64], unproved: &[u64]) -> Heard {
-        Heard {
+    fn heard(proved: &[u64], unproved: &[u64]) -> PeerHashes {
+        PeerHashes {
             proved: proved.to_vec(),
             unproved: unproved.to_vec(),
         }
@@ -250,30 +250,61 @@ mod tests {
     #[test]
     fn a_majority_of_all_replicas_decides() {
         for (proved, expected) in [
-            (&[][..], Vote::Same),
-            (&[1, 2], Vote::Same),
-            (&[2, 2], Vote::Outvoted),
-            (&[2], Vote::Unclear),
-            (&[2, 3], Vote::Unclear),
+            (&[][..], DigestVerdict::Same),
+            (&[1, 2], DigestVerdict::Same),
+            (&[2, 2], DigestVerdict::Outvoted),
+            (&[2], DigestVerdict::Unclear),
+            (&[2, 3], DigestVerdict::Unclear),
         ] {
-            assert_eq!(vote(1, &heard(proved, &[]), 3), expected, "{proved:?}");
+            assert_eq!(
+                verdict_with_digest(1, &heard(proved, &[]), 3),
+                expected,
+                "{proved:?}"
+            );
         }
     }
 
     #[test]
     fn whose_segments_nothing_proves_outvote_nobody_who_has_a_digest() {
-        assert_eq!(vote(1, &heard(&[], &[2, 2]), 3), Vote::Same);
-        assert_eq!(first_vote(2, &heard(&[1], &[2])), Vote::Outvoted);
-        assert_eq!(first_vote(1, &heard(&[1], &[2])), Vote::Same);
-        assert_eq!(first_vote(1, &heard(&[1, 2], &[])), Vote::Unclear);
+        assert_eq!(
+            verdict_with_digest(1, &heard(&[], &[2, 2]), 3),
+            DigestVerdict::Same
+        );
+        assert_eq!(
+            verdict_without_digest(2, &heard(&[1], &[2])),
+            DigestVerdict::Outvoted
+        );
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[1], &[2])),
+            DigestVerdict::Same
+        );
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[1, 2], &[])),
+            DigestVerdict::Unclear
+        );
     }
 
     #[test]
     fn where_nobody_has_a_digest_most_count_once_all_have_looked() {
-        assert_eq!(first_vote(1, &heard(&[], &[1, 0])), Vote::Early);
-        assert_eq!(first_vote(1, &heard(&[], &[1, 2])), Vote::Same);
-        assert_eq!(first_vote(1, &heard(&[], &[2, 2])), Vote::Outvoted);
-        assert_eq!(first_vote(1, &heard(&[], &[2])), Vote::Unclear);
-        assert_eq!(first_vote(1, &heard(&[], &[])), Vote::Same);
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[], &[1, 0])),
+            DigestVerdict::TooEarly
+        );
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[], &[1, 2])),
+            DigestVerdict::Same
+        );
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[], &[2, 2])),
+            DigestVerdict::Outvoted
+        );
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[], &[2])),
+            DigestVerdict::Unclear
+        );
+        assert_eq!(
+            verdict_without_digest(1, &heard(&[], &[])),
+            DigestVerdict::Same
+        );
     }
 }

@@ -15,13 +15,13 @@ use crate::consensus::groups::{GroupSpec, Groups, OpenGroupError};
 use crate::journal::Journal;
 
 /// The delay before a failed open is retried.
-const AGAIN_AFTER: Duration = Duration::from_secs(5);
+const REOPEN_DELAY: Duration = Duration::from_secs(5);
 
 /// Replicas that failed to reopen, each with the time of its next attempt.
 #[derive(Default)]
-pub(crate) struct Missed(Mutex<BTreeMap<u64, (Instant, GroupSpec)>>);
+pub(crate) struct ReopenRetries(Mutex<BTreeMap<u64, (Instant, GroupSpec)>>);
 
-impl Missed {
+impl ReopenRetries {
     pub(crate) fn forget(&self, group: u64) {
         self.0.lock().remove(&group);
     }
@@ -36,33 +36,33 @@ impl Missed {
 
 impl Groups {
     /// Opens a replica, and schedules a retry if that fails. For replicas whose original caller will not try again.
-    pub(crate) async fn open_for_sure(
+    pub(crate) async fn open_with_retry(
         &self,
         spec: GroupSpec,
     ) -> Result<Arc<Group>, OpenGroupError> {
         let group = spec.group_id;
-        let _turn = self.turns.of(group).await;
+        let _turn = self.replica_locks.lock_replica(group).await;
         // The replica was dropped meanwhile. Opening it would recreate it without its votes.
         if self.assigned.own(group) != Some(spec.replica_id) {
             let reason = "the replica was removed".to_owned();
             return Err(OpenGroupError::Raft { group, reason });
         }
-        let again = spec.again();
-        let opened = self.open_in_turn(spec).await;
+        let again = spec.for_reopen();
+        let opened = self.open_locked(spec).await;
         if let Err(error) = &opened
             && !error.opens_by_itself()
         {
-            let next = (Instant::now() + AGAIN_AFTER, again);
-            self.missed.0.lock().insert(next.1.group_id, next);
+            let next = (Instant::now() + REOPEN_DELAY, again);
+            self.reopen_retries.0.lock().insert(next.1.group_id, next);
         }
         opened
     }
 
     /// Retries the failed opens that are due. Called periodically.
-    pub(crate) async fn open_missed(&self) {
-        for spec in self.missed.take_due() {
+    pub(crate) async fn retry_failed_opens(&self) {
+        for spec in self.reopen_retries.take_due() {
             let group = spec.group_id;
-            if let Err(error) = self.open_for_sure(spec).await {
+            if let Err(error) = self.open_with_retry(spec).await {
                 tracing::warn!(group, %error, "could not reopen a replica");
             }
         }
@@ -86,10 +86,10 @@ impl Groups {
         group: &Arc<Group>,
         change: impl AsyncFnOnce(&Arc<Journal>) -> std::io::Result<()>,
     ) -> Result<(), String> {
-        let spec = group.again.lock().take();
+        let spec = group.reopen_spec.lock().take();
         let spec = spec.ok_or("the replica is already being closed")?;
         let changed = {
-            let _turn = self.turns.of(group.id).await;
+            let _turn = self.replica_locks.lock_replica(group.id).await;
             if self.assigned.own(group.id) != Some(group.replica) {
                 return Err("the replica was removed".to_owned());
             }
@@ -97,7 +97,7 @@ impl Groups {
             group.stop().await;
             change(&group.journal).await
         };
-        match self.open_for_sure(spec).await {
+        match self.open_with_retry(spec).await {
             Ok(_) | Err(OpenGroupError::Damaged { .. }) => changed.map_err(|e| e.to_string()),
             Err(error) => Err(error.to_string()),
         }

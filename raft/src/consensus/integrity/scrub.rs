@@ -25,7 +25,7 @@ const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The slowest pace in bytes per second, unless the configured rate is lower.
 const MIN_RATE: u64 = 256 << 10;
 /// Bytes per read when checking a log's tail after a clean shutdown.
-const PIECE_BYTES: u64 = 1 << 20;
+const TAIL_READ_BYTES: u64 = 1 << 20;
 /// The longest uninterrupted sleep of a scrub job, so that the job does not delay shutdown.
 const LONGEST_PAUSE: Duration = Duration::from_millis(20);
 
@@ -95,15 +95,15 @@ fn time_for(bytes: u64, rate: u64) -> Duration {
 }
 
 /// A flag that turns false on drop, which cancels a blocking job when its task is dropped.
-struct Wanted(Arc<AtomicBool>);
+struct CancelOnDrop(Arc<AtomicBool>);
 
-impl Default for Wanted {
+impl Default for CancelOnDrop {
     fn default() -> Self {
         Self(Arc::new(AtomicBool::new(true)))
     }
 }
 
-impl Drop for Wanted {
+impl Drop for CancelOnDrop {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Relaxed);
     }
@@ -123,7 +123,7 @@ fn pause_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: D
 impl Groups {
     /// Iterates over the open replicas, looking each up only when it is reached. Holding them all during slow work would keep
     /// the files of a deleted replica open.
-    pub(super) fn in_turn(&self) -> impl Iterator<Item = Arc<Group>> {
+    pub(super) fn iter_open(&self) -> impl Iterator<Item = Arc<Group>> {
         let ids: Vec<u64> = self.open.read().keys().copied().collect();
         ids.into_iter().filter_map(|id| self.get(id))
     }
@@ -136,7 +136,7 @@ impl Groups {
         }
         let mut cursor = self.load_cursor(&progress).await;
         loop {
-            self.read_unread_tails().await;
+            self.check_unverified_tails().await;
             match self.next_segment(&cursor) {
                 Some((group, segment)) => {
                     let rate = rate(self.sealed_bytes(), &config);
@@ -159,15 +159,17 @@ impl Groups {
     }
 
     /// Checks, once, the newest batches of each log, which the open after a clean shutdown does not read.
-    pub(crate) async fn read_unread_tails(&self) {
-        for group in self.in_turn() {
-            let Some(unread) = group.journal().take_unread() else {
+    pub(crate) async fn check_unverified_tails(&self) {
+        for group in self.iter_open() {
+            let Some(unread) = group.journal().take_unverified_range() else {
                 continue;
             };
             let mut at = unread.start;
             while at < unread.end && self.get(group.id()).is_some() {
                 let journal = Arc::clone(group.journal());
-                let read = offloaded(self.io(), move || journal.read_for_repair(at, PIECE_BYTES));
+                let read = offloaded(self.io(), move || {
+                    journal.read_for_repair(at, TAIL_READ_BYTES)
+                });
                 // On an error, either the journal has marked the damage, or the offset was trimmed or truncated meanwhile.
                 let Ok(Ok(batches)) = read.await else { break };
                 let Some(last) = batches.last() else { break };
@@ -253,7 +255,7 @@ impl Groups {
     ) -> Option<SegmentDigest> {
         let journal = Arc::clone(group.journal());
         let offload = Arc::clone(&self.io().offload);
-        let wanted = Wanted::default();
+        let wanted = CancelOnDrop::default();
         let still = Arc::clone(&wanted.0);
         let check = offloaded(self.io(), move || {
             // Stop if the segment is deleted: its file uses disk space for as long as it is open.
@@ -319,7 +321,7 @@ mod tests {
 
     #[test]
     fn a_slow_scrub_does_not_keep_a_node_from_stopping() {
-        let wanted = Wanted::default();
+        let wanted = CancelOnDrop::default();
         let waits = Arc::new(Waits(AtomicU64::new(0), Arc::downgrade(&wanted.0)));
         let offload: Arc<dyn Offload> = waits.clone();
         let is_wanted = || wanted.0.load(Ordering::Relaxed);

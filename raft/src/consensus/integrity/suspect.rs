@@ -64,11 +64,11 @@ struct Tail {
     end_offset: u64,
     end: LogPos,
     /// A majority of voters is suspect, so this replica votes and campaigns anyway.
-    lifted: bool,
+    may_vote: bool,
 }
 
 /// Stands for an unknown log position. It compares greater than every real one, so no applied term exceeds it.
-const NO_PLACE: LogPos = LogPos {
+const UNKNOWN_POSITION: LogPos = LogPos {
     term: u64::MAX,
     index: 0,
 };
@@ -80,7 +80,7 @@ pub(crate) struct Suspects {
     tails: Mutex<BTreeMap<u64, Tail>>,
     /// The log ends recorded after disk failures in this run. Locked while the marker is written, because several files may
     /// fail at once.
-    named: Mutex<BTreeMap<u64, SuspectTail>>,
+    failed_this_run: Mutex<BTreeMap<u64, SuspectTail>>,
 }
 
 impl Suspects {
@@ -104,7 +104,7 @@ impl Suspects {
             path,
             failed,
             tails: Mutex::new(tails),
-            named: Mutex::default(),
+            failed_this_run: Mutex::default(),
         }
     }
 
@@ -119,12 +119,12 @@ impl Suspects {
 
     /// Durably marks a replica as suspect before its log is reset. It stays suspect until its log reaches `end_offset`.
     /// Blocks.
-    pub(crate) fn begins_anew(&self, io: &Io, group: u64, end_offset: u64) -> io::Result<()> {
+    pub(crate) fn mark_reset(&self, io: &Io, group: u64, end_offset: u64) -> io::Result<()> {
         // The term and index of the log end are unknown, so only the offset counts.
         let tail = Tail {
             end_offset,
-            end: NO_PLACE,
-            lifted: false,
+            end: UNKNOWN_POSITION,
+            may_vote: false,
         };
         let all = {
             let mut tails = self.tails.lock();
@@ -139,9 +139,9 @@ impl Suspects {
         write(io, &self.path, failed, all)
     }
 
-    fn set_lifted(&self, group: u64) {
+    fn allow_voting(&self, group: u64) {
         if let Some(tail) = self.tails.lock().get_mut(&group) {
-            tail.lifted = true;
+            tail.may_vote = true;
         }
     }
 
@@ -169,15 +169,15 @@ impl Tail {
     /// The log end of every replica when the marker is unreadable.
     const UNKNOWN: Tail = Tail {
         end_offset: u64::MAX,
-        end: NO_PLACE,
-        lifted: false,
+        end: UNKNOWN_POSITION,
+        may_vote: false,
     };
 
     fn or_later(self, other: Tail) -> Tail {
         Tail {
             end_offset: self.end_offset.max(other.end_offset),
             end: self.end.max(other.end),
-            lifted: false,
+            may_vote: false,
         }
     }
 
@@ -199,7 +199,7 @@ fn tail_of(wire: &SuspectTail) -> (u64, Tail) {
     let tail = Tail {
         end_offset: wire.end_offset,
         end,
-        lifted: false,
+        may_vote: false,
     };
     (wire.group, tail)
 }
@@ -226,7 +226,7 @@ impl Groups {
             .all()
             .into_iter()
             .filter(|open| group.is_none_or(|group| open.id == group));
-        let mut named = self.suspects.named.lock();
+        let mut named = self.suspects.failed_this_run.lock();
         if named.is_empty() {
             let before = self.suspects.tails.lock();
             named.extend(before.iter().map(|(g, tail)| (*g, tail.to_wire(*g))));
@@ -235,7 +235,7 @@ impl Groups {
             let now = Tail {
                 end_offset: open.journal.next_offset(),
                 end: open.journal.last().unwrap_or_default(),
-                lifted: false,
+                may_vote: false,
             };
             // A replica that is still suspect from an earlier failure must also reach that earlier log end.
             let before = self.suspects.get(open.id);
@@ -249,7 +249,7 @@ impl Groups {
     }
 
     /// Stops a newly opened replica from voting and campaigning if it is suspect.
-    pub(crate) fn doubt(&self, group: &Group) {
+    pub(crate) fn restrict_if_suspect(&self, group: &Group) {
         if self.suspects.has(group.id) {
             group.set_unfit(Unfit::Suspect, true);
         }
@@ -257,19 +257,19 @@ impl Groups {
 
     /// Trusts the suspect replicas that have caught up, and lets one vote again if most of its voters are suspect. Called
     /// periodically.
-    pub(crate) async fn look_at_suspects(&self) {
+    pub(crate) async fn check_suspects(&self) {
         for group in self.all() {
             let Some(tail) = self.suspects.get(group.id) else {
                 continue;
             };
-            if group.is_past(tail) {
+            if group.has_recovered(tail) {
                 self.trust(&group).await;
-            } else if !tail.lifted && self.most_are_suspect(&group).await {
+            } else if !tail.may_vote && self.most_are_suspect(&group).await {
                 tracing::warn!(
                     group = group.id,
                     "most replicas are suspect: the longest log may lead"
                 );
-                self.suspects.set_lifted(group.id);
+                self.suspects.allow_voting(group.id);
                 group.set_unfit(Unfit::Suspect, false);
             }
         }
@@ -316,7 +316,7 @@ impl Groups {
 impl Group {
     /// Whether this replica has recovered: it has applied and synced either its log up to `tail` or an entry of a later term.
     /// If `tail` is unknown, it must lead or have caught up with a leader.
-    fn is_past(&self, tail: Tail) -> bool {
+    fn has_recovered(&self, tail: Tail) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();
         let Some(applied) = m.last_applied else {

@@ -19,7 +19,7 @@ use crate::consensus::types::{TypeConfig, Vote};
 use crate::consensus::{Group, Groups};
 
 /// Each candidate's time slot in the first round, excluding round trips: enough to sync a vote. It grows each round.
-const FIRST_TURN: Duration = Duration::from_millis(20);
+const FIRST_SLOT: Duration = Duration::from_millis(20);
 
 /// Elections start in waves of this many, [`WAVE_INTERVAL`] apart.
 const WAVE: usize = 16;
@@ -53,7 +53,7 @@ impl Group {
         if !delay.is_zero() {
             sleep(delay).await;
         }
-        let Some((before, candidates, mut turn)) = self.turns_after(leader) else {
+        let Some((before, candidates, mut turn)) = self.campaign_order(leader) else {
             return;
         };
         let begun = Instant::now();
@@ -67,7 +67,7 @@ impl Group {
                 return;
             };
             let current = vote.leader_id.term;
-            if (vote.committed && vote != old) || self.loyal_to(self.replica).is_some() {
+            if (vote.committed && vote != old) || self.healthy_leader_vote(self.replica).is_some() {
                 return;
             }
             if current != term {
@@ -108,7 +108,7 @@ impl Group {
 
     /// This replica's position in the campaign order, the number of candidates, and the time slot of each. `None` on a
     /// learner.
-    fn turns_after(&self, leader: u64) -> Option<(u32, u32, Duration)> {
+    fn campaign_order(&self, leader: u64) -> Option<(u32, u32, Duration)> {
         let mut voters = self.members();
         voters.retain(|(replica, _, votes)| *votes && *replica != leader);
         let own = voters
@@ -121,7 +121,7 @@ impl Group {
         let round_trips = voters
             .iter()
             .filter_map(|(_, node, _)| self.peers.round_trip(*node));
-        let turn = FIRST_TURN + round_trips.max().unwrap_or_default() * 2;
+        let turn = FIRST_SLOT + round_trips.max().unwrap_or_default() * 2;
         Some((before as u32, voters.len() as u32, turn))
     }
 }

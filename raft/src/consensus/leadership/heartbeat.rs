@@ -95,7 +95,7 @@ impl Group {
     pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
         self.send_heartbeat();
         let deadline = deadline.min(Instant::now() + self.lease());
-        self.decided(deadline, |m| match m.state {
+        self.wait_for_metrics(deadline, |m| match m.state {
             ServerState::Leader if self.has_lease(m) => Some(true),
             ServerState::Leader if self.reaches_quorum(m) => None,
             _ => Some(false),

@@ -37,7 +37,7 @@ impl Group {
     }
 
     /// Waits until `decide` gives an answer; false if the deadline passes or Raft stops first.
-    pub(super) async fn decided(
+    pub(super) async fn wait_for_metrics(
         &self,
         deadline: Instant,
         decide: impl Fn(&Metrics) -> Option<bool>,

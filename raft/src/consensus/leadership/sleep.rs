@@ -113,7 +113,7 @@ impl Group {
 
     /// Returns the current vote if the leader seems healthy, in which case `candidate` is refused a pre-vote. This replaces
     /// openraft's lease where sleep has expired it, or a false suspicion has disabled it for the rest of the term.
-    pub(crate) fn loyal_to(&self, candidate: u64) -> Option<Vote> {
+    pub(crate) fn healthy_leader_vote(&self, candidate: u64) -> Option<Vote> {
         let seen = self.sleep.0.lock().leader_seen?;
         self.with_metrics(|m| {
             let leader = m.current_leader?;

@@ -53,7 +53,7 @@ impl Group {
         let committed = self.with_metrics(|m| m.cluster_committed);
         // If the core has stopped, the wait below returns false.
         let _ = self.raft.trigger().reset_backoff([target]).await;
-        self.decided(Instant::now() + self.lease(), |m| {
+        self.wait_for_metrics(Instant::now() + self.lease(), |m| {
             match m.replication.as_ref().and_then(|all| all.get(&target)) {
                 Some(matched) => (matched.is_some() && *matched >= committed).then_some(true),
                 None => Some(false),

@@ -25,16 +25,16 @@ use crate::rpc::PeerTable;
 const ASK_INTERVAL: Duration = Duration::from_millis(5);
 const ASK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
-/// The most new Raft groups that await their first leader at once on a node. Each counts for at most [`FOUNDING_TIME`].
-const FOUNDING_AT_A_TIME: usize = 32;
-const FOUNDING_TIME: Duration = Duration::from_millis(500);
+/// The most new Raft groups that await their first leader at once on a node. Each counts for at most [`BOOTSTRAP_SLOT_TIMEOUT`].
+const MAX_BOOTSTRAPS: usize = 32;
+const BOOTSTRAP_SLOT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Paces the creation of many partitions. It keeps the nodes in step, and first elections from delaying heartbeats.
-pub(crate) struct Founding(Arc<Semaphore>);
+pub(crate) struct BootstrapLimit(Arc<Semaphore>);
 
-impl Founding {
+impl BootstrapLimit {
     pub(crate) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(FOUNDING_AT_A_TIME)))
+        Self(Arc::new(Semaphore::new(MAX_BOOTSTRAPS)))
     }
 
     /// Waits while too many new Raft groups have no leader. A replica with a log does not wait.
@@ -45,7 +45,9 @@ impl Founding {
         let permit = Arc::clone(&self.0).acquire_owned().await;
         let group = Arc::clone(group);
         tokio::spawn(async move {
-            group.wait_leader(Instant::now() + FOUNDING_TIME).await;
+            group
+                .wait_leader(Instant::now() + BOOTSTRAP_SLOT_TIMEOUT)
+                .await;
             drop(permit);
         });
     }

@@ -242,7 +242,7 @@ impl Group {
                 .find(|id| lacks_quorum || !voters.contains(id))
         };
         let patience = Instant::now() + self.lease() / 2;
-        self.decided(patience, |m| lagging(m).is_none().then_some(true))
+        self.wait_for_metrics(patience, |m| lagging(m).is_none().then_some(true))
             .await;
         self.with_metrics(lagging)
             .map(|id| NodeId(goal.members[&id].node_id))

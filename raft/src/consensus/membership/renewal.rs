@@ -82,11 +82,11 @@ enum Stage {
     /// The other voters must still report their terms.
     Ask,
     /// Catching up. Holds the highest term that the other voters reported.
-    Begun(u64),
+    CatchingUp(u64),
 }
 
 /// The state of this node's volume replacement: the marker file, and the replicas that wait for the other voters.
-pub(crate) struct Renewal {
+pub(crate) struct VolumeReplacement {
     path: PathBuf,
     /// Held while the file is written.
     writing: Mutex<()>,
@@ -110,7 +110,7 @@ struct Waiting {
     state: String,
 }
 
-impl Renewal {
+impl VolumeReplacement {
     /// Loads the marker. An unreadable marker is an error, because the node could not tell which replicas may vote.
     pub(crate) fn load(io: &Io, data_dir: &Path) -> io::Result<Self> {
         let path = data_dir.join(MARKER);
@@ -133,14 +133,14 @@ impl Renewal {
         match self.marker.lock().as_ref() {
             Some(marker) if group < marker.below && !marker.done.contains(&group) => {
                 let begun = marker.begun.get(&group);
-                begun.map_or(Stage::Ask, |term| Stage::Begun(*term))
+                begun.map_or(Stage::Ask, |term| Stage::CatchingUp(*term))
             }
             _ => Stage::None,
         }
     }
 
     /// Whether the replica of `group` may have cast votes on the lost volume and has not caught up yet.
-    pub(crate) fn concerns(&self, group: u64) -> bool {
+    pub(crate) fn is_pending_for(&self, group: u64) -> bool {
         self.stage(group) != Stage::None
     }
 
@@ -165,7 +165,7 @@ impl Renewal {
         texts.collect()
     }
 
-    fn questions(&self, assigned: &Assigned) -> BTreeMap<u64, Vec<NodeId>> {
+    fn voters_to_ask(&self, assigned: &Assigned) -> BTreeMap<u64, Vec<NodeId>> {
         let waiting = self.waiting.lock();
         waiting
             .keys()
@@ -173,7 +173,7 @@ impl Renewal {
             .collect()
     }
 
-    fn say(&self, group: u64, state: String) {
+    fn set_status(&self, group: u64, state: String) {
         if let Some(waiting) = self.waiting.lock().get_mut(&group)
             && waiting.state != state
         {
@@ -235,7 +235,7 @@ impl Groups {
 
     /// Declares, before it is opened, that this node's replica of `group` was created after its volume was replaced.
     pub async fn skip_renewal(&self, group: u64) -> io::Result<()> {
-        if !self.renewal.concerns(group) {
+        if !self.renewal.is_pending_for(group) {
             return Ok(());
         }
         self.change_marker(move |marker| {
@@ -272,8 +272,8 @@ impl Groups {
 
     /// On a replaced volume, saves a vote for nobody in the term after the highest reported one, so that the replica rejects
     /// leaders of earlier terms. Must run before Raft starts.
-    pub(crate) async fn take_term(&self, journal: &Arc<Journal>) -> io::Result<()> {
-        let Stage::Begun(voted) = self.renewal.stage(journal.group()) else {
+    pub(crate) async fn save_fencing_vote(&self, journal: &Arc<Journal>) -> io::Result<()> {
+        let Stage::CatchingUp(voted) = self.renewal.stage(journal.group()) else {
             return Ok(());
         };
         let term = voted.saturating_add(1);
@@ -289,20 +289,20 @@ impl Groups {
     }
 
     /// Marks a newly opened replica on a replaced volume as unfit until it has caught up.
-    pub(crate) fn doubt_renewed(&self, group: &Group) {
-        if self.renewal.concerns(group.id) {
-            group.set_unfit(Unfit::Renewed, true);
+    pub(crate) fn restrict_if_replaced(&self, group: &Group) {
+        if self.renewal.is_pending_for(group.id) {
+            group.set_unfit(Unfit::ReplacedVolume, true);
         }
     }
 
     /// Advances volume replacement: queries the other voters, opens the replicas whose voters have all answered, and clears
     /// those that have caught up. Called periodically.
-    pub(crate) async fn look_at_renewed(self: &Arc<Self>) {
+    pub(crate) async fn advance_replacement(self: &Arc<Self>) {
         self.ask_voters().await;
         let begun = self.all().into_iter();
         let brought: Vec<Arc<Group>> = begun
             .filter(|group| match self.renewal.stage(group.id) {
-                Stage::Begun(voted) => group.brought_above(voted),
+                Stage::CatchingUp(voted) => group.has_applied_term_above(voted),
                 _ => false,
             })
             .collect();
@@ -323,7 +323,7 @@ impl Groups {
             return;
         }
         for group in brought {
-            group.set_unfit(Unfit::Renewed, false);
+            group.set_unfit(Unfit::ReplacedVolume, false);
             tracing::info!(
                 group = group.id,
                 "the replica on the new volume has caught up"
@@ -332,16 +332,16 @@ impl Groups {
     }
 
     async fn ask_voters(self: &Arc<Self>) {
-        let questions = self.renewal.questions(&self.assigned);
+        let questions = self.renewal.voters_to_ask(&self.assigned);
         if questions.is_empty() {
             return;
         }
-        let answers = self.answers(&questions).await;
+        let answers = self.fetch_voted_terms(&questions).await;
         let mut ready = BTreeMap::new();
         for (group, others) in &questions {
-            match highest(&answers, *group, others) {
+            match highest_voted_term(&answers, *group, others) {
                 Ok(term) => drop(ready.insert(*group, term)),
-                Err(state) => self.renewal.say(*group, state),
+                Err(state) => self.renewal.set_status(*group, state),
             }
         }
         if ready.is_empty() {
@@ -358,14 +358,14 @@ impl Groups {
         for group in ready.into_keys() {
             let waiting = self.renewal.waiting.lock().remove(&group);
             let Some(waiting) = waiting else { continue };
-            if let Err(error) = self.open_for_sure(waiting.spec).await {
+            if let Err(error) = self.open_with_retry(waiting.spec).await {
                 tracing::error!(group, %error, "a replica on a new volume did not open");
             }
         }
     }
 
     /// Asks the given nodes for the terms of their last votes. Returns the known ones by node and Raft group.
-    async fn answers(
+    async fn fetch_voted_terms(
         &self,
         questions: &BTreeMap<u64, Vec<NodeId>>,
     ) -> BTreeMap<(NodeId, u64), u64> {
@@ -380,7 +380,7 @@ impl Groups {
     /// The term of this node's last vote in `group`, or 0 if it never voted. `None` if a volume replacement may have lost
     /// votes.
     pub(crate) fn voted_term(&self, group: u64) -> Option<u64> {
-        if self.renewal.concerns(group) || !self.renewal.begun.load(Ordering::Acquire) {
+        if self.renewal.is_pending_for(group) || !self.renewal.begun.load(Ordering::Acquire) {
             return None;
         }
         let vote = match self.get(group) {
@@ -392,7 +392,7 @@ impl Groups {
 }
 
 /// The highest term in which one of `others` has voted, or a status text that says why it is not known.
-fn highest(
+fn highest_voted_term(
     answers: &BTreeMap<(NodeId, u64), u64>,
     group: u64,
     others: &[NodeId],
@@ -421,7 +421,7 @@ fn highest(
 
 impl Group {
     /// Whether this replica knows a leader, and has applied and synced an entry of a term above `voted_term`.
-    fn brought_above(&self, voted_term: u64) -> bool {
+    fn has_applied_term_above(&self, voted_term: u64) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();
         let (Some(_), Some(applied)) = (m.current_leader, m.last_applied) else {
@@ -434,7 +434,7 @@ impl Group {
 
     /// Whether this replica is still catching up after a volume replacement. Until then its log must not serve reads.
     pub fn is_renewing(&self) -> bool {
-        self.is_unfit(Unfit::Renewed)
+        self.is_unfit(Unfit::ReplacedVolume)
     }
 
     /// The progress of catching up, as shown to operators.
@@ -452,6 +452,6 @@ impl Group {
     /// committed entry and cannot be elected otherwise.
     pub(crate) fn may_not_vote(&self) -> bool {
         self.is_unfit(Unfit::Suspect)
-            || (self.is_unfit(Unfit::Renewed) && self.assigned.others(self.id).len() != 1)
+            || (self.is_unfit(Unfit::ReplacedVolume) && self.assigned.others(self.id).len() != 1)
     }
 }

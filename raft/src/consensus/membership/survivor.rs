@@ -13,7 +13,7 @@ use imprint_proto::batch::{AdmittedBatch, StampedBatch, Ticket};
 use openraft::storage::RaftStateMachine;
 use tokio::sync::watch;
 
-use super::renewal::Renewal;
+use super::renewal::VolumeReplacement;
 use crate::causes::with_causes;
 use crate::consensus::machine::{GroupMachine, Machine, SnapshotEvery};
 use crate::consensus::snapshot::{Owner, producer_tables};
@@ -233,7 +233,7 @@ impl Survivor {
 
     /// Ends a volume replacement, which would wait for the lost voters.
     pub fn abandon_renewal(io: &Io, data_dir: &Path) -> io::Result<()> {
-        remove_if_there(io.disk.as_ref(), &Renewal::path(data_dir))?;
+        remove_if_there(io.disk.as_ref(), &VolumeReplacement::path(data_dir))?;
         io.disk.sync_dir(data_dir)
     }
 }

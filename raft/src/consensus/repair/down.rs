@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::fill::{Filled, Stuck, Word, fill};
-use super::sources::{Ask, Sources};
+use super::fill::{FetchOutcome, LeaderVerdict, UnavailableRange, fill};
+use super::sources::{RepairReadMode, Sources};
 use super::text;
 use crate::consensus::groups::{GroupSpec, Groups};
 use crate::consensus::snapshot::{NEWEST, start_cut};
@@ -20,9 +20,9 @@ use crate::journal::{BadRange, Journal, Mend, RepairBatch, Rescue};
 use crate::statelog::Record;
 
 /// A replica that is offline until its damaged log is repaired.
-pub(crate) struct Down {
+pub(crate) struct OfflineReplica {
     pub group: u64,
-    pub patient: Patient,
+    pub damaged_log: DamagedLog,
     /// The spec for reopening the replica. Taken when it is reopened.
     spec: Mutex<Option<GroupSpec>>,
     /// Why the replica is still offline, as shown to operators.
@@ -31,14 +31,14 @@ pub(crate) struct Down {
 
 /// Access to the damaged log of an offline replica.
 #[derive(Clone)]
-pub(crate) enum Patient {
+pub(crate) enum DamagedLog {
     /// The journal failed to open, so its files are read directly.
     Rescue(Arc<Rescue>),
     /// The journal opened, but the replica could not start because of a damaged range.
     Journal(Arc<Journal>),
 }
 
-impl Patient {
+impl DamagedLog {
     fn damage(&self) -> Vec<BadRange> {
         match self {
             Self::Rescue(rescue) => rescue.damage(),
@@ -69,7 +69,7 @@ impl Patient {
     }
 
     /// Begins the repair of each damaged or missing segment. Blocks.
-    fn mends(&self) -> Result<Vec<Mend>, String> {
+    fn begin_repairs(&self) -> Result<Vec<Mend>, String> {
         match self {
             Self::Rescue(rescue) => rescue.mends().map_err(text),
             Self::Journal(journal) => {
@@ -89,7 +89,7 @@ impl Patient {
 }
 
 /// Whether the active segment is damaged. It cannot be repaired while the journal is open.
-fn is_damaged_where_written(journal: &Journal) -> bool {
+fn is_active_segment_damaged(journal: &Journal) -> bool {
     let segments = journal.segments();
     let active = segments.last().filter(|segment| !segment.sealed);
     let damage = journal.damage();
@@ -110,11 +110,11 @@ pub struct DownGroup {
     pub state: String,
 }
 
-impl Down {
-    pub(crate) fn new(spec: GroupSpec, patient: Patient) -> Arc<Self> {
+impl OfflineReplica {
+    pub(crate) fn new(spec: GroupSpec, patient: DamagedLog) -> Arc<Self> {
         Arc::new(Self {
             group: spec.group_id,
-            patient,
+            damaged_log: patient,
             spec: Mutex::new(Some(spec)),
             state: Mutex::new("the damaged data will be fetched from another replica".to_owned()),
         })
@@ -123,35 +123,35 @@ impl Down {
     pub(crate) fn describe(&self) -> DownGroup {
         DownGroup {
             group: self.group,
-            ranges: self.patient.damage(),
+            ranges: self.damaged_log.damage(),
             state: self.state.lock().clone(),
         }
     }
 
-    fn say(&self, state: String) {
+    fn set_status(&self, state: String) {
         *self.state.lock() = state;
     }
 }
 
 /// The effect of acting on the leader's verdict about a range that no replica could serve.
-enum Heeded {
+enum VerdictEffect {
     /// The log was truncated or reset, so any remaining damage must be found again.
-    OtherLog,
+    LogReplaced,
     /// The damaged range was trimmed. Other damaged ranges still need repair.
-    NotWanted,
+    RangeTrimmed,
 }
 
 impl Groups {
     /// Makes one attempt to repair and reopen an offline replica. True if it opened or made progress, so that no back-off is
     /// needed.
-    pub(crate) async fn raise(&self, down: &Arc<Down>) -> bool {
+    pub(crate) async fn repair_offline(&self, down: &Arc<OfflineReplica>) -> bool {
         let sources = Sources {
             group: down.group,
             nodes: self.assigned.others(down.group),
             peers: Arc::clone(&self.peers),
         };
-        if let Patient::Journal(journal) = &down.patient
-            && is_damaged_where_written(journal)
+        if let DamagedLog::Journal(journal) = &down.damaged_log
+            && is_active_segment_damaged(journal)
         {
             // Reopening runs recovery on the whole active segment, and sends the log to repair as one that failed to open.
             if let Err(error) = journal.drain().await {
@@ -164,33 +164,37 @@ impl Groups {
             Ok(mended) => self.reopen(down).await || mended > 0,
             Err(reason) => {
                 tracing::warn!(group = down.group, %reason, "a damaged group stays down");
-                down.say(reason);
+                down.set_status(reason);
                 false
             }
         }
     }
 
     /// Fetches the damaged ranges, and returns how many segments were repaired in whole or in part.
-    async fn fill_all(&self, down: &Arc<Down>, sources: &Sources) -> Result<usize, String> {
+    async fn fill_all(
+        &self,
+        down: &Arc<OfflineReplica>,
+        sources: &Sources,
+    ) -> Result<usize, String> {
         let mut mended = 0;
-        let patient = down.patient.clone();
-        let mends = offloaded(self.io(), move || patient.mends()).await;
+        let patient = down.damaged_log.clone();
+        let mends = offloaded(self.io(), move || patient.begin_repairs()).await;
         for mend in mends.map_err(text)?? {
-            match fill(self.io(), mend, sources, Ask::WithWord).await? {
-                (mend, Filled::Whole) => {
+            match fill(self.io(), mend, sources, RepairReadMode::ConfirmLeader).await? {
+                (mend, FetchOutcome::Whole) => {
                     self.finish(mend).await.map_err(text)?;
                     mended += 1;
                 }
-                (mend, Filled::Stuck(stuck)) => {
+                (mend, FetchOutcome::Stuck(stuck)) => {
                     if self.keep_fetched(mend).await? {
                         // Keep the partial repair and start over. This replica can now serve the others more, which may
                         // unblock their repairs and then its own. A log may also be truncated only where everything before is
                         // intact.
                         return Ok(mended + 1);
                     }
-                    match self.heed(down, sources, stuck).await? {
-                        Heeded::OtherLog => return Ok(mended),
-                        Heeded::NotWanted => {}
+                    match self.apply_leader_verdict(down, sources, stuck).await? {
+                        VerdictEffect::LogReplaced => return Ok(mended),
+                        VerdictEffect::RangeTrimmed => {}
                     }
                 }
             }
@@ -204,28 +208,30 @@ impl Groups {
     }
 
     /// Trims, truncates or resets the log as the leader's verdict allows. Without a verdict, returns why the repair is stuck.
-    async fn heed(
+    async fn apply_leader_verdict(
         &self,
-        down: &Arc<Down>,
+        down: &Arc<OfflineReplica>,
         sources: &Sources,
-        stuck: Stuck,
-    ) -> Result<Heeded, String> {
+        stuck: UnavailableRange,
+    ) -> Result<VerdictEffect, String> {
         let offset = stuck.wanted.offset;
-        if let Patient::Journal(journal) = &down.patient {
-            match stuck.word {
-                Word::Trimmed { start_offset, .. } if start_offset <= journal.next_offset() => {
+        if let DamagedLog::Journal(journal) = &down.damaged_log {
+            match stuck.leader_verdict {
+                LeaderVerdict::Trimmed { start_offset, .. }
+                    if start_offset <= journal.next_offset() =>
+                {
                     self.follow_trim(down.group, start_offset).await?;
-                    return Ok(Heeded::NotWanted);
+                    return Ok(VerdictEffect::RangeTrimmed);
                 }
                 // No other replica has the range. Drain the journal before its files are reset or truncated below.
-                Word::Trimmed { .. } | Word::NeverCommitted { .. } => {
+                LeaderVerdict::Trimmed { .. } | LeaderVerdict::NeverCommitted { .. } => {
                     journal.drain().await.map_err(text)?;
                 }
-                Word::None => return Err(stuck.to_string()),
+                LeaderVerdict::None => return Err(stuck.to_string()),
             }
         }
-        match stuck.word {
-            Word::NeverCommitted { leader } => {
+        match stuck.leader_verdict {
+            LeaderVerdict::NeverCommitted { leader } => {
                 tracing::warn!(
                     group = down.group,
                     offset,
@@ -234,9 +240,9 @@ impl Groups {
                 );
                 self.with_rescue(down, move |rescue| rescue.cut_tail(offset).map_err(text))
                     .await?;
-                Ok(Heeded::OtherLog)
+                Ok(VerdictEffect::LogReplaced)
             }
-            Word::Trimmed {
+            LeaderVerdict::Trimmed {
                 leader,
                 start_offset,
                 end_offset,
@@ -247,21 +253,21 @@ impl Groups {
                     leader = leader.0,
                     "the leader has trimmed the damaged range: resetting the log to the leader's start offset"
                 );
-                let snapshot = sources.read_cut(leader).await.map_err(text)?;
+                let snapshot = sources.read_snapshot(leader).await.map_err(text)?;
                 let cut = start_cut(snapshot.clone()).map_err(text)?;
                 let (io, dir) = (self.io().clone(), self.group_dir(down.group));
                 let (suspects, group) = (Arc::clone(&self.suspects), down.group);
                 self.with_rescue(down, move |rescue| {
-                    let suspected = suspects.begins_anew(&io, group, end_offset);
+                    let suspected = suspects.mark_reset(&io, group, end_offset);
                     suspected.map_err(text)?;
                     // Write the snapshot before moving the log's start, in the same order as a snapshot installation.
                     replace_file(&*io.disk, &dir.join(NEWEST), &[&snapshot]).map_err(text)?;
                     rescue.move_start(cut).map_err(text)
                 })
                 .await?;
-                Ok(Heeded::OtherLog)
+                Ok(VerdictEffect::LogReplaced)
             }
-            Word::None => Err(stuck.to_string()),
+            LeaderVerdict::None => Err(stuck.to_string()),
         }
     }
 
@@ -282,7 +288,7 @@ impl Groups {
     /// Rescans an offline replica's files, and runs `change` on them in a blocking job.
     async fn with_rescue(
         &self,
-        down: &Down,
+        down: &OfflineReplica,
         change: impl FnOnce(Rescue) -> Result<(), String> + Send + 'static,
     ) -> Result<(), String> {
         let (io, state, dir) = (
@@ -298,12 +304,12 @@ impl Groups {
         changed.await.map_err(text)?
     }
 
-    async fn reopen(&self, down: &Arc<Down>) -> bool {
+    async fn reopen(&self, down: &Arc<OfflineReplica>) -> bool {
         let Some(spec) = down.spec.lock().take() else {
             return true;
         };
-        self.forget_down(down.group);
-        match self.open_for_sure(spec).await {
+        self.remove_offline(down.group);
+        match self.open_with_retry(spec).await {
             Ok(_) => {
                 tracing::info!(
                     group = down.group,
@@ -320,7 +326,7 @@ impl Groups {
     }
 }
 
-impl std::fmt::Display for Stuck {
+impl std::fmt::Display for UnavailableRange {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let wanted = &self.wanted;
         write!(
@@ -331,7 +337,7 @@ impl std::fmt::Display for Stuck {
         if let Some(from) = wanted.from {
             write!(f, " from entry {from} on")?;
         }
-        for (node, what) in &self.heard {
+        for (node, what) in &self.peer_errors {
             write!(f, "; node {node}: {what}")?;
         }
         Ok(())

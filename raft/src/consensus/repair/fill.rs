@@ -9,9 +9,9 @@
 
 use imprint_proto::ids::NodeId;
 
-use super::sources::{Ask, Sources};
+use super::sources::{RepairReadMode, Sources};
 use super::text;
-use super::wire::LogPieces;
+use super::wire::RepairReply;
 use crate::causes::with_causes;
 use crate::disk::Io;
 use crate::disk::offloaded;
@@ -19,25 +19,25 @@ use crate::journal::{Mend, RepairBatch, Wanted};
 
 /// The result of an attempt to fetch a damaged range.
 #[derive(Debug)]
-pub(crate) enum Filled {
+pub(crate) enum FetchOutcome {
     /// The whole range was fetched.
     Whole,
     /// No replica could serve the next missing batch.
-    Stuck(Stuck),
+    Stuck(UnavailableRange),
 }
 
 /// A range that no replica could serve, and the replicas' answers.
 #[derive(Debug)]
-pub(crate) struct Stuck {
+pub(crate) struct UnavailableRange {
     pub wanted: Wanted,
-    pub word: Word,
+    pub leader_verdict: LeaderVerdict,
     /// Why each replica could not help, as shown to operators.
-    pub heard: Vec<(NodeId, String)>,
+    pub peer_errors: Vec<(NodeId, String)>,
 }
 
 /// A confirmed leader's verdict on a missing range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum LeaderVerdict {
     /// No confirmed leader answered, or its answer decides nothing.
     None,
     /// The leader's log has a different entry there, or ends earlier, so the missing entries were never committed.
@@ -50,7 +50,7 @@ pub(crate) enum Word {
     },
 }
 
-/// Fetches as much of the damaged range as the other replicas can serve. With [`Ask::WithWord`] a leader also confirms its
+/// Fetches as much of the damaged range as the other replicas can serve. With [`RepairReadMode::ConfirmLeader`] a leader also confirms its
 /// leadership, which costs it a round trip.
 ///
 /// # Errors
@@ -59,14 +59,14 @@ pub(crate) async fn fill(
     io: &Io,
     mut mend: Mend,
     sources: &Sources,
-    ask: Ask,
-) -> Result<(Mend, Filled), String> {
+    ask: RepairReadMode,
+) -> Result<(Mend, FetchOutcome), String> {
     while let Some(wanted) = mend.wanted() {
-        let mut word_heard = Word::None;
+        let mut word_heard = LeaderVerdict::None;
         let mut heard = Vec::new();
         let mut progress = false;
         let mut contradictions = 0;
-        for node in sources.in_order() {
+        for node in sources.live_first() {
             let answer = match sources.read(node, wanted.offset, ask).await {
                 Ok(answer) => answer,
                 Err(error) => {
@@ -74,13 +74,13 @@ pub(crate) async fn fill(
                     continue;
                 }
             };
-            if let Some(word) = word_of(&wanted, node, &answer) {
+            if let Some(word) = verdict_of(&wanted, node, &answer) {
                 word_heard = word;
             }
             let (start, end) = (answer.start_offset, answer.end_offset);
             let given = answer.pieces.len();
             let taken;
-            (mend, taken) = take(io, mend, answer.pieces).await?;
+            (mend, taken) = offer_batches(io, mend, answer.pieces).await?;
             // A peer's segment may start before the requested offset. The repair then restarts from that earlier offset.
             let begins_earlier = mend.wanted().is_some_and(|now| now.offset < wanted.offset);
             progress = taken.count > 0 || begins_earlier;
@@ -104,36 +104,38 @@ pub(crate) async fn fill(
             mend = begun.map_err(text)?.map_err(text)?;
             continue;
         }
-        if !progress && word_heard == Word::None {
-            let alike = held_alike(sources, wanted.offset).await;
+        if !progress && word_heard == LeaderVerdict::None {
+            let alike = fetch_majority_batches(sources, wanted.offset).await;
             let taken;
-            (mend, taken) = take(io, mend, alike).await?;
+            (mend, taken) = offer_batches(io, mend, alike).await?;
             progress = taken.count > 0;
         }
         if !progress {
-            let stuck = Stuck {
+            let stuck = UnavailableRange {
                 wanted,
-                word: word_heard,
-                heard,
+                leader_verdict: word_heard,
+                peer_errors: heard,
             };
-            return Ok((mend, Filled::Stuck(stuck)));
+            return Ok((mend, FetchOutcome::Stuck(stuck)));
         }
     }
-    Ok((mend, Filled::Whole))
+    Ok((mend, FetchOutcome::Whole))
 }
 
 /// The longest run of batches from `offset` that is identical on a majority of replicas, unverified segments included.
-async fn held_alike(sources: &Sources, offset: u64) -> Vec<RepairBatch> {
+async fn fetch_majority_batches(sources: &Sources, offset: u64) -> Vec<RepairBatch> {
     let mut given = Vec::with_capacity(sources.nodes.len());
-    for node in sources.in_order() {
-        let answer = sources.read(node, offset, Ask::Unproved).await;
+    for node in sources.live_first() {
+        let answer = sources
+            .read(node, offset, RepairReadMode::IncludeUnverified)
+            .await;
         given.extend(answer.map(|answer| answer.pieces));
     }
     let replicas = sources.nodes.len() + 1;
-    most_hold(given, replicas)
+    majority_prefix(given, replicas)
 }
 
-fn most_hold(given: Vec<Vec<RepairBatch>>, replicas: usize) -> Vec<RepairBatch> {
+fn majority_prefix(given: Vec<Vec<RepairBatch>>, replicas: usize) -> Vec<RepairBatch> {
     let holders = |batch: &RepairBatch| given.iter().filter(|one| one.contains(batch)).count();
     let alike = |one: &Vec<RepairBatch>| {
         let most = |batch: &&RepairBatch| holders(batch) > replicas / 2;
@@ -154,7 +156,11 @@ struct Taken {
 }
 
 /// Offers `batches` to the repair in order, until it rejects one or is complete. Accepted batches are written.
-async fn take(io: &Io, mut mend: Mend, batches: Vec<RepairBatch>) -> Result<(Mend, Taken), String> {
+async fn offer_batches(
+    io: &Io,
+    mut mend: Mend,
+    batches: Vec<RepairBatch>,
+) -> Result<(Mend, Taken), String> {
     let offered = offloaded(io, move || {
         let mut taken = Taken {
             count: 0,
@@ -178,13 +184,13 @@ async fn take(io: &Io, mut mend: Mend, batches: Vec<RepairBatch>) -> Result<(Men
 }
 
 /// The verdict on `wanted` that a reply implies. `None` unless the reply is from a confirmed leader and is conclusive.
-fn word_of(wanted: &Wanted, leader: NodeId, answer: &LogPieces) -> Option<Word> {
+fn verdict_of(wanted: &Wanted, leader: NodeId, answer: &RepairReply) -> Option<LeaderVerdict> {
     if !answer.leads {
         return None;
     }
     // The leader's log starts past the first missing offset, so its batches cannot be joined to the local ones.
     if answer.start_offset > wanted.offset && answer.pieces.is_empty() {
-        return Some(Word::Trimmed {
+        return Some(LeaderVerdict::Trimmed {
             leader,
             start_offset: answer.start_offset,
             end_offset: answer.end_offset,
@@ -195,7 +201,7 @@ fn word_of(wanted: &Wanted, leader: NodeId, answer: &LogPieces) -> Option<Word> 
         let first = answer.pieces.first();
         first.is_some_and(|piece| piece.pos != from || piece.batch.base_offset() != wanted.offset)
     });
-    (ended || other).then_some(Word::NeverCommitted { leader })
+    (ended || other).then_some(LeaderVerdict::NeverCommitted { leader })
 }
 
 #[cfg(test)]
@@ -211,8 +217,8 @@ mod tests {
         }
     }
 
-    fn answer(start_offset: u64, end_offset: u64, leads: bool) -> LogPieces {
-        LogPieces {
+    fn answer(start_offset: u64, end_offset: u64, leads: bool) -> RepairReply {
+        RepairReply {
             start_offset,
             end_offset,
             leads,
@@ -223,21 +229,21 @@ mod tests {
     #[test]
     fn only_a_leader_can_say_that_something_was_never_committed() {
         let node = NodeId(2);
-        assert_eq!(word_of(&wanted(), node, &answer(0, 10, false)), None);
+        assert_eq!(verdict_of(&wanted(), node, &answer(0, 10, false)), None);
         assert_eq!(
-            word_of(&wanted(), node, &answer(0, 10, true)),
-            Some(Word::NeverCommitted { leader: node })
+            verdict_of(&wanted(), node, &answer(0, 10, true)),
+            Some(LeaderVerdict::NeverCommitted { leader: node })
         );
         // A leader with a hole of its own at the same place says nothing.
-        assert_eq!(word_of(&wanted(), node, &answer(0, 30, true)), None);
+        assert_eq!(verdict_of(&wanted(), node, &answer(0, 30, true)), None);
         for start_offset in [11, 20, 25] {
-            let trimmed = Word::Trimmed {
+            let trimmed = LeaderVerdict::Trimmed {
                 leader: node,
                 start_offset,
                 end_offset: 30,
             };
             let answer = answer(start_offset, 30, true);
-            assert_eq!(word_of(&wanted(), node, &answer), Some(trimmed));
+            assert_eq!(verdict_of(&wanted(), node, &answer), Some(trimmed));
         }
     }
 }

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 
 use imprint_proto::ids::NodeId;
 
-use super::sources::{Ask, Sources};
+use super::sources::{RepairReadMode, Sources};
 use super::text;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
@@ -28,7 +28,7 @@ impl Group {
             // The request is from a stale leader, which openraft rejects.
             return false;
         }
-        let Some(theirs) = self.journal.committed_otherwise(places) else {
+        let Some(theirs) = self.journal.first_committed_conflict(places) else {
             return false;
         };
         if !self.forked.swap(true, Ordering::AcqRel) {
@@ -70,7 +70,7 @@ impl Groups {
             // These entries were acknowledged, so quarantine a copy before truncating them.
             journal.drain().await?;
             let log = Arc::clone(journal);
-            let aside = move || log.set_aside_after(last);
+            let aside = move || log.quarantine_after(last);
             offloaded(self.io(), aside)
                 .await
                 .map_err(io::Error::other)??;
@@ -81,8 +81,10 @@ impl Groups {
 
     async fn confirmed_leader(&self, group: &Group, sources: &Sources) -> Result<NodeId, String> {
         let from = group.journal.start_offset();
-        for node in sources.in_order() {
-            let answer = sources.read(node, from, Ask::WithWord).await;
+        for node in sources.live_first() {
+            let answer = sources
+                .read(node, from, RepairReadMode::ConfirmLeader)
+                .await;
             if answer.is_ok_and(|answer| answer.leads) {
                 return Ok(node);
             }
@@ -106,7 +108,7 @@ impl Groups {
             let own = self.own_batch(group, middle).await?;
             let (from, to) = (own.batch.base_offset(), own.batch.next_offset());
             let theirs = sources
-                .read(leader, from, Ask::WithWord)
+                .read(leader, from, RepairReadMode::ConfirmLeader)
                 .await
                 .map_err(text)?;
             if !theirs.leads {

@@ -36,8 +36,8 @@ use tokio::time::Instant;
 pub use down::DownGroup;
 pub use stats::{RepairCounts, RepairStats};
 
-pub(crate) use down::{Down, Patient};
-pub(crate) use serve::{ANSWERS_AT_A_TIME, read_cut, read_log, segment_digests};
+pub(crate) use down::{DamagedLog, OfflineReplica};
+pub(crate) use serve::{MAX_CONCURRENT_REPAIR_READS, read_cut, read_log, segment_digests};
 pub(crate) use sources::Sources;
 
 use super::group::Group;
@@ -46,25 +46,25 @@ use super::integrity::fitness::Unfit;
 use crate::causes::with_causes;
 use crate::disk::offloaded;
 use crate::journal::{Mend, MendError};
-use fill::{Filled, fill};
-use sources::Ask;
+use fill::{FetchOutcome, fill};
+use sources::RepairReadMode;
 
 /// How often to check for replicas that need repair.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
 const REPAIRS_AT_A_TIME: usize = 2;
 /// The wait after a failed repair; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// The longest back-off when freeing disk space. It is short because the leader may trim at any moment.
-const ROOM_AFTER_MAX: Duration = Duration::from_secs(4);
+const FREE_SPACE_RETRY_MAX: Duration = Duration::from_secs(4);
 /// How often a leader with a damaged log tries to transfer leadership.
 pub(super) const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
 /// A replica with a damaged log campaigns anyway after this long without a leader: time for a few elections.
 const LEADS_ANYWAY_AFTER: Duration = Duration::from_secs(3);
 
 /// Leadership tracking for an open replica with a damaged log.
-struct Holed {
+struct DamagedReplica {
     /// When this replica last knew the group to have a leader.
     led_at: Instant,
     handed_over_at: Option<Instant>,
@@ -85,8 +85,8 @@ impl Groups {
         let mut running: JoinSet<(u64, bool, Duration)> = JoinSet::new();
         let mut busy: BTreeMap<u64, Instant> = BTreeMap::new();
         let mut retries: BTreeMap<u64, Retry> = BTreeMap::new();
-        let mut holed: BTreeMap<u64, Holed> = BTreeMap::new();
-        let mut look = tokio::time::interval(LOOK_INTERVAL);
+        let mut holed: BTreeMap<u64, DamagedReplica> = BTreeMap::new();
+        let mut look = tokio::time::interval(REPAIR_CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             look.tick().await;
@@ -94,10 +94,10 @@ impl Groups {
                 // A cancelled task reports no group, so its entry in `busy` stays until the node stops.
                 if let Ok((group, repaired, max_pause)) = done {
                     busy.remove(&group);
-                    note(&mut retries, group, repaired, max_pause);
+                    update_backoff(&mut retries, group, repaired, max_pause);
                 }
             }
-            self.judge_fitness(&mut holed);
+            self.update_fitness(&mut holed);
             for work in self.work_to_do() {
                 let id = work.group();
                 let due = retries
@@ -115,18 +115,18 @@ impl Groups {
 
     /// Keeps replicas with a damaged log from leading while another replica can. If all are damaged, or the intact ones lag, a
     /// damaged leader is better than none: writes do not need the damaged range.
-    fn judge_fitness(&self, holed: &mut BTreeMap<u64, Holed>) {
+    fn update_fitness(&self, holed: &mut BTreeMap<u64, DamagedReplica>) {
         holed.retain(|group, _| self.get(*group).is_some());
         for group in self.all() {
             if !group.journal().is_damaged() {
                 if holed.remove(&group.id()).is_some() {
-                    group.set_unfit(Unfit::Hole, false);
-                    group.say_unrepaired(String::new());
+                    group.set_unfit(Unfit::DamagedRange, false);
+                    group.set_repair_error(String::new());
                 }
                 continue;
             }
             let now = Instant::now();
-            let holed = holed.entry(group.id()).or_insert(Holed {
+            let holed = holed.entry(group.id()).or_insert(DamagedReplica {
                 led_at: now,
                 handed_over_at: None,
                 committed: None,
@@ -136,8 +136,8 @@ impl Groups {
                 holed.led_at = now;
             }
             let leaves_it = holed.led_at.elapsed() < LEADS_ANYWAY_AFTER;
-            if leaves_it != group.is_unfit(Unfit::Hole) {
-                group.set_unfit(Unfit::Hole, leaves_it);
+            if leaves_it != group.is_unfit(Unfit::DamagedRange) {
+                group.set_unfit(Unfit::DamagedRange, leaves_it);
             }
             let committed = group.journal().committed().map_or(0, |pos| pos.index);
             let before = holed.committed.replace(committed);
@@ -172,7 +172,7 @@ impl Groups {
     }
 
     fn work_to_do(&self) -> Vec<Work> {
-        let down = self.all_down().into_iter().map(Work::Down);
+        let down = self.all_offline().into_iter().map(Work::Down);
         let forked = self.all().into_iter().filter(|group| group.is_forked());
         // After a disk failure every replica stops and the process exits, so none is reopened.
         let goes_on = !self.io().has_failed();
@@ -184,18 +184,18 @@ impl Groups {
             .all()
             .into_iter()
             .partition(|group| group.journal().is_damaged());
-        let down = down.chain(holed.into_iter().map(Work::Holes));
-        let full = sound.into_iter().filter(|group| group.may_make_room());
-        down.chain(full.map(Work::Room)).collect()
+        let down = down.chain(holed.into_iter().map(Work::DamagedSegments));
+        let full = sound.into_iter().filter(|group| group.may_free_space());
+        down.chain(full.map(Work::FreeSpace)).collect()
     }
 
     async fn do_work(&self, work: Work) -> bool {
         match work {
-            Work::Down(down) => self.raise(&down).await,
-            Work::Holes(group) => self.mend_holes(&group).await,
+            Work::Down(down) => self.repair_offline(&down).await,
+            Work::DamagedSegments(group) => self.repair_segments(&group).await,
             Work::Fork(group) => self.end_fork(&group).await,
             Work::Stopped(group) => self.open_stopped(&group).await,
-            Work::Room(group) => self.make_room(&group).await,
+            Work::FreeSpace(group) => self.free_space_by_trim(&group).await,
         }
     }
 
@@ -213,7 +213,7 @@ impl Groups {
     }
 
     /// Repairs every damaged segment of an open replica. True if all succeeded.
-    async fn mend_holes(&self, group: &Arc<Group>) -> bool {
+    async fn repair_segments(&self, group: &Arc<Group>) -> bool {
         let followed = group.journal().follow_trims().await;
         if let Err(error) = followed {
             // The same error also stops the replica.
@@ -230,7 +230,7 @@ impl Groups {
         bases.dedup();
         let mut all = true;
         for base in bases {
-            match self.mend_segment(group, base, &sources).await {
+            match self.repair_segment(group, base, &sources).await {
                 Ok(bytes) => {
                     tracing::info!(
                         group = group.id(),
@@ -242,7 +242,7 @@ impl Groups {
                 Err(reason) => {
                     self.repairs.failed();
                     tracing::warn!(group = group.id(), segment = base, %reason, "a damaged segment could not be repaired yet");
-                    group.say_unrepaired(reason);
+                    group.set_repair_error(reason);
                     all = false;
                 }
             }
@@ -253,19 +253,22 @@ impl Groups {
     /// Repairs a segment from the other replicas, and returns the bytes fetched. If the result does not match the segment's
     /// digest, each replica is tried alone, since some may hold a stale or foreign copy. If a majority holds the same bytes,
     /// the local digest is wrong and is discarded.
-    async fn mend_segment(
+    async fn repair_segment(
         &self,
         group: &Arc<Group>,
         base: u64,
         sources: &Sources,
     ) -> Result<u64, String> {
-        match self.mend_from(group, base, sources).await {
-            Err(Unmended::Unlike(_)) => {}
+        match self.repair_segment_from(group, base, sources).await {
+            Err(SegmentRepairError::DigestMismatch(_)) => {}
             mended => return mended.map_err(|reason| reason.to_string()),
         }
         let (mut unlike, mut reason) = (Vec::new(), String::new());
-        for node in sources.in_order() {
-            match self.mend_from(group, base, &sources.only(node)).await {
+        for node in sources.live_first() {
+            match self
+                .repair_segment_from(group, base, &sources.only(node))
+                .await
+            {
                 Ok(bytes) => return Ok(bytes),
                 Err(failure) => {
                     reason = format!("node {}: {failure}", node.0);
@@ -281,16 +284,18 @@ impl Groups {
         let journal = Arc::clone(group.journal());
         let disowned = offloaded(self.io(), move || journal.mark_foreign(base)).await;
         disowned.map_err(text)?.map_err(text)?;
-        let mended = self.mend_from(group, base, &sources.only(*node)).await;
+        let mended = self
+            .repair_segment_from(group, base, &sources.only(*node))
+            .await;
         mended.map_err(|failure| failure.to_string())
     }
 
-    async fn mend_from(
+    async fn repair_segment_from(
         &self,
         group: &Arc<Group>,
         base: u64,
         sources: &Sources,
-    ) -> Result<u64, Unmended> {
+    ) -> Result<u64, SegmentRepairError> {
         let journal = Arc::clone(group.journal());
         let begun = offloaded(self.io(), move || journal.mend(base)).await;
         let mend = match begun.map_err(text)? {
@@ -300,17 +305,19 @@ impl Groups {
             }
             begun => begun.map_err(text)?,
         };
-        match fill(self.io(), mend, sources, Ask::Batches).await? {
-            (mend, Filled::Whole) => self.finish(mend).await,
-            (_, Filled::Stuck(stuck)) => Err(stuck.to_string().into()),
+        match fill(self.io(), mend, sources, RepairReadMode::Batches).await? {
+            (mend, FetchOutcome::Whole) => self.finish(mend).await,
+            (_, FetchOutcome::Stuck(stuck)) => Err(stuck.to_string().into()),
         }
     }
 
     /// Replaces the damaged segment with the repaired one, and returns the bytes fetched.
-    async fn finish(&self, mend: Mend) -> Result<u64, Unmended> {
+    async fn finish(&self, mend: Mend) -> Result<u64, SegmentRepairError> {
         let finished = offloaded(self.io(), move || mend.finish()).await;
         let mended = match finished.map_err(text)? {
-            Err(MendError::Unlike { found, .. }) => return Err(Unmended::Unlike(found.xxh3)),
+            Err(MendError::Unlike { found, .. }) => {
+                return Err(SegmentRepairError::DigestMismatch(found.xxh3));
+            }
             finished => finished.map_err(text)?,
         };
         self.repairs.mended(mended.fetched_bytes);
@@ -334,24 +341,24 @@ fn text(error: impl std::error::Error) -> String {
 
 /// Why a segment was not repaired.
 #[derive(Debug, thiserror::Error)]
-enum Unmended {
+enum SegmentRepairError {
     /// The rebuilt segment has this hash, which differs from the saved digest.
     #[error("its copy, with hash {0:016x}, does not match the sealed segment's digest")]
-    Unlike(u64),
+    DigestMismatch(u64),
     #[error("{0}")]
     Other(String),
 }
 
-impl Unmended {
+impl SegmentRepairError {
     fn found(&self) -> Option<u64> {
         match self {
-            Self::Unlike(hash) => Some(*hash),
+            Self::DigestMismatch(hash) => Some(*hash),
             Self::Other(_) => None,
         }
     }
 }
 
-impl From<String> for Unmended {
+impl From<String> for SegmentRepairError {
     fn from(reason: String) -> Self {
         Self::Other(reason)
     }
@@ -359,32 +366,38 @@ impl From<String> for Unmended {
 
 /// One repair task.
 enum Work {
-    Down(Arc<Down>),
-    Holes(Arc<Group>),
+    Down(Arc<OfflineReplica>),
+    DamagedSegments(Arc<Group>),
     Fork(Arc<Group>),
     Stopped(Arc<Group>),
-    Room(Arc<Group>),
+    FreeSpace(Arc<Group>),
 }
 
 impl Work {
     fn group(&self) -> u64 {
         match self {
             Self::Down(down) => down.group,
-            Self::Holes(group) | Self::Fork(group) | Self::Stopped(group) | Self::Room(group) => {
-                group.id()
-            }
+            Self::DamagedSegments(group)
+            | Self::Fork(group)
+            | Self::Stopped(group)
+            | Self::FreeSpace(group) => group.id(),
         }
     }
 
     fn max_pause(&self) -> Duration {
         match self {
-            Self::Room(_) => ROOM_AFTER_MAX,
+            Self::FreeSpace(_) => FREE_SPACE_RETRY_MAX,
             _ => RETRY_AFTER_MAX,
         }
     }
 }
 
-fn note(retries: &mut BTreeMap<u64, Retry>, group: u64, repaired: bool, max_pause: Duration) {
+fn update_backoff(
+    retries: &mut BTreeMap<u64, Retry>,
+    group: u64,
+    repaired: bool,
+    max_pause: Duration,
+) {
     if repaired {
         retries.remove(&group);
         return;

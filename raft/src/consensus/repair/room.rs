@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
-use crate::consensus::repair::sources::Ask;
+use crate::consensus::repair::sources::RepairReadMode;
 use crate::disk::offloaded;
 
 /// A trim is a few small writes. One that takes longer than this may be queued after a write that waits for disk space.
@@ -22,16 +22,16 @@ const TRIM_WAIT: Duration = Duration::from_secs(1);
 
 impl Group {
     /// Whether this is a running follower on a full disk whose log a trim could shorten.
-    pub(super) fn may_make_room(&self) -> bool {
-        self.has_no_room() && !self.keeps_state && !self.is_leader() && !self.has_stopped()
+    pub(super) fn may_free_space(&self) -> bool {
+        self.is_out_of_space() && !self.keeps_state && !self.is_leader() && !self.has_stopped()
     }
 }
 
 impl Groups {
     /// Trims the log towards the leader's start offset. True if that made progress or should be retried at once.
-    pub(super) async fn make_room(&self, group: &Arc<Group>) -> bool {
+    pub(super) async fn free_space_by_trim(&self, group: &Arc<Group>) -> bool {
         let journal = Arc::clone(group.journal());
-        let forgotten = offloaded(self.io(), move || journal.forget_beside_trimmed()).await;
+        let forgotten = offloaded(self.io(), move || journal.remove_trimmed_sidecars()).await;
         if let Ok(Err(error)) = forgotten {
             tracing::warn!(group = group.id(), %error, "could not free space on a full disk");
         }
@@ -41,7 +41,7 @@ impl Groups {
         // Read at `u64::MAX` to get only the leader's start offset, without batches.
         let answer = self
             .sources_of(group)
-            .read(leader, u64::MAX, Ask::WithWord)
+            .read(leader, u64::MAX, RepairReadMode::ConfirmLeader)
             .await;
         let Some(answer) = answer.ok().filter(|answer| answer.leads) else {
             return false;
@@ -71,7 +71,7 @@ impl Groups {
             upto,
             "the disk is full: trimming to the leader's start offset"
         );
-        group.keeper.note_due();
+        group.snapshot_task.note_due();
         true
     }
 

@@ -12,7 +12,7 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::wire::{
-    DigestWire, DigestsMessage, DigestsReply, MAX_DIGESTS, ReadLogMessage, encode_pieces,
+    DigestWire, DigestsMessage, DigestsReply, MAX_DIGESTS, ReadLogMessage, encode_repair_reply,
 };
 use crate::consensus::groups::Groups;
 use crate::consensus::snapshot::encode_snapshot;
@@ -22,19 +22,23 @@ use crate::rpc::{Replier, status};
 /// The most batch bytes in one reply, unless a single batch is larger.
 const ANSWER_BYTES: u64 = 1 << 20;
 /// How long a leader may take to confirm that it leads.
-const WORD_TIMEOUT: Duration = Duration::from_secs(2);
+const CONFIRM_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most repair requests served at once. Further ones wait without holding any batches.
-pub(crate) const ANSWERS_AT_A_TIME: usize = 4;
+pub(crate) const MAX_CONCURRENT_REPAIR_READS: usize = 4;
 /// The timeout assumed for requests from older nodes, which send none.
-const OLD_ASKERS_WAIT: Duration = Duration::from_secs(10);
+const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits for a permit to serve a request. `None` if the request timed out or its sender no longer waits.
-async fn turn(groups: &Groups, timeout_ms: u32, reply: Replier) -> Option<(Turn<'_>, Replier)> {
+async fn acquire_permit(
+    groups: &Groups,
+    timeout_ms: u32,
+    reply: Replier,
+) -> Option<(RepairPermit<'_>, Replier)> {
     let waits = match timeout_ms {
-        0 => OLD_ASKERS_WAIT,
+        0 => DEFAULT_REQUEST_TIMEOUT,
         given => Duration::from_millis(given.into()),
     };
-    match timeout(waits, groups.answering.acquire()).await {
+    match timeout(waits, groups.repair_permits.acquire()).await {
         // The semaphore is never closed.
         Ok(turn) => reply.is_wanted().then_some((turn.ok()?, reply)),
         Err(_) => {
@@ -45,7 +49,7 @@ async fn turn(groups: &Groups, timeout_ms: u32, reply: Replier) -> Option<(Turn<
     }
 }
 
-type Turn<'a> = SemaphorePermit<'a>;
+type RepairPermit<'a> = SemaphorePermit<'a>;
 
 /// Answers [`crate::rpc::methods::READ_LOG`].
 pub(crate) async fn read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
@@ -53,7 +57,7 @@ pub(crate) async fn read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier
         Ok(message) => message,
         Err(e) => return reply.unreadable(&e),
     };
-    let Some((_turn, reply)) = turn(&groups, message.timeout_ms, reply).await else {
+    let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
     };
     match answer(&groups, message).await {
@@ -65,16 +69,16 @@ pub(crate) async fn read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier
 async fn answer(groups: &Groups, message: ReadLogMessage) -> Result<Vec<Bytes>, String> {
     let (from, max) = (message.from_offset, message.max_bytes.min(ANSWER_BYTES));
     if let Some(down) = groups.down(message.group) {
-        let patient = down.patient.clone();
+        let patient = down.damaged_log.clone();
         let read = offloaded(groups.io(), move || patient.read(from, max)).await;
         let pieces = read.map_err(|e| e.to_string())??;
-        let (start, end) = down.patient.offsets();
-        return Ok(encode_pieces(start, end, false, &pieces));
+        let (start, end) = down.damaged_log.offsets();
+        return Ok(encode_repair_reply(start, end, false, &pieces));
     }
     let group = groups.get(message.group);
     let group = group.ok_or_else(|| format!("group {} has no replica here", message.group))?;
     let leads = message.word && group.is_leader() && {
-        let deadline = Instant::now() + WORD_TIMEOUT;
+        let deadline = Instant::now() + CONFIRM_LEADER_TIMEOUT;
         group.linearize(deadline).await.is_ok()
     };
     // Read the log end after confirming leadership, so that it covers everything appended until then.
@@ -84,13 +88,13 @@ async fn answer(groups: &Groups, message: ReadLogMessage) -> Result<Vec<Bytes>, 
     );
     let journal = Arc::clone(group.journal());
     let read = offloaded(groups.io(), move || match message.unproved {
-        true => journal.read_unproved(from, max),
+        true => journal.read_unverified(from, max),
         false => journal.read_for_repair(from, max),
     })
     .await;
     let pieces = read.map_err(|e| e.to_string())?.unwrap_or_default();
     let leads = leads && group.is_leader();
-    Ok(encode_pieces(start, end, leads, &pieces))
+    Ok(encode_repair_reply(start, end, leads, &pieces))
 }
 
 /// Answers [`crate::rpc::methods::SEGMENT_DIGESTS`].
@@ -99,7 +103,7 @@ pub(crate) async fn segment_digests(groups: Arc<Groups>, payload: Bytes, reply: 
         Ok(message) => message,
         Err(e) => return reply.unreadable(&e),
     };
-    let Some((_turn, reply)) = turn(&groups, message.timeout_ms, reply).await else {
+    let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
     };
     let Some(group) = groups.get(message.group) else {
@@ -127,7 +131,7 @@ pub(crate) async fn read_cut(groups: Arc<Groups>, payload: Bytes, reply: Replier
         Ok(message) => message,
         Err(e) => return reply.unreadable(&e),
     };
-    let Some((_turn, reply)) = turn(&groups, message.timeout_ms, reply).await else {
+    let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
     };
     let Some(group) = groups.get(message.group).filter(|group| group.is_leader()) else {

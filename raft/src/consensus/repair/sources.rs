@@ -11,7 +11,8 @@ use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 
 use super::wire::{
-    DigestsMessage, DigestsReply, LogPieces, PiecesError, ReadLogMessage, decode_pieces,
+    DigestsMessage, DigestsReply, ReadLogMessage, RepairReply, RepairReplyError,
+    decode_repair_reply,
 };
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
@@ -22,26 +23,26 @@ const ASK_TIMEOUT_MS: u32 = 10_000;
 
 /// Why a repair request to another replica failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum AskError {
+pub(crate) enum RepairRequestError {
     #[error("the node's address isn't known")]
     Unknown,
     #[error("{0}")]
     Rpc(#[from] RpcError),
     #[error("{0}")]
-    Pieces(#[from] PiecesError),
+    Pieces(#[from] RepairReplyError),
     #[error("{0}")]
     Envelope(#[from] envelope::EnvelopeError),
 }
 
 /// The mode of a repair read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ask {
+pub(crate) enum RepairReadMode {
     /// Only batches from verified segments.
     Batches,
     /// As `Batches`, and a leader also confirms its leadership with a quorum.
-    WithWord,
+    ConfirmLeader,
     /// Also batches from unverified segments. The caller must compare several replicas' replies.
-    Unproved,
+    IncludeUnverified,
 }
 
 /// The other replicas of one Raft group, from which a repair fetches data.
@@ -54,7 +55,7 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// The nodes, live ones first.
-    pub(crate) fn in_order(&self) -> Vec<NodeId> {
+    pub(crate) fn live_first(&self) -> Vec<NodeId> {
         let mut nodes = self.nodes.clone();
         nodes.sort_by_key(|node| !self.peers.is_alive(*node));
         nodes
@@ -73,20 +74,20 @@ impl Sources {
         &self,
         node: NodeId,
         from_offset: u64,
-        ask: Ask,
-    ) -> Result<LogPieces, AskError> {
+        ask: RepairReadMode,
+    ) -> Result<RepairReply, RepairRequestError> {
         let message = ReadLogMessage {
             group: self.group,
             from_offset,
             max_bytes: ASK_BYTES,
-            word: ask == Ask::WithWord,
+            word: ask == RepairReadMode::ConfirmLeader,
             timeout_ms: ASK_TIMEOUT_MS,
-            unproved: ask == Ask::Unproved,
+            unproved: ask == RepairReadMode::IncludeUnverified,
         };
         let reply = self
             .call(node, methods::READ_LOG, envelope::encode(&message))
             .await?;
-        Ok(decode_pieces(self.group, reply)?)
+        Ok(decode_repair_reply(self.group, reply)?)
     }
 
     /// Fetches the digests of the sealed segments on `node`, from `from_offset` on.
@@ -94,7 +95,7 @@ impl Sources {
         &self,
         node: NodeId,
         from_offset: u64,
-    ) -> Result<DigestsReply, AskError> {
+    ) -> Result<DigestsReply, RepairRequestError> {
         let message = DigestsMessage {
             group: self.group,
             from_offset,
@@ -107,7 +108,7 @@ impl Sources {
     }
 
     /// Fetches the leader's snapshot, encoded and checksummed, which says where its log starts.
-    pub(crate) async fn read_cut(&self, leader: NodeId) -> Result<Bytes, AskError> {
+    pub(crate) async fn read_snapshot(&self, leader: NodeId) -> Result<Bytes, RepairRequestError> {
         let message = DigestsMessage {
             group: self.group,
             from_offset: 0,
@@ -117,8 +118,13 @@ impl Sources {
             .await
     }
 
-    async fn call(&self, node: NodeId, method: u32, message: Bytes) -> Result<Bytes, AskError> {
-        let peer = self.peers.get(node).ok_or(AskError::Unknown)?;
+    async fn call(
+        &self,
+        node: NodeId,
+        method: u32,
+        message: Bytes,
+    ) -> Result<Bytes, RepairRequestError> {
+        let peer = self.peers.get(node).ok_or(RepairRequestError::Unknown)?;
         let options = CallOptions {
             timeout: Duration::from_millis(ASK_TIMEOUT_MS.into()),
             class: Class::Bulk,

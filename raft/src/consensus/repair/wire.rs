@@ -90,7 +90,7 @@ pub(crate) const MAX_DIGESTS: usize = 1024;
 
 /// A decoded [`ReadLogReply`] with its validated batches.
 #[derive(Debug)]
-pub(crate) struct LogPieces {
+pub(crate) struct RepairReply {
     pub start_offset: u64,
     pub end_offset: u64,
     pub leads: bool,
@@ -99,7 +99,7 @@ pub(crate) struct LogPieces {
 
 /// Why a reply to [`ReadLogMessage`] is invalid.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PiecesError {
+pub(crate) enum RepairReplyError {
     #[error("the answer can't be decoded: {0}")]
     Envelope(#[from] EnvelopeError),
     #[error("the answer names {wanted} bytes of batches and carries {found}")]
@@ -109,7 +109,7 @@ pub(crate) enum PiecesError {
 }
 
 /// Encodes a [`ReadLogReply`] and its batches as parts, without copying the batches.
-pub(crate) fn encode_pieces(
+pub(crate) fn encode_repair_reply(
     start_offset: u64,
     end_offset: u64,
     leads: bool,
@@ -131,14 +131,17 @@ pub(crate) fn encode_pieces(
 }
 
 /// Decodes a [`ReadLogReply`] and validates every batch after it.
-pub(crate) fn decode_pieces(group: u64, reply: Bytes) -> Result<LogPieces, PiecesError> {
+pub(crate) fn decode_repair_reply(
+    group: u64,
+    reply: Bytes,
+) -> Result<RepairReply, RepairReplyError> {
     let (head, mut rest): (ReadLogReply, Bytes) = envelope::decode_prefix(reply)?;
     let wanted = head
         .pieces
         .iter()
         .fold(0u64, |sum, piece| sum.saturating_add(piece.bytes));
     if wanted != rest.len() as u64 {
-        return Err(PiecesError::Length {
+        return Err(RepairReplyError::Length {
             wanted,
             found: rest.len(),
         });
@@ -152,7 +155,7 @@ pub(crate) fn decode_pieces(group: u64, reply: Bytes) -> Result<LogPieces, Piece
         let bytes = rest.split_to(len);
         let index = wire.index;
         let batch = StampedBatch::verify(bytes, group)
-            .map_err(|source| PiecesError::Batch { index, source })?;
+            .map_err(|source| RepairReplyError::Batch { index, source })?;
         pieces.push(RepairBatch {
             pos: LogPos {
                 term: wire.term,
@@ -162,7 +165,7 @@ pub(crate) fn decode_pieces(group: u64, reply: Bytes) -> Result<LogPieces, Piece
             batch,
         });
     }
-    Ok(LogPieces {
+    Ok(RepairReply {
         start_offset: head.start_offset,
         end_offset: head.end_offset,
         leads: head.leads,

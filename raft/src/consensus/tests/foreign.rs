@@ -61,7 +61,7 @@ impl Fixture {
     async fn prove_until_right(&self, node: u64, right: &[u8]) {
         let proved = async {
             while self.contents(node, NTH) != right {
-                self.cluster.nodes[&node].groups.prove_segments().await;
+                self.cluster.nodes[&node].groups.verify_segments().await;
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
@@ -185,7 +185,7 @@ async fn without_its_digest_a_segment_is_held_against_the_others_at_once() {
         let group = fixture.replace(3, &bytes, false).await;
         fixture.prove_until_right(3, &right).await;
         until_whole(group.journal()).await;
-        fixture.cluster.nodes[&3].groups.prove_segments().await;
+        fixture.cluster.nodes[&3].groups.verify_segments().await;
         assert_eq!(group.journal().unproved(), [0_u64; 0]);
         let base = group.journal().segments()[NTH].base_offset;
         assert!(group.journal().known_digest(base).is_some());
@@ -280,7 +280,7 @@ async fn replicas_that_all_differ_say_so_until_most_agree() {
     fixture.put(3, fixture.with_digest(1)).await;
     let settled = async {
         while !group.disputed().is_empty() {
-            groups.prove_segments().await;
+            groups.verify_segments().await;
         }
     };
     let settled = tokio::time::timeout(Duration::from_secs(20), settled).await;

@@ -54,7 +54,7 @@ async fn failover_skips_a_replica_that_lags_or_may_not_campaign() {
         sleep(ms(500)).await;
         match lags {
             true => links.block(1, skipped, Fault::Freeze),
-            false => replicas[&skipped].set_unfit(Unfit::Hole, true),
+            false => replicas[&skipped].set_unfit(Unfit::DamagedRange, true),
         }
         write(&replicas[&1]).await;
         let died = Instant::now();
@@ -165,7 +165,7 @@ async fn a_leader_that_has_committed_nothing_yet_does_not_make_a_follower_fresh(
     links.block(1, 3, Fault::Refuse);
     sleep(ms(4000)).await;
     let vote = replicas[&3].raft().metrics().borrow_watched().vote;
-    replicas[&3].note_heard(&openraft::raft::AppendEntriesRequest {
+    replicas[&3].note_leader_commit(&openraft::raft::AppendEntriesRequest {
         vote,
         prev_log_id: None,
         entries: Vec::new(),
@@ -178,7 +178,7 @@ async fn a_leader_that_has_committed_nothing_yet_does_not_make_a_follower_fresh(
 async fn leadership_is_not_offered_to_a_replica_that_lags_or_may_not_campaign() {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;
-    replicas[&2].set_unfit(Unfit::Hole, true);
+    replicas[&2].set_unfit(Unfit::DamagedRange, true);
     cluster.nodes[&3]
         .groups
         .io
@@ -197,7 +197,7 @@ async fn a_failed_transfer_ends_even_if_only_the_old_leader_can_lead() {
     let links = Links::new(ms(2), 1000);
     let cluster = links.cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;
-    replicas[&3].set_unfit(Unfit::Hole, true);
+    replicas[&3].set_unfit(Unfit::DamagedRange, true);
     let old = &replicas[&1];
     assert!(old.transfer_leader(NodeId(2)).await);
     links.cut(2, &[1, 3], Fault::Refuse);

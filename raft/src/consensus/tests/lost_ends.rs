@@ -339,7 +339,7 @@ async fn what_rots_behind_a_clean_stop_is_repaired_without_a_reader() {
             "{opened:?}"
         );
         let groups = Arc::clone(&fixture.cluster.nodes[&node].groups);
-        groups.read_unread_tails().await;
+        groups.check_unverified_tails().await;
         fixture.until_open(node).await;
         fixture.until_equal(&[1, 2, 3]).await;
         let group = fixture.until_open(node).await;

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use super::super::{Group, Groups, GroupsConfig, OpenGroupError};
 use super::cluster::{TestCluster, batch, deadline, leader, until};
-use crate::consensus::repair::{ANSWERS_AT_A_TIME, wire::ReadLogMessage};
+use crate::consensus::repair::{MAX_CONCURRENT_REPAIR_READS, wire::ReadLogMessage};
 use crate::disk::{Disk, Io, RealOffload, SimDisk};
-use crate::journal::integrity::damage::Companion;
+use crate::journal::integrity::damage::Sidecar;
 use crate::journal::{Journal, LogPos, ReadError, SegmentName};
 use crate::rpc::{CallOptions, Class, RpcError, methods, status};
 use crate::seams::SystemClock;
@@ -203,11 +203,11 @@ async fn a_leader_with_a_hole_hands_over_and_nothing_is_read_over_it() {
     let led = replicas.iter().find(|(_, group)| group.is_leader());
     let node = *led.expect("one leads").0;
     // Nobody gives anything for a repair yet.
-    let all = u32::try_from(ANSWERS_AT_A_TIME).expect("some");
+    let all = u32::try_from(MAX_CONCURRENT_REPAIR_READS).expect("some");
     let others = fixture.cluster.nodes.iter().filter(|(id, _)| **id != node);
     let mut turns = Vec::new();
     for (_, other) in others {
-        let answering = &other.groups.answering;
+        let answering = &other.groups.repair_permits;
         turns.push(answering.acquire_many(all).await.expect("never closed"));
     }
     fixture.rot(node, 0, 1_000);
@@ -326,7 +326,7 @@ async fn three_damaged_replicas_without_digests_take_what_most_of_them_hold() {
     for (node, pos) in [(1, 1_000), (2, 30_000), (3, 60_000)] {
         fixture.cluster.kill(node).await;
         fixture.rot(node, 0, pos);
-        let digest = Companion::Digest.path(&fixture.segments(node)[0]);
+        let digest = Sidecar::Digest.path(&fixture.segments(node)[0]);
         fixture.disks[&node]
             .remove_file(&digest)
             .expect("it was sealed");
@@ -563,8 +563,8 @@ async fn what_others_ask_of_a_log_waits_for_its_turn_and_no_longer_than_they_do(
         let parts = vec![envelope::encode(&message)];
         asked.start(methods::READ_LOG, parts.into(), options)
     };
-    let all = u32::try_from(ANSWERS_AT_A_TIME).expect("some");
-    let answering = &nodes[&2].groups.answering;
+    let all = u32::try_from(MAX_CONCURRENT_REPAIR_READS).expect("some");
+    let answering = &nodes[&2].groups.repair_permits;
     let turns = answering.acquire_many(all).await.expect("never closed");
     let late = ask(50).await.expect_err("others have all the turns");
     assert!(

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::super::integrity::fitness::Unfit;
 use super::super::integrity::suspect::Suspects;
-use super::super::membership::renewal::Renewal;
+use super::super::membership::renewal::VolumeReplacement;
 use super::super::{Group, GroupsConfig, ProposeError};
 use super::cluster::{TestCluster, batch, deadline, leader, real_io};
 use crate::disk::sim::{Call, Loss};
@@ -197,7 +197,7 @@ async fn a_disk_that_fails_again_hides_nothing_of_what_is_missing() {
     let disks = disks();
     let (mut cluster, _) = all_hold_one(&disks).await;
     let groups = Arc::clone(&cluster.nodes[&2].groups);
-    let marked = groups.suspects.begins_anew(&groups.io, GROUP, 2);
+    let marked = groups.suspects.mark_reset(&groups.io, GROUP, 2);
     marked.expect("a live disk");
     let suspect = only_the_suspect(&mut cluster, &disks, 2, |_| ()).await;
     tokio::time::sleep(GroupsConfig::default().election_timeout_max).await;
@@ -225,7 +225,7 @@ async fn a_suspect_that_comes_back_into_a_sleeping_group_hears_its_leader() {
         for group in others {
             group.fall_asleep(Duration::ZERO);
         }
-        groups.suspects.begins_anew(&groups.io, GROUP, 2)
+        groups.suspects.mark_reset(&groups.io, GROUP, 2)
     });
     reopened.await.expect("its files are whole");
     let suspect = groups.get(GROUP).expect("opened again");
@@ -420,6 +420,6 @@ async fn markers_that_are_no_files_are_not_taken_for_missing() {
     }
     let io = real_io();
     assert!(Suspects::load(&io, dir.path(), || vec![7]).has(7));
-    assert!(Renewal::load(&io, dir.path()).is_err());
+    assert!(VolumeReplacement::load(&io, dir.path()).is_err());
     assert!(crate::version_mark::load(io.disk.as_ref(), dir.path()).is_err());
 }

@@ -75,9 +75,9 @@ pub(super) fn apply_change(contents: &mut Vec<u8>, change: &Change) {
 }
 
 /// A local splitmix64 generator, so that a seed gives the same crash whatever the versions of dependencies.
-pub(super) struct Draw(pub u64);
+pub(super) struct SplitMix(pub u64);
 
-impl Draw {
+impl SplitMix {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -96,7 +96,7 @@ impl Draw {
     }
 }
 
-pub(super) fn survivors(pending: &[Change], loss: Loss, draw: &mut Draw) -> Vec<Change> {
+pub(super) fn survivors(pending: &[Change], loss: Loss, draw: &mut SplitMix) -> Vec<Change> {
     match loss {
         Loss::DropAll => Vec::new(),
         Loss::KeepAll => pending.to_vec(),
@@ -109,7 +109,7 @@ pub(super) fn survivors(pending: &[Change], loss: Loss, draw: &mut Draw) -> Vec<
 }
 
 /// Picks the part of a change that survives a power cut: all, nothing, or some sectors of a write.
-fn tear(change: &Change, draw: &mut Draw) -> Vec<Change> {
+fn tear(change: &Change, draw: &mut SplitMix) -> Vec<Change> {
     match (draw.below(3), change) {
         (0, _) => Vec::new(),
         (1, Change::Write { pos, bytes }) => sectors(*pos, bytes)

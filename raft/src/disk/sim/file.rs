@@ -35,7 +35,7 @@ impl SimFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        let lies = self.disk.state.lock().lies;
+        let lies = self.disk.state.lock().ignores_syncs;
         self.with(Call::Sync, |node| {
             if lies {
                 return;

@@ -6,12 +6,12 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::disk::{OpenMode, is_lost};
+use crate::disk::{OpenMode, is_media_error};
 use crate::journal::config::ReadError;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, lost_range};
+use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar, lost_range};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::scan::survey::{Order, Pace, Piece, Surveyed, survey_paced};
-use crate::journal::scan::walk::Walked;
+use crate::journal::scan::survey::{Pace, Piece, SurveyTarget, Surveyed, survey_paced};
+use crate::journal::scan::walk::ValidPrefix;
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
@@ -89,12 +89,12 @@ impl Journal {
     /// A sealed segment's digest from its digest file; `None` if there is no usable one.
     pub fn known_digest(&self, base_offset: u64) -> Option<SegmentDigest> {
         let sealed = self.sealed_segment(base_offset).ok()?;
-        let kept = self.kept_digest(&sealed.segment, sealed.end_offset)?;
+        let kept = self.stored_digest(&sealed.segment, sealed.end_offset)?;
         Some(kept.as_segment_digest())
     }
 
     /// Reads a segment's digest file. An unreadable one counts as missing.
-    fn kept_digest(&self, segment: &Segment, end_offset: u64) -> Option<SealedDigest> {
+    fn stored_digest(&self, segment: &Segment, end_offset: u64) -> Option<SealedDigest> {
         let of = (self.group, segment.name.base_offset, end_offset);
         SealedDigest::read(
             self.io.disk.as_ref(),
@@ -107,13 +107,13 @@ impl Journal {
 
     /// Compares the length and timestamps from a header scan with the segment's digest. A segment without one is recorded as
     /// unproved.
-    pub(in crate::journal) fn hold_against_sealed(
+    pub(in crate::journal) fn compare_headers_with_digest(
         &self,
         segment: &Segment,
         end_offset: u64,
-        walked: &Walked,
+        walked: &ValidPrefix,
     ) -> Result<(), ReadError> {
-        let Some(kept) = self.kept_digest(segment, end_offset) else {
+        let Some(kept) = self.stored_digest(segment, end_offset) else {
             self.unproved.add(segment.name.base_offset);
             return Ok(());
         };
@@ -141,14 +141,13 @@ impl Journal {
             let base_offset = segment.base_offset;
             match self.known_digest(base_offset) {
                 Some(digest) => kept.proved.push(digest),
-                None => {
-                    kept.unproved
-                        .push(self.found_digest(base_offset).unwrap_or(SegmentDigest {
-                            base_offset,
-                            end_offset: segment.end_offset,
-                            xxh3: 0,
-                        }))
-                }
+                None => kept
+                    .unproved
+                    .push(self.computed_digest(base_offset).unwrap_or(SegmentDigest {
+                        base_offset,
+                        end_offset: segment.end_offset,
+                        xxh3: 0,
+                    })),
             }
         }
         kept
@@ -160,19 +159,23 @@ impl Journal {
         let sealed = self.sealed_segment(base_offset)?;
         let what = "differs from a majority of the replicas: an old or foreign copy";
         let range = foreign(&sealed.segment, sealed.end_offset, what.to_owned());
-        Companion::Digest.remove(self.io.disk.as_ref(), &sealed.segment.path())?;
-        self.conclude(&sealed, None, None, vec![range])
+        Sidecar::Digest.remove(self.io.disk.as_ref(), &sealed.segment.path())?;
+        self.record_check_result(&sealed, None, None, vec![range])
     }
 
     /// Marks a sealed segment as foreign, because a repair that reused its valid batches did not match the digest. Blocks.
-    pub(in crate::journal) fn mark_unlike(
+    pub(in crate::journal) fn mark_digest_mismatch(
         &self,
         found: &SealedDigest,
         kept: &SealedDigest,
     ) -> Result<(), CheckError> {
         let sealed = self.sealed_segment(found.base_offset)?;
-        let range = foreign(&sealed.segment, sealed.end_offset, unlike(found, kept));
-        self.conclude(&sealed, None, None, vec![range])
+        let range = foreign(
+            &sealed.segment,
+            sealed.end_offset,
+            describe_digest_mismatch(found, kept),
+        );
+        self.record_check_result(&sealed, None, None, vec![range])
     }
 
     /// Checks a whole segment after a failed read. Returns the damage that is now marked; empty if the segment is intact or the
@@ -202,21 +205,21 @@ impl Journal {
     }
 
     /// Deletes the sidecars and in-memory damage marks of a segment that is being removed.
-    pub(in crate::journal) fn forget_beside(&self, segment: &Segment) -> io::Result<()> {
-        let mut version = segment.beside.lock();
+    pub(in crate::journal) fn remove_sidecars(&self, segment: &Segment) -> io::Result<()> {
+        let mut version = segment.sidecar_lock.lock();
         *version += 1;
         self.unproved.forget(segment.name.base_offset);
         self.damage.set(segment.name.base_offset, Vec::new());
-        Companion::remove_all(self.io.disk.as_ref(), &segment.path())
+        Sidecar::remove_all(self.io.disk.as_ref(), &segment.path())
     }
 
     /// Prepares a truncated segment for new writes: deletes its derived sidecars, and saves its remaining damage marks.
-    pub(in crate::journal) fn uncover(&self, segment: &Segment) -> io::Result<()> {
-        let mut version = segment.beside.lock();
+    pub(in crate::journal) fn invalidate_sidecars(&self, segment: &Segment) -> io::Result<()> {
+        let mut version = segment.sidecar_lock.lock();
         *version += 1;
         self.unproved.forget(segment.name.base_offset);
         self.aborted.lock().clear();
-        Companion::remove_derived(self.io.disk.as_ref(), &segment.path())?;
+        Sidecar::remove_derived(self.io.disk.as_ref(), &segment.path())?;
         self.save_marks(&segment.path(), segment.name.base_offset);
         self.io.disk.sync_dir(&self.dir)
     }
@@ -243,7 +246,7 @@ impl Journal {
         if !segment.with(|body| body.sealed) {
             return Err(CheckError::NotSealed(base_offset));
         }
-        let version = *segment.beside.lock();
+        let version = *segment.sidecar_lock.lock();
         Ok(Sealed {
             segment,
             end_offset,
@@ -265,7 +268,7 @@ impl Journal {
         let end_offset = *end_offset;
         let surveyed = match self.survey_sealed(from, segment, end_offset, pace) {
             Ok(surveyed) => surveyed,
-            Err(CheckError::Io(error)) if is_lost(&error) => {
+            Err(CheckError::Io(error)) if is_media_error(&error) => {
                 return self.check_lost(sealed, &error);
             }
             Err(error) => return Err(error),
@@ -281,7 +284,11 @@ impl Journal {
         let found = sealed_digest(self.group, base_offset, end_offset, &surveyed);
         let damage: Vec<BadRange> = match (found, known) {
             (Some(found), Some(known)) if found != known => {
-                vec![foreign(segment, end_offset, unlike(&found, &known))]
+                vec![foreign(
+                    segment,
+                    end_offset,
+                    describe_digest_mismatch(&found, &known),
+                )]
             }
             (None, Some(known)) if has_other_stamps(&surveyed, &known) => {
                 let what =
@@ -290,7 +297,7 @@ impl Journal {
             }
             _ => surveyed.bad().cloned().collect(),
         };
-        self.conclude(
+        self.record_check_result(
             sealed,
             found.map(|found| (found, from)),
             known,
@@ -318,7 +325,7 @@ impl Journal {
         if from == Source::Medium {
             file.drop_cached()?;
         }
-        let order = Order {
+        let order = SurveyTarget {
             path: &segment.path(),
             group: self.group,
             offsets: segment.name.base_offset..end_offset,
@@ -331,7 +338,7 @@ impl Journal {
     /// Marks a missing or unreadable segment as damaged, unless it was trimmed or replaced meanwhile.
     fn check_lost(&self, sealed: &Sealed, error: &io::Error) -> Result<Checked, CheckError> {
         let range = lost_range(&sealed.segment, sealed.end_offset, error);
-        self.conclude(sealed, None, None, vec![range.clone()])?;
+        self.record_check_result(sealed, None, None, vec![range.clone()])?;
         Ok(Checked {
             base_offset: sealed.segment.name.base_offset,
             end_offset: sealed.end_offset,
@@ -343,7 +350,7 @@ impl Journal {
 
     /// Records a check's result, unless the segment changed meanwhile: marks the damage, or clears the marks and keeps the
     /// digest. Only a segment sealed in this run gets its digest file at once; see [`crate::journal::integrity::proof`].
-    fn conclude(
+    fn record_check_result(
         &self,
         sealed: &Sealed,
         found: Option<(SealedDigest, Source)>,
@@ -353,7 +360,7 @@ impl Journal {
         let segment = &sealed.segment;
         let base_offset = segment.name.base_offset;
         // Any change to the segment file takes this lock, so the sidecars written here still match it.
-        let version = segment.beside.lock();
+        let version = segment.sidecar_lock.lock();
         let there = {
             let inner = self.inner.lock();
             inner.shape.segments.iter().any(|s| Arc::ptr_eq(s, segment))
@@ -381,7 +388,7 @@ impl Journal {
         if let Some((found, from)) = found {
             // The length is still unknown if the file was unreadable at start-up.
             segment.with(|body| body.len = found.bytes);
-            let sealed_now = from == Source::Cache && !self.is_unproved(segment);
+            let sealed_now = from == Source::Cache && !self.is_unverified(segment);
             match known {
                 Some(_) => {}
                 None if sealed_now => {
@@ -427,7 +434,7 @@ fn has_other_stamps(surveyed: &Surveyed, sealed: &SealedDigest) -> bool {
         || last.is_some_and(|run| run.last_stamp_us != sealed.last_stamp_us)
 }
 
-pub(crate) fn unlike(found: &SealedDigest, kept: &SealedDigest) -> String {
+pub(crate) fn describe_digest_mismatch(found: &SealedDigest, kept: &SealedDigest) -> String {
     format!(
         "old or foreign content: {} bytes with hash {:016x}, the digest has {} with {:016x}",
         found.bytes, found.xxh3, kept.bytes, kept.xxh3

@@ -1,7 +1,7 @@
 //! Damage marks: the ranges that are known to be corrupt, in memory and in `NAME.seg.damaged`.
 //!
 //! Reads inside a marked range fail at once and name it; other reads succeed. A failed read is marked through
-//! [`Journal::judged`] or [`Journal::mark`]. A repair, or a full check that finds nothing, removes the mark. If the file is
+//! [`Journal::mark_on_error`] or [`Journal::mark`]. A repair, or a full check that finds nothing, removes the mark. If the file is
 //! lost, the damage is found again.
 //!
 //! Ranges are kept by offset, which is how peers are asked for them. This module must not know who repairs them, or when.
@@ -17,7 +17,7 @@ use imprint_proto::envelope;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::disk::{self, Cooling, Disk, is_lost};
+use crate::disk::{self, Cooling, Disk, is_media_error};
 use crate::journal::Journal;
 use crate::journal::config::ReadError;
 use crate::journal::scan::survey;
@@ -143,7 +143,7 @@ impl fmt::Display for DamageKind {
 
 /// The kinds of sidecar files, which are stored next to a segment and named after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Companion {
+pub(crate) enum Sidecar {
     /// The sealed segment's length and hash.
     Digest,
     /// The segment's damaged ranges.
@@ -156,7 +156,7 @@ pub(crate) enum Companion {
     Unfinished,
 }
 
-impl Companion {
+impl Sidecar {
     /// Parses a sidecar's file name into its segment and kind; `None` for any other name.
     pub fn parse(name: &str) -> Option<(SegmentName, Self)> {
         let (name, unfinished) = match name.strip_suffix(".new") {
@@ -210,7 +210,7 @@ impl Companion {
 
 /// A journal's damaged ranges, by the base offset of their segment.
 #[derive(Debug)]
-pub(crate) struct DamageBook {
+pub(crate) struct DamageMap {
     marks: Mutex<BTreeMap<u64, Vec<BadRange>>>,
     /// Whether `marks` is non-empty. Lets reads of a healthy log skip the lock.
     any: AtomicBool,
@@ -219,7 +219,7 @@ pub(crate) struct DamageBook {
     writing: Mutex<()>,
 }
 
-impl Default for DamageBook {
+impl Default for DamageMap {
     fn default() -> Self {
         Self {
             marks: Mutex::default(),
@@ -230,7 +230,7 @@ impl Default for DamageBook {
     }
 }
 
-impl DamageBook {
+impl DamageMap {
     /// All ranges, in order.
     pub fn all(&self) -> Vec<BadRange> {
         self.marks.lock().values().flatten().cloned().collect()
@@ -354,7 +354,7 @@ impl DamageBook {
 
     /// Reads a segment's `.damaged` file. If that is unreadable, the whole segment counts as damaged until it is checked.
     pub fn load(disk: &dyn Disk, segment: &Path, name: SegmentName, group: u64) -> Vec<BadRange> {
-        let path = Companion::Damaged.path(segment);
+        let path = Sidecar::Damaged.path(segment);
         let range = |record: RangeRecord| BadRange {
             path: segment.to_owned(),
             segment_base: name.base_offset,
@@ -396,7 +396,7 @@ impl DamageBook {
     ) -> io::Result<()> {
         let _one = self.writing.lock();
         let ranges = self.of_segment(base_offset);
-        let path = Companion::Damaged.path(segment);
+        let path = Sidecar::Damaged.path(segment);
         if ranges.is_empty() {
             if disk::remove_if_there(disk, &path)? {
                 disk.sync_dir(disk::parent(&path)?)?;
@@ -463,7 +463,7 @@ impl Journal {
     /// Passes on the result of a segment read. If it shows damage, marks that and returns the marked range as the error. An
     /// error that a concurrent truncation or trim explains is returned unchanged; `cuts` is the truncation count from before
     /// the read.
-    pub(in crate::journal) fn judged<T>(
+    pub(in crate::journal) fn mark_on_error<T>(
         &self,
         segment: &Arc<Segment>,
         cuts: u64,
@@ -477,14 +477,16 @@ impl Journal {
             let inner = self.inner.lock();
             let shape = &inner.shape;
             let there = shape.segments.iter().any(|s| Arc::ptr_eq(s, segment));
-            if shape.cuts != cuts || !there || inner.dropped {
+            if shape.truncation_count != cuts || !there || inner.dropped {
                 return Err(error);
             }
             inner.disk_end(segment)
         };
         let range = match error {
             ReadError::Corrupt(range) => range,
-            ReadError::Io(error) if is_lost(&error) => lost_range(segment, end_offset, &error),
+            ReadError::Io(error) if is_media_error(&error) => {
+                lost_range(segment, end_offset, &error)
+            }
             other => return Err(other),
         };
         Err(ReadError::Corrupt(self.mark(segment, end_offset, range)))
@@ -512,7 +514,7 @@ impl Journal {
         let sealed = segment.with(|body| body.sealed);
         let ranges = match sealed {
             true => self.check_again(segment.name.base_offset),
-            false => self.survey_bad(segment, end_offset),
+            false => self.scan_for_damage(segment, end_offset),
         };
         if ranges.is_empty() {
             // The file was replaced during the read, or the error was transient. Evict the file and index, so that the next
@@ -551,7 +553,7 @@ impl Journal {
     }
 
     /// Scans the active segment up to `end_offset`, and returns its damaged ranges.
-    pub(in crate::journal) fn survey_bad(
+    pub(in crate::journal) fn scan_for_damage(
         &self,
         segment: &Arc<Segment>,
         end_offset: u64,
@@ -562,10 +564,12 @@ impl Journal {
             .open(&segment.path(), crate::disk::OpenMode::Read);
         let file = match opened {
             Ok(file) => file,
-            Err(error) if is_lost(&error) => return vec![lost_range(segment, end_offset, &error)],
+            Err(error) if is_media_error(&error) => {
+                return vec![lost_range(segment, end_offset, &error)];
+            }
             Err(_) => return Vec::new(),
         };
-        let order = survey::Order {
+        let order = survey::SurveyTarget {
             path: &segment.path(),
             group: self.group,
             offsets: segment.name.base_offset..end_offset,

@@ -11,7 +11,7 @@ use imprint_proto::envelope;
 
 use crate::disk::ClusterMark;
 use crate::disk::{self, Disk};
-use crate::journal::integrity::damage::Companion;
+use crate::journal::integrity::damage::Sidecar;
 use crate::journal::lookup::SegmentDigest;
 
 imprint_proto::envelope! {
@@ -50,7 +50,7 @@ impl SealedDigest {
         cluster: ClusterMark,
         segment: &Path,
     ) -> io::Result<Option<Self>> {
-        let path = Companion::Digest.path(segment);
+        let path = Sidecar::Digest.path(segment);
         let Some(bytes) = disk::read_if_file(disk, &path)? else {
             return Ok(None);
         };
@@ -61,17 +61,17 @@ impl SealedDigest {
             })
             .ok();
         let own = decoded.filter(|digest| cluster.agrees(ClusterMark(digest.cluster)));
-        Ok(own.map(Self::unmarked))
+        Ok(own.map(Self::without_cluster))
     }
 
     /// The digest without its cluster id, for comparing with a computed one.
-    pub fn unmarked(self) -> Self {
+    pub fn without_cluster(self) -> Self {
         Self { cluster: 0, ..self }
     }
 
     /// Writes the digest beside its segment.
     pub fn write(&self, disk: &dyn Disk, cluster: ClusterMark, segment: &Path) -> io::Result<()> {
-        let path = Companion::Digest.path(segment);
+        let path = Sidecar::Digest.path(segment);
         let marked = Self {
             cluster: cluster.0,
             ..*self

@@ -15,16 +15,16 @@ use crate::journal::{Journal, SegmentDigest};
 
 /// The sealed segments without a digest, by base offset, each with its computed digest once checked. Take this lock last.
 #[derive(Debug, Default)]
-pub(in crate::journal) struct Unproved(Mutex<BTreeMap<u64, Option<Found>>>);
+pub(in crate::journal) struct Unverified(Mutex<BTreeMap<u64, Option<ComputedDigest>>>);
 
 /// A computed digest, and the segment's change count (`Segment::beside`) at the time.
 #[derive(Debug, Clone, Copy)]
-struct Found {
+struct ComputedDigest {
     digest: SealedDigest,
     version: u32,
 }
 
-impl Unproved {
+impl Unverified {
     pub fn new(bases: impl IntoIterator<Item = u64>) -> Self {
         Self(Mutex::new(
             bases.into_iter().map(|base| (base, None)).collect(),
@@ -46,11 +46,11 @@ impl Unproved {
 
     /// Records the digest that a check computed for a segment without a digest file.
     pub fn note(&self, digest: SealedDigest, version: u32) {
-        let found = Found { digest, version };
+        let found = ComputedDigest { digest, version };
         self.0.lock().insert(digest.base_offset, Some(found));
     }
 
-    fn found(&self, base_offset: u64) -> Option<Found> {
+    fn found(&self, base_offset: u64) -> Option<ComputedDigest> {
         self.0.lock().get(&base_offset).copied().flatten()
     }
 }
@@ -64,7 +64,7 @@ impl Journal {
     }
 
     /// The computed digest of a segment without a digest file; `None` until it has been checked.
-    pub(crate) fn found_digest(&self, base_offset: u64) -> Option<SegmentDigest> {
+    pub(crate) fn computed_digest(&self, base_offset: u64) -> Option<SegmentDigest> {
         let found = self.unproved.found(base_offset)?;
         Some(found.digest.as_segment_digest())
     }
@@ -81,7 +81,7 @@ impl Journal {
             return Ok(());
         };
         // Any change to the segment file takes this lock and increments the version.
-        let version = segment.beside.lock();
+        let version = segment.sidecar_lock.lock();
         if *version == found.version {
             found
                 .digest
@@ -91,13 +91,13 @@ impl Journal {
         Ok(())
     }
 
-    pub(in crate::journal) fn is_unproved(&self, segment: &Segment) -> bool {
+    pub(in crate::journal) fn is_unverified(&self, segment: &Segment) -> bool {
         self.unproved.has(segment.name.base_offset)
     }
 
     /// The first index of the next segment without a digest, starting at the one that holds `from`, or `u64::MAX`. Entries from
     /// there on must not be replicated.
-    pub(crate) fn proved_upto(&self, from: u64) -> u64 {
+    pub(crate) fn verified_upto(&self, from: u64) -> u64 {
         if self.unproved.0.lock().is_empty() {
             return u64::MAX;
         }

@@ -35,10 +35,10 @@
 //!
 //! A producer with an open transaction is never forgotten; `transactions` has the further rules.
 //!
-//! The table does no I/O; `keep` saves and restores it. It must not know openraft.
+//! The table does no I/O; `persist` saves and restores it. It must not know openraft.
 
-mod keep;
 mod limit;
+mod persist;
 pub(crate) mod record;
 mod table;
 pub(crate) mod transactions;
@@ -52,15 +52,15 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, ProducerStamp, StampedBatch};
 
-pub(crate) use keep::FILE_NAME;
-pub(super) use keep::Keeping;
-pub use keep::SpareTables;
+pub(crate) use persist::FILE_NAME;
+pub(super) use persist::PersistState;
+pub use persist::SpareTables;
 pub use table::{ProducerRefusal, StoredBefore};
 
 use super::{ControlKind, LogPos, VoidOutcome};
 use crate::planted::Bug;
 use limit::Limit;
-use table::{Committed, Producer, Sent};
+use table::{Committed, ProducedBatch, Producer};
 
 /// The result of the sequence check on an idempotent producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,9 +78,9 @@ pub enum Judgement {
 pub struct ProducerTable {
     committed: Committed,
     /// The producers' uncommitted batches with their Raft indexes, in order.
-    rest: VecDeque<(u64, Sent)>,
+    uncommitted_batches: VecDeque<(u64, ProducedBatch)>,
     /// By producer id, the state after those uncommitted batches.
-    ahead: BTreeMap<u64, Ahead>,
+    ahead: BTreeMap<u64, UncommittedProducer>,
     /// The limit entries that are not committed, with their indexes.
     limits: VecDeque<(u64, Limit)>,
     /// Producers evicted before they expired, since the journal was opened.
@@ -88,7 +88,7 @@ pub struct ProducerTable {
 }
 
 #[derive(Debug)]
-struct Ahead {
+struct UncommittedProducer {
     producer: Producer,
     /// The number of the producer's uncommitted batches.
     waiting: usize,
@@ -97,7 +97,7 @@ struct Ahead {
 impl ProducerTable {
     /// Whether no producer is known.
     pub fn is_empty(&self) -> bool {
-        self.committed.is_empty() && self.rest.is_empty()
+        self.committed.is_empty() && self.uncommitted_batches.is_empty()
     }
 
     /// The number of producers with a committed batch.
@@ -112,7 +112,7 @@ impl ProducerTable {
 
     /// Records an appended batch, if it is from an idempotent producer.
     pub fn record(&mut self, index: u64, batch: &StampedBatch) {
-        if let Some(sent) = Sent::of(batch) {
+        if let Some(sent) = ProducedBatch::of(batch) {
             self.push(index, sent);
         }
     }
@@ -131,19 +131,19 @@ impl ProducerTable {
         limit.entry_for(wanted, self.len() + self.ahead.len())
     }
 
-    fn push(&mut self, index: u64, sent: Sent) {
+    fn push(&mut self, index: u64, sent: ProducedBatch) {
         // The table was loaded from a file or snapshot that already covers this entry.
         if self.committed.covers(index) {
             return;
         }
-        self.run_ahead(&sent);
-        self.rest.push_back((index, sent));
+        self.apply_uncommitted(&sent);
+        self.uncommitted_batches.push_back((index, sent));
     }
 
-    fn run_ahead(&mut self, sent: &Sent) {
+    fn apply_uncommitted(&mut self, sent: &ProducedBatch) {
         let committed = self.committed.get(sent.producer_id);
         let ahead = self.ahead.entry(sent.producer_id);
-        let ahead = ahead.or_insert_with(|| Ahead {
+        let ahead = ahead.or_insert_with(|| UncommittedProducer {
             producer: committed.cloned().unwrap_or_default(),
             waiting: 0,
         });
@@ -158,11 +158,14 @@ impl ProducerTable {
             self.evicted += self.committed.set_limit(limit);
         }
         self.commit_batches(upto.index);
-        self.committed.reach(upto);
+        self.committed.advance_to(upto);
     }
 
     fn commit_batches(&mut self, upto: u64) {
-        while let Some((_, sent)) = self.rest.pop_front_if(|(index, _)| *index <= upto) {
+        while let Some((_, sent)) = self
+            .uncommitted_batches
+            .pop_front_if(|(index, _)| *index <= upto)
+        {
             self.evicted += self.committed.apply(&sent);
             if let Some(ahead) = self.ahead.get_mut(&sent.producer_id) {
                 ahead.waiting -= 1;
@@ -176,10 +179,12 @@ impl ProducerTable {
     /// Drops the uncommitted batches and limit entries at and after `from_index`.
     pub fn truncate(&mut self, from_index: u64) {
         self.limits.retain(|(index, _)| *index < from_index);
-        let kept = self.rest.partition_point(|(index, _)| *index < from_index);
-        if kept < self.rest.len() {
-            self.rest.truncate(kept);
-            self.find_ahead();
+        let kept = self
+            .uncommitted_batches
+            .partition_point(|(index, _)| *index < from_index);
+        if kept < self.uncommitted_batches.len() {
+            self.uncommitted_batches.truncate(kept);
+            self.rebuild_uncommitted();
         }
     }
 
@@ -189,19 +194,20 @@ impl ProducerTable {
             return;
         }
         self.committed = committed;
-        let covered = |(index, _): &(u64, Sent)| self.committed.covers(*index);
-        let known = self.rest.partition_point(covered);
-        self.rest.drain(..known);
+        let covered = |(index, _): &(u64, ProducedBatch)| self.committed.covers(*index);
+        let known = self.uncommitted_batches.partition_point(covered);
+        self.uncommitted_batches.drain(..known);
         self.limits
             .retain(|(index, _)| !self.committed.covers(*index));
-        self.find_ahead();
+        self.rebuild_uncommitted();
     }
 
-    fn find_ahead(&mut self) {
+    fn rebuild_uncommitted(&mut self) {
         self.ahead.clear();
-        let rest = std::mem::take(&mut self.rest);
-        rest.iter().for_each(|(_, sent)| self.run_ahead(sent));
-        self.rest = rest;
+        let rest = std::mem::take(&mut self.uncommitted_batches);
+        rest.iter()
+            .for_each(|(_, sent)| self.apply_uncommitted(sent));
+        self.uncommitted_batches = rest;
     }
 
     /// Runs the sequence check, counting uncommitted batches. `None` if the batch is too old to tell whether it was stored.
@@ -268,7 +274,7 @@ impl ProducerTable {
     }
 
     /// Records that entries were skipped, so that any unknown producer may have written here.
-    fn forget_everybody(&mut self) {
+    fn assume_all_evicted(&mut self) {
         self.committed.forgotten_below = u64::MAX;
         self.committed.forget_open();
     }

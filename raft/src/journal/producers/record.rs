@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
 use super::limit::Limit;
-use super::table::{Committed, Producer, Remembered};
+use super::table::{BatchMetadata, Committed, Producer};
 use super::transactions::TransactionRow;
 use crate::journal::LogPos;
 
@@ -91,7 +91,7 @@ pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Byt
     let Some(upto) = table.upto() else {
         return Bytes::new();
     };
-    let batch = |kept: &Remembered| RememberedRow {
+    let batch = |kept: &BatchMetadata| RememberedRow {
         first_sequence: kept.first_sequence,
         messages: kept.messages,
         base_offset: kept.base_offset,
@@ -137,7 +137,7 @@ pub(super) fn decode(
     if !cluster.agrees(ClusterMark(record.cluster)) {
         return Err(TableError::OtherCluster);
     }
-    let batch = |row: RememberedRow| Remembered {
+    let batch = |row: RememberedRow| BatchMetadata {
         first_sequence: row.first_sequence,
         messages: row.messages,
         base_offset: row.base_offset,

@@ -40,7 +40,7 @@ pub enum ProducerRefusal {
         epoch: u16,
     },
     /// The batch's first sequence is ahead of the expected one.
-    #[error("the producer's next sequence here is {expected}{}", why_none(*expected))]
+    #[error("the producer's next sequence here is {expected}{}", unknown_producer_hint(*expected))]
     Gap {
         /// The next sequence that the partition accepts.
         expected: u32,
@@ -54,7 +54,7 @@ pub enum ProducerRefusal {
 }
 
 /// A hint for the error message when the partition expects sequence 0.
-fn why_none(expected: u32) -> &'static str {
+fn unknown_producer_hint(expected: u32) -> &'static str {
     match expected {
         0 => {
             ": this partition has none of its batches; if the topic was recreated, restart the producer"
@@ -65,7 +65,7 @@ fn why_none(expected: u32) -> &'static str {
 
 /// The metadata that the table keeps of a stored batch, to recognize retries.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Remembered {
+pub(super) struct BatchMetadata {
     pub first_sequence: u32,
     pub messages: u32,
     pub base_offset: u64,
@@ -74,7 +74,7 @@ pub(super) struct Remembered {
     pub checksum: u64,
 }
 
-impl Remembered {
+impl BatchMetadata {
     fn next_sequence(&self) -> u32 {
         sequence_after(self.first_sequence, self.messages)
     }
@@ -88,10 +88,10 @@ impl Remembered {
 
 /// A stored batch and its producer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Sent {
+pub(super) struct ProducedBatch {
     pub producer_id: u64,
     pub epoch: u16,
-    pub batch: Remembered,
+    pub batch: BatchMetadata,
     pub role: Role,
 }
 
@@ -103,14 +103,14 @@ pub(super) enum Role {
     Marker(Marker),
 }
 
-impl Sent {
+impl ProducedBatch {
     /// `None` if the batch names no producer.
     pub fn of(batch: &StampedBatch) -> Option<Self> {
         let stamp = batch.producer()?;
         Some(Self {
             producer_id: stamp.producer_id,
             epoch: stamp.epoch,
-            batch: Remembered {
+            batch: BatchMetadata {
                 first_sequence: stamp.first_sequence,
                 messages: batch.message_count(),
                 base_offset: batch.base_offset(),
@@ -130,7 +130,7 @@ impl Sent {
 pub(super) struct Producer {
     pub epoch: u16,
     /// The last batches of the current epoch, oldest first, with contiguous sequences.
-    pub batches: VecDeque<Remembered>,
+    pub batches: VecDeque<BatchMetadata>,
     /// The table's `age_us` when the producer's last batch was committed.
     pub written_at_us: u64,
     pub transactions: TransactionRow,
@@ -141,7 +141,7 @@ const PRODUCER_BYTES: usize = 160;
 
 impl Producer {
     /// Records a batch from the log. It passed the sequence check on the leader, so it is not checked again.
-    pub fn take(&mut self, sent: &Sent) {
+    pub fn take(&mut self, sent: &ProducedBatch) {
         match &sent.role {
             Role::Plain => {}
             Role::Transactional => {
@@ -162,7 +162,7 @@ impl Producer {
     }
 
     /// Sequences continue across a marker unless it raises the epoch.
-    fn take_marker(&mut self, marker: &Marker, batch: &Remembered) {
+    fn take_marker(&mut self, marker: &Marker, batch: &BatchMetadata) {
         if marker.epoch > self.epoch {
             self.epoch = marker.epoch;
             self.batches.clear();
@@ -235,7 +235,7 @@ impl Producer {
     /// Estimated memory use. It decides evictions, so it must be equal on all replicas and can't depend on the allocator.
     fn bytes(&self) -> usize {
         let room = self.batches.len().next_power_of_two().max(4);
-        PRODUCER_BYTES + room * size_of::<Remembered>()
+        PRODUCER_BYTES + room * size_of::<BatchMetadata>()
     }
 }
 
@@ -264,7 +264,7 @@ pub(super) struct Committed {
 
 impl Committed {
     /// An empty table that covers the log up to `upto`.
-    pub fn nobody(upto: LogPos) -> Self {
+    pub fn empty_at(upto: LogPos) -> Self {
         Self {
             upto: Some(upto),
             ..Self::default()
@@ -284,7 +284,7 @@ impl Committed {
             stamp_us,
             forgotten_below,
             limit,
-            ..Self::nobody(upto)
+            ..Self::empty_at(upto)
         };
         for (id, producer) in producers {
             let sound = producer.has_written() && producer.written_at_us <= age_us;
@@ -324,7 +324,7 @@ impl Committed {
     }
 
     /// Records that the table covers the log up to `upto`. All producers' batches up to there must have been applied.
-    pub fn reach(&mut self, upto: LogPos) {
+    pub fn advance_to(&mut self, upto: LogPos) {
         if !self.covers(upto.index) {
             self.upto = Some(upto);
         }
@@ -341,7 +341,7 @@ impl Committed {
     }
 
     /// Adds the next batch. Returns the number of early evictions.
-    pub fn apply(&mut self, sent: &Sent) -> u64 {
+    pub fn apply(&mut self, sent: &ProducedBatch) -> u64 {
         let stamp_us = sent.batch.stamp_us;
         let passed = stamp_us.saturating_sub(self.stamp_us).min(MAX_STEP_US);
         self.age_us = self.age_us.saturating_add(passed);

@@ -291,7 +291,7 @@ impl Run {
 /// A table that takes an unknown producer's batch whatever its sequence, as the model does.
 fn begun_anywhere() -> ProducerTable {
     let mut table = ProducerTable::default();
-    table.forget_everybody();
+    table.assume_all_evicted();
     table
 }
 

@@ -224,7 +224,7 @@ impl ProducerTable {
         let oldest = self.committed.open.keys().next().copied();
         // Empty unless the high watermark advanced before this table applied the commit.
         let unheard = self
-            .rest
+            .uncommitted_batches
             .iter()
             .take_while(|(_, sent)| sent.batch.base_offset < commit);
         let unheard = unheard.filter(|(_, sent)| sent.role != Role::Plain);

@@ -3,21 +3,21 @@
 use std::io;
 use std::sync::Arc;
 
-use super::Opening;
-use crate::disk::{DiskFile, OpenMode, Window, is_lost};
-use crate::journal::integrity::damage::{BadRange, Companion, DamageKind};
+use super::Recovery;
+use crate::disk::{DiskFile, OpenMode, Window, is_media_error};
+use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::recovery::verdict::{TailVerdict, judge};
-use crate::journal::scan::walk::{Check, Walked, walk_log};
+use crate::journal::scan::walk::{Check, ValidPrefix, walk_log};
 use crate::journal::segment::Segment;
 
 /// A segment at the end of the log, and the verdict on it.
 pub(crate) struct Examined {
     pub segment: Arc<Segment>,
-    pub walked: Walked,
+    pub walked: ValidPrefix,
     pub verdict: TailVerdict,
     /// Only batch headers were read, so checksums were not verified.
-    pub trusted: bool,
+    pub headers_only: bool,
     /// The error from reading the file, which was then judged as if it were empty.
     pub unreadable: Option<io::Error>,
     /// Everything below this offset was synced.
@@ -42,7 +42,7 @@ impl Examined {
     }
 }
 
-impl Opening<'_> {
+impl Recovery<'_> {
     /// Judges segments from the last one backwards, until one holds a batch or is damaged. Changes nothing.
     pub(crate) fn examine(
         &self,
@@ -54,10 +54,10 @@ impl Opening<'_> {
             let next_offset = segment.name.base_offset;
             let (walked, check, unreadable) = match self.walk(segment) {
                 Ok((walked, check)) => (walked, check, None),
-                Err(error) if is_lost(&error) => {
-                    let empty = Walked {
+                Err(error) if is_media_error(&error) => {
+                    let empty = ValidPrefix {
                         next_offset,
-                        ..Walked::default()
+                        ..ValidPrefix::default()
                     };
                     (empty, Check::Full, Some(error))
                 }
@@ -67,7 +67,7 @@ impl Opening<'_> {
                 segment: Arc::clone(segment),
                 verdict: judge(&walked, synced),
                 walked,
-                trusted: check == Check::Headers,
+                headers_only: check == Check::Headers,
                 unreadable,
                 synced,
             };
@@ -84,7 +84,7 @@ impl Opening<'_> {
 
     /// Scans a segment. A node reads only the batch headers if they end where its clean shutdown recorded; otherwise it
     /// verifies everything.
-    pub(crate) fn walk(&self, segment: &Segment) -> io::Result<(Walked, Check)> {
+    pub(crate) fn walk(&self, segment: &Segment) -> io::Result<(ValidPrefix, Check)> {
         let file = self.disk.open(&segment.path(), OpenMode::Read)?;
         let walk = |check| walk_log(file.as_ref(), self.group, segment.name, self.kept, check);
         if let Some(check) = self.offline {
@@ -113,14 +113,14 @@ impl Opening<'_> {
         let (segment, walked) = (found.segment, found.walked);
         let file = self.disk.open(&segment.path(), OpenMode::Write)?;
         if found.verdict == TailVerdict::Torn {
-            self.cut_torn(&segment, file.as_ref(), &walked)?;
+            self.truncate_torn_tail(&segment, file.as_ref(), &walked)?;
         }
         if walked.last.is_none() {
-            Companion::remove_all(self.disk, &segment.path())?;
+            Sidecar::remove_all(self.disk, &segment.path())?;
             self.disk.remove_file(&segment.path())?;
             return self.disk.sync_dir(self.dir);
         }
-        if !found.trusted {
+        if !found.headers_only {
             // After a kill, the last writes may still be in the page cache only.
             file.sync_all()?;
             self.disk.sync_dir(self.dir)?;
@@ -128,17 +128,22 @@ impl Opening<'_> {
         let zeroed_end = file.len()?.max(walked.end);
         {
             let mut extent = segment.extent.lock();
-            (extent.frontier, extent.zeroed_end) = (walked.end, zeroed_end);
+            (extent.claimed_end, extent.zeroed_end) = (walked.end, zeroed_end);
         }
         segment.with(|body| {
             (body.len, body.first_stamp) = (walked.end, walked.first_stamp);
             (body.index, body.file) = (Some(walked.index), Some(file));
         });
-        self.acquit(&segment)
+        self.clear_stale_marks(&segment)
     }
 
     /// Copies a torn tail to the quarantine, then truncates it (row c of the recovery table).
-    fn cut_torn(&self, segment: &Segment, file: &dyn DiskFile, walked: &Walked) -> io::Result<()> {
+    fn truncate_torn_tail(
+        &self,
+        segment: &Segment,
+        file: &dyn DiskFile,
+        walked: &ValidPrefix,
+    ) -> io::Result<()> {
         let end = Window::new(file).nonzero_end(walked.end, walked.file_len)?;
         let end = end.unwrap_or(walked.end);
         tracing::warn!(

@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use super::{OpenError, Opening};
+use super::{OpenError, Recovery};
 use crate::disk::OpenMode;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageBook};
+use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
 use crate::journal::scan::walk::walk_below;
 use crate::journal::segment::Segment;
 use crate::statelog::PendingCut;
 
-impl Opening<'_> {
+impl Recovery<'_> {
     /// Redoes the truncation. No index is loaded yet, so it scans batch headers for the byte to truncate at.
-    pub(super) fn finish_cut(&self, cut: PendingCut) -> Result<(), OpenError> {
+    pub(super) fn finish_truncation(&self, cut: PendingCut) -> Result<(), OpenError> {
         let damage = self
             .truncate(&self.segments()?, cut)
             .map_err(|e| self.io(e))?;
@@ -26,14 +26,14 @@ impl Opening<'_> {
     ) -> std::io::Result<Option<BadRange>> {
         let kept = segments.partition_point(|s| !cut.whole && s.name.base_offset < cut.offset);
         for segment in segments[kept..].iter().rev() {
-            Companion::remove_all(self.disk, &segment.path())?;
+            Sidecar::remove_all(self.disk, &segment.path())?;
             self.disk.remove_file(&segment.path())?;
         }
         self.disk.sync_dir(self.dir)?;
         let Some(segment) = segments[..kept].last() else {
             return Ok(None);
         };
-        self.uncover(segment, cut.offset)?;
+        self.clip_sidecars(segment, cut.offset)?;
         let file = self.disk.open(&segment.path(), OpenMode::Write)?;
         let walked = walk_below(
             file.as_ref(),
@@ -52,14 +52,11 @@ impl Opening<'_> {
 
     /// Prepares the sidecars of a segment that will be truncated at offset `end`: deletes the derived ones, and clips its
     /// damage marks.
-    fn uncover(&self, segment: &Segment, end: u64) -> std::io::Result<()> {
-        Companion::remove_derived(self.disk, &segment.path())?;
-        if self
-            .disk
-            .exists(&Companion::Damaged.path(&segment.path()))?
-        {
-            let (base, book) = (segment.name.base_offset, DamageBook::default());
-            let marks = DamageBook::load(self.disk, &segment.path(), segment.name, self.group);
+    fn clip_sidecars(&self, segment: &Segment, end: u64) -> std::io::Result<()> {
+        Sidecar::remove_derived(self.disk, &segment.path())?;
+        if self.disk.exists(&Sidecar::Damaged.path(&segment.path()))? {
+            let (base, book) = (segment.name.base_offset, DamageMap::default());
+            let marks = DamageMap::load(self.disk, &segment.path(), segment.name, self.group);
             book.set(base, marks);
             book.cut(end);
             book.save(self.disk, &segment.path(), base, self.group)?;

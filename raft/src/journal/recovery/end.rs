@@ -1,15 +1,15 @@
 //! Finds the log's last entry (rows j, l and m of the recovery table in [`super`]).
 
-use super::{OpenError, Opening};
+use super::{OpenError, Recovery};
 use crate::journal::LogPos;
-use crate::journal::shape::Shape;
+use crate::journal::log_metadata::LogMetadata;
 
-impl Opening<'_> {
+impl Recovery<'_> {
     /// Finds the last entry, given the last batch's index and the log end offset. Control entries after that batch must be at
     /// offset `end`, and have no gaps in their indexes except purged ones.
-    pub(super) fn place_end(
+    pub(super) fn find_last_entry(
         &self,
-        shape: &mut Shape,
+        shape: &mut LogMetadata,
         last_data: Option<u64>,
         end: u64,
     ) -> Result<Option<LogPos>, OpenError> {
@@ -40,7 +40,7 @@ impl Opening<'_> {
             jump = Some(purged);
             next = purged + 1;
         }
-        shape.jump = jump.filter(|_| last_data.is_some());
+        shape.purged_past_end = jump.filter(|_| last_data.is_some());
         let last = begin.and_then(|_| next.checked_sub(1));
         Ok(last.map(
             |index| match self.kept.purged.filter(|purged| purged.index == index) {

@@ -9,10 +9,10 @@ use std::io;
 
 use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
-use super::Opening;
-use crate::disk::{OpenMode, unless_lost};
-use crate::journal::integrity::damage::Companion;
-use crate::journal::places::index_of;
+use super::Recovery;
+use crate::disk::{OpenMode, ignore_media_error};
+use crate::journal::integrity::damage::Sidecar;
+use crate::journal::position_resolver::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::scan::walk::{Check, is_foreign, walk_log};
@@ -20,7 +20,7 @@ use crate::journal::segment::SegmentName;
 use crate::statelog::{CleanStop, GroupState};
 
 /// Whether the names are in a valid order: offsets and indexes rise, and terms never fall.
-pub(crate) fn follow(names: &[SegmentName]) -> bool {
+pub(crate) fn names_in_order(names: &[SegmentName]) -> bool {
     names.windows(2).all(|pair| {
         let [before, after] = [pair[0], pair[1]];
         before.base_offset < after.base_offset
@@ -31,7 +31,10 @@ pub(crate) fn follow(names: &[SegmentName]) -> bool {
 
 /// The first segment whose term is higher than that of the purged position and of the control entries before it (recovery row
 /// ab).
-pub(super) fn first_unbegun(names: &[SegmentName], kept: &GroupState) -> Option<SegmentName> {
+pub(super) fn first_with_unknown_term(
+    names: &[SegmentName],
+    kept: &GroupState,
+) -> Option<SegmentName> {
     let mut begun = kept.purged.map_or(0, |purged| purged.term);
     for name in names {
         let before = kept.controls.range(..name.first_index).next_back();
@@ -46,7 +49,7 @@ pub(super) fn first_unbegun(names: &[SegmentName], kept: &GroupState) -> Option<
 
 /// The last segment, if it begins after the active segment of the last clean shutdown. Someone must have put back a truncated
 /// file.
-fn behind_the_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<SegmentName> {
+fn after_clean_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<SegmentName> {
     let last = names.last()?;
     clean
         .filter(|stop| stop.segment < last.base_offset)
@@ -55,7 +58,7 @@ fn behind_the_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<Seg
 
 /// The segment names that contradict the other names, the digests or the state log. Terms are checked only if `kept` is given.
 pub(crate) fn misnamed(
-    files: &Opening<'_>,
+    files: &Recovery<'_>,
     names: &[SegmentName],
     digests: &BTreeSet<SegmentName>,
     kept: Option<&GroupState>,
@@ -63,11 +66,14 @@ pub(crate) fn misnamed(
 ) -> io::Result<Vec<SegmentName>> {
     let (mut left, mut odd) = (names.to_vec(), Vec::new());
     loop {
-        let unbegun =
-            kept.and_then(|kept| first_unbegun(&left, kept).filter(|n| is_missed(*n, &left, kept)));
+        let unbegun = kept.and_then(|kept| {
+            first_with_unknown_term(&left, kept).filter(|n| removal_is_detectable(*n, &left, kept))
+        });
         let mut one = files.inside_another(&left, digests)?;
-        one = one.or_else(|| behind_the_end(&left, clean));
-        one = one.or(unbegun).or_else(|| odd_one(&left, digests, kept));
+        one = one.or_else(|| after_clean_end(&left, clean));
+        one = one
+            .or(unbegun)
+            .or_else(|| pick_out_of_order(&left, digests, kept));
         if let (None, Some(kept)) = (one, kept) {
             one = files.unexpected(&left, kept)?;
         }
@@ -81,7 +87,7 @@ pub(crate) fn misnamed(
 
 /// Whether recovery would still notice missing data if this segment were removed: a later segment exists, or its base offset is
 /// below the recovery point.
-fn is_missed(name: SegmentName, names: &[SegmentName], kept: &GroupState) -> bool {
+fn removal_is_detectable(name: SegmentName, names: &[SegmentName], kept: &GroupState) -> bool {
     let others = names.iter().filter(|other| **other != name);
     let mut behind = others.filter(|other| other.base_offset >= name.base_offset);
     behind.next().is_some() || name.base_offset < kept.must_have()
@@ -92,16 +98,19 @@ fn is_missed(name: SegmentName, names: &[SegmentName], kept: &GroupState) -> boo
 ///
 /// `None` if they still tie. Also `None` if the second is the last segment and has the higher base offset: removing the last
 /// segment could hide a loss of data.
-fn odd_one(
+fn pick_out_of_order(
     names: &[SegmentName],
     digests: &BTreeSet<SegmentName>,
     kept: Option<&GroupState>,
 ) -> Option<SegmentName> {
-    let pair = names.windows(2).find(|pair| !follow(pair))?;
+    let pair = names.windows(2).find(|pair| !names_in_order(pair))?;
     let [before, after] = [pair[0], pair[1]];
     let breaks_without = |odd: SegmentName| {
         let others: Vec<_> = names.iter().copied().filter(|name| *name != odd).collect();
-        others.windows(2).filter(|pair| !follow(pair)).count()
+        others
+            .windows(2)
+            .filter(|pair| !names_in_order(pair))
+            .count()
     };
     let is_needed = Some(&after) == names.last() && before.base_offset < after.base_offset;
     let is_in_term = |name: SegmentName| {
@@ -134,26 +143,26 @@ pub(crate) enum Belongs {
     ToNoLog,
 }
 
-impl Opening<'_> {
+impl Recovery<'_> {
     /// The sorted names of all segment files, unvalidated, and the segment names that have a digest file.
-    fn names_there(&self) -> io::Result<(Vec<SegmentName>, BTreeSet<SegmentName>)> {
+    fn list_names(&self) -> io::Result<(Vec<SegmentName>, BTreeSet<SegmentName>)> {
         let names = self.disk.list(self.dir)?;
         let mut segments: Vec<_> = names.iter().filter_map(|n| SegmentName::parse(n)).collect();
         segments.sort_unstable();
-        let companions = names.iter().filter_map(|name| Companion::parse(name));
-        let digests = companions.filter(|(_, kind)| matches!(kind, Companion::Digest));
+        let companions = names.iter().filter_map(|name| Sidecar::parse(name));
+        let digests = companions.filter(|(_, kind)| matches!(kind, Sidecar::Digest));
         Ok((segments, digests.map(|(segment, _)| segment).collect()))
     }
 
     /// A cheap test for foreign files. True if a digest has no segment, a segment without a digest begins inside one that has a
     /// digest, or the last segment is not a regular file or begins after the end that a clean shutdown recorded.
-    pub(super) fn suspects_strangers(&self) -> io::Result<bool> {
-        let (segments, digests) = self.names_there()?;
+    pub(super) fn suspects_foreign_files(&self) -> io::Result<bool> {
+        let (segments, digests) = self.list_names()?;
         let has_lost = |digest| segments.binary_search(digest).is_err();
         let is_no_file = |name: &SegmentName| self.is_no_file(*name);
         if digests.iter().any(has_lost)
             || segments.last().is_some_and(is_no_file)
-            || behind_the_end(&segments, self.clean).is_some()
+            || after_clean_end(&segments, self.clean).is_some()
         {
             return Ok(true);
         }
@@ -163,8 +172,8 @@ impl Opening<'_> {
     /// Quarantines foreign files: anything that is not a regular file, segments whose first batch has another partition or
     /// offset than the name says, a last segment that lacks the last synced batch, and [`misnamed`] segments. Returns whether
     /// there were any.
-    pub(super) fn set_strangers_aside(&self) -> io::Result<bool> {
-        let (segments, digests) = self.names_there()?;
+    pub(super) fn quarantine_foreign_files(&self) -> io::Result<bool> {
+        let (segments, digests) = self.list_names()?;
         let mut any = false;
         let mut kept = Vec::new();
         let last = segments.last().copied();
@@ -178,14 +187,14 @@ impl Opening<'_> {
                 continue;
             }
             if belongs_to == Belongs::Elsewhere {
-                self.forget_companions(name)?;
+                self.remove_sidecars_of(name)?;
             }
             self.set_aside(name)?;
             any = true;
         }
         let odd = misnamed(self, &kept, &digests, Some(self.kept), self.clean);
         for odd in odd? {
-            self.forget_companions(odd)?;
+            self.remove_sidecars_of(odd)?;
             self.set_aside(odd)?;
             any = true;
         }
@@ -193,9 +202,9 @@ impl Opening<'_> {
     }
 
     /// Deletes the sidecars under a wrong name, so that they are not applied to a segment that gets this name later.
-    fn forget_companions(&self, name: SegmentName) -> io::Result<()> {
+    fn remove_sidecars_of(&self, name: SegmentName) -> io::Result<()> {
         let path = self.dir.join(name.file_name());
-        Companion::remove_all(self.disk, &path)
+        Sidecar::remove_all(self.disk, &path)
     }
 
     fn is_foreign(&self, name: SegmentName) -> io::Result<bool> {
@@ -203,7 +212,7 @@ impl Opening<'_> {
             .disk
             .open(&self.dir.join(name.file_name()), OpenMode::Read);
         let found = file.and_then(|file| is_foreign(&*file, self.group, name, self.kept.marks));
-        Ok(unless_lost(found)? == Some(true))
+        Ok(ignore_media_error(found)? == Some(true))
     }
 
     fn is_no_file(&self, name: SegmentName) -> bool {
@@ -225,7 +234,7 @@ impl Opening<'_> {
         if self.is_no_file(name) {
             return Ok(Belongs::ToNoLog);
         }
-        Ok(unless_lost(self.first_belongs_to(name))?.unwrap_or(Belongs::Here))
+        Ok(ignore_media_error(self.first_belongs_to(name))?.unwrap_or(Belongs::Here))
     }
 
     /// The first segment without a digest that begins inside the offsets of the preceding digest. Never the last segment, whose
@@ -276,24 +285,24 @@ impl Opening<'_> {
     ) -> io::Result<Option<SegmentName>> {
         for three in names.windows(3) {
             let [before, pair @ ..] = three else { continue };
-            if follow(pair) {
+            if names_in_order(pair) {
                 continue;
             }
-            let next = self.place_behind(*before, kept)?;
+            let next = self.position_after_segment(*before, kept)?;
             let goes_on = |name: &SegmentName| next == Some((name.first_index, name.base_offset));
-            let is_shown =
-                pair[0].base_offset == pair[1].base_offset || is_missed(pair[1], names, kept);
+            let is_shown = pair[0].base_offset == pair[1].base_offset
+                || removal_is_detectable(pair[1], names, kept);
             match [goes_on(&pair[0]), goes_on(&pair[1])] {
                 [true, false] if is_shown => return Ok(Some(pair[1])),
                 [false, true] => return Ok(Some(pair[0])),
                 _ => {}
             }
         }
-        self.odd_first(names, kept)
+        self.pick_wrong_first(names, kept)
     }
 
     /// If the first two names have the same base offset, the one whose batches do not end where the third segment begins.
-    fn odd_first(
+    fn pick_wrong_first(
         &self,
         names: &[SegmentName],
         kept: &GroupState,
@@ -306,8 +315,8 @@ impl Opening<'_> {
         }
         let next = Some((next.first_index, next.base_offset));
         let goes_on = [
-            self.place_behind(*one, kept)? == next,
-            self.place_behind(*other, kept)? == next,
+            self.position_after_segment(*one, kept)? == next,
+            self.position_after_segment(*other, kept)? == next,
         ];
         Ok(match goes_on {
             [true, false] => Some(*other),
@@ -318,9 +327,13 @@ impl Opening<'_> {
 
     /// The index and offset that the batch after this segment must have; `None` if the segment is empty or has an invalid
     /// header.
-    fn place_behind(&self, name: SegmentName, kept: &GroupState) -> io::Result<Option<(u64, u64)>> {
+    fn position_after_segment(
+        &self,
+        name: SegmentName,
+        kept: &GroupState,
+    ) -> io::Result<Option<(u64, u64)>> {
         let path = self.dir.join(name.file_name());
-        let Some(file) = unless_lost(self.disk.open(&path, OpenMode::Read))? else {
+        let Some(file) = ignore_media_error(self.disk.open(&path, OpenMode::Read))? else {
             return Ok(None);
         };
         let walked = walk_log(file.as_ref(), self.group, name, kept, Check::Headers)?;

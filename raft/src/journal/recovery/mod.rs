@@ -81,13 +81,13 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::config::{JournalConfig, OpenError};
-use super::integrity::damage::DamageBook;
-use super::integrity::proof::Unproved;
-use super::places::Places;
+use super::integrity::damage::DamageMap;
+use super::integrity::proof::Unverified;
+use super::log_metadata::LogMetadata;
 use super::pointers::Pointers;
-use super::producers::{Keeping, ProducerTable, SpareTables};
+use super::position_resolver::PositionResolver;
+use super::producers::{PersistState, ProducerTable, SpareTables};
 use super::quarantine::{Quarantine, Reason};
-use super::shape::Shape;
 use super::tail::TailCache;
 use super::writer::{Queue, Work};
 use super::{Inner, Journal, RollSettings};
@@ -98,13 +98,13 @@ use crate::journal::segment::Segment;
 use crate::statelog::{CleanStop, GroupState, Record, StateLog};
 
 /// One Raft group's files, and what the state log says about them.
-pub(crate) struct Opening<'a> {
+pub(crate) struct Recovery<'a> {
     pub disk: &'a dyn Disk,
     pub dir: &'a Path,
     pub group: u64,
     pub kept: &'a GroupState,
     clean: Option<CleanStop>,
-    damage: &'a DamageBook,
+    damage: &'a DamageMap,
     cluster: ClusterMark,
     /// How thoroughly an offline tool scans segments; `None` in a running node.
     offline: Option<Check>,
@@ -112,7 +112,7 @@ pub(crate) struct Opening<'a> {
 
 /// The result of recovering a journal's files.
 struct Recovered {
-    shape: Shape,
+    shape: LogMetadata,
     /// Whether the active segment has a batch of an idempotent producer. Always false if only headers were read.
     names_producer: bool,
     /// The active segment's offsets, if only its headers were read.
@@ -153,8 +153,8 @@ impl Journal {
         let kept = known.unwrap_or_default();
         let disk = Arc::clone(&io.disk);
         let clean = state.take_clean_stop(group);
-        let damage = DamageBook::default();
-        let opening = Opening {
+        let damage = DamageMap::default();
+        let opening = Recovery {
             disk: disk.as_ref(),
             dir: &dir,
             group,
@@ -171,7 +171,7 @@ impl Journal {
         }
         disk.create_dir_all(&dir).map_err(wrap)?;
         if let Some(cut) = kept.cut {
-            opening.finish_cut(cut)?;
+            opening.finish_truncation(cut)?;
             state
                 .append_blocking(vec![Record::CutDone { group }])
                 .map_err(wrap)?;
@@ -185,8 +185,8 @@ impl Journal {
             // it.
             state.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
-        if opening.suspects_strangers().map_err(wrap)? {
-            opening.set_strangers_aside().map_err(wrap)?;
+        if opening.suspects_foreign_files().map_err(wrap)? {
+            opening.quarantine_foreign_files().map_err(wrap)?;
         }
         let Recovered {
             mut shape,
@@ -195,7 +195,7 @@ impl Journal {
             unproved,
         } = match opening.recover(cfg.initial_roll()) {
             Err(OpenError::Corrupt(_) | OpenError::Inconsistent { .. })
-                if opening.set_strangers_aside().map_err(wrap)? =>
+                if opening.quarantine_foreign_files().map_err(wrap)? =>
             {
                 opening.recover(cfg.initial_roll())?
             }
@@ -212,7 +212,7 @@ impl Journal {
         let inner = Inner {
             shape,
             producers: ProducerTable::default(),
-            keeping: Keeping::default(),
+            producer_persistence: PersistState::default(),
             tail: TailCache::new(Arc::clone(&io.tails)),
             queue: Queue::default(),
             vote: kept.vote,
@@ -220,7 +220,7 @@ impl Journal {
             closed: false,
             dropped: false,
             stop_waiting: false,
-            unread,
+            unverified_range: unread,
         };
         let inner = Mutex::new(inner);
         let journal = Arc::new(Self {
@@ -231,12 +231,12 @@ impl Journal {
             state,
             inner,
             damage,
-            unproved: Unproved::new(unproved),
+            unproved: Unverified::new(unproved),
             aborted: Mutex::default(),
-            room: Notify::new(),
+            unsynced_drained: Notify::new(),
         });
         journal.finish_trim()?;
-        journal.find_producers(kept.producers, names_producer, spare)?;
+        journal.restore_producers(kept.producers, names_producer, spare)?;
         Ok(journal)
     }
 
@@ -261,14 +261,14 @@ impl Journal {
     }
 }
 
-impl<'a> Opening<'a> {
+impl<'a> Recovery<'a> {
     /// For the offline tools, which use only the methods that change no file.
     pub(crate) fn offline(
         disk: &'a dyn Disk,
         dir: &'a Path,
         group: u64,
         kept: &'a GroupState,
-        damage: &'a DamageBook,
+        damage: &'a DamageMap,
         check: Check,
     ) -> Self {
         Self {
@@ -315,14 +315,14 @@ impl<'a> Opening<'a> {
         let shape = self.shape(&segments, &tail, initial_roll)?;
         let active = tail.last().filter(|found| found.walked.last.is_some());
         let names_producer = active.is_some_and(|active| active.walked.names_producer);
-        let unread = active.filter(|active| active.trusted);
+        let unread = active.filter(|active| active.headers_only);
         let unread =
             unread.map(|active| active.segment.name.base_offset..active.walked.next_offset);
         for found in tail {
             self.apply(found).map_err(wrap)?;
         }
         self.measure_sealed(&shape).map_err(wrap)?;
-        let unproved = self.tidy(&shape).map_err(wrap)?;
+        let unproved = self.remove_stale_sidecars(&shape).map_err(wrap)?;
         Ok(Recovered {
             shape,
             names_producer,
@@ -338,7 +338,7 @@ impl<'a> Opening<'a> {
         segments: &[Arc<Segment>],
         tail: &[Examined],
         initial_roll: RollSettings,
-    ) -> Result<Shape, OpenError> {
+    ) -> Result<LogMetadata, OpenError> {
         if let Some(range) = tail.iter().find_map(Examined::damage) {
             return Err(OpenError::Corrupt(range));
         }
@@ -350,16 +350,16 @@ impl<'a> Opening<'a> {
         let empty = tail.iter().filter(|found| found.walked.last.is_none());
         let segments = &segments[..segments.len() - empty.count()];
         let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
-        let Places { controls, terms } = Places::new(self.kept, &names, end);
-        let mut shape = Shape {
+        let PositionResolver { controls, terms } = PositionResolver::new(self.kept, &names, end);
+        let mut shape = LogMetadata {
             controls,
             terms,
             last_stamp: last_batch.map_or(0, |spot| spot.stamp),
             segments: segments.iter().cloned().collect(),
-            ..Shape::new(initial_roll)
+            ..LogMetadata::new(initial_roll)
         };
-        shape.find_roll();
-        let last = self.place_end(&mut shape, last_batch.map(|spot| spot.index), end)?;
+        shape.refresh_roll_settings();
+        let last = self.find_last_entry(&mut shape, last_batch.map(|spot| spot.index), end)?;
         let start = self.kept.start_offset.max(first_base);
         shape.pointers = Pointers::recovered(self.kept, last, Offset(start)..Offset(end));
         Ok(shape)

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::{OpenError, Opening};
-use crate::disk::{Io, OpenMode, is_lost, unless_lost};
-use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
-use crate::journal::places::Places;
+use super::{OpenError, Recovery};
+use crate::disk::{Io, OpenMode, ignore_media_error, is_media_error};
+use crate::journal::integrity::damage::{BadRange, DamageKind, DamageMap, Sidecar};
+use crate::journal::position_resolver::PositionResolver;
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::repair::accept::Acceptor;
 use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch};
@@ -93,10 +93,10 @@ pub struct Rescue {
     state: Arc<StateLog>,
     group: u64,
     kept: GroupState,
-    marks: DamageBook,
+    marks: DamageMap,
     segments: Vec<Arc<Segment>>,
     gaps: Vec<Gap>,
-    places: Places,
+    places: PositionResolver,
     cursor: Mutex<Option<Cursor>>,
 }
 
@@ -119,10 +119,10 @@ impl Rescue {
             state,
             group,
             kept,
-            marks: DamageBook::default(),
+            marks: DamageMap::default(),
             segments: Vec::new(),
             gaps: Vec::new(),
-            places: Places::default(),
+            places: PositionResolver::default(),
             cursor: Mutex::default(),
         };
         rescue
@@ -132,7 +132,7 @@ impl Rescue {
             .map_err(|e| rescue.opening().io(e))?;
         let segments = rescue.opening().segments()?;
         let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
-        rescue.places = Places::new(&rescue.kept, &names, rescue.kept.must_have());
+        rescue.places = PositionResolver::new(&rescue.kept, &names, rescue.kept.must_have());
         rescue.gaps = rescue
             .find_gaps(&segments)
             .map_err(|e| rescue.opening().io(e))?;
@@ -140,8 +140,8 @@ impl Rescue {
         Ok(rescue)
     }
 
-    fn opening(&self) -> Opening<'_> {
-        Opening {
+    fn opening(&self) -> Recovery<'_> {
+        Recovery {
             disk: self.io.disk.as_ref(),
             dir: &self.dir,
             group: self.group,
@@ -290,7 +290,7 @@ impl Rescue {
         self.segments.get(behind.checked_sub(1)?)
     }
 
-    fn begin_of(segment: &Segment) -> Cursor {
+    fn cursor_at_start(segment: &Segment) -> Cursor {
         Cursor {
             segment_base: segment.name.base_offset,
             byte: 0,
@@ -311,8 +311,9 @@ impl Rescue {
         let known = *self.cursor.lock();
         let known =
             known.filter(|c| c.segment_base == segment.name.base_offset && c.offset <= from);
-        let mut cursor = known.unwrap_or_else(|| Self::begin_of(segment));
-        let Some(file) = unless_lost(self.io.disk.open(&segment.path(), OpenMode::Read))? else {
+        let mut cursor = known.unwrap_or_else(|| Self::cursor_at_start(segment));
+        let Some(file) = ignore_media_error(self.io.disk.open(&segment.path(), OpenMode::Read))?
+        else {
             return Ok(());
         };
         let offsets = cursor.offset..u64::MAX;
@@ -353,7 +354,7 @@ impl Rescue {
         let mut index = first.map_or(0, |segment| segment.name.first_index);
         let mut byte = 0;
         if first.is_none_or(|segment| segment.name.base_offset < offset) {
-            let end = self.certain_end(offset)?;
+            let end = self.verified_end(offset)?;
             (index, byte) = (end.index, end.byte);
         }
         // Keep the control entries at the truncation offset: they are in the state log, and not damaged.
@@ -368,7 +369,7 @@ impl Rescue {
         if let Some(purged) = self.kept.purged.filter(|purged| purged.index >= index) {
             return Err(RescueError::Purged { offset, purged });
         }
-        self.set_tail_aside(offset, byte)?;
+        self.quarantine_tail(offset, byte)?;
         let cut = PendingCut {
             offset,
             whole: false,
@@ -381,14 +382,14 @@ impl Rescue {
             purged: None,
         }])?;
         self.state.note_synced(group, offset, None);
-        self.opening().finish_cut(cut)?;
+        self.opening().finish_truncation(cut)?;
         self.state
             .append_blocking(vec![Record::CutDone { group }])?;
         Ok(())
     }
 
     /// The cursor just after the verified batch that ends at `offset`.
-    fn certain_end(&self, offset: u64) -> Result<Cursor, RescueError> {
+    fn verified_end(&self, offset: u64) -> Result<Cursor, RescueError> {
         let last = offset.saturating_sub(1);
         let nowhere = |from, to| RescueError::NotCertain { offset, from, to };
         let segment = self
@@ -398,7 +399,7 @@ impl Rescue {
         let mut out = Vec::new();
         self.read_segment(segment, last, &mut 0, &mut out)?;
         let reached = *self.cursor.lock();
-        let reached = reached.unwrap_or_else(|| Self::begin_of(segment));
+        let reached = reached.unwrap_or_else(|| Self::cursor_at_start(segment));
         match out.first() {
             Some(placed) if placed.batch.next_offset() == offset => Ok(Cursor {
                 index: placed.pos.index + 1,
@@ -409,7 +410,7 @@ impl Rescue {
         }
     }
 
-    fn set_tail_aside(&self, offset: u64, byte: u64) -> io::Result<()> {
+    fn quarantine_tail(&self, offset: u64, byte: u64) -> io::Result<()> {
         let disk = self.io.disk.as_ref();
         let quarantine = Quarantine::of(disk, &self.dir, self.group)?;
         for segment in &self.segments {
@@ -423,12 +424,12 @@ impl Rescue {
             let path = segment.path();
             let file = match disk.open(&path, OpenMode::Read) {
                 Ok(file) => file,
-                Err(error) if is_lost(&error) => continue,
+                Err(error) if is_media_error(&error) => continue,
                 Err(error) => return Err(error),
             };
             let len = file.len()?;
             if from < len {
-                quarantine.copy(Reason::CutByLeader, &path, file.as_ref(), from..len)?;
+                quarantine.copy(Reason::TruncatedByLeader, &path, file.as_ref(), from..len)?;
             }
         }
         Ok(())
@@ -470,10 +471,10 @@ impl Rescue {
         let quarantine = Quarantine::of(disk, &self.dir, group)?;
         for segment in self.segments.iter().rev() {
             let path = segment.path();
-            Companion::remove_all(disk, &path)?;
+            Sidecar::remove_all(disk, &path)?;
             quarantine.take(Reason::BelowStart, &path)?;
         }
-        self.opening().finish_cut(whole)?;
+        self.opening().finish_truncation(whole)?;
         self.state
             .append_blocking(vec![Record::CutDone { group }])?;
         Ok(())

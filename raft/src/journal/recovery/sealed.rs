@@ -3,20 +3,20 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::foreign::{first_unbegun, follow};
-use super::{OpenError, Opening};
-use crate::disk::is_lost;
+use super::foreign::{first_with_unknown_term, names_in_order};
+use super::{OpenError, Recovery};
+use crate::disk::is_media_error;
 use crate::journal::integrity::damage::{BadRange, DamageKind, lost_range};
+use crate::journal::log_metadata::LogMetadata;
 use crate::journal::segment::{Segment, SegmentName};
-use crate::journal::shape::Shape;
 
-impl Opening<'_> {
+impl Recovery<'_> {
     /// Lists the segments in order. Fails if their names contradict each other.
     pub(super) fn segments(&self) -> Result<Vec<Arc<Segment>>, OpenError> {
         let found = SegmentName::list(self.disk, self.dir).map_err(|e| self.io(e))?;
         for pair in found.windows(2) {
             let [before, after] = pair else { continue };
-            if !follow(pair) {
+            if !names_in_order(pair) {
                 let path = self.dir.join(after.file_name());
                 return Err(
                     self.inconsistent(&path, format!("does not follow {}", before.file_name()))
@@ -37,7 +37,7 @@ impl Opening<'_> {
     pub(crate) fn check_names(&self, segments: &[Arc<Segment>]) -> Result<(), OpenError> {
         let names: Vec<SegmentName> = segments.iter().map(|segment| segment.name).collect();
         names.iter().try_for_each(|name| self.check_name(name))?;
-        match first_unbegun(&names, self.kept) {
+        match first_with_unknown_term(&names, self.kept) {
             None => Ok(()),
             Some(name) => {
                 let found = format!("begins in term {}, which has no control entry", name.term);
@@ -80,10 +80,10 @@ impl Opening<'_> {
     }
 
     /// Records each sealed segment's file length. An unreadable one is marked as damaged (recovery row ac).
-    pub(super) fn measure_sealed(&self, shape: &Shape) -> std::io::Result<()> {
+    pub(super) fn measure_sealed(&self, shape: &LogMetadata) -> std::io::Result<()> {
         for segment in shape.segments.iter().rev().skip(1) {
             let len = match self.disk.file_len(&segment.path()) {
-                Err(error) if is_lost(&error) => {
+                Err(error) if is_media_error(&error) => {
                     let range = lost_range(segment, shape.end_of(segment), &error);
                     self.damage.set(segment.name.base_offset, vec![range]);
                     0

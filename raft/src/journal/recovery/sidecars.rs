@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
-use super::Opening;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageBook, DamageKind};
+use super::Recovery;
+use crate::journal::integrity::damage::{BadRange, DamageKind, DamageMap, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
+use crate::journal::log_metadata::LogMetadata;
 use crate::journal::segment::{Segment, SegmentName};
-use crate::journal::shape::Shape;
 
-impl Opening<'_> {
-    fn companions(&self) -> io::Result<Vec<(SegmentName, Companion, String)>> {
+impl Recovery<'_> {
+    fn list_sidecars(&self) -> io::Result<Vec<(SegmentName, Sidecar, String)>> {
         let names = self.disk.list(self.dir)?;
         let found = names.into_iter().filter_map(|name| {
-            let (segment, kind) = Companion::parse(&name)?;
+            let (segment, kind) = Sidecar::parse(&name)?;
             Some((segment, kind, name))
         });
         Ok(found.collect())
@@ -24,11 +24,11 @@ impl Opening<'_> {
     /// Loads the damage marks of all segments, and adds one for each segment that has a digest but no file.
     pub(crate) fn load_marks(&self, segments: &[Arc<Segment>]) -> io::Result<()> {
         let there: BTreeSet<SegmentName> = segments.iter().map(|segment| segment.name).collect();
-        for (name, kind, _) in self.companions()? {
+        for (name, kind, _) in self.list_sidecars()? {
             let path = self.dir.join(name.file_name());
             let ranges = match kind {
-                Companion::Damaged => DamageBook::load(self.disk, &path, name, self.group),
-                Companion::Digest if !there.contains(&name) => self.gone(name)?,
+                Sidecar::Damaged => DamageMap::load(self.disk, &path, name, self.group),
+                Sidecar::Digest if !there.contains(&name) => self.missing_segment_range(name)?,
                 _ => continue,
             };
             let behind =
@@ -52,7 +52,7 @@ impl Opening<'_> {
     }
 
     /// The missing range for a digest whose segment does not exist. Empty if the digest is unusable.
-    fn gone(&self, name: SegmentName) -> io::Result<Vec<BadRange>> {
+    fn missing_segment_range(&self, name: SegmentName) -> io::Result<Vec<BadRange>> {
         let path = self.dir.join(name.file_name());
         let of_this = self.digest_of(name)?;
         let range = of_this.map(|digest| {
@@ -79,7 +79,7 @@ impl Opening<'_> {
 
     /// Clears the active segment's damage marks after it passed a full scan: the read error was transient, or someone restored
     /// the file. Nothing else would clear them, since an open journal checks and repairs only sealed segments.
-    pub(super) fn acquit(&self, active: &Segment) -> io::Result<()> {
+    pub(super) fn clear_stale_marks(&self, active: &Segment) -> io::Result<()> {
         let (base, path) = (active.name.base_offset, active.path());
         let marked = self.damage.of_segment(base);
         // An older copy or another log's segment also passes the scan, so a foreign mark stays.
@@ -95,14 +95,14 @@ impl Opening<'_> {
 
     /// Deletes orphaned and unfinished sidecars, and clips damage marks to the log end offset. Returns the base offsets of the
     /// sealed segments without a digest.
-    pub(super) fn tidy(&self, shape: &Shape) -> io::Result<BTreeSet<u64>> {
+    pub(super) fn remove_stale_sidecars(&self, shape: &LogMetadata) -> io::Result<BTreeSet<u64>> {
         let inside = shape.start_offset()..shape.next_offset();
         let there: BTreeSet<SegmentName> = shape.segments.iter().map(|s| s.name).collect();
         let sealed = shape.segments.iter().filter(|s| s.with(|body| body.sealed));
         let mut without_digest: BTreeSet<u64> = sealed.map(|s| s.name.base_offset).collect();
         let mut removed = false;
-        for (name, kind, file) in self.companions()? {
-            if kind == Companion::Digest {
+        for (name, kind, file) in self.list_sidecars()? {
+            if kind == Sidecar::Digest {
                 without_digest.remove(&name.base_offset);
             }
             let marked = self.damage.of_segment(name.base_offset);
@@ -110,7 +110,7 @@ impl Opening<'_> {
                 || marked
                     .iter()
                     .any(|range| range.from_offset < inside.end && range.to_offset > inside.start);
-            let unfinished = matches!(kind, Companion::Mend | Companion::Unfinished);
+            let unfinished = matches!(kind, Sidecar::Mend | Sidecar::Unfinished);
             if unfinished || !wanted {
                 let path = self.dir.join(file);
                 self.disk.remove_file(&path)?;

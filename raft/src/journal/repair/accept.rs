@@ -10,7 +10,7 @@ use imprint_proto::batch::StampedBatch;
 
 use super::{Ending, MendError, OfferError, RepairBatch};
 use crate::journal::LogPos;
-use crate::journal::places::Places;
+use crate::journal::position_resolver::PositionResolver;
 
 /// Tracks the repair of an offset range, and checks that each offered batch is the next one.
 #[derive(Clone)]
@@ -21,7 +21,7 @@ pub(crate) struct Acceptor {
     /// The repair is complete at this offset.
     pub end: u64,
     pub ending: Ending,
-    places: Arc<Places>,
+    places: Arc<PositionResolver>,
     /// The next batch's offset.
     pub offset: u64,
     /// The lowest Raft index that the next batch may have; `None` if the local log can't tell.
@@ -36,7 +36,7 @@ impl Acceptor {
         offsets: Range<u64>,
         first_index: Option<u64>,
         ending: Ending,
-        places: Places,
+        places: PositionResolver,
     ) -> Self {
         Self {
             group,
@@ -119,7 +119,7 @@ impl Acceptor {
     }
 
     /// Checks that the repaired range ends right before the next segment's first Raft index.
-    pub fn check_junction(&self) -> Result<(), MendError> {
+    pub fn check_meets_next_segment(&self) -> Result<(), MendError> {
         let Ending::Segment {
             first_index: expected,
         } = self.ending

@@ -5,12 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::{Ending, Mend, Output};
-use crate::disk::{Window, unless_lost};
+use crate::disk::{Window, ignore_media_error};
 use crate::journal::integrity::check::sealed_digest;
-use crate::journal::integrity::damage::{Companion, DamageKind};
+use crate::journal::integrity::damage::{DamageKind, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::scan::survey::{Order, survey};
+use crate::journal::scan::survey::{SurveyTarget, survey};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
@@ -71,12 +71,12 @@ pub enum MendError {
 }
 
 /// A new segment file that was synced, read back and verified.
-struct Proved {
+struct VerifiedFile {
     path: PathBuf,
     digest: SealedDigest,
     output: Output,
     /// Whether the segment has a digest file, and matches it.
-    as_sealed: bool,
+    matches_digest: bool,
 }
 
 impl Mend {
@@ -85,14 +85,14 @@ impl Mend {
         if let Some(wanted) = self.wanted() {
             return Err(MendError::NotWhole(wanted.offset));
         }
-        self.range.check_junction()?;
+        self.range.check_meets_next_segment()?;
         self.put_in_place()
     }
 
     pub(super) fn put_in_place(mut self) -> Result<Mended, MendError> {
         let keeps_rest = self.keeps_rest();
-        let mut proved = self.prove()?;
-        self.hold_against_sealed(&mut proved)?;
+        let mut proved = self.verify_outputs()?;
+        self.compare_with_digests(&mut proved)?;
         match self.journal.clone() {
             None => {
                 let mended = proved.first().filter(|_| keeps_rest);
@@ -104,7 +104,7 @@ impl Mend {
             }
             Some(journal) => self.replace_in(&journal, &proved)?,
         }
-        self.made.clear();
+        self.temp_files.clear();
         for one in &proved {
             tracing::warn!(
                 group = self.range.group, path = %one.path.display(), bytes = one.output.len,
@@ -121,14 +121,14 @@ impl Mend {
         })
     }
 
-    fn base_name(&self, proved: &[Proved]) -> String {
+    fn base_name(&self, proved: &[VerifiedFile]) -> String {
         let first = proved.first().map(|one| one.output.name);
         let name = self.plan.name.or(first);
         name.map_or_else(String::new, |name| name.file_name())
     }
 
     /// Syncs the new files, then verifies them by reading past the page cache.
-    fn prove(&mut self) -> Result<Vec<Proved>, MendError> {
+    fn verify_outputs(&mut self) -> Result<Vec<VerifiedFile>, MendError> {
         let outputs = std::mem::take(&mut self.outputs);
         let mut proved = Vec::with_capacity(outputs.len());
         let bases: Vec<u64> = outputs.iter().map(|out| out.name.base_offset).collect();
@@ -138,7 +138,7 @@ impl Mend {
             output.file.sync_all()?;
             output.file.drop_cached()?;
             let (group, base_offset) = (self.range.group, output.name.base_offset);
-            let order = Order {
+            let order = SurveyTarget {
                 path: &path,
                 group,
                 offsets: base_offset..end_offset,
@@ -148,11 +148,11 @@ impl Mend {
             let digest = sealed_digest(group, base_offset, end_offset, &surveyed)
                 .filter(|digest| digest.bytes == output.len)
                 .ok_or_else(|| MendError::Recheck(path.clone()))?;
-            proved.push(Proved {
+            proved.push(VerifiedFile {
                 path,
                 digest,
                 output,
-                as_sealed: false,
+                matches_digest: false,
             });
         }
         Ok(proved)
@@ -160,7 +160,7 @@ impl Mend {
 
     /// Compares the new files with their digests. Valid batches, from the old file or from a peer, may still be those of an
     /// older copy or another log.
-    fn hold_against_sealed(&self, proved: &mut [Proved]) -> Result<(), MendError> {
+    fn compare_with_digests(&self, proved: &mut [VerifiedFile]) -> Result<(), MendError> {
         for one in proved {
             let found = one.digest;
             let of = (found.group, found.base_offset, found.end_offset);
@@ -169,14 +169,14 @@ impl Mend {
             else {
                 continue;
             };
-            one.as_sealed = sealed == found;
+            one.matches_digest = sealed == found;
             // A closed journal can't mark damage. `replace` deletes the digest instead, so that the segment is compared with
             // the other replicas once the journal is open.
-            let Some(journal) = self.journal.as_ref().filter(|_| !one.as_sealed) else {
+            let Some(journal) = self.journal.as_ref().filter(|_| !one.matches_digest) else {
                 continue;
             };
             if self.plan.trusted
-                && let Err(error) = journal.mark_unlike(&found, &sealed)
+                && let Err(error) = journal.mark_digest_mismatch(&found, &sealed)
             {
                 tracing::warn!(group = found.group, base = found.base_offset, %error, "damage could not be marked");
             }
@@ -217,7 +217,7 @@ impl Mend {
             return Ok(());
         }
         let reason = match self.range.ending {
-            Ending::Cut => Reason::CutBegun,
+            Ending::Cut => Reason::InterruptedTruncation,
             _ => Reason::TornTail,
         };
         if let Some(end) = nonzero_end(source.as_ref(), tail, file_len)? {
@@ -228,16 +228,16 @@ impl Mend {
 
     /// Renames the new files into place. Segments missing at the start of the log are renamed newest first, so that a crash
     /// never leaves a gap between segments.
-    fn replace(&self, proved: &[Proved]) -> io::Result<()> {
+    fn replace(&self, proved: &[VerifiedFile]) -> io::Result<()> {
         let disk = self.plan.disk.as_ref();
         let at_begin = self.plan.may_begin_below || self.plan.name.is_none();
         let backwards = at_begin && matches!(self.range.ending, Ending::Segment { .. });
-        let mut order: Vec<&Proved> = proved.iter().collect();
+        let mut order: Vec<&VerifiedFile> = proved.iter().collect();
         if backwards {
             order.reverse();
         }
         for one in order {
-            let filled = Companion::Mend.path(&one.path);
+            let filled = Sidecar::Mend.path(&one.path);
             match disk.rename(&filled, &one.path) {
                 // A directory has the segment's name.
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
@@ -252,12 +252,12 @@ impl Mend {
         for (n, one) in proved.iter().enumerate() {
             let last = n + 1 == proved.len();
             let written_on = last && !matches!(self.range.ending, Ending::Segment { .. });
-            if written_on || !one.as_sealed {
-                Companion::remove_derived(disk, &one.path)?;
+            if written_on || !one.matches_digest {
+                Sidecar::remove_derived(disk, &one.path)?;
             }
             // After a partial repair the damage mark stays: it records that the missing offsets had been synced.
             if self.wanted().is_none() {
-                Companion::Damaged.remove(disk, &one.path)?;
+                Sidecar::Damaged.remove(disk, &one.path)?;
             }
         }
         disk.sync_dir(&self.plan.dir)
@@ -265,7 +265,7 @@ impl Mend {
 
     /// As [`Mend::replace`], for an open journal. Locks out other changes to the segments' files, and switches the journal to
     /// the new ones. Reads in flight finish on the old file.
-    fn replace_in(&self, journal: &Arc<Journal>, proved: &[Proved]) -> Result<(), MendError> {
+    fn replace_in(&self, journal: &Arc<Journal>, proved: &[VerifiedFile]) -> Result<(), MendError> {
         let base = self.range.base;
         let known: Vec<Arc<Segment>> = {
             let inner = journal.inner.lock();
@@ -281,17 +281,17 @@ impl Mend {
         let _held: Vec<_> = known
             .iter()
             .map(|segment| {
-                let mut version = segment.beside.lock();
+                let mut version = segment.sidecar_lock.lock();
                 *version += 1;
                 version
             })
             .collect();
-        if !journal.still_there(base, self.range.end, &known) {
+        if !journal.segments_unchanged(base, self.range.end, &known) {
             return Err(MendError::Changed(base));
         }
         self.set_aside(None)?;
         self.replace(proved)?;
-        let there = |one: &Proved| {
+        let there = |one: &VerifiedFile| {
             let known = known.iter().find(|s| s.name == one.output.name);
             let segment = match known {
                 Some(segment) => Arc::clone(segment),
@@ -305,7 +305,7 @@ impl Mend {
             segment
         };
         journal.put_segments(proved.iter().map(there).collect());
-        for one in proved.iter().filter(|one| !one.as_sealed) {
+        for one in proved.iter().filter(|one| !one.matches_digest) {
             // Discard the hash of the old file: the new one has to be checked again.
             journal.unproved.forget(one.digest.base_offset);
             journal.unproved.add(one.digest.base_offset);
@@ -320,7 +320,7 @@ impl Mend {
 impl Drop for Mend {
     /// Deletes the files of an unfinished repair. After a crash, the next start deletes them.
     fn drop(&mut self) {
-        for path in &self.made {
+        for path in &self.temp_files {
             drop(self.plan.disk.remove_file(path));
         }
     }
@@ -332,13 +332,13 @@ pub(super) fn nonzero_end(
     from: u64,
     file_len: u64,
 ) -> io::Result<Option<u64>> {
-    Ok(unless_lost(Window::new(file).nonzero_end(from, file_len))?.flatten())
+    Ok(ignore_media_error(Window::new(file).nonzero_end(from, file_len))?.flatten())
 }
 
 impl Journal {
     /// Whether the offsets `base..end` still consist of exactly the `known` segments, all sealed and followed by another
     /// segment.
-    fn still_there(&self, base: u64, end: u64, known: &[Arc<Segment>]) -> bool {
+    fn segments_unchanged(&self, base: u64, end: u64, known: &[Arc<Segment>]) -> bool {
         let inner = self.inner.lock();
         let now: Vec<_> = inner
             .shape
@@ -369,6 +369,6 @@ impl Journal {
                 _ => segments.insert(at, segment),
             }
         }
-        inner.shape.cuts += 1;
+        inner.shape.truncation_count += 1;
     }
 }

@@ -31,11 +31,11 @@ use std::sync::Arc;
 
 use imprint_proto::batch::{BatchError, StampedBatch};
 
-use super::integrity::damage::{BadRange, Companion, DamageKind};
-use super::scan::survey::{GoodRun, Order, Piece, survey};
+use super::integrity::damage::{BadRange, DamageKind, Sidecar};
+use super::scan::survey::{GoodRun, Piece, SurveyTarget, survey};
 use super::segment::SegmentName;
 use super::{Journal, LogPos};
-use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, is_lost};
+use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, is_media_error};
 use crate::journal::repair::accept::Acceptor;
 
 pub use finish::{MendError, Mended};
@@ -163,7 +163,7 @@ pub struct Mend {
     bad: Vec<BadRange>,
     outputs: Vec<Output>,
     /// Temporary files, deleted on drop unless the repair finished.
-    made: Vec<PathBuf>,
+    temp_files: Vec<PathBuf>,
     range: Acceptor,
     fetched_batches: u64,
     fetched_bytes: u64,
@@ -195,7 +195,7 @@ impl Mend {
             runs: VecDeque::new(),
             bad: Vec::new(),
             outputs: Vec::new(),
-            made: Vec::new(),
+            temp_files: Vec::new(),
             range: plan.range.clone(),
             fetched_batches: 0,
             fetched_bytes: 0,
@@ -204,7 +204,7 @@ impl Mend {
             journal,
             plan,
         };
-        mend.look()?;
+        mend.scan_old_file()?;
         mend.copy_runs()?;
         Ok(mend)
     }
@@ -233,19 +233,19 @@ impl Mend {
     }
 
     /// Scans the old file for valid and damaged ranges.
-    fn look(&mut self) -> Result<(), MendError> {
+    fn scan_old_file(&mut self) -> Result<(), MendError> {
         let Some(name) = self.plan.name else {
             return Ok(());
         };
         let path = self.plan.dir.join(name.file_name());
         let file = match self.plan.disk.open(&path, OpenMode::Read) {
             Ok(file) => file,
-            Err(error) if is_lost(&error) => return Ok(()),
+            Err(error) if is_media_error(&error) => return Ok(()),
             Err(error) => return Err(error.into()),
         };
         file.drop_cached()?;
         let sealed = matches!(self.range.ending, Ending::Segment { .. });
-        let order = Order {
+        let order = SurveyTarget {
             path: &path,
             group: self.range.group,
             offsets: name.base_offset..if sealed { self.range.end } else { u64::MAX },
@@ -288,7 +288,7 @@ impl Mend {
         if self.wanted().is_none() {
             return Err(OfferError::NotWanted);
         }
-        self.find_begin(&offered)?;
+        self.adopt_peer_base(&offered)?;
         let checked = self.range.check(&offered);
         self.is_contradicted = self.copied_to > 0
             && matches!(
@@ -318,7 +318,7 @@ impl Mend {
 
     /// For a segment missing at the start of the log, moves the start of the range back to the base offset of the peer's
     /// segment.
-    fn find_begin(&mut self, offered: &RepairBatch) -> Result<(), OfferError> {
+    fn adopt_peer_base(&mut self, offered: &RepairBatch) -> Result<(), OfferError> {
         let segment_base = offered.segment_base;
         let fresh = self.outputs.is_empty() && self.plan.may_begin_below;
         if !fresh || segment_base > self.range.base {
@@ -343,11 +343,11 @@ impl Mend {
             .name
             .filter(|name| name.base_offset == self.range.offset);
         let name = named.unwrap_or(fresh);
-        let path = Companion::Mend.path(&self.plan.dir.join(name.file_name()));
+        let path = Sidecar::Mend.path(&self.plan.dir.join(name.file_name()));
         // The directory may have been deleted along with the segments.
         self.plan.disk.create_dir_all(&self.plan.dir)?;
         let file = self.plan.disk.open(&path, OpenMode::Truncate)?;
-        self.made.push(path);
+        self.temp_files.push(path);
         self.outputs.push(Output { name, file, len: 0 });
         Ok(())
     }

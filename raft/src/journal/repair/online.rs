@@ -7,7 +7,7 @@ use crate::disk::{OpenMode, Window};
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::DamageKind;
 use crate::journal::lookup::{Located, corrupt, header_at};
-use crate::journal::places::{Places, index_of};
+use crate::journal::position_resolver::{PositionResolver, index_of};
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::read::{Budget, Run};
 use crate::journal::repair::accept::Acceptor;
@@ -18,7 +18,7 @@ use crate::journal::{Inner, Journal, LogPos, StoredEntry};
 impl Journal {
     /// Copies all batches after index `last`, or all batches, to the quarantine before a truncation: this may be their last
     /// copy. All appends must have been written first. Blocks.
-    pub(crate) fn set_aside_after(&self, last: Option<u64>) -> io::Result<()> {
+    pub(crate) fn quarantine_after(&self, last: Option<u64>) -> io::Result<()> {
         let end = match last {
             Some(index) => self.offset_after(index)?,
             None => Some(0),
@@ -40,7 +40,7 @@ impl Journal {
             };
             let (path, len) = (segment.path(), segment.len());
             let file = disk.open(&path, OpenMode::Read)?;
-            quarantine.copy(Reason::CutByLeader, &path, file.as_ref(), from..len)?;
+            quarantine.copy(Reason::TruncatedByLeader, &path, file.as_ref(), from..len)?;
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Journal {
                     base_offset..next.base_offset,
                     Some(name.first_index),
                     Ending::before(next),
-                    Places {
+                    PositionResolver {
                         controls: shape.controls.clone(),
                         terms: shape.terms.clone(),
                     },
@@ -121,7 +121,7 @@ impl Journal {
 
     /// As [`Journal::read_for_repair`], but also reads segments without a digest. For callers that compare several replicas'
     /// answers.
-    pub(crate) fn read_unproved(
+    pub(crate) fn read_unverified(
         &self,
         from_offset: u64,
         max_bytes: u64,
@@ -141,18 +141,18 @@ impl Journal {
         loop {
             let (run, cuts) = {
                 let inner = self.inner.lock();
-                inner.check_kept(at)?;
+                inner.check_retained(at)?;
                 if at == inner.shape.next_offset() {
                     return Ok(out);
                 }
-                if inner.take_placed(at, &mut budget, &mut out) {
+                if inner.take_cached_for_repair(at, &mut budget, &mut out) {
                     return Ok(out);
                 }
                 let Some(segment) = inner.shape.segment_by_offset(at) else {
                     return Ok(out);
                 };
                 // Without a digest, the segment could be an older copy or another log's.
-                if !unproved && self.is_unproved(&segment) {
+                if !unproved && self.is_unverified(&segment) {
                     return Ok(out);
                 }
                 let below = inner.disk_end(&segment);
@@ -162,11 +162,11 @@ impl Journal {
                     max_count: u64::MAX,
                     max_bytes: budget.left,
                 };
-                (run, inner.shape.cuts)
+                (run, inner.shape.truncation_count)
             };
-            let more = match self.read_placed(&run, at) {
-                Err(_) if self.inner.lock().shape.cuts != cuts => continue,
-                result => match self.judged(&run.segment, cuts, result) {
+            let more = match self.read_with_positions(&run, at) {
+                Err(_) if self.inner.lock().shape.truncation_count != cuts => continue,
+                result => match self.mark_on_error(&run.segment, cuts, result) {
                     Err(ReadError::Corrupt(_)) if !out.is_empty() => return Ok(out),
                     judged => judged?,
                 },
@@ -182,11 +182,11 @@ impl Journal {
     }
 
     /// Reads batches of one segment, and derives their Raft indexes by counting from the nearest entry of the sparse index.
-    fn read_placed(&self, run: &Run, offset: u64) -> Result<Vec<RepairBatch>, ReadError> {
+    fn read_with_positions(&self, run: &Run, offset: u64) -> Result<Vec<RepairBatch>, ReadError> {
         let below = self.undamaged_from(offset)?;
         let segment = &run.segment;
         let spot = self.spot_before(segment, Seek::Offset(offset))?;
-        let file = self.readable(segment)?;
+        let file = self.open_for_read(segment)?;
         let mut window = Window::new(file.as_ref());
         let (mut pos, mut from, mut index) = (spot.pos, spot.offset, spot.index);
         let header = loop {
@@ -197,12 +197,12 @@ impl Journal {
             }
             pos += header.batch_length;
             from = next;
-            index = self.place_of(segment, index + 1, from, pos)?.index;
+            index = self.batch_position(segment, index + 1, from, pos)?.index;
         };
         let batches = self.read_run(run, below, &Located { pos, header })?;
         let mut placed = Vec::with_capacity(batches.len());
         for batch in batches {
-            let at = self.place_of(segment, index, batch.base_offset(), pos)?;
+            let at = self.batch_position(segment, index, batch.base_offset(), pos)?;
             (index, pos) = (at.index + 1, pos + batch.len());
             placed.push(RepairBatch {
                 pos: at,
@@ -213,7 +213,7 @@ impl Journal {
         Ok(placed)
     }
 
-    fn place_of(
+    fn batch_position(
         &self,
         segment: &Segment,
         from_index: u64,
@@ -232,7 +232,7 @@ impl Journal {
 
 impl Inner {
     /// Checks that `offset` is in the log. Unlike for a client's read, trimmed offsets count while their segment exists.
-    fn check_kept(&self, offset: u64) -> Result<(), ReadError> {
+    fn check_retained(&self, offset: u64) -> Result<(), ReadError> {
         let (start, end) = (self.shape.start_offset(), self.shape.next_offset());
         let first = self.shape.segments.front();
         let kept = first.map_or(start, |segment| segment.name.base_offset);
@@ -246,7 +246,12 @@ impl Inner {
     }
 
     /// Adds batches from the tail cache to `out`. Returns whether the cache holds `offset`.
-    fn take_placed(&self, offset: u64, budget: &mut Budget, out: &mut Vec<RepairBatch>) -> bool {
+    fn take_cached_for_repair(
+        &self,
+        offset: u64,
+        budget: &mut Budget,
+        out: &mut Vec<RepairBatch>,
+    ) -> bool {
         let Some(entries) = self.tail.batches_from(offset) else {
             return false;
         };

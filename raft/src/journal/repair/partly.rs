@@ -10,7 +10,7 @@ use std::io;
 
 use super::finish::nonzero_end;
 use super::{Ending, Mend, MendError, Output};
-use crate::disk::{in_parts, is_lost};
+use crate::disk::{in_parts, is_media_error};
 
 impl Mend {
     /// Installs an incomplete repair of a closed journal's active segment, keeping the rest of the old file. Returns false, and
@@ -44,7 +44,7 @@ impl Mend {
             out.file.write_all_at(&[bytes], at)
         });
         match copied {
-            Err(error) if !is_lost(&error) => return Err(error),
+            Err(error) if !is_media_error(&error) => return Err(error),
             _ => {}
         }
         out.file.sync_all()

@@ -31,26 +31,26 @@ impl Journal {
                 .min(inner.shape.pointers.synced_offset().get());
             (end, inner.disk_end(segment))
         };
-        let Some(bad) = self.survey_bad(segment, end).into_iter().next() else {
+        let Some(bad) = self.scan_for_damage(segment, end).into_iter().next() else {
             return Ok(());
         };
         // Queue the rewrite before marking damage, so that the cached batches are on disk when the repair of the rest begins.
-        self.enqueue(vec![Self::writing_again()]);
+        self.enqueue(vec![Self::rewrite_from_cache_work()]);
         let is_lost_here = bad.from_offset < in_memory;
         let damaged = Err(ReadError::Corrupt(bad));
         match is_lost_here {
-            true => self.judged(segment, cuts, damaged),
+            true => self.mark_on_error(segment, cuts, damaged),
             false => damaged,
         }
     }
 
     /// The work item that rewrites the active segment's cached batches wherever the file differs from them.
-    fn writing_again() -> Work {
+    fn rewrite_from_cache_work() -> Work {
         Work::Disk(Box::new(|journal| {
-            let Some((segment, file)) = journal.written() else {
+            let Some((segment, file)) = journal.open_active() else {
                 return Ok(());
             };
-            let kept = journal.inner.lock().kept_of(&segment);
+            let kept = journal.inner.lock().cached_batches_of(&segment);
             let bytes = match write_missing(file.as_ref(), &kept) {
                 Err(error) if is_no_space(&error) => {
                     tracing::error!(
@@ -75,7 +75,7 @@ impl Journal {
 
 impl Inner {
     /// The active segment's synced batches in the tail cache, newest first, each with its byte position in the file.
-    fn kept_of(&self, segment: &Segment) -> Vec<(u64, StampedBatch)> {
+    fn cached_batches_of(&self, segment: &Segment) -> Vec<(u64, StampedBatch)> {
         let (mut pos, end) = (segment.len(), self.shape.end_of(segment));
         let own = self.tail.batches().rev();
         let own = own.skip_while(|batch| batch.base_offset() >= end);

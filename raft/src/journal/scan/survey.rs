@@ -43,7 +43,7 @@ pub enum Piece {
 }
 
 /// The segment to survey, and the partition and offsets that it should hold.
-pub(crate) struct Order<'a> {
+pub(crate) struct SurveyTarget<'a> {
     pub path: &'a Path,
     pub group: u64,
     pub offsets: Range<u64>,
@@ -80,7 +80,7 @@ impl Surveyed {
 pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 /// Verifies a whole segment, and lists its valid and damaged ranges. Blocks.
-pub(crate) fn survey(file: &dyn DiskFile, order: &Order<'_>) -> io::Result<Surveyed> {
+pub(crate) fn survey(file: &dyn DiskFile, order: &SurveyTarget<'_>) -> io::Result<Surveyed> {
     survey_paced(file, order, |_| Ok(()))
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn survey(file: &dyn DiskFile, order: &Order<'_>) -> io::Result<Surve
 /// bytes is charged afterwards.
 pub(crate) fn survey_paced<E: From<io::Error>>(
     file: &dyn DiskFile,
-    order: &Order<'_>,
+    order: &SurveyTarget<'_>,
     mut pace: impl FnMut(u64) -> Result<(), E>,
 ) -> Result<Surveyed, E> {
     let mut reader = SegmentReader::resume(file, order.group, 0, order.offsets.clone(), 0)?;

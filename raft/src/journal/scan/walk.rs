@@ -8,9 +8,9 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{DiskFile, Window};
 use crate::journal::integrity::damage::{BadRange, DamageKind};
-use crate::journal::places::index_of;
+use crate::journal::position_resolver::index_of;
 use crate::journal::scan::reader::SegmentReader;
-use crate::journal::segment::{Segment, SegmentName, Spot, index_push};
+use crate::journal::segment::{IndexEntry, Segment, SegmentName, index_push};
 use crate::statelog::{GroupState, Marks};
 
 /// How thoroughly a scan verifies batches.
@@ -24,21 +24,21 @@ pub enum Check {
 
 /// A segment's valid prefix, and what follows it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Walked {
+pub struct ValidPrefix {
     /// The length of the valid prefix in bytes.
     pub end: u64,
     /// The offset after the last valid batch.
     pub next_offset: u64,
     /// The last valid batch.
-    pub last: Option<Spot>,
+    pub last: Option<IndexEntry>,
     /// The sparse index of the valid batches.
-    pub index: Vec<Spot>,
+    pub index: Vec<IndexEntry>,
     /// Timestamp of the first batch.
     pub first_stamp: Option<u64>,
     /// Why the bytes after the valid prefix are invalid; `None` if there are none, or only zeros.
     pub bad: Option<String>,
-    /// Whether the invalid batch was written in full and corrupted later; see [`is_rotten`]. Set only by [`Check::Full`].
-    pub rotten: bool,
+    /// Whether the invalid batch was written in full and corrupted later; see [`is_corrupted_after_write`]. Set only by [`Check::Full`].
+    pub corrupted_after_write: bool,
     /// Whether any valid batch is from an idempotent producer. Set only by [`Check::Full`].
     pub names_producer: bool,
     /// Whether a different batch is in the place of the last synced one. Set only by [`walk_log`].
@@ -50,7 +50,7 @@ pub struct Walked {
     pub file_len: u64,
 }
 
-impl Walked {
+impl ValidPrefix {
     /// The range from the end of the valid prefix to `to_offset`.
     pub fn bad_range(&self, segment: &Segment, to_offset: u64) -> BadRange {
         let (kind, found) = match &self.bad {
@@ -78,13 +78,13 @@ pub fn walk_segment(
     name: SegmentName,
     check: Check,
     mut index_of: impl FnMut(u64, &BatchHeader) -> Result<u64, String>,
-) -> io::Result<Walked> {
+) -> io::Result<ValidPrefix> {
     let mut reader = SegmentReader::new(file, Some(name), Some(group))?;
     let (mut hash, file_len) = (Xxh3::new(), reader.file_len());
-    let mut walked = Walked {
+    let mut walked = ValidPrefix {
         next_offset: name.base_offset,
         file_len,
-        ..Walked::default()
+        ..ValidPrefix::default()
     };
     walked.bad = loop {
         let next = match check {
@@ -100,8 +100,8 @@ pub fn walk_segment(
             Ok(header) => header,
             Err(_) if reader.window.is_zero(walked.end, file_len)? => break None,
             Err(found) => {
-                walked.rotten = check == Check::Full
-                    && is_rotten(&mut reader.window, group, file_len, &walked)?;
+                walked.corrupted_after_write = check == Check::Full
+                    && is_corrupted_after_write(&mut reader.window, group, file_len, &walked)?;
                 break Some(found);
             }
         };
@@ -123,7 +123,7 @@ pub fn walk_log(
     name: SegmentName,
     kept: &GroupState,
     check: Check,
-) -> io::Result<Walked> {
+) -> io::Result<ValidPrefix> {
     let (synced, mut foreign) = (kept.marks.synced_offset, false);
     let walked = walk_segment(file, group, name, check, |from, header| {
         if header.base_offset < synced && header.next_offset() >= Some(synced) {
@@ -132,7 +132,7 @@ pub fn walk_log(
         }
         index_of(&kept.controls, from, header.base_offset)
     })?;
-    Ok(Walked { foreign, ..walked })
+    Ok(ValidPrefix { foreign, ..walked })
 }
 
 /// Walks the headers of the batches that begin below `offset`: finds the byte and the index at which to truncate.
@@ -142,7 +142,7 @@ pub fn walk_below(
     name: SegmentName,
     kept: &GroupState,
     offset: u64,
-) -> io::Result<Walked> {
+) -> io::Result<ValidPrefix> {
     walk_segment(file, group, name, Check::Headers, |from, header| {
         if header.base_offset >= offset {
             return Err("after the truncation point".to_owned());
@@ -151,7 +151,7 @@ pub fn walk_below(
     })
 }
 
-/// Computes [`Walked::foreign`] from the hash of the last synced batch alone, ignoring control entries.
+/// Computes [`ValidPrefix::foreign`] from the hash of the last synced batch alone, ignoring control entries.
 pub fn is_foreign(
     file: &dyn DiskFile,
     group: u64,
@@ -166,8 +166,8 @@ pub fn is_foreign(
     Ok(marks.last_header.is_some() && walk_log(file, group, name, &kept, Check::Full)?.foreign)
 }
 
-fn push(walked: &mut Walked, index: u64, header: &BatchHeader) {
-    let spot = Spot {
+fn push(walked: &mut ValidPrefix, index: u64, header: &BatchHeader) {
+    let spot = IndexEntry {
         index,
         offset: header.base_offset,
         pos: walked.end,
@@ -207,11 +207,11 @@ const ZEROS_AT_END: usize = 16;
 /// * they begin with neither zeros nor a batch of this log.
 ///
 /// A corrupt batch that contains runs of zeros may be mistaken for a torn write, but never the reverse.
-fn is_rotten(
+fn is_corrupted_after_write(
     window: &mut Window<'_>,
     group: u64,
     file_len: u64,
-    walked: &Walked,
+    walked: &ValidPrefix,
 ) -> io::Result<bool> {
     let pos = walked.end;
     let front = window.get(pos, HEADER_LEN, HEADER_LEN)?;
@@ -245,11 +245,11 @@ fn is_rotten(
     };
     let end = &bytes[bytes.len().saturating_sub(ZEROS_AT_END)..];
     let has_end = end.iter().any(|byte| *byte != 0);
-    Ok(!is_whole && has_end && holds_something_everywhere(bytes, pos))
+    Ok(!is_whole && has_end && no_sector_is_zero(bytes, pos))
 }
 
 /// Whether no sector of these bytes, which lie at `pos` of their file, is all zeros.
-fn holds_something_everywhere(bytes: &[u8], pos: u64) -> bool {
+fn no_sector_is_zero(bytes: &[u8], pos: u64) -> bool {
     let first = usize::try_from(SECTOR - pos % SECTOR).unwrap_or(0);
     let (first, others) = bytes.split_at(first.min(bytes.len()));
     let mut sectors = std::iter::once(first).chain(others.chunks(SECTOR as usize));

@@ -22,7 +22,7 @@ use imprint_proto::ids::Offset;
 
 use super::scan::walk::hash_of_header;
 use super::segment::Segment;
-use super::{Done, Inner, Journal, LogPos, failed_before};
+use super::{Done, Inner, Journal, LogPos, journal_failed_error};
 use crate::disk::{DiskFile, OpenMode};
 use crate::statelog::Record;
 
@@ -281,7 +281,8 @@ impl Journal {
         let done = Box::new(move |result| drop(tell.send(result)));
         work.push(Work::Finish(Finished::Told(done)));
         self.enqueue(work);
-        told.await.unwrap_or_else(|_| Err(failed_before("stopped")))
+        told.await
+            .unwrap_or_else(|_| Err(journal_failed_error("stopped")))
     }
 
     /// The writer job. While `running` is set, exactly one exists: running, or waiting for the state log or disk space.
@@ -424,7 +425,7 @@ impl Journal {
         let file = self.active_file(&run.segment)?;
         {
             let mut extent = run.segment.extent.lock();
-            extent.frontier = extent.frontier.max(run.end);
+            extent.claimed_end = extent.claimed_end.max(run.end);
         }
         let mut parts: Vec<&[u8]> = Vec::with_capacity(run.batches.len() * 2);
         for batch in &run.batches {
@@ -478,7 +479,7 @@ impl Journal {
             let last = last.map(|batch| hash_of_header(batch.parts().0));
             self.state.note_synced(self.group, synced_offset, last);
         }
-        self.room.notify_waiters();
+        self.unsynced_drained.notify_waiters();
         finished.into_iter().for_each(|f| f.call(Ok(())));
     }
 
@@ -510,7 +511,7 @@ impl Journal {
         }
         file.sync_all()?;
         segment.with(|body| body.sealed = true);
-        self.keep_warm(segment);
+        self.touch_lru(segment);
         Ok(())
     }
 
@@ -538,7 +539,7 @@ impl Journal {
             };
             (first, parked, std::mem::take(&mut inner.queue.work))
         };
-        self.room.notify_waiters();
+        self.unsynced_drained.notify_waiters();
         taken
     }
 }
@@ -546,13 +547,13 @@ impl Journal {
 fn tell(finished: impl IntoIterator<Item = Finished>, reason: &str) {
     finished
         .into_iter()
-        .for_each(|f| f.call(Err(failed_before(reason))));
+        .for_each(|f| f.call(Err(journal_failed_error(reason))));
 }
 
 fn tell_all(work: impl IntoIterator<Item = Work>, reason: &str) {
     for item in work {
         match item {
-            Work::Finish(callback) => callback.call(Err(failed_before(reason))),
+            Work::Finish(callback) => callback.call(Err(journal_failed_error(reason))),
             _ => {}
         }
     }

@@ -33,11 +33,11 @@ impl Journal {
         let segment_bytes = self.roll_settings().segment_bytes;
         {
             let mut extent = segment.extent.lock();
-            let left = extent.zeroed_end.saturating_sub(extent.frontier);
+            let left = extent.zeroed_end.saturating_sub(extent.claimed_end);
             let busy = extent.zeroing || extent.closed;
             // When disk space is low, leave it for data.
             let short = self.io.space.level() != SpaceLevel::Enough;
-            let complete = extent.zeroed_end.max(extent.frontier) >= segment_bytes;
+            let complete = extent.zeroed_end.max(extent.claimed_end) >= segment_bytes;
             if step == 0 || busy || short || left > step / 2 || complete {
                 return;
             }
@@ -52,7 +52,7 @@ impl Journal {
     fn write_zeros(self: &Arc<Self>, segment: &Segment, step: u64) {
         let from = {
             let extent = segment.extent.lock();
-            extent.zeroed_end.max(extent.frontier)
+            extent.zeroed_end.max(extent.claimed_end)
         };
         let to = (from + step).min(self.roll_settings().segment_bytes.max(from));
         // Use a separate handle. The kernel reports a failed write once per handle, and the writer's sync must see it too.
@@ -87,7 +87,7 @@ fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io:
         if extent.closed {
             return Ok(());
         }
-        at = at.max(extent.frontier);
+        at = at.max(extent.claimed_end);
         let len = ZERO_PIECE.min(usize::try_from(to.saturating_sub(at)).unwrap_or(ZERO_PIECE));
         file.write_all_at(&[&ZEROS[..len]], at)?;
         at += len as u64;

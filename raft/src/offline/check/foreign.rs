@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::group::Known;
 use super::{Checker, Failed, Fix, Verdict};
-use crate::journal::{Belongs, SegmentName, follow, misnamed};
+use crate::journal::{Belongs, SegmentName, misnamed, names_in_order};
 
 impl Checker<'_> {
     /// Those of the names that are files.
@@ -54,7 +54,7 @@ impl Checker<'_> {
             self.misplaced(known, &name, found);
             left.retain(|other| *other != name);
         }
-        while let Some(pair) = left.windows(2).find(|pair| !follow(pair)) {
+        while let Some(pair) = left.windows(2).find(|pair| !names_in_order(pair)) {
             let [before, after] = [pair[0], pair[1]];
             let path = known.log.dir.join(after.file_name());
             let found = format!("its name does not follow {}", before.file_name());

@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
-use crate::journal::integrity::damage::{BadRange, Companion, DamageBook};
-use crate::journal::recovery::Opening;
+use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
+use crate::journal::recovery::Recovery;
 use crate::journal::scan::walk::Check;
 use crate::journal::{SegmentName, producers};
 use crate::offline::fields::{Field, Fields, in_words};
@@ -22,7 +22,7 @@ const AT_START: &str = "nothing: the next start or a repair does it";
 #[derive(Default)]
 pub(super) struct Names {
     pub segments: Vec<SegmentName>,
-    pub beside: Vec<(SegmentName, Companion, String)>,
+    pub beside: Vec<(SegmentName, Sidecar, String)>,
     snapshots: Vec<String>,
     producers: bool,
     other: Vec<String>,
@@ -30,7 +30,7 @@ pub(super) struct Names {
 
 /// What is known of a Raft group before its segments are read.
 pub(super) struct Known<'a> {
-    pub log: Opening<'a>,
+    pub log: Recovery<'a>,
     /// Whether there is a state log to compare with.
     pub by_state: bool,
 }
@@ -104,14 +104,14 @@ impl Checker<'_> {
             self.push(item.todo(AT_START).fix(Fix::Recover(group)));
             return Ok(());
         }
-        let (nothing, marks) = (GroupState::default(), DamageBook::default());
+        let (nothing, marks) = (GroupState::default(), DamageMap::default());
         let check = if self.options.quick {
             Check::Headers
         } else {
             Check::Full
         };
         let known = Known {
-            log: Opening::offline(
+            log: Recovery::offline(
                 self.disk,
                 dir,
                 group,
@@ -145,7 +145,7 @@ impl Checker<'_> {
         for name in self.list(dir)? {
             if let Some(segment) = SegmentName::parse(&name) {
                 names.segments.push(segment);
-            } else if let Some((segment, kind)) = Companion::parse(&name) {
+            } else if let Some((segment, kind)) = Sidecar::parse(&name) {
                 names.beside.push((segment, kind, name));
             } else if SNAPSHOTS.contains(&name.as_str()) {
                 names.snapshots.push(name);

@@ -6,12 +6,12 @@ use std::io;
 use super::group::{FETCH, Known, Names};
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
 use crate::disk::{OpenMode, Window};
-use crate::journal::integrity::damage::{BadRange, Companion, DamageKind};
-use crate::journal::places::index_of;
+use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
+use crate::journal::position_resolver::index_of;
 use crate::journal::recovery::active::Examined;
 use crate::journal::recovery::verdict::TailVerdict;
-use crate::journal::scan::survey::{Order, survey};
-use crate::journal::scan::walk::Walked;
+use crate::journal::scan::survey::{SurveyTarget, survey};
+use crate::journal::scan::walk::ValidPrefix;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{JournalConfig, OpenError};
 
@@ -27,7 +27,7 @@ impl Checker<'_> {
         let digests = names
             .beside
             .iter()
-            .filter(|(_, kind, _)| *kind == Companion::Digest);
+            .filter(|(_, kind, _)| *kind == Sidecar::Digest);
         let segments =
             log.named(&self.in_place(known, &files, &digests.map(|(of, ..)| *of).collect())?);
         log.load_marks(&segments).map_err(wrap)?;
@@ -127,7 +127,7 @@ impl Checker<'_> {
         known: &Known<'_>,
         segment: &Segment,
         next: SegmentName,
-        walked: &Walked,
+        walked: &ValidPrefix,
     ) -> io::Result<()> {
         if (walked.end, walked.next_offset) != (walked.file_len, next.base_offset) {
             for range in self.ranges(known, walked.bad_range(segment, next.base_offset), true)? {
@@ -190,7 +190,7 @@ impl Checker<'_> {
         sealed: bool,
     ) -> io::Result<Vec<BadRange>> {
         let file = self.disk.open(&damage.path, OpenMode::Read)?;
-        let order = Order {
+        let order = SurveyTarget {
             path: &damage.path,
             group: known.log.group,
             offsets: damage.segment_base..damage.to_offset,
@@ -218,7 +218,7 @@ impl Checker<'_> {
 }
 
 /// Whether the next segment's first index follows on this one's last, control entries counted.
-fn index_problem(known: &Known<'_>, next: &SegmentName, walked: &Walked) -> Option<String> {
+fn index_problem(known: &Known<'_>, next: &SegmentName, walked: &ValidPrefix) -> Option<String> {
     if !known.by_state {
         return None;
     }

@@ -7,10 +7,10 @@ use imprint_proto::envelope;
 use super::group::{FETCH, Known};
 use super::{Checker, Failed, Fix, Item, NewDigest, Range, Verdict};
 use crate::journal::SegmentName;
-use crate::journal::integrity::check::unlike;
-use crate::journal::integrity::damage::{BadRange, Companion, DamageKind, DamageRecord};
+use crate::journal::integrity::check::describe_digest_mismatch;
+use crate::journal::integrity::damage::{BadRange, DamageKind, DamageRecord, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::scan::walk::Walked;
+use crate::journal::scan::walk::ValidPrefix;
 use crate::journal::segment::Segment;
 
 impl Checker<'_> {
@@ -20,7 +20,7 @@ impl Checker<'_> {
         known: &Known<'_>,
         segment: &Segment,
         sealed: bool,
-        verified: Option<&Walked>,
+        verified: Option<&ValidPrefix>,
     ) -> Result<(), Failed> {
         let (path, name) = (segment.path(), &segment.name);
         let found = verified.and_then(|walked| {
@@ -58,7 +58,7 @@ impl Checker<'_> {
         sealed: bool,
         found: Option<SealedDigest>,
     ) -> Result<bool, Failed> {
-        let path = Companion::Digest.path(segment);
+        let path = Sidecar::Digest.path(segment);
         let Some(stored) = self.read_beside::<SealedDigest>(&path)? else {
             return Ok(false);
         };
@@ -76,14 +76,14 @@ impl Checker<'_> {
                 == (found.group, found.base_offset, found.end_offset)
         };
         let problem = match stored {
-            Ok(stored) if stored.unmarked() == found => return Ok(true),
+            Ok(stored) if stored.without_cluster() == found => return Ok(true),
             Ok(stored) if of_this(&stored) => {
                 self.push(whole(
                     known,
                     *name,
                     &found,
                     DamageKind::Foreign,
-                    &unlike(&found, &stored),
+                    &describe_digest_mismatch(&found, &stored),
                 ));
                 return Ok(false);
             }
@@ -107,7 +107,7 @@ impl Checker<'_> {
         found: Option<SealedDigest>,
         trusted: bool,
     ) -> Result<(), Failed> {
-        let path = Companion::Damaged.path(segment);
+        let path = Sidecar::Damaged.path(segment);
         let Some(stored) = self.read_beside::<DamageRecord>(&path)? else {
             return Ok(());
         };
@@ -151,17 +151,17 @@ impl Checker<'_> {
         &mut self,
         known: &Known<'_>,
         segments: &[SegmentName],
-        beside: &[(SegmentName, Companion, String)],
+        beside: &[(SegmentName, Sidecar, String)],
     ) -> Result<(), Failed> {
         let mut gone_ranges = Vec::new();
         for (name, kind, file) in beside {
-            if segments.contains(name) && !matches!(kind, Companion::Mend | Companion::Unfinished) {
+            if segments.contains(name) && !matches!(kind, Sidecar::Mend | Sidecar::Unfinished) {
                 continue;
             }
             let path = known.log.dir.join(file);
             let start = known.log.kept.start_offset;
             match kind {
-                Companion::Digest if known.by_state => {
+                Sidecar::Digest if known.by_state => {
                     let Ok(Some(digest)) = known.log.digest_of(*name) else {
                         self.stranger(&path);
                         continue;
@@ -174,7 +174,7 @@ impl Checker<'_> {
                     let found = "the segment is missing, but its digest exists";
                     self.push(whole(known, *name, &digest, DamageKind::Missing, found));
                 }
-                Companion::Damaged if known.by_state && name.base_offset >= start => {
+                Sidecar::Damaged if known.by_state && name.base_offset >= start => {
                     let found = "marks a segment that is missing";
                     self.push(known.item("mark", &path, Verdict::Note, found));
                 }

@@ -13,10 +13,10 @@ use imprint_proto::batch::HEADER_LEN;
 
 use super::super::check::kept_state;
 use super::super::segment::{Piece, SegmentReader};
-use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, Window, unless_lost};
-use crate::journal::integrity::damage::DamageBook;
-use crate::journal::places::Places;
-use crate::journal::recovery::Opening;
+use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, Window, ignore_media_error};
+use crate::journal::integrity::damage::DamageMap;
+use crate::journal::position_resolver::PositionResolver;
+use crate::journal::recovery::Recovery;
 use crate::journal::repair::accept::Acceptor;
 use crate::journal::repair::{Ending, Mend, MendError, OfferError, Plan, RepairBatch};
 use crate::journal::scan::reader::Scanned;
@@ -108,9 +108,9 @@ impl Source {
         let state = kept_state(disk, data)
             .map_err(io_error(data))?
             .unwrap_or_default();
-        let (kept, marks) = (group_of(&state, data, group)?, DamageBook::default());
+        let (kept, marks) = (group_of(&state, data, group)?, DamageMap::default());
         let their_state = group_of(&self.state, &self.data, group)?;
-        let log = Opening::offline(disk, &dir, group, kept, &marks, Check::Full);
+        let log = Recovery::offline(disk, &dir, group, kept, &marks, Check::Full);
         let (own, synced) = local_segments(&log, act).map_err(io_error(&dir))?;
         let theirs = SegmentName::list(disk, &source).map_err(io_error(&source))?;
         let after = |names: &[SegmentName], offset| {
@@ -139,11 +139,11 @@ impl Source {
                 name.base_offset..end,
                 Some(name.first_index),
                 next.map_or(Ending::Log, Ending::before),
-                Places::new(kept, &[name], end),
+                PositionResolver::new(kept, &[name], end),
             );
             let path = source.join(name.file_name());
             let file = disk.open(&path, OpenMode::Read).map_err(io_error(&path))?;
-            let places = Places::new(their_state, &[name], end);
+            let places = PositionResolver::new(their_state, &[name], end);
             let donor = Donor {
                 log: &log,
                 name,
@@ -182,7 +182,7 @@ fn group_of<'a>(
 }
 
 /// The local segments, and the offset that the log has to reach.
-fn local_segments(log: &Opening<'_>, act: Act<'_>) -> io::Result<(Vec<SegmentName>, u64)> {
+fn local_segments(log: &Recovery<'_>, act: Act<'_>) -> io::Result<(Vec<SegmentName>, u64)> {
     if !log.disk.exists(log.dir)? {
         return Ok((Vec::new(), log.must_have(&[])));
     }
@@ -198,12 +198,12 @@ fn local_segments(log: &Opening<'_>, act: Act<'_>) -> io::Result<(Vec<SegmentNam
 /// One segment of the other directory.
 struct Donor<'a> {
     /// The local log.
-    log: &'a Opening<'a>,
+    log: &'a Recovery<'a>,
     name: SegmentName,
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     /// Indexes and terms by the other directory's state log.
-    places: Places,
+    places: PositionResolver,
 }
 
 impl Donor<'_> {
@@ -278,7 +278,9 @@ impl Donor<'_> {
         if offset < end {
             return Err(self.refuse(format!("valid up to offset {offset}, needed up to {end}")));
         }
-        range.check_junction().map_err(|error| self.refuse(error))?;
+        range
+            .check_meets_next_segment()
+            .map_err(|error| self.refuse(error))?;
         Ok((offset, hash.digest()))
     }
 
@@ -293,10 +295,11 @@ impl Donor<'_> {
             return Ok(Err("lacks the last batch that was synced here".to_owned()));
         }
         let path = log.dir.join(name.file_name());
-        let Some(own) = unless_lost(log.disk.open(&path, OpenMode::Read))? else {
+        let Some(own) = ignore_media_error(log.disk.open(&path, OpenMode::Read))? else {
             return Ok(Ok(false));
         };
-        if is_last && unless_lost(is_foreign(&*own, log.group, name, log.kept.marks))? == Some(true)
+        if is_last
+            && ignore_media_error(is_foreign(&*own, log.group, name, log.kept.marks))? == Some(true)
         {
             return Ok(Ok(false));
         }

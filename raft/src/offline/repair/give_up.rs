@@ -11,8 +11,8 @@ use super::super::segment::{Piece, SegmentReader};
 use super::recover;
 use crate::consensus::snapshot::forget_producers;
 use crate::disk::{Disk, Io, OpenMode, remove_if_there};
-use crate::journal::integrity::damage::Companion;
-use crate::journal::places::index_of;
+use crate::journal::integrity::damage::Sidecar;
+use crate::journal::position_resolver::index_of;
 use crate::journal::quarantine::{Quarantine, Reason};
 use crate::journal::scan::walk::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
@@ -207,7 +207,7 @@ fn set_aside(disk: &dyn Disk, dir: &Path, loss: &Loss) -> io::Result<()> {
     for name in loss.segments.iter().rev() {
         let path = dir.join(name.file_name());
         quarantine.take(Reason::GivenUp, &path)?;
-        Companion::remove_all(disk, &path)?;
+        Sidecar::remove_all(disk, &path)?;
     }
     if let Some((name, pos)) = loss.cut {
         let path = dir.join(name.file_name());
@@ -216,7 +216,7 @@ fn set_aside(disk: &dyn Disk, dir: &Path, loss: &Loss) -> io::Result<()> {
         if pos < len {
             quarantine.copy(Reason::GivenUp, &path, file.as_ref(), pos..len)?;
         }
-        Companion::remove_all(disk, &path)?;
+        Sidecar::remove_all(disk, &path)?;
     }
     // They may tell of what is given up, as of something that is committed.
     remove_if_there(disk, &dir.join(producers::FILE_NAME))?;

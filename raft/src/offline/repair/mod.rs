@@ -20,9 +20,9 @@ use super::check::{Fix, Place, Report, STATE, Verdict, group_id};
 use crate::datadir::meta_number;
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::{self, ClusterMark, Disk, Io};
-use crate::journal::integrity::damage::Companion;
+use crate::journal::integrity::damage::Sidecar;
 use crate::journal::{Journal, JournalConfig, OpenError, SegmentName, group_dir};
-use crate::statelog::open::mend_copies;
+use crate::statelog::open::repair_copies;
 use crate::statelog::{Presence, StateLog, StateLogError};
 
 /// One thing that a repair does.
@@ -226,7 +226,7 @@ impl Repairer<'_> {
             source,
         };
         match &step.fix {
-            Fix::MendStateLog => mend_copies(disk, &self.data.join(STATE)).map_err(Into::into),
+            Fix::MendStateLog => repair_copies(disk, &self.data.join(STATE)).map_err(Into::into),
             Fix::Recover(group) => self.recover(*group),
             Fix::Remove(path) if disk.list(path).is_ok() => self.set_aside(path).map_err(wrap),
             Fix::Remove(path) => remove(disk, path).map_err(wrap),
@@ -246,7 +246,7 @@ impl Repairer<'_> {
         let (disk, now_us) = (self.io.disk.as_ref(), self.io.clock.now_micros());
         if has_segment_name(path) && disk.is_file(path)? {
             // What lies beside it says nothing of the segment that belongs there.
-            Companion::remove_all(disk, path)?;
+            Sidecar::remove_all(disk, path)?;
         }
         let quarantine = Quarantine::new(disk, self.data, now_us);
         let name = path.file_name().unwrap_or_default().to_string_lossy();

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use super::lane::Lane;
+use super::lane::PeerChannel;
 use super::queue::Slot;
 use crate::rpc::error::{Phase, RpcError};
 use crate::rpc::methods;
@@ -181,7 +181,7 @@ pub(crate) struct Outgoing {
 /// The caller's end. Whatever way it goes, the call leaves queue and correlation map.
 #[derive(Debug)]
 pub(crate) struct CallGuard {
-    pub(crate) lane: Arc<Lane>,
+    pub(crate) lane: Arc<PeerChannel>,
     pub(crate) shared: Arc<CallShared>,
     pub(crate) slot: Slot,
     pub(crate) reply: oneshot::Receiver<Outcome>,

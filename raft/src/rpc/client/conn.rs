@@ -17,7 +17,7 @@ use tokio::io::{ReadHalf, WriteHalf};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::{Failure, Outcome, Received};
-use super::lane::{Lane, Sending};
+use super::lane::{PeerChannel, Sending};
 use super::{CallOptions, Class, PeerShared};
 use crate::rpc::config::{MAX_HELLO_BYTES, REPLY_CHARGED_FROM};
 use crate::rpc::error::Phase;
@@ -46,7 +46,7 @@ enum End {
 }
 
 /// Runs a lane until it's closed.
-pub(crate) async fn drive(lane: Arc<Lane>, peer: Arc<PeerShared>) {
+pub(crate) async fn drive(lane: Arc<PeerChannel>, peer: Arc<PeerShared>) {
     let mut last_attempt: Option<Instant> = None;
     let mut log = ConnectionLog::new();
     while wait_for_work(&lane).await {
@@ -91,7 +91,7 @@ pub(crate) async fn drive(lane: Arc<Lane>, peer: Arc<PeerShared>) {
 }
 
 /// False when the lane is closed.
-async fn wait_for_work(lane: &Lane) -> bool {
+async fn wait_for_work(lane: &PeerChannel) -> bool {
     while !lane.is_closed() {
         if lane.wants_connection() {
             return true;
@@ -101,7 +101,7 @@ async fn wait_for_work(lane: &Lane) -> bool {
     false
 }
 
-fn ended(lane: &Lane, log: &mut ConnectionLog, end: End) {
+fn ended(lane: &PeerChannel, log: &mut ConnectionLog, end: End) {
     let reason = match end {
         End::Idle => return lane.connection_ended("the connection was idle"),
         End::HungUp => "this node closed it".to_owned(),
@@ -117,7 +117,7 @@ fn ended(lane: &Lane, log: &mut ConnectionLog, end: End) {
 }
 
 async fn connect(
-    lane: &Lane,
+    lane: &PeerChannel,
     peer: &PeerShared,
 ) -> Result<(Reader, WriteHalf<BoxStream>), Failure> {
     let limit = lane.config.connect_timeout;
@@ -129,7 +129,10 @@ async fn connect(
     }
 }
 
-async fn dial(lane: &Lane, peer: &PeerShared) -> Result<(Reader, WriteHalf<BoxStream>), Failure> {
+async fn dial(
+    lane: &PeerChannel,
+    peer: &PeerShared,
+) -> Result<(Reader, WriteHalf<BoxStream>), Failure> {
     let address = peer.address();
     let unreachable = |e: &dyn std::fmt::Display| {
         // A peer that is known by its address alone is named by it already.
@@ -175,7 +178,7 @@ fn accept(peer: &PeerShared, own: &Hello, theirs: &Hello) -> Result<(), hello::R
 }
 
 async fn send_hello(
-    lane: &Lane,
+    lane: &PeerChannel,
     own: &Hello,
     writer: &mut WriteHalf<BoxStream>,
 ) -> std::io::Result<()> {
@@ -224,7 +227,7 @@ fn other_version(version: u8) -> Failure {
 }
 
 async fn serve(
-    lane: &Arc<Lane>,
+    lane: &Arc<PeerChannel>,
     peer: &PeerShared,
     mut reader: Reader,
     mut writer: WriteHalf<BoxStream>,
@@ -238,7 +241,7 @@ async fn serve(
 }
 
 /// Ends when the connection is silent though asked.
-async fn watch_silence(lane: &Arc<Lane>, peer: &PeerShared) -> End {
+async fn watch_silence(lane: &Arc<PeerChannel>, peer: &PeerShared) -> End {
     let limit = lane.config.silence_timeout;
     loop {
         let before = lane.received();
@@ -250,7 +253,7 @@ async fn watch_silence(lane: &Arc<Lane>, peer: &PeerShared) -> End {
 }
 
 /// Pings on this connection; true when not a byte comes back, for too long after the ping left.
-async fn is_silent(lane: &Arc<Lane>, peer: &PeerShared) -> bool {
+async fn is_silent(lane: &Arc<PeerChannel>, peer: &PeerShared) -> bool {
     let limit = lane.config.silence_timeout;
     let Some(node) = peer.found() else {
         return false;
@@ -284,7 +287,7 @@ async fn is_silent(lane: &Arc<Lane>, peer: &PeerShared) -> bool {
     }
 }
 
-async fn write_calls(lane: &Arc<Lane>, writer: &mut WriteHalf<BoxStream>) -> End {
+async fn write_calls(lane: &Arc<PeerChannel>, writer: &mut WriteHalf<BoxStream>) -> End {
     loop {
         let batch = lane.take_batch();
         if batch.frames() == 0 {
@@ -308,7 +311,7 @@ async fn write_calls(lane: &Arc<Lane>, writer: &mut WriteHalf<BoxStream>) -> End
     }
 }
 
-async fn read_replies(lane: &Lane, reader: &mut Reader) -> End {
+async fn read_replies(lane: &PeerChannel, reader: &mut Reader) -> End {
     loop {
         match read_reply(lane, reader).await {
             Ok(true) => {}
@@ -324,7 +327,7 @@ async fn read_replies(lane: &Lane, reader: &mut Reader) -> End {
 }
 
 /// False at the end of the stream.
-async fn read_reply(lane: &Lane, reader: &mut Reader) -> Result<bool, WireError> {
+async fn read_reply(lane: &PeerChannel, reader: &mut Reader) -> Result<bool, WireError> {
     let header = match reader.head().await? {
         None => return Ok(false),
         Some(Head::OtherVersion {
@@ -412,7 +415,7 @@ impl ConnectionLog {
         }
     }
 
-    fn failed(&mut self, lane: &Lane, why: &Failure) {
+    fn failed(&mut self, lane: &PeerChannel, why: &Failure) {
         let (reason, refused) = match why {
             Failure::Refused(reason) => (reason, true),
             Failure::Unreachable(reason) => (reason, false),
@@ -429,7 +432,7 @@ impl ConnectionLog {
         }
     }
 
-    fn connected(&mut self, lane: &Lane) {
+    fn connected(&mut self, lane: &PeerChannel) {
         self.failures.forget();
         if let Some(unwritten) = self.changes.due("connected") {
             let (peer, class) = (lane.label(), lane.class.name());
@@ -437,7 +440,7 @@ impl ConnectionLog {
         }
     }
 
-    fn ended(&mut self, lane: &Lane, reason: &str) {
+    fn ended(&mut self, lane: &PeerChannel, reason: &str) {
         if let Some(unwritten) = self.changes.due(reason) {
             let (peer, class) = (lane.label(), lane.class.name());
             tracing::info!(peer, class, reason, unwritten, "connection ended");

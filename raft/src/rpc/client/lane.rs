@@ -41,7 +41,7 @@ const SHORT_QUEUE_BYTES: usize = 2 << 20;
 
 /// One connection to a peer: its send queue, its calls in flight and its reconnect back-off.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct PeerChannel {
     pub(crate) class: Class,
     pub(crate) config: Arc<RpcConfig>,
     stats: Arc<PeerStats>,
@@ -60,7 +60,7 @@ pub(crate) struct Lane {
     pub(crate) news: Notify,
     /// Bytes may have left the queue.
     drained: Notify,
-    /// Large calls take turns here: see [`Lane::turn`].
+    /// Large calls take turns here: see [`PeerChannel::turn`].
     turns: tokio::sync::Mutex<()>,
 }
 
@@ -97,7 +97,7 @@ enum Link {
     Closed,
 }
 
-impl Lane {
+impl PeerChannel {
     pub(crate) fn new(
         class: Class,
         config: Arc<RpcConfig>,
@@ -121,7 +121,7 @@ impl Lane {
             link: Link::Down,
             backoff: config.backoff_min,
         };
-        Arc::new(Lane {
+        Arc::new(PeerChannel {
             class,
             stats,
             label,
@@ -624,7 +624,7 @@ impl Sending {
 
 #[derive(Debug)]
 struct Permit {
-    lane: Arc<Lane>,
+    lane: Arc<PeerChannel>,
     bytes: usize,
 }
 

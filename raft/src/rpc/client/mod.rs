@@ -25,7 +25,7 @@ use super::hello::{Hello, HelloCheck, HelloSource};
 use super::liveness::PingSource;
 use super::stats::{PeerStats, RpcStats};
 use crate::seams::Net;
-use lane::Lane;
+use lane::PeerChannel;
 
 /// Which of a peer's two connections a call takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -118,8 +118,8 @@ impl PeerShared {
 /// A node that this one calls.
 pub struct RpcPeer {
     shared: Arc<PeerShared>,
-    urgent: Arc<Lane>,
-    bulk: Arc<Lane>,
+    urgent: Arc<PeerChannel>,
+    bulk: Arc<PeerChannel>,
     _drivers: [AbortOnDropHandle<()>; 2],
 }
 
@@ -148,7 +148,7 @@ impl RpcPeer {
             ),
         };
         let lane = |class| {
-            Lane::new(
+            PeerChannel::new(
                 class,
                 Arc::clone(config),
                 Arc::clone(&stats),
@@ -163,7 +163,7 @@ impl RpcPeer {
             hello: Mutex::new(None),
             context,
         });
-        let drive = |lane: &Arc<Lane>| {
+        let drive = |lane: &Arc<PeerChannel>| {
             AbortOnDropHandle::new(tokio::spawn(conn::drive(
                 Arc::clone(lane),
                 Arc::clone(&shared),
@@ -307,7 +307,7 @@ impl RpcPeer {
         self.bulk.close();
     }
 
-    fn lane(&self, class: Class) -> &Arc<Lane> {
+    fn lane(&self, class: Class) -> &Arc<PeerChannel> {
         match class {
             Class::Urgent => &self.urgent,
             Class::Bulk => &self.bulk,

@@ -46,7 +46,7 @@ struct Pools {
 
 /// A peer's shares; they live as long as a connection or a permit does.
 #[derive(Debug, Default)]
-struct Shares {
+struct PeerBudget {
     requests: Weak<Semaphore>,
     replies: Weak<Semaphore>,
 }
@@ -56,7 +56,7 @@ struct Shares {
 pub(crate) struct Budgets {
     urgent: Pools,
     bulk: Pools,
-    shares: Mutex<BTreeMap<(NodeId, bool), Shares>>,
+    shares: Mutex<BTreeMap<(NodeId, bool), PeerBudget>>,
 }
 
 impl Budgets {

@@ -1,13 +1,13 @@
 //! The sender task of one partition: sends its batches to the leader and reports their results.
 //!
-//! The task owns the stream and the in-flight batches, and carries out the decisions of [`Flight`]. Every wait ends by the
+//! The task owns the stream and the in-flight batches, and carries out the decisions of [`InFlightBatches`]. Every wait ends by the
 //! deadline of the oldest message, so that each message gets its result within the delivery timeout.
 
+use super::accumulator::{Accumulator, BatchContext, PendingBatch};
 use super::ack::Stored;
-use super::flight::{Flight, Room, Sent, Then, Verdict};
-use super::identity::Who;
-use super::lane::{Gathering, Lane, Load};
-use super::link::{self, Link, Reply};
+use super::flight::{ErrorClass, InFlightBatch, InFlightBatches, RetryDecision, SendWindow};
+use super::identity::ProducerIdentity;
+use super::link::{self, BatchStream, Reply};
 use super::router::Router;
 use super::{Guarantee, ProduceError, rebatch};
 use crate::client::{Client, Plan, Progress, partition_key};
@@ -24,24 +24,24 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 const IDLE_STREAM: Duration = Duration::from_secs(1);
 /// Replaces `IDLE_STREAM` when the client has few free stream slots. With none free, a busy stream also gives up its slot once
 /// it is this old.
-const SHORTEST_LEASE: Duration = Duration::from_millis(100);
+const MIN_STREAM_HOLD: Duration = Duration::from_millis(100);
 /// Below this many free stream slots, idle streams are closed early.
 const FEW_STREAMS: usize = 16;
 /// The timeout of a step when no message is waiting.
-const NOTHING_DUE: Duration = Duration::from_secs(3600);
+const NO_DEADLINE_WAIT: Duration = Duration::from_secs(3600);
 
-struct Courier {
+struct PartitionSender {
     router: Arc<Router>,
-    lane: Arc<Lane>,
+    lane: Arc<Accumulator>,
     client: Client,
     key: PartitionKey,
     plan: Plan,
-    flight: Flight<Load>,
-    link: Option<Link>,
+    flight: InFlightBatches<BatchContext>,
+    link: Option<BatchStream>,
     /// Send no more batches on this stream: the leader moved, the topic was re-created, or the client is out of stream slots.
-    leaving: bool,
+    draining: bool,
     /// When the wait for the next reply began. Lies in the future while the node throttles the producer.
-    awaited: Instant,
+    waiting_since: Instant,
     /// Retry state since the last acknowledgement.
     progress: Progress,
     last_failure: Option<ClientError>,
@@ -50,15 +50,15 @@ struct Courier {
 enum Step {
     End,
     Reroute,
-    Rest,
-    Identify(Option<Who>),
+    Idle,
+    InitProducerId(Option<ProducerIdentity>),
     Open,
-    Carry,
+    SendAndReceive,
 }
 
 /// Runs until the lane is closed and all its batches have a result, or have moved to a re-created topic.
-pub(super) async fn run(router: Arc<Router>, lane: Arc<Lane>) {
-    let mut courier = Courier::new(router, lane);
+pub(super) async fn run(router: Arc<Router>, lane: Arc<Accumulator>) {
+    let mut courier = PartitionSender::new(router, lane);
     loop {
         courier.expire();
         match courier.next_step() {
@@ -67,31 +67,31 @@ pub(super) async fn run(router: Arc<Router>, lane: Arc<Lane>) {
                 let unsent = courier.take_back();
                 return courier.router.reroute(&courier.lane, unsent);
             }
-            Step::Rest => {
+            Step::Idle => {
                 courier.lane.shared.spare.clear();
                 courier.lane.wake.notified().await;
             }
-            Step::Identify(last) => courier.identify(last).await,
+            Step::InitProducerId(last) => courier.identify(last).await,
             Step::Open => courier.open().await,
-            Step::Carry => courier.carry().await,
+            Step::SendAndReceive => courier.send_and_receive().await,
         }
     }
 }
 
-impl Courier {
-    fn new(router: Arc<Router>, lane: Arc<Lane>) -> Courier {
+impl PartitionSender {
+    fn new(router: Arc<Router>, lane: Arc<Accumulator>) -> PartitionSender {
         let (options, client) = (&lane.shared.options, &lane.shared.client);
         let key = partition_key(&lane.shared.topic, lane.partition);
         let repeats = options.guarantee != Guarantee::AtMostOnce;
         // Without retries, one batch in flight limits a lost reply to that batch.
         let most = if repeats { options.in_flight } else { 1 };
-        Courier {
+        PartitionSender {
             client: client.clone(),
             plan: link::to_leader(&key),
-            flight: Flight::new(options.guarantee.is_numbered(), repeats, most),
+            flight: InFlightBatches::new(options.guarantee.is_idempotent(), repeats, most),
             link: None,
-            leaving: false,
-            awaited: Instant::now(),
+            draining: false,
+            waiting_since: Instant::now(),
             progress: Progress::default(),
             last_failure: None,
             key,
@@ -103,13 +103,13 @@ impl Courier {
     fn next_step(&self) -> Step {
         let has_work = self.has_work();
         match (&self.link, has_work) {
-            (_, false) if self.lane.is_over() => Step::End,
+            (_, false) if self.lane.is_drained() => Step::End,
             _ if self.lane.is_retired() && !self.flight.awaits_answer() => Step::Reroute,
-            (None, false) => Step::Rest,
+            (None, false) => Step::Idle,
             _ => match (self.flight.wants_identity(), &self.link) {
-                (Some(last), _) if has_work => Step::Identify(last),
+                (Some(last), _) if has_work => Step::InitProducerId(last),
                 (_, None) => Step::Open,
-                (_, Some(_)) => Step::Carry,
+                (_, Some(_)) => Step::SendAndReceive,
             },
         }
     }
@@ -122,7 +122,7 @@ impl Courier {
     fn expire(&mut self) {
         let now = Instant::now();
         while self.first_deadline().is_some_and(|first| first <= now) {
-            let error = self.out_of_time();
+            let error = self.delivery_timeout_error();
             self.give_up(&error);
         }
         // A failure in another partition may have stopped the producer while messages were being added to this one.
@@ -138,20 +138,20 @@ impl Courier {
     }
 
     fn flight_deadline(&self) -> Option<Instant> {
-        let deadline = self.flight.oldest()?.cargo.deadline;
+        let deadline = self.flight.oldest()?.context.deadline;
         Some(self.lane.shared.throttle.instant_of(deadline))
     }
 
     /// Runs `step` until the oldest message's deadline. `None` on timeout.
-    async fn in_time<F: Future>(&self, step: F) -> Option<F::Output> {
+    async fn until_deadline<F: Future>(&self, step: F) -> Option<F::Output> {
         let deadline = self.first_deadline();
-        let deadline = deadline.unwrap_or_else(|| Instant::now() + NOTHING_DUE);
+        let deadline = deadline.unwrap_or_else(|| Instant::now() + NO_DEADLINE_WAIT);
         timeout_at(deadline, step).await.ok()
     }
 
-    async fn identify(&mut self, last: Option<Who>) {
+    async fn identify(&mut self, last: Option<ProducerIdentity>) {
         let asked = self
-            .in_time(self.lane.shared.identity(self.lane.partition, last))
+            .until_deadline(self.lane.shared.identity(self.lane.partition, last))
             .await;
         match asked {
             Some(Ok(who)) => {
@@ -159,15 +159,15 @@ impl Courier {
                     self.fail_all(&ProduceError::Message(error));
                 }
             }
-            Some(Err(error)) => self.not_begun(error).await,
+            Some(Err(error)) => self.setup_failed(error).await,
             None => {}
         }
     }
 
     async fn open(&mut self) {
         let most = self.lane.shared.options.in_flight;
-        let opening = Link::open(&self.client, &self.key, most, &self.plan, &self.progress);
-        match self.in_time(opening).await {
+        let opening = BatchStream::open(&self.client, &self.key, most, &self.plan, &self.progress);
+        match self.until_deadline(opening).await {
             Some(Ok(link)) if link.topic_id != 0 && link.topic_id != self.lane.topic_id => {
                 let retired = self.is_recreated(Some(link.topic_id)).await;
                 if !retired {
@@ -176,10 +176,10 @@ impl Courier {
             }
             Some(Ok(link)) => {
                 self.link = Some(link);
-                self.leaving = false;
-                self.awaited = Instant::now();
+                self.draining = false;
+                self.waiting_since = Instant::now();
             }
-            Some(Err(error)) => self.not_begun(error).await,
+            Some(Err(error)) => self.setup_failed(error).await,
             None => {}
         }
     }
@@ -187,7 +187,7 @@ impl Courier {
     /// Checks with the cluster whether the topic was re-created, which retires this lane.
     async fn is_recreated(&self, seen: Option<u64>) -> bool {
         if !self.lane.is_retired() {
-            self.in_time(self.router.refresh(seen)).await;
+            self.until_deadline(self.router.refresh(seen)).await;
         }
         self.lane.is_retired()
     }
@@ -237,8 +237,8 @@ impl Courier {
     }
 
     /// Sends the batches that are ready, then waits for a reply, a server failure, new messages or a timer.
-    async fn carry(&mut self) {
-        self.feed();
+    async fn send_and_receive(&mut self) {
+        self.send_ready();
         let timer = self.next_timer();
         let Some(link) = &mut self.link else {
             return;
@@ -253,35 +253,35 @@ impl Courier {
                 Ok(Reply::Throttled(notice)) => self.throttled(notice),
                 Err(error) => self.stream_failed(error).await,
             },
-            error = self.client.server_down(&server, self.awaited), if may_resend => {
+            error = self.client.server_down(&server, self.waiting_since), if may_resend => {
                 self.stream_failed(error).await;
             }
             () = self.lane.wake.notified() => {}
-            () = sleep_until(timer) => self.look_at_stream().await,
+            () = sleep_until(timer) => self.check_stream_timeout().await,
         }
     }
 
-    fn feed(&mut self) {
+    fn send_ready(&mut self) {
         let Some(link) = &self.link else {
             return;
         };
-        if self.client.free_stream_places() == 0 && link.opened.elapsed() >= SHORTEST_LEASE {
-            self.leaving = true;
+        if self.client.free_stream_places() == 0 && link.opened.elapsed() >= MIN_STREAM_HOLD {
+            self.draining = true;
         }
-        self.leaving |= self.lane.is_retired();
+        self.draining |= self.lane.is_retired();
         let was_idle = !self.flight.awaits_answer();
-        while !self.leaving {
+        while !self.draining {
             while let Some(batch) = self.flight.next_for_stream(link.window_bytes) {
                 link.send(batch);
             }
-            let next = match self.flight.room() {
-                Room::OnStream => {
+            let next = match self.flight.send_window() {
+                SendWindow::SendNow => {
                     let idle = self.flight.is_empty();
                     self.lane.next_batch(Instant::now(), idle)
                 }
                 // Only a full batch is prepared ahead; the open one keeps accumulating.
-                Room::Ahead => self.lane.next_complete(),
-                Room::None => None,
+                SendWindow::BuildAhead => self.lane.next_complete(),
+                SendWindow::None => None,
             };
             let Some(batch) = next else {
                 break;
@@ -289,48 +289,48 @@ impl Courier {
             take(&self.lane, &mut self.flight, batch);
         }
         if was_idle && self.flight.awaits_answer() {
-            self.awaited = Instant::now();
+            self.waiting_since = Instant::now();
         }
-        if self.leaving && !self.flight.awaits_answer() {
+        if self.draining && !self.flight.awaits_answer() {
             self.link = None;
         }
     }
 
     /// The earliest of the delivery deadline, the end of the linger and the stream's timeout.
     fn next_timer(&self) -> Instant {
-        let silence = self.longest_silence();
+        let silence = self.stream_timeout();
         let deadline = self.flight_deadline();
-        let due = match self.flight.room() {
-            Room::OnStream if !self.leaving => self.lane.next_due(),
+        let due = match self.flight.send_window() {
+            SendWindow::SendNow if !self.draining => self.lane.linger_deadline(),
             _ => self.lane.first_deadline(),
         };
         let first = deadline.into_iter().chain(due).min();
-        first.map_or(self.awaited + silence, |first| {
-            first.min(self.awaited + silence)
+        first.map_or(self.waiting_since + silence, |first| {
+            first.min(self.waiting_since + silence)
         })
     }
 
     /// How long the stream may go without a reply before it is closed.
-    fn longest_silence(&self) -> Duration {
+    fn stream_timeout(&self) -> Duration {
         if self.flight.awaits_answer() {
             self.client.options().attempt_timeout
         } else if self.client.free_stream_places() < FEW_STREAMS {
-            SHORTEST_LEASE
+            MIN_STREAM_HOLD
         } else {
             IDLE_STREAM
         }
     }
 
     /// Closes the stream if a reply is overdue or the stream has been idle too long.
-    async fn look_at_stream(&mut self) {
+    async fn check_stream_timeout(&mut self) {
         let Some(link) = &self.link else {
             return;
         };
-        if self.awaited.elapsed() < self.longest_silence() {
+        if self.waiting_since.elapsed() < self.stream_timeout() {
             return;
         }
         if self.flight.awaits_answer() {
-            let error = link.silent();
+            let error = link.timeout_error();
             self.stream_failed(error).await;
         } else {
             self.link = None;
@@ -339,10 +339,10 @@ impl Courier {
 
     /// Handles a quota notice. The announced wait does not count towards the stream's timeout.
     fn throttled(&mut self, notice: v1::SendStreamThrottled) {
-        self.awaited = Instant::now() + Duration::from_millis(notice.wait_ms.into());
+        self.waiting_since = Instant::now() + Duration::from_millis(notice.wait_ms.into());
         self.last_failure = None;
         let throttle = &self.lane.shared.throttle;
-        throttle.pause(self.awaited, notice.quota_bytes_per_second);
+        throttle.pause(self.waiting_since, notice.quota_bytes_per_second);
     }
 
     async fn stored(&mut self, reply: &v1::SendResponse) {
@@ -357,9 +357,9 @@ impl Courier {
             && link.leader_moved(served_by)
         {
             self.client.learn_leader(&self.key, served_by);
-            self.leaving = true;
+            self.draining = true;
         }
-        self.awaited = Instant::now();
+        self.waiting_since = Instant::now();
         self.progress = Progress::default();
         self.last_failure = None;
         let stored = Stored {
@@ -367,27 +367,27 @@ impl Courier {
             timestamp_us: reply.base_timestamp_us,
             epoch: reply.leader_epoch,
         };
-        sent.cargo.span.record("tries", sent.tries);
+        sent.context.span.record("tries", sent.tries);
         let answer = Ok(Some(stored));
-        self.lane.answer(&sent.cargo, sent.messages, answer);
+        self.lane.answer(&sent.context, sent.messages, answer);
         self.lane.shared.spare.give(sent.into_batch());
     }
 
     /// Handles the end of the stream. `error` refers to the oldest unacknowledged batch.
     async fn stream_failed(&mut self, error: ClientError) {
         self.link = None;
-        let verdict = match Verdict::of(&error) {
+        let verdict = match ErrorClass::of(&error) {
             // A named producer cannot bump its own epoch to restart its sequence, so it retries unchanged.
-            Verdict::Gap if !self.lane.shared.options.name.is_empty() => Verdict::Later,
+            ErrorClass::Gap if !self.lane.shared.options.name.is_empty() => ErrorClass::Transient,
             verdict => verdict,
         };
         match self.flight.stream_failed(verdict, error.outcome()) {
             // Servers may close idle streams.
-            Then::Again if !self.has_work() => {}
-            Then::Again => self.pause(error).await,
-            Then::Stored(sent) => self.lane.answer(&sent.cargo, sent.messages, Ok(None)),
-            Then::GiveUp if verdict == Verdict::Over => self.end(&error),
-            Then::GiveUp => {
+            RetryDecision::Resend if !self.has_work() => {}
+            RetryDecision::Resend => self.pause(error).await,
+            RetryDecision::Stored(sent) => self.lane.answer(&sent.context, sent.messages, Ok(None)),
+            RetryDecision::GiveUp if verdict == ErrorClass::Fatal => self.end(&error),
+            RetryDecision::GiveUp => {
                 if !self.split_smaller(&error) && !self.has_shrunk(&error).await {
                     self.give_up(&error);
                 }
@@ -396,11 +396,11 @@ impl Courier {
     }
 
     /// Handles a failure to get a producer id or to open a stream.
-    async fn not_begun(&mut self, error: ClientError) {
-        match Verdict::of(&error) {
-            Verdict::Over => self.end(&error),
-            Verdict::Refused if self.has_shrunk(&error).await => {}
-            Verdict::Refused => self.give_up(&error),
+    async fn setup_failed(&mut self, error: ClientError) {
+        match ErrorClass::of(&error) {
+            ErrorClass::Fatal => self.end(&error),
+            ErrorClass::Refused if self.has_shrunk(&error).await => {}
+            ErrorClass::Refused => self.give_up(&error),
             _ => self.pause(error).await,
         }
     }
@@ -412,7 +412,7 @@ impl Courier {
             .client
             .prepare_next(&self.plan, &error, &mut self.progress);
         self.last_failure = Some(self.progress.in_the_end(error));
-        self.in_time(sleep(pause)).await;
+        self.until_deadline(sleep(pause)).await;
     }
 
     /// Stops the whole producer and fails all batches of this partition.
@@ -447,7 +447,11 @@ impl Courier {
         // Drop the stream, so that its outstanding replies are not matched to later batches.
         self.link = None;
         for sent in self.flight.give_up() {
-            let Sent { tries, cargo, .. } = &sent;
+            let InFlightBatch {
+                tries,
+                context: cargo,
+                ..
+            } = &sent;
             let error = error.clone().about(*tries, sent.outcome());
             self.lane.answer(cargo, sent.messages, Err(error.into()));
         }
@@ -467,13 +471,13 @@ impl Courier {
         while !self.flight.is_empty() {
             for sent in self.flight.give_up() {
                 let answer = Err(error.clone());
-                self.lane.answer(&sent.cargo, sent.messages, answer);
+                self.lane.answer(&sent.context, sent.messages, answer);
             }
         }
     }
 
     /// The error for messages that timed out. Prefers the last failure or the quota, which explain more than a bare timeout.
-    fn out_of_time(&self) -> ClientError {
+    fn delivery_timeout_error(&self) -> ClientError {
         self.last_failure
             .clone()
             .or_else(|| self.lane.shared.throttle.timeout_error())
@@ -481,7 +485,7 @@ impl Courier {
     }
 }
 
-impl Drop for Courier {
+impl Drop for PartitionSender {
     /// Fails pending deliveries, so that no caller hangs if the runtime shuts down.
     fn drop(&mut self) {
         self.lane.abandon();
@@ -490,7 +494,7 @@ impl Drop for Courier {
 }
 
 /// Builds a batch with the next sequence number and adds it to the in-flight batches.
-fn take(lane: &Lane, flight: &mut Flight<Load>, batch: Gathering) {
+fn take(lane: &Accumulator, flight: &mut InFlightBatches<BatchContext>, batch: PendingBatch) {
     let messages = batch.builder.count();
     let bytes = batch.builder.len_bytes();
     batch.load.span.record("messages", messages);

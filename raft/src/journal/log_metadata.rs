@@ -26,7 +26,7 @@ pub struct TermStart {
 
 /// A log's segments, control entries, term changes and pointers.
 #[derive(Debug, Clone)]
-pub struct Shape {
+pub struct LogMetadata {
     /// The roll settings that apply before the first settings entry.
     pub initial_roll: RollSettings,
     /// The roll settings that apply to the next batch.
@@ -46,13 +46,13 @@ pub struct Shape {
 
     /// The index to which a purge moved the end of the log, skipping entries. The next batch must open a new segment if the
     /// active one begins at or before it, because a segment's indexes have no gaps.
-    pub jump: Option<u64>,
+    pub purged_past_end: Option<u64>,
     /// Counts truncations and other replacements of segment files. A reader whose read fails compares it, to tell a concurrent
     /// change from corruption.
-    pub cuts: u64,
+    pub truncation_count: u64,
 }
 
-impl Shape {
+impl LogMetadata {
     /// A log without entries.
     pub fn new(initial_roll: RollSettings) -> Self {
         Self {
@@ -65,13 +65,13 @@ impl Shape {
             last_stamp: 0,
             purged_stamp: 0,
 
-            jump: None,
-            cuts: 0,
+            purged_past_end: None,
+            truncation_count: 0,
         }
     }
 
     /// Recomputes `roll`. Call this after changing `controls` other than by an append.
-    pub fn find_roll(&mut self) {
+    pub fn refresh_roll_settings(&mut self) {
         self.roll = self
             .last_settings(u64::MAX)
             .map_or(self.initial_roll, |(_, settings)| settings);
@@ -269,7 +269,7 @@ impl Shape {
     }
 
     /// Control entries below this index are no longer needed, except the last membership and settings entries.
-    pub fn useless_controls_below(&self) -> u64 {
+    pub fn first_needed_control(&self) -> u64 {
         let first_index = self.first_index();
         self.segments.front().map_or(first_index, |segment| {
             segment.name.first_index.min(first_index)
@@ -280,24 +280,29 @@ impl Shape {
     pub fn purge(&mut self, upto: LogPos) -> bool {
         let passes_end = self.pointers.purge(upto);
         if passes_end {
-            self.jump = Some(upto.index);
+            self.purged_past_end = Some(upto.index);
             self.note_term(upto, self.next_offset());
         }
         passes_end
     }
 
     /// Truncates the log after `keep`, in memory only. Returns the removed segments, in order.
-    pub fn cut_after(&mut self, keep: Option<LogPos>, end: u64, stamp: u64) -> Vec<Arc<Segment>> {
+    pub fn truncate_in_memory(
+        &mut self,
+        keep: Option<LogPos>,
+        end: u64,
+        stamp: u64,
+    ) -> Vec<Arc<Segment>> {
         let from_index = keep.map_or(0, |pos| pos.index + 1);
         self.controls.split_off(&from_index);
-        self.find_roll();
+        self.refresh_roll_settings();
         self.terms
             .truncate(self.terms.partition_point(|start| start.index < from_index));
         let kept = self
             .segments
             .partition_point(|segment| segment.name.base_offset < end);
         let gone = self.segments.split_off(kept).into();
-        self.cuts += 1;
+        self.truncation_count += 1;
         self.pointers.truncate(keep, Offset(end));
         self.last_stamp = stamp.max(self.purged_stamp);
         gone

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imprint_proto::ids::Offset;
 
+use super::log_metadata::LogMetadata;
 use super::segment::Segment;
-use super::shape::Shape;
 use super::writer::Work;
 use super::{Journal, LogPos, RollSettings};
 use crate::statelog::{Control, ControlKind, PendingCut, Record};
@@ -64,7 +64,7 @@ impl Cut {
 }
 
 /// The part of a snapshot point that is known without reading a file.
-pub(super) struct CutPlace {
+pub(super) struct SnapshotBoundary {
     upto: LogPos,
     /// The first offset after `upto`; `None` if it has to be looked up.
     next_offset: Option<u64>,
@@ -72,26 +72,26 @@ pub(super) struct CutPlace {
     before: Option<Arc<Segment>>,
 }
 
-impl Shape {
+impl LogMetadata {
     /// The latest possible snapshot point: just before the last segment that begins at or below the log start offset and whose
     /// first batch is applied, or else the purged position. A fully trimmed log uses its roll entry.
-    pub(super) fn cut_place(&self, applied: Option<LogPos>) -> Option<CutPlace> {
+    pub(super) fn snapshot_boundary(&self, applied: Option<LogPos>) -> Option<SnapshotBoundary> {
         let may_go = |segment: &Arc<Segment>| {
             let name = &segment.name;
             let is_applied = applied.is_some_and(|applied| name.first_index <= applied.index);
             name.base_offset <= self.start_offset() && is_applied
         };
         let first = self.segments.partition_point(may_go).checked_sub(1);
-        let at_end = self.emptied_at(applied).map(|upto| CutPlace {
+        let at_end = self.emptied_at(applied).map(|upto| SnapshotBoundary {
             upto,
             next_offset: Some(self.next_offset()),
             before: self.segments.back().cloned(),
         });
         at_end
-            .or_else(|| self.cut_before(first?))
+            .or_else(|| self.boundary_before(first?))
             .filter(|place| Some(place.upto) > self.pointers.purged())
             .or_else(|| {
-                self.pointers.purged().map(|upto| CutPlace {
+                self.pointers.purged().map(|upto| SnapshotBoundary {
                     upto,
                     next_offset: None,
                     before: None,
@@ -99,11 +99,11 @@ impl Shape {
             })
     }
 
-    fn cut_before(&self, n: usize) -> Option<CutPlace> {
+    fn boundary_before(&self, n: usize) -> Option<SnapshotBoundary> {
         let name = &self.segments.get(n)?.name;
         let index = name.first_index.checked_sub(1)?;
         let term = self.term_at(index)?;
-        Some(CutPlace {
+        Some(SnapshotBoundary {
             upto: LogPos { term, index },
             next_offset: Some(name.base_offset),
             before: n.checked_sub(1).and_then(|n| self.segments.get(n)).cloned(),
@@ -165,13 +165,13 @@ impl Journal {
 
     /// The last entry that a snapshot of a data partition would cover now. `applied` is the last entry whose effect is durable.
     pub fn cut_pos(&self, applied: Option<LogPos>) -> Option<LogPos> {
-        let place = self.inner.lock().shape.cut_place(applied);
+        let place = self.inner.lock().shape.snapshot_boundary(applied);
         place.map(|place| place.upto)
     }
 
     /// The full snapshot point at [`Journal::cut_pos`]. May block to read a segment.
     pub fn cut(&self, applied: Option<LogPos>) -> io::Result<Option<Cut>> {
-        let place = self.inner.lock().shape.cut_place(applied);
+        let place = self.inner.lock().shape.snapshot_boundary(applied);
         let Some(place) = place else {
             return Ok(None);
         };
@@ -253,7 +253,7 @@ impl Journal {
 
     fn plan_install(&self, cut: &Cut) -> Vec<Work> {
         if self.holds(cut.upto) {
-            let mut work = self.plan_complete(cut);
+            let mut work = self.plan_restore_controls(cut);
             let noted = self.adopt_producers(&mut self.inner.lock(), cut);
             work.extend(noted.map(|record| Work::State(vec![record])));
             // The snapshot may cover a trim that this replica has appended and will now never apply.
@@ -270,13 +270,13 @@ impl Journal {
             inner.shape.pointers.reset(Offset(cut.next_offset));
             let gone = inner
                 .shape
-                .cut_after(None, cut.next_offset, cut.last_stamp_us);
+                .truncate_in_memory(None, cut.next_offset, cut.last_stamp_us);
             let below = std::mem::take(&mut inner.shape.segments);
 
             inner.shape.purge(cut.upto);
-            inner.shape.jump = None;
+            inner.shape.purged_past_end = None;
             inner.shape.controls.extend(cut.controls());
-            inner.shape.find_roll();
+            inner.shape.refresh_roll_settings();
             inner.tail.clear();
 
             (below.into_iter().chain(gone).collect(), noted)
@@ -296,7 +296,7 @@ impl Journal {
         };
         let records = std::iter::once(begin).chain(cut.records(group));
         let records = records.chain(noted).collect();
-        let files = move |journal: &Self| journal.cut_files(&gone, None, 0);
+        let files = move |journal: &Self| journal.truncate_files(&gone, None, 0);
         vec![
             Work::State(records),
             Work::Disk(Box::new(files)),
@@ -306,7 +306,7 @@ impl Journal {
 
     /// Restores the snapshot's membership and settings entries if a crash lost them right after the log was emptied. Applies
     /// only while nothing has been appended since.
-    fn plan_complete(&self, cut: &Cut) -> Vec<Work> {
+    fn plan_restore_controls(&self, cut: &Cut) -> Vec<Work> {
         let mut inner = self.inner.lock();
         let shape = &mut inner.shape;
         let empty_at_cut = shape.pointers.purged() == Some(cut.upto)
@@ -318,7 +318,7 @@ impl Journal {
             return Vec::new();
         }
         shape.controls.extend(cut.controls());
-        shape.find_roll();
+        shape.refresh_roll_settings();
         vec![Work::State(cut.records(self.group))]
     }
 }

@@ -35,7 +35,7 @@ const READ_BYTES: u64 = 4 << 20;
 
 /// Tracks when the producer table was saved, and when the next save is due.
 #[derive(Debug, Default)]
-pub(in crate::journal) struct Keeping {
+pub(in crate::journal) struct PersistState {
     /// The state log records that idempotent producers wrote to this log.
     noted: bool,
     /// The last entry that the saved file covers.
@@ -45,10 +45,10 @@ pub(in crate::journal) struct Keeping {
     /// Bytes appended since a save was last scheduled.
     grown_bytes: u64,
     /// The table is incomplete, because entries that it must be rebuilt from are damaged.
-    lacks: bool,
+    is_incomplete: bool,
 }
 
-impl Keeping {
+impl PersistState {
     /// The state log record that says that idempotent producers wrote here; `None` if none did, or if it was already returned.
     /// Recovery ignores the table's file and sealed segments without it, so it must be durable before a segment is sealed.
     pub fn note(&mut self, table: &ProducerTable, group: u64) -> Option<Record> {
@@ -60,12 +60,12 @@ impl Keeping {
     }
 
     /// Whether log damage left the producer table incomplete ([`Journal::lacks_producers`]).
-    pub fn lacks(&self) -> bool {
-        self.lacks
+    pub fn is_incomplete(&self) -> bool {
+        self.is_incomplete
     }
 
     /// Counts appended bytes. Returns whether a save is due.
-    pub fn grew(&mut self, bytes: u64) -> bool {
+    pub fn count_appended(&mut self, bytes: u64) -> bool {
         self.grown_bytes += bytes;
         self.grown_bytes >= SAVE_EVERY_BYTES
     }
@@ -85,9 +85,12 @@ impl Inner {
             return false;
         }
         self.producers.commit(upto);
-        let due = self.keeping.save_at.is_some_and(|at| at <= upto.index);
+        let due = self
+            .producer_persistence
+            .save_at
+            .is_some_and(|at| at <= upto.index);
         if due {
-            self.keeping.save_at = None;
+            self.producer_persistence.save_at = None;
         }
         due && !self.closed
     }
@@ -128,14 +131,14 @@ impl Journal {
     /// Whether the producer table is incomplete because the log is damaged. Idempotent producers' batches are then refused,
     /// until the journal is reopened or installs a snapshot.
     pub fn lacks_producers(&self) -> bool {
-        self.inner.lock().keeping.lacks
+        self.inner.lock().producer_persistence.is_incomplete
     }
 
     /// The table for a snapshot that covers the log up to `applied`; empty if no producer ever wrote.
     pub fn producer_table(&self, applied: LogPos) -> Bytes {
         let mut inner = self.inner.lock();
         inner.producers.commit(applied);
-        match inner.keeping.noted || !inner.producers.is_empty() {
+        match inner.producer_persistence.noted || !inner.producers.is_empty() {
             true => encode(self.group, self.io.cluster(), inner.producers.committed()),
             false => Bytes::new(),
         }
@@ -149,14 +152,16 @@ impl Journal {
         cut: &Cut,
     ) -> Option<Record> {
         let table = match cut.producers.is_empty() {
-            true => Ok(Committed::nobody(cut.upto)),
+            true => Ok(Committed::empty_at(cut.upto)),
             false => decode(self.group, self.io.cluster(), cut.producers.clone()),
         };
         // This can't fail: the table was validated when the snapshot was received.
-        let table = table.unwrap_or_else(|_| Committed::nobody(cut.upto));
+        let table = table.unwrap_or_else(|_| Committed::empty_at(cut.upto));
         inner.producers.adopt(table);
-        inner.keeping.lacks = false;
-        inner.keeping.note(&inner.producers, self.group)
+        inner.producer_persistence.is_incomplete = false;
+        inner
+            .producer_persistence
+            .note(&inner.producers, self.group)
     }
 
     /// Queues a write of the producer table's file.
@@ -168,7 +173,10 @@ impl Journal {
     /// first: a start that finds the record without the file treats the table as lost, and a trimmed log then accepts any first
     /// sequence.
     pub(in crate::journal) fn note_producers(&self, inner: &mut Inner) -> Vec<Work> {
-        let Some(record) = inner.keeping.note(&inner.producers, self.group) else {
+        let Some(record) = inner
+            .producer_persistence
+            .note(&inner.producers, self.group)
+        else {
             return Vec::new();
         };
         let save = Work::Disk(Box::new(Self::write_producers));
@@ -179,8 +187,8 @@ impl Journal {
     pub(in crate::journal) fn producers_at_close(&self, inner: &mut Inner) -> Vec<Work> {
         let mut work = self.note_producers(inner);
         if work.is_empty()
-            && inner.keeping.noted
-            && inner.keeping.saved < inner.producers.committed().upto()
+            && inner.producer_persistence.noted
+            && inner.producer_persistence.saved < inner.producers.committed().upto()
         {
             work.push(Work::Disk(Box::new(Self::write_producers)));
         }
@@ -207,7 +215,7 @@ impl Journal {
         }
         let (disk, path) = (self.io.disk.as_ref(), self.producers_path());
         match replace_file(disk, &path, &[&bytes]) {
-            Ok(()) => self.inner.lock().keeping.saved = upto,
+            Ok(()) => self.inner.lock().producer_persistence.saved = upto,
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(group = self.group, %error, "the producer table could not be saved");
                 // Free the space that the partial file takes.
@@ -220,7 +228,7 @@ impl Journal {
 
     /// Restores the producer table when the journal opens. `noted`: the state log records idempotent producers. `named`:
     /// recovery saw one in the active segment. Does nothing if neither is set.
-    pub(in crate::journal) fn find_producers(
+    pub(in crate::journal) fn restore_producers(
         &self,
         noted: bool,
         named: bool,
@@ -230,12 +238,12 @@ impl Journal {
             return Ok(());
         }
         let known = match noted {
-            true => self.known_table(spare)?,
+            true => self.load_saved_table(spare)?,
             false => None,
         };
         let from = {
             let mut inner = self.inner.lock();
-            inner.keeping.noted = noted;
+            inner.producer_persistence.noted = noted;
             let shape = &inner.shape;
             // Without the state log's record, only the active segment can have producers' batches.
             let active = shape
@@ -250,7 +258,7 @@ impl Journal {
             let begins_late = inner.shape.pointers.purged().is_some();
             match known {
                 Some(table) => inner.producers.adopt(table),
-                None if noted && begins_late => inner.producers.forget_everybody(),
+                None if noted && begins_late => inner.producers.assume_all_evicted(),
                 None => {}
             }
             from
@@ -259,7 +267,7 @@ impl Journal {
     }
 
     /// The saved table from which to replay the log: the file `producers` if it is usable, otherwise the newest usable spare.
-    fn known_table(&self, spare: SpareTables<'_>) -> Result<Option<Committed>, OpenError> {
+    fn load_saved_table(&self, spare: SpareTables<'_>) -> Result<Option<Committed>, OpenError> {
         let path = self.producers_path();
         let disk = self.io.disk.as_ref();
         let own = match read_if_there(disk, &path) {
@@ -269,13 +277,13 @@ impl Journal {
             Ok(None) => Err("the file is missing".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        let own = own.and_then(|table| match self.goes_on_from(&table) {
+        let own = own.and_then(|table| match self.log_continues_from(&table) {
             true => Ok(table),
             false => Err("the log does not continue from the saved table".to_owned()),
         });
         let reason = match own {
             Ok(table) => {
-                self.inner.lock().keeping.saved = table.upto();
+                self.inner.lock().producer_persistence.saved = table.upto();
                 return Ok(Some(table));
             }
             Err(reason) => reason,
@@ -293,11 +301,11 @@ impl Journal {
 
     fn read_spare(&self, bytes: Bytes) -> Option<Committed> {
         let table: Result<Committed, TableError> = decode(self.group, self.io.cluster(), bytes);
-        table.ok().filter(|table| self.goes_on_from(table))
+        table.ok().filter(|table| self.log_continues_from(table))
     }
 
     /// Whether the table matches this log, and no entry after it has been purged.
-    fn goes_on_from(&self, table: &Committed) -> bool {
+    fn log_continues_from(&self, table: &Committed) -> bool {
         let Some(upto) = table.upto() else {
             return false;
         };
@@ -324,7 +332,7 @@ impl Journal {
     }
 
     /// Whether the entry at `index` is before the first retained segment, so that every replica may have deleted it.
-    pub(crate) fn begins_behind(&self, index: u64) -> bool {
+    pub(crate) fn is_trimmed_index(&self, index: u64) -> bool {
         self.first_index_kept() > index
     }
 
@@ -335,14 +343,14 @@ impl Journal {
         loop {
             let entries = match self.read(from, u64::MAX, READ_BYTES) {
                 Ok(entries) => entries,
-                Err(_) if self.is_damaged() && self.begins_behind(from) => {
+                Err(_) if self.is_damaged() && self.is_trimmed_index(from) => {
                     from = self.first_index_kept();
-                    self.inner.lock().producers.forget_everybody();
+                    self.inner.lock().producers.assume_all_evicted();
                     continue;
                 }
                 Err(error) if self.is_damaged() => {
                     tracing::error!(group = self.group, %error, "the producer table can't be rebuilt: the log is damaged");
-                    self.inner.lock().keeping.lacks = true;
+                    self.inner.lock().producer_persistence.is_incomplete = true;
                     return Ok(());
                 }
                 Err(source) => {

@@ -6,20 +6,20 @@
 use std::collections::BTreeMap;
 
 use super::LogPos;
-use super::shape::TermStart;
+use super::log_metadata::TermStart;
 use crate::journal::segment::SegmentName;
 use crate::statelog::{Control, GroupState};
 
 /// The control entries and term changes from which a batch's index and term are derived.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Places {
+pub(crate) struct PositionResolver {
     /// Control entries by index.
     pub controls: BTreeMap<u64, Control>,
     /// In ascending order of term, index and offset.
     pub terms: Vec<TermStart>,
 }
 
-impl Places {
+impl PositionResolver {
     /// Collects the term changes from control entries, segment names and the purged position, for a log that ends at `end_offset`.
     pub fn new(kept: &GroupState, names: &[SegmentName], end_offset: u64) -> Self {
         let controls = kept.controls.iter().map(|(i, c)| (*i, c.term, c.offset));

@@ -3,7 +3,7 @@
 //! The partition's [sender task](super::courier) takes the batches out and computes their checksums, so that callers don't pay
 //! for them.
 
-use super::ack::{Ack, Answer};
+use super::ack::{Ack, BatchResult};
 use super::clock::Clock;
 use super::rebatch::Unsent;
 use super::throttle::Deadline;
@@ -20,11 +20,11 @@ use tracing::{Span, field};
 
 /// A batch accepts messages for at most `delivery_timeout` divided by this. Its deadline counts from its first message, so
 /// this bounds how early the last one can time out.
-const GATHERS_FOR_PARTS: u128 = 10;
+const MAX_OPEN_TIME_DIVISOR: u128 = 10;
 
 /// The producer's bookkeeping for one batch.
 #[derive(Debug)]
-pub(super) struct Load {
+pub(super) struct BatchContext {
     pub ack: Arc<Ack>,
     /// Bytes charged against `buffer_bytes`.
     pub cost: usize,
@@ -36,7 +36,7 @@ pub(super) struct Load {
     pub span: Span,
 }
 
-impl Load {
+impl BatchContext {
     pub fn is_pinned(&self, index: u32) -> bool {
         let at = self.pinned.partition_point(|run| run.end <= index);
         self.pinned.get(at).is_some_and(|run| run.contains(&index))
@@ -45,16 +45,16 @@ impl Load {
 
 /// A batch that is still open, or is queued for sending.
 #[derive(Debug)]
-pub(super) struct Gathering {
+pub(super) struct PendingBatch {
     pub builder: BatchBuilder,
-    pub load: Load,
+    pub load: BatchContext,
     /// When the linger ends.
-    due: Instant,
+    linger_until: Instant,
     /// Wall-clock time at which the first message was accepted.
     began_us: u64,
 }
 
-impl Gathering {
+impl PendingBatch {
     /// Records the buffer cost and pinning of the message just added, and returns its delivery.
     pub fn account(&mut self, partition: u32, cost: usize, pinned: bool) -> Delivery {
         let index = self.builder.count() - 1;
@@ -75,8 +75,8 @@ impl Gathering {
 
 #[derive(Debug, Default)]
 struct State {
-    open: Option<Gathering>,
-    full: VecDeque<Gathering>,
+    open: Option<PendingBatch>,
+    full: VecDeque<PendingBatch>,
     /// The acks that a flush must wait for. Completed ones are removed from the front.
     unanswered: VecDeque<Arc<Ack>>,
     /// Bytes and messages of the previous batch, used to preallocate the next.
@@ -89,14 +89,14 @@ struct State {
 
 /// One partition's open batch and its queue of unsent batches.
 #[derive(Debug)]
-pub(super) struct Lane {
+pub(super) struct Accumulator {
     pub shared: Arc<Shared>,
     pub topic_id: u64,
     pub partition: u32,
     /// Set once the topic has been re-created under a new id.
     retired: AtomicBool,
     /// How long a batch may keep accepting messages.
-    gathers_for_us: u64,
+    max_open_us: u64,
     /// The high 64 bits of message ids. Drawn once, so that no random number is needed per message.
     id_high: u64,
     state: Mutex<State>,
@@ -104,14 +104,14 @@ pub(super) struct Lane {
     pub wake: Arc<Notify>,
 }
 
-impl Lane {
-    pub fn new(shared: &Arc<Shared>, topic_id: u64, partition: u32) -> Arc<Lane> {
-        let gathers_for = shared.options.delivery_timeout.as_micros() / GATHERS_FOR_PARTS;
-        Arc::new(Lane {
+impl Accumulator {
+    pub fn new(shared: &Arc<Shared>, topic_id: u64, partition: u32) -> Arc<Accumulator> {
+        let gathers_for = shared.options.delivery_timeout.as_micros() / MAX_OPEN_TIME_DIVISOR;
+        Arc::new(Accumulator {
             topic_id,
             retired: AtomicBool::new(false),
             partition,
-            gathers_for_us: u64::try_from(gathers_for).unwrap_or(u64::MAX),
+            max_open_us: u64::try_from(gathers_for).unwrap_or(u64::MAX),
             id_high: shared.client.options().ambient.random_u64(),
             shared: Arc::clone(shared),
             state: Mutex::default(),
@@ -168,9 +168,9 @@ impl Lane {
         Ok(delivery)
     }
 
-    fn is_full_for(&self, open: &Gathering, now_us: u64, bytes: u64) -> bool {
+    fn is_full_for(&self, open: &PendingBatch, now_us: u64, bytes: u64) -> bool {
         let age_us = now_us.saturating_sub(open.began_us);
-        open.builder.len_bytes() + bytes > self.shared.batch_bytes() || age_us > self.gathers_for_us
+        open.builder.len_bytes() + bytes > self.shared.batch_bytes() || age_us > self.max_open_us
     }
 
     /// Adds a message to the open batch, starting one if there is none. An error leaves the lane unchanged.
@@ -185,14 +185,14 @@ impl Lane {
         let (bytes, messages) = state.last;
         builder = builder.expecting(bytes + bytes / 16, messages);
         builder.push(message)?;
-        let open = self.gather(builder, now_us);
+        let open = self.new_batch(builder, now_us);
         state.unanswered.push_back(Arc::clone(&open.load.ack));
         state.open = Some(open);
         Ok(())
     }
 
     pub fn builder(&self) -> BatchBuilder {
-        match self.shared.options.guarantee.is_numbered() {
+        match self.shared.options.guarantee.is_idempotent() {
             true if self.shared.transaction.is_some() => {
                 BatchBuilder::for_transaction(self.shared.limits)
             }
@@ -201,11 +201,11 @@ impl Lane {
         }
     }
 
-    pub fn gather(&self, builder: BatchBuilder, began_us: u64) -> Gathering {
+    pub fn new_batch(&self, builder: BatchBuilder, began_us: u64) -> PendingBatch {
         let (now, options) = (Instant::now(), &self.shared.options);
-        Gathering {
+        PendingBatch {
             builder,
-            load: Load {
+            load: BatchContext {
                 ack: Arc::new(Ack::new(Arc::clone(&self.wake))),
                 cost: 0,
                 pinned: Vec::new(),
@@ -221,7 +221,7 @@ impl Lane {
                 ),
             },
             // Leave at least half of the delivery timeout for sending.
-            due: now + options.linger.min(options.delivery_timeout / 2),
+            linger_until: now + options.linger.min(options.delivery_timeout / 2),
             began_us,
         }
     }
@@ -231,7 +231,7 @@ impl Lane {
         if let Some(open) = state.open.take() {
             state.last = (open.builder.len_bytes(), open.builder.count());
             state.full.push_back(open);
-            self.shared.spread.fetch_add(1, Ordering::Relaxed);
+            self.shared.round_robin.fetch_add(1, Ordering::Relaxed);
         }
     }
 
@@ -271,9 +271,9 @@ impl Lane {
         let queued = std::mem::take(&mut state.full);
         drop(state);
         let mut unsent = Vec::new();
-        for Gathering { builder, load, .. } in queued {
+        for PendingBatch { builder, load, .. } in queued {
             let messages = builder.count();
-            let built = match self.shared.options.guarantee.is_numbered() {
+            let built = match self.shared.options.guarantee.is_idempotent() {
                 // Splitting drops the stamp.
                 true => builder.build_stamped(ProducerStamp {
                     producer_id: 0,
@@ -291,13 +291,13 @@ impl Lane {
     }
 
     /// Makes flushes wait for a batch that was built outside the lane.
-    pub fn track(&self, batch: &Gathering) {
+    pub fn track(&self, batch: &PendingBatch) {
         let ack = Arc::clone(&batch.load.ack);
         self.state.lock().unanswered.push_back(ack);
     }
 
     /// Queues a batch from a retired lane. Extends its deadline if necessary, because the queue must stay sorted by deadline.
-    pub fn requeue(&self, mut batch: Gathering) {
+    pub fn requeue(&self, mut batch: PendingBatch) {
         let mut state = self.state.lock();
         if let Some(last) = state.full.back() {
             batch.load.deadline = batch.load.deadline.max(last.load.deadline);
@@ -308,23 +308,24 @@ impl Lane {
     }
 
     /// Puts batches back at the front of the queue.
-    pub fn put_back(&self, mut batches: VecDeque<Gathering>) {
+    pub fn put_back(&self, mut batches: VecDeque<PendingBatch>) {
         let mut state = self.state.lock();
         batches.append(&mut state.full);
         state.full = batches;
     }
 
     /// Whether the lane is closed and has no unsent batches.
-    pub fn is_over(&self) -> bool {
+    pub fn is_drained(&self) -> bool {
         let state = self.state.lock();
         state.closed && state.full.is_empty() && state.open.is_none()
     }
 
     /// Takes the next batch that is full or whose linger has ended. If `idle` (nothing in flight), an open batch that a caller
     /// awaits is taken too.
-    pub fn next_batch(&self, now: Instant, idle: bool) -> Option<Gathering> {
+    pub fn next_batch(&self, now: Instant, idle: bool) -> Option<PendingBatch> {
         let mut state = self.state.lock();
-        let leaves = |open: &Gathering| open.due <= now || (idle && open.load.ack.is_wanted());
+        let leaves =
+            |open: &PendingBatch| open.linger_until <= now || (idle && open.load.ack.is_awaited());
         if state.full.is_empty() && state.open.as_ref().is_some_and(leaves) {
             self.roll(&mut state);
         }
@@ -332,20 +333,24 @@ impl Lane {
     }
 
     /// Takes the oldest queued batch, never the open one.
-    pub fn next_complete(&self) -> Option<Gathering> {
+    pub fn next_complete(&self) -> Option<PendingBatch> {
         self.state.lock().full.pop_front()
     }
 
     /// Takes the oldest batch, even if it is still open.
-    pub fn take_oldest(&self) -> Option<Gathering> {
+    pub fn take_oldest(&self) -> Option<PendingBatch> {
         let mut state = self.state.lock();
         let full = state.full.pop_front();
         full.or_else(|| state.open.take())
     }
 
     /// When the open batch's linger ends.
-    pub fn next_due(&self) -> Option<Instant> {
-        self.state.lock().open.as_ref().map(|open| open.due)
+    pub fn linger_deadline(&self) -> Option<Instant> {
+        self.state
+            .lock()
+            .open
+            .as_ref()
+            .map(|open| open.linger_until)
     }
 
     /// The delivery deadline of the oldest unsent batch.
@@ -356,7 +361,7 @@ impl Lane {
     }
 
     /// Reports a batch's result to its deliveries and releases its buffer space.
-    pub fn answer(&self, load: &Load, messages: u32, answer: Answer) {
+    pub fn answer(&self, load: &BatchContext, messages: u32, answer: BatchResult) {
         let tally = &self.shared.tally;
         match &answer {
             Ok(stored) => {
@@ -370,10 +375,14 @@ impl Lane {
                 tally.failed(error);
             }
         }
-        load.ack.give(answer);
+        load.ack.complete(answer);
         self.shared.budget.add_permits(load.cost);
         let mut state = self.state.lock();
-        while state.unanswered.front().is_some_and(|ack| ack.is_given()) {
+        while state
+            .unanswered
+            .front()
+            .is_some_and(|ack| ack.is_complete())
+        {
             state.unanswered.pop_front();
         }
     }
@@ -384,8 +393,8 @@ impl Lane {
         state.closed = true;
         let unanswered = std::mem::take(&mut state.unanswered);
         drop(state);
-        for ack in unanswered.iter().filter(|ack| !ack.is_given()) {
-            ack.give(Err(ProduceError::Closed));
+        for ack in unanswered.iter().filter(|ack| !ack.is_complete()) {
+            ack.complete(Err(ProduceError::Closed));
             // Their buffer space is never released, so fail the senders that wait for space.
             self.shared.budget.close();
         }

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use imprint_cluster_tests::cluster::Cluster;
+use imprint_client::ClientOptions;
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 
 use super::support::{Process, installed};
 
@@ -71,7 +72,13 @@ async fn long_flink_writes_exactly_once_across_a_restore_and_a_kill_of_each_node
         cluster.wait_ready().await;
     }
     wait_for_progress(&cluster).await;
-    let ids = cluster.client().transactions().list().await.unwrap();
+    drop(job);
+    let client = cluster.client_with(ClientOptions {
+        deadline: PATIENCE,
+        attempt_timeout: PATIENCE,
+        ..ClientOptions::default()
+    });
+    let ids = client.transactions().list().await.unwrap();
     assert!(
         ids.iter()
             .all(|id| id.timeout_ms == 3_600_000 && id.number <= 1)

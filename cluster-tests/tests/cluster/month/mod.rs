@@ -4,8 +4,8 @@ mod client;
 
 use client::{Client, Consumer, EVENTS, WIDE};
 use futures_util::future::join_all;
-use imprint_client::NewTopic;
-use imprint_cluster_tests::cluster::Cluster;
+use imprint_client::{ClientOptions, NewTopic};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE};
 use std::cell::Cell;
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,15 @@ fn number_after(text: &str, name: &str) -> u64 {
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     let number = line.and_then(|line| line.split_whitespace().next()?.parse().ok());
     number.unwrap_or_else(|| panic!("no {name}"))
+}
+
+/// A native client whose deadline allows for a loaded machine.
+fn patient(cluster: &Cluster) -> imprint_client::Client {
+    cluster.client_with(ClientOptions {
+        deadline: PATIENCE,
+        attempt_timeout: PATIENCE,
+        ..ClientOptions::default()
+    })
 }
 
 async fn start(percent: u64) -> Cluster {
@@ -48,7 +57,7 @@ async fn start(percent: u64) -> Cluster {
             replication: 3,
             settings: [("transactions".into(), "true".into())].into(),
         };
-        cluster.client().admin().create_topic(topic).await.unwrap();
+        patient(&cluster).admin().create_topic(topic).await.unwrap();
     }
     cluster
 }
@@ -110,7 +119,7 @@ async fn long_a_month_of_short_lived_clients_harms_no_established_one() {
     client.write(&mut idle, "established").await;
     client.join("stopped").await;
 
-    let groups = cluster.client().groups();
+    let groups = patient(&cluster).groups();
     for (group, offset) in [
         ("stopped", 7),
         ("console-consumer-0", 1),

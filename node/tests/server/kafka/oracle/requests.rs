@@ -325,9 +325,14 @@ pub async fn fetch(side: &mut Side<'_>, case: &str, version: i16, request: Fetch
             .flat_map(|batch| &batch.records)
             .map(|one| one.offset)
             .collect();
-        // Kafka also lists transactions that begin after these records, which mean nothing to a client.
+        // Kafka also lists transactions that have none of these records, which mean nothing to a client.
         if let Some(aborted) = &mut partition.aborted_transactions {
-            aborted.retain(|one| Some(&one.first_offset) <= offsets.last());
+            aborted.retain(|one| {
+                let mut records = batches.iter().flat_map(|batch| &batch.records);
+                records.any(|read| {
+                    read.producer_id == one.producer_id.0 && read.offset >= one.first_offset
+                })
+            });
         }
         let is_well_formed = (batches.len() < 2 || bytes <= limit as usize)
             && offsets.windows(2).all(|pair| pair[0] + 1 == pair[1]);

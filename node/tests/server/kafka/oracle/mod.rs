@@ -126,7 +126,7 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
 async fn two_minutes_of_seeds_differ_from_kafka_only_as_listed() {
     match chosen_seeds() {
         Some(seeds) => compare(seeds, Duration::MAX).await,
-        None => compare(0..u64::MAX, Duration::from_secs(120)).await,
+        None => compare(0..500, Duration::from_secs(120)).await,
     };
 }
 

@@ -1,9 +1,6 @@
 //! Metadata and DescribeCluster.
 
-use super::{
-    Call, cut_off, errors,
-    partitions::{broker_id, epoch},
-};
+use super::{Call, cut_off, errors, partitions::broker_id};
 use crate::{
     access::{Resource, Right},
     controller::{TopicRecord, settings},
@@ -288,7 +285,7 @@ async fn describe_partition(
     let leader = call.server().leaders.of(&call.core, &found, context).await;
     let mut partition = MetadataResponsePartition::default()
         .with_partition_index(found.index as i32)
-        .with_leader_epoch(leader.map_or(-1, |leader| epoch(leader.term)));
+        .with_leader_epoch(leader.map_or(-1, |leader| leader.epoch));
     // Only the leader knows which followers lag.
     let replica = call.core.node.replica(found.group());
     let led = replica.and_then(|replica| {

@@ -3,7 +3,7 @@
 //! Clients ignore metadata whose epoch is lower than one they have seen. So the reported epoch never falls, and a term counts only
 //! once it has a leader: a candidate's may be ahead of the group's.
 
-use super::partitions::PerPartition;
+use super::partitions::{Epochs, PerPartition};
 use crate::{
     core::{Core, Found},
     request::CallContext,
@@ -21,8 +21,7 @@ const FRESH_WITH_REPLICA: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy)]
 pub(super) struct Leader {
     pub node: NodeId,
-    /// Its Raft term, plus the base of the partition's epochs.
-    pub term: u64,
+    pub epoch: i32,
 }
 
 #[derive(Default)]
@@ -52,16 +51,13 @@ impl Leaders {
             }
             seen = remote(core, found, context).await;
         }
-        let base = core
-            .controller()
-            .epoch_base(found.topic.topic_id, found.index);
-        let seen = seen.map(|(node, term)| (node, term.saturating_add(base.into())));
+        let seen = seen.map(|(node, term)| (node, Epochs::of(core, found).of_term(term)));
         let mut cached = cached.lock();
         cached.looked_up = Some(Instant::now());
-        if let Some((node, term)) = seen
-            && cached.leader.is_none_or(|known| known.term <= term)
+        if let Some((node, epoch)) = seen
+            && cached.leader.is_none_or(|known| known.epoch <= epoch)
         {
-            cached.leader = Some(Leader { node, term });
+            cached.leader = Some(Leader { node, epoch });
         }
         cached.leader
     }

@@ -23,6 +23,24 @@ impl Expiry {
         each.min_by_key(|expiry| expiry.at).unwrap_or_default()
     }
 
+    /// When a chain stops working: with its leaf, or earlier with a certificate that its validation depends on. A bundle may hold
+    /// others, such as an expired cross-certificate. `is_valid_at` validates the chain at a time.
+    pub fn of_chain(
+        chain: &[CertificateDer<'_>],
+        now: i64,
+        is_valid_at: impl Fn(i64) -> bool,
+    ) -> Self {
+        let leaf = Self::first_of(&chain[..1]);
+        // If the chain is valid now, no earlier expiry has ended it.
+        let from = if is_valid_at(now) { now } else { i64::MIN };
+        let issuers = chain[1..].chunks(1).map(Self::first_of);
+        issuers
+            .filter(|issuer| (from..leaf.at).contains(&issuer.at))
+            .filter(|issuer| is_valid_at(issuer.at) && !is_valid_at(issuer.at + 1))
+            .min_by_key(|issuer| issuer.at)
+            .unwrap_or(leaf)
+    }
+
     fn of(not_before: i64, not_after: i64) -> Self {
         Self {
             at: not_after,

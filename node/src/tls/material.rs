@@ -17,9 +17,14 @@ use imprint_raft::{
 };
 use rustls::{
     ClientConfig, RootCertStore, ServerConfig,
-    client::{Resumption, WebPkiServerVerifier, danger::ServerCertVerifier},
+    client::{
+        Resumption, WebPkiServerVerifier, danger::ServerCertVerifier,
+        verify_server_cert_signed_by_trust_anchor,
+    },
     pki_types::UnixTime,
-    server::{NoServerSessionStorage, WebPkiClientVerifier, danger::ClientCertVerifier},
+    server::{
+        NoServerSessionStorage, ParsedCertificate, WebPkiClientVerifier, danger::ClientCertVerifier,
+    },
     sign::{CertifiedKey, SingleCertAndKey},
     time_provider::TimeProvider,
 };
@@ -147,7 +152,7 @@ impl Source {
             files,
             servers: Port::ALL.map(|port| parts.server(port)),
             peer_client: parts.peer_client(),
-            expires: Expiry::first_of(chain),
+            expires: Expiry::of_chain(chain, self.now(), |at| parts.is_valid_at(at)),
             ca_expires: Expiry::first_of(&authorities),
         })
     }
@@ -191,6 +196,23 @@ struct Parts {
 }
 
 impl Parts {
+    /// Whether the node's chain leads to one of the CAs at that Unix time.
+    fn is_valid_at(&self, seconds: i64) -> bool {
+        let chain = &self.identity.cert;
+        let at = UnixTime::since_unix_epoch(Duration::from_secs(seconds.try_into().unwrap_or(0)));
+        let algorithms = tls::provider().signature_verification_algorithms.all;
+        ParsedCertificate::try_from(&chain[0]).is_ok_and(|leaf| {
+            verify_server_cert_signed_by_trust_anchor(
+                &leaf,
+                &self.roots,
+                &chain[1..],
+                at,
+                algorithms,
+            )
+            .is_ok()
+        })
+    }
+
     fn client_verifier(&self, port: Port) -> Arc<dyn ClientCertVerifier> {
         let builder =
             WebPkiClientVerifier::builder_with_provider(self.roots.clone(), tls::provider());

@@ -336,12 +336,30 @@ impl GroupConsumer {
             return;
         };
         tracing::warn!(partition = %message.partition, offset = message.offset, why, "not handled");
-        held.delivered_to = Some(message.offset);
         held.tries.failed(message.offset);
+        held.failure_reason = Some(why.to_owned());
+        self.redeliver(message);
+    }
+
+    /// Like [`failed`](GroupConsumer::failed), but the delivery does not count towards `max_deliveries`. Use it when the
+    /// message is not to blame, as when [`lost`](GroupConsumer::lost) interrupted its handler.
+    pub fn abandon(&mut self, message: &Received) {
+        self.busy.set(None);
+        if let Some(held) = self.held.get_mut(&message.partition) {
+            held.tries.abandoned(message.offset);
+        }
+        self.redeliver(message);
+    }
+
+    /// Rewinds the partition to `message`, and finishes the messages before it.
+    fn redeliver(&mut self, message: &Received) {
+        let Some(held) = self.held.get_mut(&message.partition) else {
+            return;
+        };
+        held.delivered_to = Some(message.offset);
         if self.options.commit_every.is_some() {
             finish(&self.commits, &message.partition, held);
         }
-        held.failure_reason = Some(why.to_owned());
         held.next = Some(message.offset);
         let tries = held.tries.of(message.offset);
         let gives_up = |office: &DeadLetterProducer| tries >= office.max_deliveries;

@@ -110,6 +110,13 @@ impl DeliveryCounter {
         (self.at, self.being_handled) = (offset, false);
     }
 
+    /// Takes back the delivery of the message at `offset`, if it was counted.
+    pub fn abandoned(&mut self, offset: u64) {
+        if self.at == offset && self.in_hand {
+            (self.count, self.in_hand) = (self.count - 1, false);
+        }
+    }
+
     /// The metadata for a commit at `next` while the member keeps the partition.
     pub fn while_reading(&self, next: u64) -> CommitMetadata {
         CommitMetadata {

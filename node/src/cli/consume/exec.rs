@@ -22,7 +22,7 @@ const CANNOT_RUN: RangeInclusive<i32> = 126..=127;
 /// The time between SIGTERM and SIGKILL. An interrupted consumer has five seconds, and must commit afterwards.
 const GRACE: Duration = Duration::from_secs(2);
 
-/// Why a delivery failed. Each counts towards `--max-deliveries`.
+/// Why a delivery failed. All but `Lost` count towards `--max-deliveries`.
 #[derive(Debug, Error)]
 pub(super) enum Failure {
     #[error("the command ended with {0}")]

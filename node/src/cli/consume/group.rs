@@ -225,7 +225,10 @@ async fn copy(
             };
             if let Err(why) = handled {
                 warn_of_failure(args, message, &why);
-                reader.failed(message, &why.to_string());
+                match why {
+                    Failure::Lost => reader.abandon(message),
+                    why => reader.failed(message, &why.to_string()),
+                }
             } else {
                 handled_count += 1;
             }
@@ -237,6 +240,7 @@ async fn copy(
 
 fn warn_of_failure(args: &ConsumeArgs, message: &Received, why: &Failure) {
     let then = match (args.max_deliveries, why) {
+        (_, Failure::Lost) => "; the message will be redelivered",
         (None, _) => "; retrying (set a limit with --max-deliveries)",
         // The command speaks for itself, and the last failure is reported with the dead letter.
         (Some(_), Failure::Exit(_)) => return,

@@ -12,6 +12,7 @@ use crate::{
     metrics::{Metrics, StreamKind},
 };
 use futures_util::{StreamExt, stream::BoxStream};
+use imprint_raft::panics;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -102,7 +103,7 @@ impl StreamLimit {
         // One answer, and how it ends.
         let (queue, taken) = mpsc::channel(2);
         let answers = Arc::new(Answers(queue));
-        let feeding = feed(Arc::clone(&answers));
+        let feeding = panics::catch_async(feed(Arc::clone(&answers)));
         tokio::spawn(async move {
             let Ok(end) = answers.0.clone().reserve_owned().await else {
                 return;
@@ -112,6 +113,8 @@ impl StreamLimit {
                 () = answers.0.closed() => return,
                 ended = feeding => ended,
             };
+            let ended =
+                ended.unwrap_or_else(|| Err(Failure::internal("the stream's handler panicked")));
             if let Err(failure) = ended {
                 end.send(Err(failure));
             }

@@ -8,6 +8,7 @@ use crate::{
 use bytes::Bytes;
 use imprint_raft::{
     consensus::RaftDispatcher,
+    panics,
     rpc::{ConnInfo, Dispatcher, Hello, HelloSource, Refusal, Replier, methods, status},
 };
 use std::sync::{Arc, OnceLock};
@@ -74,7 +75,10 @@ impl NodeDispatcher {
                 let forwards = Arc::clone(&self.forwards);
                 forwards.send_modify(|count| *count += 1);
                 tokio::spawn(async move {
-                    reply.ok(core.handle_any(request, op).await);
+                    match panics::catch_async(core.handle_any(request, op)).await {
+                        Some(response) => reply.ok(response),
+                        None => reply.error(status::HANDLER_FAILED, "the handler panicked"),
+                    }
                     forwards.send_modify(|count| *count -= 1);
                 });
             }

@@ -228,7 +228,7 @@ fn a_panic_ends_the_process_unless_it_is_contained() {
             .stderr(log.reopen().unwrap()),
     );
     let mut requests = node.child.stdin.take().unwrap();
-    for place in ["a request", "a library"] {
+    for place in ["a request", "a stream", "a blocking job", "a library"] {
         writeln!(requests, "{place}").unwrap();
         until_logged(log.path(), &format!("a bug in {place}"));
         assert!(node.is_ready());
@@ -239,7 +239,7 @@ fn a_panic_ends_the_process_unless_it_is_contained() {
 }
 
 fn panic_on_request() {
-    use imprint_raft::panics::{catch, contain};
+    use imprint_raft::panics::{catch, catch_async, contain, contain_blocking};
     fn bug(place: &str) {
         panic!("a bug in {place}");
     }
@@ -248,9 +248,96 @@ fn panic_on_request() {
         runtime.spawn(async move {
             match place.as_str() {
                 "a request" => contain(async { bug(&place) }).await,
+                "a stream" => {
+                    if catch_async(async { bug("its handler") }).await.is_none() {
+                        contain(async { bug(&place) }).await;
+                    }
+                }
+                "a blocking job" => {
+                    drop(tokio::task::spawn_blocking(contain_blocking(move || bug(&place))).await);
+                }
                 "a library" => drop(catch(|| bug(&place))),
                 _ => bug(&place),
             }
         });
     }
+}
+
+#[test]
+fn an_outage_of_the_coordinator_counts_no_delivery() {
+    let mut serve = imprint(&["serve"]);
+    let mut node = Served::start(serve.stderr(Stdio::null()));
+    let dir = TempDir::new().unwrap();
+    let file = |name: &str| dir.path().join(name);
+    let server = loopback(node.ports.client);
+    assert_eq!(status(&node.run("topic create t dead --timeout 60s")), 0);
+    fs::write(file("in"), "healthy\n").unwrap();
+    let mut produce = imprint(&["produce", "t", "--server", &server]);
+    produce.stdin(File::open(file("in")).unwrap());
+    assert_eq!(status(&produce.output().unwrap()), 0);
+
+    let line = "consume t -g g -n 1 --max-deliveries 1 --dead-letter dead";
+    let job = "if [ -e started ]; then cat; else : >started; exec sleep 120; fi";
+    let mut consumer = imprint(&line.split(' ').collect::<Vec<_>>())
+        .args(["--server", &server, "--exec", job])
+        .current_dir(dir.path())
+        .stdout(File::create(file("out")).unwrap())
+        .stderr(File::create(file("err")).unwrap())
+        .spawn()
+        .unwrap();
+    until("the job starts", || file("started").exists());
+    node.signal(Signal::STOP);
+    until_logged(&file("err"), "another member may own");
+    // A restarted coordinator gives its members a new session timeout.
+    node.restart(&mut serve);
+    until("the consumer exits", || {
+        consumer.try_wait().unwrap().is_some()
+    });
+    let warnings = fs::read_to_string(file("err")).unwrap();
+    assert!(consumer.wait().unwrap().success(), "{warnings}");
+    let handled = fs::read_to_string(file("out")).unwrap();
+    assert_eq!(handled.trim_end(), "healthy", "{warnings}");
+}
+
+#[test]
+fn an_expired_issuer_makes_a_node_unready_only_if_its_chain_needs_it() {
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+    let authority = |name: &str, last_year| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.not_after = rcgen::date_time_ymd(last_year, 1, 1);
+        params
+    };
+    let [root_key, issuer_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+    let ca = authority("root", 4000).self_signed(&root_key).unwrap();
+    let root = Issuer::new(authority("root", 4000), root_key);
+    let [expired, renewed] = [2001, 4000].map(|last_year| {
+        let signed = authority("issuer", last_year).signed_by(&issuer_key, &root);
+        signed.unwrap().pem()
+    });
+    let issuer = Issuer::new(authority("issuer", 4000), issuer_key);
+    let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap();
+    let leaf = leaf.signed_by(&key, &issuer).unwrap().pem();
+
+    let dir = TempDir::new().unwrap();
+    let write = |name: &str, pem: String| {
+        let path = dir.path().join(name);
+        fs::write(&path, pem).unwrap();
+        path
+    };
+    let bundle = write("node.crt", format!("{leaf}{expired}{renewed}"));
+    let node = Served::start(
+        imprint(&["serve"])
+            .env("IMPRINT_TLS_CERT", bundle)
+            .env("IMPRINT_TLS_KEY", write("node.key", key.serialize_pem()))
+            .env("IMPRINT_TLS_CA", write("ca.crt", ca.pem()))
+            .env("IMPRINT_TLS_PEER", "off")
+            .env("IMPRINT_TLS_HTTP", "off")
+            .stderr(Stdio::null()),
+    );
+    write("node.crt", format!("{leaf}{expired}"));
+    until("the node reports the expiry", || {
+        node.get("/readyz").contains("certificate has expired")
+    });
 }

@@ -19,7 +19,10 @@ use crate::{
     text_file,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
-use imprint_raft::disk::{Io, offloaded, read_file};
+use imprint_raft::{
+    disk::{Io, offloaded, read_file},
+    panics,
+};
 use parking_lot::Mutex;
 use std::{
     io,
@@ -74,7 +77,9 @@ impl Passwords {
             work()
         };
         match self.io.get() {
-            Some(io) => offloaded(io, work).await.map_err(Failure::internal),
+            Some(io) => offloaded(io, panics::contain_blocking(work))
+                .await
+                .map_err(Failure::internal),
             None => Ok(work()),
         }
     }

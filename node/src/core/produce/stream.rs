@@ -27,6 +27,7 @@ use crate::{
 };
 use futures_util::{Stream, StreamExt};
 use imprint_proto::v1::{self, send_stream_response::Kind};
+use imprint_raft::panics;
 use std::{sync::Arc, time::Duration};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, mpsc},
@@ -127,8 +128,11 @@ impl Reader {
             biased;
             // An earlier batch failed: nothing more is proposed, wherever the reading stands.
             () = over.cancelled() => return,
-            result = self.read(&mut requests) => result,
+            result = panics::catch_async(self.read(&mut requests)) => result,
         };
+        // The batches in flight are still answered, and keep their permits until then.
+        let result = result
+            .unwrap_or_else(|| Err(Failure::outcome_unknown("the stream's handler panicked")));
         if let Err(failure) = result {
             self.tell(InFlight::Failed(failure));
         }

@@ -116,13 +116,13 @@ pub(super) async fn verify(
     })?;
     let (core, context) = (Arc::clone(core), within(VERIFY_TIMEOUT, context));
     // The other nodes keep reading if the browser leaves, so the turn must outlive the request.
-    let verified = tokio::spawn(async move {
+    let verified = tokio::spawn(imprint_raft::panics::contain(async move {
         let _turn = turn;
         tokio::select! {
             verified = core.verify(v1::VerifyRequest { topic: name }, &context) => verified,
             failure = core.node.stopped() => Err(failure),
         }
-    });
+    }));
     let verified = verified.await.map_err(Failure::internal)??;
     let partitions = verified.partitions.iter().map(|one| {
         json!({

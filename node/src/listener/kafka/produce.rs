@@ -19,7 +19,7 @@ use imprint_proto::{
     kafka::{ImportOptions, MAX_REPORTED_RECORDS, RecordBatch, RecordError},
     v1,
 };
-use imprint_raft::disk::offloaded;
+use imprint_raft::{disk::offloaded, panics};
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -164,7 +164,8 @@ async fn admit(
         let permit = pipeline.reserve(found, bytes, context).await?;
         let admitted = if records.is_compressed() {
             let records = records.clone();
-            let admitted = offloaded(&call.server().io, move || records.admit(&options)).await;
+            let parse = panics::contain_blocking(move || records.admit(&options));
+            let admitted = offloaded(&call.server().io, parse).await;
             admitted.map_err(Failure::internal)?
         } else {
             records.admit(&options)

@@ -46,4 +46,10 @@ async fn an_evicted_java_producer_loses_nothing_when_its_next_batch_is_too_large
     )
     .await;
     assert_numbered(&cluster, 70_001);
+
+    let metrics = cluster.metrics(cluster.leader_of("t").await);
+    let evicted = r#"imprint_partition_producers_evicted_total{topic="t",partition="0"} 3"#;
+    assert!(metrics.lines().any(|line| line == evicted), "{metrics}");
+    let health = cluster.imprint_ok(&["cluster", "health", "-o", "json"]);
+    assert!(String::from_utf8_lossy(&health).contains("producers is at 100%"));
 }

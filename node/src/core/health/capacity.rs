@@ -16,6 +16,8 @@ use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 const WARNING_PERCENT: u64 = 80;
 /// Refusals begin a little below 100%, where the next request does not fit.
 const PROBLEM_PERCENT: u64 = 95;
+/// A full producer table refuses nobody, so it is only ever a warning.
+const PRODUCERS: &str = "producers";
 
 /// One limit. Where each partition or group has its own, the fullest one on this node.
 #[derive(Debug, Clone, Copy)]
@@ -51,21 +53,24 @@ impl Health {
     pub(crate) fn capacities(&self) -> Vec<Capacity> {
         let mut all = self.group_capacities();
         all.extend(self.transaction_capacities());
+        all.push(self.producer_capacity());
         all.extend(self.controller_capacities());
         all.extend(self.client_capacities());
         all.into_iter().flatten().collect()
     }
 
     pub(crate) fn capacity_warnings(&self) -> Vec<String> {
-        self.capacities_from(WARNING_PERCENT)
+        self.describe(self.capacities(), WARNING_PERCENT)
     }
 
     pub(super) fn capacity_problems(&self) -> Vec<String> {
-        self.capacities_from(PROBLEM_PERCENT)
+        let mut refusing = self.capacities();
+        refusing.retain(|one| one.name != PRODUCERS);
+        self.describe(refusing, PROBLEM_PERCENT)
     }
 
-    fn capacities_from(&self, percent: u64) -> Vec<String> {
-        let mut low = self.capacities();
+    /// A sentence for each of these that is at least so full.
+    fn describe(&self, mut low: Vec<Capacity>, percent: u64) -> Vec<String> {
         low.retain(|one| one.used * 100 >= one.limit * percent);
         let sentence = |one: Capacity| {
             format!(
@@ -175,6 +180,17 @@ impl Health {
                 "raise limits.read_streams",
             ),
         ]
+    }
+
+    fn producer_capacity(&self) -> Option<Capacity> {
+        let limit = self.node.settings.integer("limits.max_producers");
+        let replicas = self.node.replicas.open_groups().into_iter();
+        let tables = replicas.filter_map(|log| Some((self.node.replica(log)?.producers(), limit)));
+        fullest(
+            PRODUCERS,
+            tables,
+            "reuse producers or raise limits.max_producers",
+        )
     }
 
     fn controller_capacities(&self) -> [Option<Capacity>; 4] {

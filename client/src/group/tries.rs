@@ -112,8 +112,8 @@ impl DeliveryCounter {
 
     /// Takes back the delivery of the message at `offset`, if it was counted.
     pub fn abandoned(&mut self, offset: u64) {
-        if self.at == offset && self.in_hand {
-            (self.count, self.in_hand) = (self.count - 1, false);
+        if self.at == offset && self.being_handled {
+            (self.count, self.being_handled) = (self.count - 1, false);
         }
     }
 

@@ -552,9 +552,8 @@ fn tell(finished: impl IntoIterator<Item = Finished>, reason: &str) {
 
 fn tell_all(work: impl IntoIterator<Item = Work>, reason: &str) {
     for item in work {
-        match item {
-            Work::Finish(callback) => callback.call(Err(journal_failed_error(reason))),
-            _ => {}
+        if let Work::Finish(callback) = item {
+            callback.call(Err(journal_failed_error(reason)));
         }
     }
 }

@@ -13,6 +13,7 @@ pub mod kafka_records;
 pub mod moved;
 pub mod placement;
 pub mod producers;
+pub mod recreated;
 pub mod restored;
 pub mod transactions;
 pub mod users;

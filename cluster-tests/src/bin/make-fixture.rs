@@ -18,7 +18,7 @@ use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
     Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, placement, producers,
-    restored, transactions,
+    recreated, restored, transactions,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -45,11 +45,13 @@ async fn make(target: &Path) {
     let mut cluster = Cluster::start_kafka(&[producers::LIMIT]).await;
     cluster.wait_version(imprint_node::version::LATEST).await;
     restored::write(&cluster).await;
+    // Before a node restarts with other settings.
+    producers::write(&cluster).await;
+    recreated::write(&cluster).await;
     placement::write(&mut cluster).await;
     let topic = cluster.create_topic(TOPIC, &[("segment_ms", "1s")]).await;
     clients::write(&cluster).await;
     kafka_group::write(&cluster).await;
-    producers::write(&cluster).await;
     expired::write(&cluster).await;
     kafka_records::write(&cluster).await;
     transactions::write(&mut cluster).await;
@@ -121,6 +123,7 @@ async fn make(target: &Path) {
     clients::check(&cluster).await;
     kafka_group::check(&cluster).await;
     producers::check(&cluster).await;
+    recreated::check(&cluster).await;
     expired::check(&cluster).await;
     kafka_records::check(&cluster).await;
     transactions::check(&cluster).await;

@@ -469,7 +469,13 @@ async fn the_catch_up_limit_is_lifted_when_the_in_sync_follower_has_a_full_disk(
     let replicas = cluster.open_group(GROUP).await;
     let (lagging, end) = left_behind(&cluster, &replicas, 384).await;
     let mut others = replicas.iter().filter(|(_, g)| !Arc::ptr_eq(g, &lagging));
-    let (full, _) = others.find(|(_, g)| !g.is_leader()).expect("a follower");
+    let (full, follower) = others.find(|(_, g)| !g.is_leader()).expect("a follower");
+    // A full follower accepts the write itself while it takes the lagging node for dead.
+    until("the follower sees the others", || {
+        let mut members = follower.members().into_iter();
+        members.all(|(id, node, _)| id == follower.replica || follower.peers.is_alive(node))
+    })
+    .await;
     cluster.nodes[full]
         .groups
         .io

@@ -17,8 +17,8 @@ pub trait GroupEvents: Send + Sync + 'static {
         let _ = partitions;
     }
 
-    /// These partitions are revoked: no more of their messages are delivered, and finished ones are committed when this
-    /// returns. Flush your own state here; [`Revoked::commit`] commits manually. Called again if `next` was cancelled
+    /// These partitions are revoked: no more of their messages are delivered, and the offsets of handled ones are
+    /// committed after this returns. Flush your own state here; [`Revoked::commit`] commits manually. Called again if `next` was cancelled
     /// meanwhile.
     fn revoked<'a>(&'a self, revoked: Revoked<'a>) -> BoxFuture<'a, ()> {
         let _ = revoked;

@@ -232,8 +232,8 @@ impl GroupConsumer {
         }
     }
 
-    /// Waits for a message, and returns up to `most` that are ready from the same partition, in order. Unless `commit_every`
-    /// is off, requesting more finishes all of them.
+    /// Waits for a message, and returns up to `most` that are ready from the same partition, in order. With auto-commit
+    /// (`commit_every`), the next call marks all of them as handled.
     ///
     /// # Errors
     /// As for [`next`](GroupConsumer::next).

@@ -11,8 +11,8 @@ use std::time::Duration;
 /// Settings of a [`GroupConsumer`](crate::GroupConsumer).
 #[derive(Debug, Clone)]
 pub struct GroupOptions {
-    /// Where to start in a partition without a committed offset. Default: at the first retained message. A partition that
-    /// is newer than the group's commits in its topic always starts at its beginning.
+    /// Where to start in a partition without a committed offset. Default: at the first retained message. A partition whose
+    /// messages are all newer than the group's oldest commit in its topic is always read from its beginning.
     pub start: Position,
     /// What to do if the next messages were trimmed before the group read them. Default: continue at the first retained one,
     /// and count the gap in [`GroupConsumer::skipped`](crate::GroupConsumer::skipped).

@@ -57,8 +57,8 @@ impl CatchUpLimit {
         }
     }
 
-    /// How much of `max_bytes` to read at once: about 8 ms of the rate. Other groups' appends queue after a request on
-    /// the link and the disk, so small ones delay them less.
+    /// How much of `max_bytes` to read at once: about 8 ms of the rate, and at least 32 KiB. Other groups' appends queue after a
+    /// request on the link and the disk, so small ones delay them less.
     pub(crate) fn slice(&self, max_bytes: u64) -> u64 {
         match self.bytes_per_second.load(Ordering::Relaxed) {
             0 => max_bytes,

@@ -243,7 +243,8 @@ impl Groups {
 }
 
 impl Group {
-    /// Whether this replica may not campaign and has not caught up with a leader since it opened. Its leader may be quiesced.
+    /// Whether this replica needs a leader to contact it: it may not campaign, and has not caught up since it opened. A quiesced
+    /// leader sends nothing.
     fn misses_leader(&self) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();

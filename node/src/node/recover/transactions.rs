@@ -35,7 +35,8 @@ use std::{
 
 /// Above every real number, so a partition never takes the marker for a repeat.
 const FORCED: u64 = u64::MAX;
-/// Markers are searched from this long before the oldest open transaction, and in the whole logs if that is ambiguous.
+/// Markers are searched from this long before the oldest open transaction, and in the whole logs if an outcome is then
+/// ambiguous, or unknown for pending offsets.
 const SEARCH_MARGIN_US: u64 = 60_000_000;
 
 /// A transaction's unfinished part in one partition.

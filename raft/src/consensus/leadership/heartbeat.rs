@@ -83,7 +83,8 @@ impl Group {
         })
     }
 
-    /// Whether a quorum has acknowledged this leader recently. A little stricter than openraft, which checks a moment later.
+    /// Whether a quorum has acknowledged this leader recently. It allows less than the whole lease, so that openraft's later
+    /// check passes too.
     pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
         let alone = metrics.membership_config.membership().voter_ids().count() == 1;
         let acked = metrics.last_quorum_acked;

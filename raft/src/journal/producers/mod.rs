@@ -124,7 +124,7 @@ impl ProducerTable {
         }
     }
 
-    /// The content of the limit entry to append before the next batch, if one is due.
+    /// The body of the void entry that sets the maximum number of producers to `wanted`, if one must precede the next batch.
     fn limit_entry(&self, wanted: NonZeroU32) -> Option<Bytes> {
         let newest = self.limits.back().map(|(_, limit)| *limit);
         let limit = newest.unwrap_or(self.committed.limit());

@@ -131,7 +131,7 @@ pub(super) struct Producer {
     pub epoch: u16,
     /// The last batches of the current epoch, oldest first, with contiguous sequences.
     pub batches: VecDeque<BatchMetadata>,
-    /// The table's `age_us` when the producer's last batch was committed.
+    /// When the producer last wrote, on the table's clock (`age_us`), which advances with batch timestamps.
     pub written_at_us: u64,
     pub transactions: TransactionRow,
 }

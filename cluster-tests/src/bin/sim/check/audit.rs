@@ -114,7 +114,11 @@ fn unmet_equality(replicas: &[(Host, Arc<Group>)]) -> Option<String> {
         } else if !settled {
             Some(format!("{host} has not synced and committed its whole log"))
         } else {
-            let differ = producers(replica) != producers(first);
+            // A replica whose only producer's batch was truncated saves an empty table, where the others save none.
+            let (own, other) = (producers(replica), producers(first));
+            let both_empty = (own.is_empty() || other.is_empty())
+                && journal.producers() + first.journal().producers() == 0;
+            let differ = own != other && !both_empty;
             differ.then(|| format!("the producer tables of {host} and {first_host} differ"))
         }
     })

@@ -163,7 +163,8 @@ mod tests {
 
     #[test]
     fn clients_get_only_spare_descriptors() {
-        let default = crate::config::Settings::default().integer("limits.max_connections");
+        let default =
+            crate::config::Settings::default().get(crate::config::keys::LIMITS_MAX_CONNECTIONS);
         assert_eq!(default, DEFAULT_CLIENTS as u64);
         assert_eq!(client_connections(Some(14_000), 4, 10_000), 10_000);
         assert_eq!(client_connections(Some(4096), 4, 10_000), 2829);

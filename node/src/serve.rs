@@ -14,7 +14,7 @@
 
 pub use crate::config::ServeArgs;
 use crate::{
-    config::{self, NodeConfig},
+    config::{self, NodeConfig, keys},
     file_limit::{self, Need},
     formation::FormationError,
     logging,
@@ -75,7 +75,7 @@ pub fn run(args: ServeArgs) -> ExitCode {
         return print_config(&config::print(&config, &written));
     }
     let settings = config::Settings::of(&written);
-    match crate::runtime::for_node(settings.integer("worker_threads")) {
+    match crate::runtime::for_node(settings.get(keys::WORKER_THREADS)) {
         Ok(runtime) => {
             let exit_on_panic = ExitOnPanic::install();
             let code = runtime.block_on(serve(config, settings));

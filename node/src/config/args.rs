@@ -1,6 +1,7 @@
 //! The flags of `imprint serve`. Values stay text: they are judged together with the file's and the
 //! environment's, so that one message form serves all three.
 
+use super::keys;
 use std::path::PathBuf;
 
 /// Flags of `imprint serve`; each beats its environment variable, which beats the file.
@@ -67,16 +68,16 @@ impl ServeArgs {
     /// The flags that were given and stand for a key.
     pub(super) fn named(&self) -> impl Iterator<Item = (&'static str, &str)> {
         [
-            ("node_id", &self.node_id),
-            ("data_dir", &self.data_dir),
-            ("seeds", &self.seeds),
-            ("listen.client", &self.listen_client),
-            ("listen.peer", &self.listen_peer),
-            ("listen.http", &self.listen_http),
-            ("advertise.client", &self.advertise_client),
-            ("advertise.peer", &self.advertise_peer),
-            ("log_format", &self.log_format),
-            ("log_level", &self.log_level),
+            (keys::NODE_ID.path, &self.node_id),
+            (keys::DATA_DIR.path, &self.data_dir),
+            (keys::SEEDS.path, &self.seeds),
+            (keys::LISTEN_CLIENT.path, &self.listen_client),
+            (keys::LISTEN_PEER.path, &self.listen_peer),
+            (keys::LISTEN_HTTP.path, &self.listen_http),
+            (keys::ADVERTISE_CLIENT.path, &self.advertise_client),
+            (keys::ADVERTISE_PEER.path, &self.advertise_peer),
+            (keys::LOG_FORMAT.path, &self.log_format),
+            (keys::LOG_LEVEL.path, &self.log_level),
         ]
         .into_iter()
         .filter_map(|(path, value)| value.as_deref().map(|value| (path, value)))

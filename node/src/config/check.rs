@@ -4,28 +4,33 @@
 
 use super::{
     ConfigError, DEFAULT_LISTENER, HostPort, Limits, Listener, LogConfig, LogFormat, LogLevel,
-    NodeConfig, Origin, RaftConfig, StorageConfig, Written,
-    keys::{self, Kind},
+    NodeConfig, Origin, RaftConfig, Settings, StorageConfig, Written,
+    keys::{self, Key, Kind, Typed},
     units,
-    written::{Entry, Text},
+    written::Text,
 };
 use imprint_proto::ids::NodeId;
-use std::{path::PathBuf, time::Duration};
+use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 const CLIENT_PORT: u16 = 7460;
 const PEER_PORT: u16 = 7461;
 const HTTP_PORT: u16 = 7462;
 
 pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeConfig {
-    let mut reader = Reader { written, problems };
+    let mut reader = Reader {
+        written,
+        valid: Settings::of(written),
+        problems,
+    };
+    reader.kinds();
     let listeners = reader.listeners();
-    let peer = reader.listener("peer", "listen.peer", "advertise.peer", PEER_PORT);
+    let peer = reader.listener("peer", keys::LISTEN_PEER, keys::ADVERTISE_PEER, PEER_PORT);
     let http = reader
-        .address("listen.http")
+        .get(keys::LISTEN_HTTP)
         .unwrap_or_else(|| HostPort::new(listeners[0].listen.host.clone(), HTTP_PORT));
     let seeds = reader.seeds(&peer);
     let config = NodeConfig {
-        node_id: NodeId(reader.integer("node_id")),
+        node_id: NodeId(reader.get(keys::NODE_ID)),
         data_dir: reader.data_dir(),
         seeds,
         listeners,
@@ -34,199 +39,117 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
         log: reader.log(),
         raft: reader.raft(),
         storage: StorageConfig {
-            segment_bytes: reader.size("storage.segment_bytes"),
-            tail_cache_bytes: reader.size("storage.tail_cache_bytes"),
-            retention_check: reader.duration("storage.retention_check"),
-            disk_reserve: reader.optional_size("storage.disk_reserve"),
-            disk_soft_floor: reader.optional_size("storage.disk_soft_floor"),
-            disk_hard_floor: reader.optional_size("storage.disk_hard_floor"),
-            slow_sync: reader.duration("storage.slow_sync"),
-            stuck_sync: reader.duration("storage.stuck_sync"),
-            scrub_bytes_per_second: reader.size("storage.scrub_bytes_per_second"),
-            scrub_interval: reader.duration("storage.scrub_interval"),
-            catch_up_bytes_per_second: reader.size("storage.catch_up_bytes_per_second"),
+            segment_bytes: reader.get(keys::STORAGE_SEGMENT_BYTES),
+            tail_cache_bytes: reader.get(keys::STORAGE_TAIL_CACHE_BYTES),
+            retention_check: reader.get(keys::STORAGE_RETENTION_CHECK),
+            disk_reserve: reader.get(keys::STORAGE_DISK_RESERVE),
+            disk_soft_floor: reader.get(keys::STORAGE_DISK_SOFT_FLOOR),
+            disk_hard_floor: reader.get(keys::STORAGE_DISK_HARD_FLOOR),
+            slow_sync: reader.get(keys::STORAGE_SLOW_SYNC),
+            stuck_sync: reader.get(keys::STORAGE_STUCK_SYNC),
+            scrub_bytes_per_second: reader.get(keys::STORAGE_SCRUB_BYTES_PER_SECOND),
+            scrub_interval: reader.get(keys::STORAGE_SCRUB_INTERVAL),
+            catch_up_bytes_per_second: reader.get(keys::STORAGE_CATCH_UP_BYTES_PER_SECOND),
         },
         limits: reader.limits(),
-        max_version: match u32::try_from(reader.integer("cluster.max_version")) {
+        max_version: match u32::try_from(reader.get(keys::CLUSTER_MAX_VERSION)) {
             Ok(0) | Err(_) => crate::version::LATEST,
             Ok(version) => version.min(crate::version::LATEST),
         },
-        shutdown_grace: reader.duration("shutdown.grace"),
-        forget_groups_after: reader.duration("groups.forget_after"),
+        shutdown_grace: reader.get(keys::SHUTDOWN_GRACE),
+        forget_groups_after: reader.get(keys::GROUPS_FORGET_AFTER),
     };
     reader.contradictions(&config);
-    reader.kinds();
     reader.rack();
-    reader.kafka(config.node_id);
+    reader.kafka();
     reader.tls();
     reader.admins();
     config
 }
 
+/// Checks a value against its key's kind. The error completes a sentence about the value.
+fn check_kind(key: &Key, text: &Text) -> Result<(), String> {
+    let text = match text {
+        Text::One(text) => text,
+        Text::Many(_) if key.kind == Kind::AddressList => return Ok(()),
+        Text::Many(_) => return Err("is a list where one value is expected".into()),
+    };
+    let is = |error: &dyn Display| format!("is {error}");
+    let (number, range) = match key.kind {
+        Kind::Integer { min, max } => {
+            let number = text.parse::<u64>().map_err(|_| "is not a whole number")?;
+            (number, min..=max)
+        }
+        Kind::Size { min, max } if text.eq_ignore_ascii_case("none") => (0, min..=max),
+        Kind::Size { min, max } => (units::parse_size(text).map_err(|e| is(&e))?, min..=max),
+        Kind::Duration { min, max } => {
+            let micros = units::parse_duration(text).map_err(|e| is(&e))?.as_micros();
+            (u64::try_from(micros).unwrap_or(u64::MAX), min..=max)
+        }
+        Kind::Address => return text.parse::<HostPort>().map(drop).map_err(|e| is(&e)),
+        Kind::Choice(of) if !of.iter().any(|choice| choice.eq_ignore_ascii_case(text)) => {
+            return Err("is not a valid choice".into());
+        }
+        Kind::Choice(_) | Kind::Text | Kind::AddressList => return Ok(()),
+    };
+    match range.contains(&number) {
+        true => Ok(()),
+        false => Err("is out of range".into()),
+    }
+}
+
 struct Reader<'a> {
     written: &'a Written,
+    /// What was written, less the values that do not fit their key's kind.
+    valid: Settings,
     problems: &'a mut Vec<ConfigError>,
 }
 
 impl Reader<'_> {
-    fn entry(&self, path: &str) -> Option<Entry> {
-        self.written.entries.get(path).cloned().or_else(|| {
-            let default = keys::find(path)?.default;
-            (!default.is_empty()).then(|| Entry {
-                text: Text::One(default.to_string()),
-                origin: Origin::Default,
-            })
-        })
+    fn get<T>(&self, key: Typed<T>) -> T {
+        self.valid.get(key)
     }
 
     fn refuse(&mut self, path: &str, problem: impl Into<String>) {
-        let entry = self.entry(path);
-        let value = match entry.as_ref().map(|entry| &entry.text) {
+        let (key, entry) = (keys::find(path), self.written.entries.get(path));
+        let value = match entry.map(|entry| &entry.text) {
             Some(Text::One(text)) => text.clone(),
             Some(Text::Many(items)) => items.join(","),
-            None => String::new(),
+            None => key.map_or("", |key| key.default).to_owned(),
         };
         self.problems.push(ConfigError::Value {
             key: path.to_string(),
             value,
-            allowed: keys::find(path).map(keys::Key::range).unwrap_or_default(),
+            allowed: key.map(Key::range).unwrap_or_default(),
             problem: problem.into(),
-            origin: entry.map_or(Origin::Default, |entry| entry.origin),
+            origin: entry.map_or(Origin::Default, |entry| entry.origin.clone()),
         });
     }
 
-    /// The text of a key that takes one value.
-    fn text(&mut self, path: &str) -> Option<String> {
-        match self.entry(path)?.text {
-            Text::One(text) => Some(text),
-            Text::Many(_) => {
-                self.refuse(path, "is a list where one value is expected");
-                None
-            }
-        }
-    }
-
-    fn integer(&mut self, path: &str) -> u64 {
-        let Some(text) = self.text(path) else {
-            return 0;
-        };
-        match text.parse::<u64>() {
-            Ok(value) => self.within(path, value),
-            Err(_) => {
-                self.refuse(path, "is not a whole number");
-                self.fallback(path)
-            }
-        }
-    }
-
-    fn size(&mut self, path: &str) -> u64 {
-        let Some(text) = self.text(path) else {
-            return 0;
-        };
-        if text.eq_ignore_ascii_case("none") {
-            return self.within(path, 0);
-        }
-        match units::parse_size(&text) {
-            Ok(value) => self.within(path, value),
-            Err(error) => {
-                self.refuse(path, format!("is {error}"));
-                self.fallback(path)
-            }
-        }
-    }
-
-    /// A size that follows from something else unless it is written.
-    fn optional_size(&mut self, path: &str) -> Option<u64> {
-        self.entry(path)?;
-        Some(self.size(path))
-    }
-
-    fn duration(&mut self, path: &str) -> Duration {
-        let Some(text) = self.text(path) else {
-            return Duration::ZERO;
-        };
-        let micros = match units::parse_duration(&text) {
-            Ok(value) => self.within(path, u64::try_from(value.as_micros()).unwrap_or(u64::MAX)),
-            Err(error) => {
-                self.refuse(path, format!("is {error}"));
-                self.fallback(path)
-            }
-        };
-        Duration::from_micros(micros)
-    }
-
-    fn within(&mut self, path: &str, value: u64) -> u64 {
-        if let Some(
-            Kind::Integer { min, max } | Kind::Size { min, max } | Kind::Duration { min, max },
-        ) = keys::find(path).map(|key| key.kind)
-            && !(min..=max).contains(&value)
-        {
-            self.refuse(path, "is out of range");
-        }
-        value
-    }
-
-    /// The smallest allowed value, only to go on checking.
-    fn fallback(&self, path: &str) -> u64 {
-        match keys::find(path).map(|key| key.kind) {
-            Some(
-                Kind::Integer { min, .. } | Kind::Size { min, .. } | Kind::Duration { min, .. },
-            ) => min,
-            _ => 0,
-        }
-    }
-
-    fn address(&mut self, path: &str) -> Option<HostPort> {
-        let text = self.text(path)?;
-        match text.parse() {
-            Ok(address) => Some(address),
-            Err(error) => {
-                self.refuse(path, format!("is {error}"));
-                None
-            }
-        }
-    }
-
-    /// Checks every written value against its key's kind, which [`super::Settings`] relies on.
+    /// Checks every written value against its key's kind, which [`Settings`] relies on.
     fn kinds(&mut self) {
         for key in keys::KEYS {
-            let path = key.path;
-            let refused = |problem: &ConfigError| matches!(problem, ConfigError::Value { key, .. } if key == path);
-            if !self.written.entries.contains_key(path) || self.problems.iter().any(refused) {
-                continue;
-            }
-            match key.kind {
-                Kind::Integer { .. } => _ = self.integer(path),
-                Kind::Size { .. } => _ = self.size(path),
-                Kind::Duration { .. } => _ = self.duration(path),
-                Kind::Text => _ = self.text(path),
-                Kind::Address => _ = self.address(path),
-                Kind::AddressList => {}
-                Kind::Choice(choices) => {
-                    if let Some(text) = self.text(path)
-                        && !choices
-                            .iter()
-                            .any(|choice| choice.eq_ignore_ascii_case(&text))
-                    {
-                        self.refuse(path, "is not a valid choice");
-                    }
-                }
+            if let Some(entry) = self.written.entries.get(key.path)
+                && let Err(problem) = check_kind(key, &entry.text)
+            {
+                self.refuse(key.path, problem);
+                Arc::make_mut(&mut self.valid.0).remove(key.path);
             }
         }
     }
 
     /// Incomplete TLS settings must not leave the node in plaintext.
     fn tls(&mut self) {
-        let settings = super::Settings::of(self.written);
+        let settings = Settings::of(self.written);
         let asks_for_tls = |key: &&str| {
             key.starts_with("tls.") && settings.text(key).is_some() && !settings.is(key, "off")
         };
         let Some(asking) = keys::KEYS.iter().map(|key| key.path).find(asks_for_tls) else {
             return;
         };
-        for file in ["tls.cert", "tls.key", "tls.ca"] {
-            if settings.text(file).is_none() {
-                self.refuse(file, format!("must be set, since {asking} is"));
+        for file in [keys::TLS_CERT, keys::TLS_KEY, keys::TLS_CA] {
+            if self.get(file).is_none() {
+                self.refuse(file.path, format!("must be set, since {asking} is"));
             }
         }
     }
@@ -234,69 +157,69 @@ impl Reader<'_> {
     /// Kafka's `super.users` syntax would be one name that nobody has.
     fn admins(&mut self) {
         let is_kafkas = |name: &str| name.contains(';') || name.trim().starts_with("User:");
-        if let Some(Text::One(admins)) = self.entry("auth.admins").map(|entry| entry.text)
+        if let Some(admins) = self.get(keys::AUTH_ADMINS)
             && admins.split(',').any(is_kafkas)
         {
             let names = admins.replace("User:", "").replace(';', ",");
             let problem = format!(
                 "has Kafka's super.users syntax: write user names with commas between, as in {names:?}"
             );
-            self.refuse("auth.admins", problem);
+            self.refuse(keys::AUTH_ADMINS.path, problem);
         }
     }
 
-    fn kafka(&mut self, node: NodeId) {
-        let Some(Text::One(text)) = self.entry("kafka.listeners").map(|entry| entry.text) else {
-            return;
-        };
-        match super::kafka_listeners(&text) {
-            Err(problem) => self.refuse("kafka.listeners", problem),
-            Ok(listeners) if !listeners.is_empty() && i32::try_from(node.0).is_err() => {
-                self.refuse(
-                    "node_id",
-                    "is above 2147483647, the highest Kafka broker id",
-                );
-            }
-            Ok(_) => {}
+    fn kafka(&mut self) {
+        let text = self.get(keys::KAFKA_LISTENERS).unwrap_or_default();
+        if let Err(problem) = super::kafka_listeners(&text) {
+            self.refuse(keys::KAFKA_LISTENERS.path, problem);
         }
     }
 
     fn rack(&mut self) {
         let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-        if let Some(Text::One(rack)) = self.entry("rack").map(|entry| entry.text)
+        if let Some(rack) = self.get(keys::RACK)
             && (rack.len() > 64 || !rack.bytes().all(plain))
         {
             self.refuse(
-                "rack",
+                keys::RACK.path,
                 "must be at most 64 letters, digits, '.', '_' or '-'",
             );
         }
     }
 
     fn data_dir(&mut self) -> PathBuf {
-        let text = self.text("data_dir").unwrap_or_default();
+        let text = self.get(keys::DATA_DIR).unwrap_or_default();
         if text.is_empty() {
-            self.refuse("data_dir", "is empty");
+            self.refuse(keys::DATA_DIR.path, "is empty");
         }
         PathBuf::from(text)
     }
 
     /// Listen and advertise of one purpose, with the defaults that `keys` documents.
-    fn listener(&mut self, name: &str, listen: &str, advertise: &str, port: u16) -> Listener {
-        let advertised = self.address(advertise);
-        let listening = self.address(listen).unwrap_or_else(|| {
+    fn listener(
+        &mut self,
+        name: &str,
+        listen: Typed<Option<HostPort>>,
+        advertise: Typed<Option<HostPort>>,
+        port: u16,
+    ) -> Listener {
+        let advertised = self.get(advertise);
+        let listening = self.get(listen).unwrap_or_else(|| {
             let remote = advertised.as_ref().is_some_and(|a| !a.is_loopback());
             HostPort::new(if remote { "0.0.0.0" } else { "127.0.0.1" }, port)
         });
         if let Some(address) = &advertised {
             if address.is_wildcard() {
-                self.refuse(advertise, "is a wildcard, which cannot be connected to");
+                self.refuse(
+                    advertise.path,
+                    "is a wildcard, which cannot be connected to",
+                );
             } else if address.port == 0 {
-                self.refuse(advertise, "has port 0, which cannot be connected to");
+                self.refuse(advertise.path, "has port 0, which cannot be connected to");
             }
         } else if listening.is_wildcard() {
             let problem = format!("must be set, since {listen} is the wildcard {listening}");
-            self.refuse(advertise, problem);
+            self.refuse(advertise.path, problem);
         }
         Listener {
             name: name.to_string(),
@@ -308,8 +231,8 @@ impl Reader<'_> {
     fn listeners(&mut self) -> Vec<Listener> {
         let first = self.listener(
             DEFAULT_LISTENER,
-            "listen.client",
-            "advertise.client",
+            keys::LISTEN_CLIENT,
+            keys::ADVERTISE_CLIENT,
             CLIENT_PORT,
         );
         let mut listeners = vec![first];
@@ -368,86 +291,74 @@ impl Reader<'_> {
     }
 
     fn seeds(&mut self, peer: &Listener) -> Vec<HostPort> {
-        let items = match self.entry("seeds").map(|entry| entry.text) {
-            Some(Text::Many(items)) if !items.is_empty() => items,
-            Some(Text::One(item)) => vec![item],
-            _ => return vec![peer.advertise.clone()],
-        };
+        let items = self.get(keys::SEEDS);
+        if items.is_empty() {
+            return vec![peer.advertise.clone()];
+        }
         let mut seeds: Vec<HostPort> = Vec::new();
         for item in items {
             match item.parse::<HostPort>() {
                 Ok(seed) if seed.is_wildcard() || seed.port == 0 => {
                     self.refuse(
-                        "seeds",
+                        keys::SEEDS.path,
                         format!("has {item:?}, which cannot be connected to"),
                     );
                 }
                 Ok(seed) if seeds.contains(&seed) => {
-                    self.refuse("seeds", format!("has {item:?} twice"));
+                    self.refuse(keys::SEEDS.path, format!("has {item:?} twice"));
                 }
                 Ok(seed) => seeds.push(seed),
-                Err(error) => self.refuse("seeds", format!("has {item:?}, which is {error}")),
+                Err(error) => {
+                    self.refuse(keys::SEEDS.path, format!("has {item:?}, which is {error}"))
+                }
             }
         }
         seeds
     }
 
     fn log(&mut self) -> LogConfig {
-        let format = match self
-            .text("log_format")
-            .map(|text| text.to_ascii_lowercase())
-            .as_deref()
-        {
+        let format = match self.get(keys::LOG_FORMAT).as_deref() {
             Some("json") => LogFormat::Json,
-            Some("text") => LogFormat::Text,
-            _ => {
-                self.refuse("log_format", "is not a log format");
-                LogFormat::Text
-            }
+            _ => LogFormat::Text,
         };
-        let level = self.text("log_level").unwrap_or_default();
+        let level = self.get(keys::LOG_LEVEL).unwrap_or_default();
         if let Err(error) =
             tracing_subscriber::EnvFilter::try_new(LogLevel::parse(&level).directives)
         {
-            self.refuse("log_level", format!("is not a level: {error}"));
+            self.refuse(keys::LOG_LEVEL.path, format!("is not a level: {error}"));
         }
         LogConfig { format, level }
     }
 
-    fn raft(&mut self) -> RaftConfig {
+    fn raft(&self) -> RaftConfig {
         RaftConfig {
-            heartbeat_interval: self.duration("raft.heartbeat_interval"),
-            election_timeout_min: self.duration("raft.election_timeout_min"),
-            election_timeout_max: self.duration("raft.election_timeout_max"),
-            ping_interval: self.duration("peer.ping_interval"),
+            heartbeat_interval: self.get(keys::RAFT_HEARTBEAT_INTERVAL),
+            election_timeout_min: self.get(keys::RAFT_ELECTION_TIMEOUT_MIN),
+            election_timeout_max: self.get(keys::RAFT_ELECTION_TIMEOUT_MAX),
+            ping_interval: self.get(keys::PEER_PING_INTERVAL),
         }
     }
 
-    fn limits(&mut self) -> Limits {
-        let mut count = |path: &str| usize::try_from(self.integer(path)).unwrap_or(usize::MAX);
-        let (max_connections, max_calls) =
-            (count("limits.max_connections"), count("limits.max_calls"));
-        let (send_streams, read_streams) =
-            (count("limits.send_streams"), count("limits.read_streams"));
-        let max_streams = u32::try_from(count("limits.max_streams")).unwrap_or(u32::MAX);
+    fn limits(&self) -> Limits {
+        let count = |key: Typed<u64>| usize::try_from(self.get(key)).unwrap_or(usize::MAX);
         Limits {
-            max_batch_bytes: self.size("limits.max_batch_bytes"),
-            max_poll_bytes: self.size("limits.max_poll_bytes"),
-            default_poll_bytes: self.size("limits.default_poll_bytes"),
-            max_wait: self.duration("limits.max_wait"),
-            default_deadline: self.duration("limits.default_deadline"),
-            max_deadline: self.duration("limits.max_deadline"),
-            node_bytes: self.size("limits.node_bytes"),
-            partition_bytes: self.size("limits.partition_bytes"),
-            connection_bytes: self.size("limits.connection_bytes"),
-            stream_window: self.size("limits.stream_window"),
-            read_bytes: self.size("limits.read_bytes"),
-            max_connections,
-            max_streams,
-            max_calls,
-            send_streams,
-            read_streams,
-            slow_reader: self.duration("limits.slow_reader"),
+            max_batch_bytes: self.get(keys::LIMITS_MAX_BATCH_BYTES),
+            max_poll_bytes: self.get(keys::LIMITS_MAX_POLL_BYTES),
+            default_poll_bytes: self.get(keys::LIMITS_DEFAULT_POLL_BYTES),
+            max_wait: self.get(keys::LIMITS_MAX_WAIT),
+            default_deadline: self.get(keys::LIMITS_DEFAULT_DEADLINE),
+            max_deadline: self.get(keys::LIMITS_MAX_DEADLINE),
+            node_bytes: self.get(keys::LIMITS_NODE_BYTES),
+            partition_bytes: self.get(keys::LIMITS_PARTITION_BYTES),
+            connection_bytes: self.get(keys::LIMITS_CONNECTION_BYTES),
+            stream_window: self.get(keys::LIMITS_STREAM_WINDOW),
+            read_bytes: self.get(keys::LIMITS_READ_BYTES),
+            max_connections: count(keys::LIMITS_MAX_CONNECTIONS),
+            max_streams: u32::try_from(self.get(keys::LIMITS_MAX_STREAMS)).unwrap_or(u32::MAX),
+            max_calls: count(keys::LIMITS_MAX_CALLS),
+            send_streams: count(keys::LIMITS_SEND_STREAMS),
+            read_streams: count(keys::LIMITS_READ_STREAMS),
+            slow_reader: self.get(keys::LIMITS_SLOW_READER),
         }
     }
 
@@ -457,49 +368,29 @@ impl Reader<'_> {
         if raft.election_timeout_max <= raft.election_timeout_min {
             let than = units::format_duration(raft.election_timeout_min);
             let problem = format!("is not above raft.election_timeout_min ({than})");
-            self.refuse("raft.election_timeout_max", problem);
+            self.refuse(keys::RAFT_ELECTION_TIMEOUT_MAX.path, problem);
         }
         if raft.election_timeout_min < raft.heartbeat_interval * 2 {
             let than = units::format_duration(raft.heartbeat_interval);
             let problem = format!("is less than twice raft.heartbeat_interval ({than})");
-            self.refuse("raft.election_timeout_min", problem);
+            self.refuse(keys::RAFT_ELECTION_TIMEOUT_MIN.path, problem);
         }
         let limits = &config.limits;
-        for (path, value, least, other) in [
-            (
-                "limits.partition_bytes",
-                limits.partition_bytes,
-                limits.max_batch_bytes,
-                "limits.max_batch_bytes",
-            ),
-            (
-                "limits.node_bytes",
-                limits.node_bytes,
-                limits.partition_bytes,
-                "limits.partition_bytes",
-            ),
-            (
-                "limits.max_poll_bytes",
-                limits.max_poll_bytes,
-                limits.default_poll_bytes,
-                "limits.default_poll_bytes",
-            ),
-            (
-                "limits.read_bytes",
-                limits.read_bytes,
-                limits.max_poll_bytes,
-                "limits.max_poll_bytes",
-            ),
+        for (key, other) in [
+            (keys::LIMITS_PARTITION_BYTES, keys::LIMITS_MAX_BATCH_BYTES),
+            (keys::LIMITS_NODE_BYTES, keys::LIMITS_PARTITION_BYTES),
+            (keys::LIMITS_MAX_POLL_BYTES, keys::LIMITS_DEFAULT_POLL_BYTES),
+            (keys::LIMITS_READ_BYTES, keys::LIMITS_MAX_POLL_BYTES),
         ] {
-            if value < least {
-                let least = units::format_size(least);
-                self.refuse(path, format!("is below {other} ({least})"));
+            if self.get(key) < self.get(other) {
+                let least = units::format_size(self.get(other));
+                self.refuse(key.path, format!("is below {other} ({least})"));
             }
         }
         if limits.max_deadline < limits.default_deadline {
             let than = units::format_duration(limits.default_deadline);
             self.refuse(
-                "limits.max_deadline",
+                keys::LIMITS_MAX_DEADLINE.path,
                 format!("is below limits.default_deadline ({than})"),
             );
         }
@@ -513,12 +404,12 @@ impl Reader<'_> {
         {
             let than = units::format_size(hard);
             let problem = format!("is not above storage.disk_hard_floor ({than})");
-            self.refuse("storage.disk_soft_floor", problem);
+            self.refuse(keys::STORAGE_DISK_SOFT_FLOOR.path, problem);
         }
         if storage.stuck_sync <= storage.slow_sync {
             let than = units::format_duration(storage.slow_sync);
             let problem = format!("is not above storage.slow_sync ({than})");
-            self.refuse("storage.stuck_sync", problem);
+            self.refuse(keys::STORAGE_STUCK_SYNC.path, problem);
         }
     }
 

@@ -2,16 +2,16 @@
 
 use super::{
     NodeConfig, Origin, Settings, Written,
-    keys::{KEYS, Key},
+    keys::{self, KEYS},
     units::{format_duration, format_size},
 };
 use crate::config::LogFormat;
-use std::fmt::Write as _;
+use std::{collections::BTreeMap, fmt::Write as _};
 
 /// Writes `config` as a TOML file; comments say where each value came from.
 pub fn print(config: &NodeConfig, written: &Written) -> String {
     let mut out = String::new();
-    let settings = Settings::of(written);
+    let (held, settings) = (held(config), Settings::of(written));
     let mut section = "";
     for key in KEYS {
         let (table, name) = key.path.rsplit_once('.').unwrap_or(("", key.path));
@@ -23,13 +23,11 @@ pub fn print(config: &NodeConfig, written: &Written) -> String {
             .entries
             .get(key.path)
             .map_or(Origin::Default, |entry| entry.origin.clone());
-        let _ = match derived(config, key) {
-            Some(None) => writeln!(out, "# {name} follows from the size of the disk"),
-            Some(Some(bytes)) => writeln!(out, "{name} = {:?} # {origin}", format_size(bytes)),
-            None => match value(config, &settings, key).as_str() {
-                "" => writeln!(out, "# {name} is not set"),
-                value => writeln!(out, "{name} = {value} # {origin}"),
-            },
+        let _ = match (held.get(key.path), settings.text(key.path)) {
+            (Some(Some(value)), _) => writeln!(out, "{name} = {value} # {origin}"),
+            (Some(None), _) => writeln!(out, "# {name} follows from the size of the disk"),
+            (None, Some(text)) => writeln!(out, "{name} = {} # {origin}", quoted(text)),
+            (None, None) => writeln!(out, "# {name} is not set"),
         };
     }
     for (listener, from) in config.listeners.iter().skip(1).zip(&written.listeners) {
@@ -42,74 +40,88 @@ pub fn print(config: &NodeConfig, written: &Written) -> String {
     out
 }
 
-/// What was written for a key that otherwise follows from the disk; `None` for all other keys.
-fn derived(config: &NodeConfig, key: &Key) -> Option<Option<u64>> {
-    match key.path {
-        "storage.disk_reserve" => Some(config.storage.disk_reserve),
-        "storage.disk_soft_floor" => Some(config.storage.disk_soft_floor),
-        "storage.disk_hard_floor" => Some(config.storage.disk_hard_floor),
-        _ => None,
-    }
+/// The TOML values of the keys that `config` holds; `None` where a value follows from the size of the disk.
+fn held(config: &NodeConfig) -> BTreeMap<&'static str, Option<String>> {
+    let (limits, storage, raft) = (&config.limits, &config.storage, &config.raft);
+    let sizes = [
+        (keys::STORAGE_SEGMENT_BYTES, storage.segment_bytes),
+        (keys::STORAGE_TAIL_CACHE_BYTES, storage.tail_cache_bytes),
+        (
+            keys::STORAGE_SCRUB_BYTES_PER_SECOND,
+            storage.scrub_bytes_per_second,
+        ),
+        (
+            keys::STORAGE_CATCH_UP_BYTES_PER_SECOND,
+            storage.catch_up_bytes_per_second,
+        ),
+        (keys::LIMITS_MAX_BATCH_BYTES, limits.max_batch_bytes),
+        (keys::LIMITS_MAX_POLL_BYTES, limits.max_poll_bytes),
+        (keys::LIMITS_DEFAULT_POLL_BYTES, limits.default_poll_bytes),
+        (keys::LIMITS_NODE_BYTES, limits.node_bytes),
+        (keys::LIMITS_PARTITION_BYTES, limits.partition_bytes),
+        (keys::LIMITS_CONNECTION_BYTES, limits.connection_bytes),
+        (keys::LIMITS_STREAM_WINDOW, limits.stream_window),
+        (keys::LIMITS_READ_BYTES, limits.read_bytes),
+    ];
+    let durations = [
+        (keys::RAFT_HEARTBEAT_INTERVAL, raft.heartbeat_interval),
+        (keys::RAFT_ELECTION_TIMEOUT_MIN, raft.election_timeout_min),
+        (keys::RAFT_ELECTION_TIMEOUT_MAX, raft.election_timeout_max),
+        (keys::PEER_PING_INTERVAL, raft.ping_interval),
+        (keys::STORAGE_RETENTION_CHECK, storage.retention_check),
+        (keys::STORAGE_SLOW_SYNC, storage.slow_sync),
+        (keys::STORAGE_STUCK_SYNC, storage.stuck_sync),
+        (keys::STORAGE_SCRUB_INTERVAL, storage.scrub_interval),
+        (keys::LIMITS_MAX_WAIT, limits.max_wait),
+        (keys::LIMITS_DEFAULT_DEADLINE, limits.default_deadline),
+        (keys::LIMITS_MAX_DEADLINE, limits.max_deadline),
+        (keys::LIMITS_SLOW_READER, limits.slow_reader),
+        (keys::SHUTDOWN_GRACE, config.shutdown_grace),
+        (keys::GROUPS_FORGET_AFTER, config.forget_groups_after),
+    ];
+    let disk = [
+        (keys::STORAGE_DISK_RESERVE, storage.disk_reserve),
+        (keys::STORAGE_DISK_SOFT_FLOOR, storage.disk_soft_floor),
+        (keys::STORAGE_DISK_HARD_FLOOR, storage.disk_hard_floor),
+    ];
+    let addresses = [
+        (keys::LISTEN_CLIENT, &config.listeners[0].listen),
+        (keys::ADVERTISE_CLIENT, &config.listeners[0].advertise),
+        (keys::LISTEN_PEER, &config.peer.listen),
+        (keys::ADVERTISE_PEER, &config.peer.advertise),
+        (keys::LISTEN_HTTP, &config.http),
+    ];
+    let log_format = match config.log.format {
+        LogFormat::Text => "text",
+        LogFormat::Json => "json",
+    };
+    let seeds: Vec<String> = config.seeds.iter().map(ToString::to_string).collect();
+    let others = [
+        (keys::NODE_ID.path, config.node_id.0.to_string()),
+        (keys::SEEDS.path, format!("{seeds:?}")),
+        (keys::DATA_DIR.path, quoted(config.data_dir.display())),
+        (keys::LOG_FORMAT.path, quoted(log_format)),
+        (keys::LOG_LEVEL.path, quoted(&config.log.level)),
+        (keys::CLUSTER_MAX_VERSION.path, quoted(config.max_version)),
+    ];
+    let counts = [
+        (keys::LIMITS_MAX_CONNECTIONS, limits.max_connections),
+        (keys::LIMITS_MAX_STREAMS, limits.max_streams as usize),
+        (keys::LIMITS_MAX_CALLS, limits.max_calls),
+        (keys::LIMITS_SEND_STREAMS, limits.send_streams),
+        (keys::LIMITS_READ_STREAMS, limits.read_streams),
+    ];
+    others
+        .into_iter()
+        .chain(counts.map(|(key, count)| (key.path, count.to_string())))
+        .chain(addresses.map(|(key, address)| (key.path, quoted(address))))
+        .chain(sizes.map(|(key, bytes)| (key.path, quoted(format_size(bytes)))))
+        .chain(durations.map(|(key, time)| (key.path, quoted(format_duration(time)))))
+        .map(|(path, value)| (path, Some(value)))
+        .chain(disk.map(|(key, bytes)| (key.path, bytes.map(format_size).map(quoted))))
+        .collect()
 }
 
-/// The value in TOML; empty if there is none.
-fn value(config: &NodeConfig, settings: &Settings, key: &Key) -> String {
-    let limits = &config.limits;
-    let text = match key.path {
-        "node_id" => return config.node_id.0.to_string(),
-        "limits.max_connections" => return limits.max_connections.to_string(),
-        "limits.max_streams" => return limits.max_streams.to_string(),
-        "limits.max_calls" => return limits.max_calls.to_string(),
-        "limits.send_streams" => return limits.send_streams.to_string(),
-        "limits.read_streams" => return limits.read_streams.to_string(),
-        "seeds" => {
-            let seeds: Vec<String> = config.seeds.iter().map(ToString::to_string).collect();
-            return format!("{seeds:?}");
-        }
-        "data_dir" => config.data_dir.display().to_string(),
-        "listen.client" => config.listeners[0].listen.to_string(),
-        "advertise.client" => config.listeners[0].advertise.to_string(),
-        "listen.peer" => config.peer.listen.to_string(),
-        "advertise.peer" => config.peer.advertise.to_string(),
-        "listen.http" => config.http.to_string(),
-        "log_format" => match config.log.format {
-            LogFormat::Text => "text".into(),
-            LogFormat::Json => "json".into(),
-        },
-        "log_level" => config.log.level.clone(),
-        "raft.heartbeat_interval" => format_duration(config.raft.heartbeat_interval),
-        "raft.election_timeout_min" => format_duration(config.raft.election_timeout_min),
-        "raft.election_timeout_max" => format_duration(config.raft.election_timeout_max),
-        "peer.ping_interval" => format_duration(config.raft.ping_interval),
-        "storage.segment_bytes" => format_size(config.storage.segment_bytes),
-        "storage.retention_check" => format_duration(config.storage.retention_check),
-        "storage.tail_cache_bytes" => format_size(config.storage.tail_cache_bytes),
-        "storage.slow_sync" => format_duration(config.storage.slow_sync),
-        "storage.stuck_sync" => format_duration(config.storage.stuck_sync),
-        "storage.scrub_bytes_per_second" => format_size(config.storage.scrub_bytes_per_second),
-        "storage.catch_up_bytes_per_second" => {
-            format_size(config.storage.catch_up_bytes_per_second)
-        }
-        "storage.scrub_interval" => format_duration(config.storage.scrub_interval),
-        "limits.max_batch_bytes" => format_size(limits.max_batch_bytes),
-        "limits.max_poll_bytes" => format_size(limits.max_poll_bytes),
-        "limits.default_poll_bytes" => format_size(limits.default_poll_bytes),
-        "limits.max_wait" => format_duration(limits.max_wait),
-        "limits.default_deadline" => format_duration(limits.default_deadline),
-        "limits.max_deadline" => format_duration(limits.max_deadline),
-        "limits.node_bytes" => format_size(limits.node_bytes),
-        "limits.partition_bytes" => format_size(limits.partition_bytes),
-        "limits.connection_bytes" => format_size(limits.connection_bytes),
-        "limits.stream_window" => format_size(limits.stream_window),
-        "limits.read_bytes" => format_size(limits.read_bytes),
-        "limits.slow_reader" => format_duration(limits.slow_reader),
-        "cluster.max_version" => config.max_version.to_string(),
-        "shutdown.grace" => format_duration(config.shutdown_grace),
-        "groups.forget_after" => format_duration(config.forget_groups_after),
-        other => match settings.text(other) {
-            Some(text) => text.to_owned(),
-            None => return String::new(),
-        },
-    };
-    toml::Value::String(text).to_string()
+fn quoted(text: impl ToString) -> String {
+    toml::Value::String(text.to_string()).to_string()
 }

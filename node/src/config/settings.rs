@@ -1,6 +1,7 @@
-//! Node settings by key.
+//! The value of every node setting, by key.
 //!
-//! [`super::NodeConfig`] is a public struct that cannot gain fields. Every other key of [`keys::KEYS`] is read through [`Settings`].
+//! [`super::NodeConfig`] is built from these. It is a public struct that cannot gain fields, so the node reads every key that
+//! it lacks with `Settings::get` and a constant of [`keys`]. The methods that take a name are for other crates.
 
 use super::{
     ConfigErrors, HostPort, ServeArgs, Written, keys, load, units,
@@ -10,7 +11,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 /// Validated settings. A key that was not set has its declared default.
 #[derive(Debug, Clone, Default)]
-pub struct Settings(Arc<BTreeMap<&'static str, Entry>>);
+pub struct Settings(pub(super) Arc<BTreeMap<&'static str, Entry>>);
 
 impl Settings {
     /// The settings of a configuration that [`load`] accepted.
@@ -26,6 +27,18 @@ impl Settings {
             ..ServeArgs::default()
         };
         load(&args, &BTreeMap::new()).map(|(_, written)| Self::of(&written))
+    }
+
+    pub(crate) fn get<T>(&self, key: keys::Typed<T>) -> T {
+        (key.read)(self, key.path)
+    }
+
+    pub(super) fn list(&self, key: &str) -> Vec<String> {
+        match self.0.get(key).map(|entry| &entry.text) {
+            Some(Text::Many(items)) => items.clone(),
+            Some(Text::One(item)) => vec![item.clone()],
+            None => Vec::new(),
+        }
     }
 
     /// The value as written; `None` if it is empty.

@@ -265,3 +265,20 @@ fn files_saved_on_windows_are_read() {
         assert_eq!((config.node_id, config.data_dir), (NodeId(7), "é".into()));
     }
 }
+
+#[test]
+fn every_default_is_valid() {
+    let with_default = keys::KEYS.iter().filter(|key| !key.default.is_empty());
+    let pairs: Vec<_> = with_default.map(|key| (key.path, key.default)).collect();
+    let settings = Settings::from_pairs(&pairs).expect("valid");
+    assert_eq!(settings.get(keys::STORAGE_WAL_BYTES), 16 << 20);
+    assert_eq!(settings.get(keys::BALANCE_INTERVAL).as_secs(), 10);
+    assert!(settings.get(keys::BALANCE_LEADERS));
+    assert_eq!(settings.get(keys::RACK), None);
+}
+
+#[test]
+fn a_bad_value_causes_no_second_problem() {
+    let error = from_file("[limits]\nnode_bytes = \"much\"\n").expect_err("no size");
+    assert_eq!(error.0.len(), 1, "{error}");
+}

@@ -73,7 +73,11 @@ pub struct Written {
 }
 
 /// The keys of kind `Text` whose value is a comma-separated list.
-const TEXT_LISTS: &[&str] = &["kafka.listeners", "auth.admins", "console.hosts"];
+const TEXT_LISTS: &[&str] = &[
+    keys::KAFKA_LISTENERS.path,
+    keys::AUTH_ADMINS.path,
+    keys::CONSOLE_HOSTS.path,
+];
 
 /// Variables that belong to the command line.
 const FOREIGN_VARIABLES: &[&str] = &[

@@ -4,7 +4,10 @@
 //! logical version 4. Until the first such command [`BOUNDS`] applies, and every partition of a group's topics is charged.
 
 use super::{BOUNDS, Bounds};
-use crate::{config::Settings, controller::command::CommandRecord};
+use crate::{
+    config::{Settings, keys},
+    controller::command::CommandRecord,
+};
 use bytes::Bytes;
 use imprint_proto::{envelope, limits::DEFAULT_MAX_FRAME_BYTES};
 
@@ -32,9 +35,9 @@ envelope! {
 impl GroupLimits {
     pub fn of(settings: &Settings) -> Self {
         Self {
-            state_bytes: settings.size("groups.max_state_bytes"),
-            members: settings.integer("groups.max_members"),
-            partitions: settings.integer("groups.max_partitions"),
+            state_bytes: settings.get(keys::GROUPS_MAX_STATE_BYTES),
+            members: settings.get(keys::GROUPS_MAX_MEMBERS),
+            partitions: settings.get(keys::GROUPS_MAX_PARTITIONS),
         }
     }
 

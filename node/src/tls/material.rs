@@ -6,7 +6,7 @@ use super::{
     expiry::Expiry,
 };
 use crate::{
-    config::{NodeConfig, Settings},
+    config::{NodeConfig, Settings, keys},
     text_file,
 };
 use imprint_client::tls;
@@ -102,17 +102,17 @@ pub(super) struct Source {
 
 impl Source {
     pub fn of(config: &NodeConfig, settings: &Settings, io: &Io) -> Option<Source> {
-        let file = |key: &'static str| {
+        let file = |key: keys::Typed<Option<String>>| {
             Some(FileSetting {
-                key,
-                path: settings.text(key)?.into(),
+                key: key.path,
+                path: settings.get(key)?.into(),
             })
         };
         let with_peers = Mode::of(Port::Peer, settings) != Mode::Off;
         Some(Source {
-            cert: file("tls.cert")?,
-            key: file("tls.key")?,
-            ca: file("tls.ca")?,
+            cert: file(keys::TLS_CERT)?,
+            key: file(keys::TLS_KEY)?,
+            ca: file(keys::TLS_CA)?,
             peer: with_peers.then(|| (config.node_id, config.peer.advertise.to_string())),
             io: io.clone(),
         })

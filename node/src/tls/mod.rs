@@ -16,7 +16,7 @@ mod metrics;
 mod peer;
 mod stream;
 
-use crate::config::{NodeConfig, Settings};
+use crate::config::{NodeConfig, Settings, keys};
 pub(crate) use expiry::{expired_certificate, unusable_files};
 use imprint_proto::ids::NodeId;
 use imprint_raft::{
@@ -69,12 +69,13 @@ enum Mode {
 
 impl Mode {
     fn of(port: Port, settings: &Settings) -> Mode {
-        let text = settings.text(&format!("tls.{}", port.name()));
-        match text
-            .or(settings.text("tls.mode"))
-            .map(str::to_ascii_lowercase)
-            .as_deref()
-        {
+        let text = settings.get(match port {
+            Port::Client => keys::TLS_CLIENT,
+            Port::Kafka => keys::TLS_KAFKA,
+            Port::Http => keys::TLS_HTTP,
+            Port::Peer => keys::TLS_PEER,
+        });
+        match text.or(settings.get(keys::TLS_MODE)).as_deref() {
             Some("off") => Mode::Off,
             Some("optional") => Mode::Optional,
             _ => Mode::Required,
@@ -140,8 +141,8 @@ impl NodeTls {
             failures: Counter::default(),
         });
         let plaintext_peers =
-            settings.text("tls.cert").is_none() || Mode::of(Port::Peer, settings) == Mode::Off;
-        if settings.flag("auth.required") && plaintext_peers {
+            settings.get(keys::TLS_CERT).is_none() || Mode::of(Port::Peer, settings) == Mode::Off;
+        if settings.get(keys::AUTH_REQUIRED) && plaintext_peers {
             tracing::warn!(
                 "the peer port has no TLS: anyone who reaches it can bypass auth.required"
             );

@@ -6,6 +6,7 @@
 use super::Health;
 use crate::{
     access::users::{MAX_ACLS, MAX_TOKENS, MAX_USERS},
+    config::keys,
     consumer_groups::pending::MAX_PENDING_BYTES,
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
     core::all_partitions,
@@ -183,7 +184,7 @@ impl Health {
     }
 
     fn producer_capacity(&self) -> Option<Capacity> {
-        let limit = self.node.settings.integer("limits.max_producers");
+        let limit = self.node.settings.get(keys::LIMITS_MAX_PRODUCERS);
         let replicas = self.node.replicas.open_groups().into_iter();
         let tables = replicas.filter_map(|log| Some((self.node.replica(log)?.producers(), limit)));
         fullest(

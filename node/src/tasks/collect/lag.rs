@@ -1,5 +1,6 @@
 //! Consumer group lag and membership, exported only by the group's coordinator.
 
+use crate::config::keys;
 use crate::core::Core;
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
@@ -29,7 +30,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
 }
 
 fn encode_memberships(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
-    let max = core.node.settings.integer("groups.max_series") as usize;
+    let max = core.node.settings.get(keys::GROUPS_MAX_SERIES) as usize;
     let (groups, omitted) = core.parts.shards.memberships(max);
     let help = "Series of consumer groups that groups.max_series omits, by metric";
     let mut metric =

@@ -1,0 +1,199 @@
+//! Every key but the `[[listener]]` tables: its constant and type, name, kind with its range, default and meaning.
+
+use super::typed::{
+    ADDRESS, ADDRESSES, BOOLEAN, Shape, TEXT, choice, duration, integer, keys, optional_size, size,
+};
+use crate::config::HostPort;
+use std::time::Duration;
+
+const KIB: u64 = 1 << 10;
+const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
+const MS: u64 = 1_000;
+const SECOND: u64 = 1_000_000;
+
+const MODES: Shape<Option<String>> = choice(&["off", "optional", "required"]);
+
+keys! {
+    // Replica ids below 1024 are the controller's own, one for each node.
+    NODE_ID: u64 = "node_id", integer(1, 1023), "1",
+        "ID of this node: unique in the cluster, and permanent.";
+    DATA_DIR: Option<String> = "data_dir", TEXT, "./imprint-data",
+        "Data directory; created if missing, and locked by one process. ~ and variables are not expanded.";
+    SEEDS: Vec<String> = "seeds", ADDRESSES, "",
+        "Peer addresses of the nodes that form the cluster, the same list on each. For a node that joins after `imprint member add`: of any members. Default: this node's advertise.peer, which makes a cluster of one.";
+    RACK: Option<String> = "rack", TEXT, "",
+        "Rack or availability zone of this node, at most 64 letters, digits, '.', '_' or '-'. The replicas of a partition are spread over racks.";
+    WORKER_THREADS: u64 = "worker_threads", integer(0, 1024), "0",
+        "Threads of `imprint serve` for requests and replication; disk I/O has its own. 0: half of the available cores.";
+    LOG_FORMAT: Option<String> = "log_format", choice(&["text", "json"]), "text",
+        "Format of the log on standard error.";
+    LOG_LEVEL: Option<String> = "log_level", TEXT, "info",
+        "error, warn, info, debug or trace, or directives such as info,imprint_raft=debug. Aliases such as warning and verbose work; an unknown level gives a warning and info.";
+
+    LISTEN_CLIENT: Option<HostPort> = "listen.client", ADDRESS, "",
+        "Listen address for gRPC clients. Default: port 7460 on 0.0.0.0 if advertise.client is not a loopback address, otherwise on 127.0.0.1.";
+    LISTEN_PEER: Option<HostPort> = "listen.peer", ADDRESS, "",
+        "Listen address for other nodes. Default: port 7461 on 0.0.0.0 if advertise.peer is not a loopback address, otherwise on 127.0.0.1.";
+    LISTEN_HTTP: Option<HostPort> = "listen.http", ADDRESS, "",
+        "Listen address for the console, /metrics, /livez and /readyz. Default: port 7462 on the host of listen.client. Port 0 chooses a free one.";
+
+    ADVERTISE_CLIENT: Option<HostPort> = "advertise.client", ADDRESS, "",
+        "Address advertised to clients. Default: listen.client; a wildcard such as 0.0.0.0 is refused.";
+    ADVERTISE_PEER: Option<HostPort> = "advertise.peer", ADDRESS, "",
+        "Address advertised to other nodes. Default: listen.peer; a wildcard is refused.";
+
+    RAFT_HEARTBEAT_INTERVAL: Duration = "raft.heartbeat_interval", duration(10 * MS, 10 * SECOND), "100ms",
+        "Interval between a leader's heartbeats.";
+    RAFT_ELECTION_TIMEOUT_MIN: Duration = "raft.election_timeout_min", duration(50 * MS, 60 * SECOND), "500ms",
+        "Minimum time without a heartbeat before a follower starts an election, and the timeout of heartbeats and votes. Use at least 2.5 times the round trip between nodes.";
+    RAFT_ELECTION_TIMEOUT_MAX: Duration = "raft.election_timeout_max", duration(50 * MS, 120 * SECOND), "1000ms",
+        "Maximum election timeout; the random spread avoids split votes. Also the leader lease and, from 1s, the timeout of pings.";
+
+    PEER_PING_INTERVAL: Duration = "peer.ping_interval", duration(10 * MS, 10 * SECOND), "100ms",
+        "Interval between liveness pings to each peer.";
+
+    STORAGE_SEGMENT_BYTES: u64 = "storage.segment_bytes", size(64 * KIB, 16 * GIB), "128MiB",
+        "Default size at which a partition rolls to a new segment; a topic may set its own. Copied into a topic at creation, so a change does not affect existing topics.";
+    STORAGE_RETENTION_CHECK: Duration = "storage.retention_check", duration(100 * MS, 3600 * SECOND), "30s",
+        "Interval between retention checks of the partitions that this node leads. A new segment triggers a check within a second, a settings change immediately.";
+    STORAGE_TAIL_CACHE_BYTES: u64 = "storage.tail_cache_bytes", size(64 * KIB, GIB), "4MiB",
+        "Newest bytes of each partition kept in memory for followers and tailing readers.";
+    STORAGE_TAIL_CACHE_TOTAL_BYTES: u64 = "storage.tail_cache_total_bytes", size(64 * KIB, 1024 * GIB), "256MiB",
+        "Memory for the tail caches of all partitions together; idle partitions are evicted first. Raised to storage.tail_cache_bytes if that is larger.";
+    STORAGE_WAL_BYTES: u64 = "storage.wal_bytes", size(0, 256 * MIB), "16MiB",
+        "Size of the write-ahead log, through which small batches of different partitions share syncs. Less than 16 KiB turns it off.";
+    STORAGE_DISK_RESERVE: Option<u64> = "storage.disk_reserve", optional_size(0, 1024 * GIB), "",
+        "Size of a reserve file that is released when the disk is full; 0 for none. Default: 1% of the disk, at most 256 MiB.";
+    STORAGE_DISK_SOFT_FLOOR: Option<u64> = "storage.disk_soft_floor", optional_size(0, 16 * 1024 * GIB), "",
+        "Free disk space below which this node transfers leadership; if too few replicas are above their floor, writes are refused with DISK_LOW. Clears 10% above the floor. Default: 5% of the disk, between 64 MiB and 2 GiB, at most a quarter of the disk.";
+    STORAGE_DISK_HARD_FLOOR: Option<u64> = "storage.disk_hard_floor", optional_size(0, 16 * 1024 * GIB), "",
+        "Free disk space below which this node appends no new messages; reads, consumer groups, trims and deletes continue. Must be below storage.disk_soft_floor. Clears 10% above the floor. Default: 2% of the disk, between 32 MiB and 1 GiB, at most an eighth of the disk.";
+    STORAGE_SLOW_SYNC: Duration = "storage.slow_sync", duration(100 * MS, 60 * SECOND), "1s",
+        "A write or sync that takes this long makes the node transfer leadership.";
+    STORAGE_STUCK_SYNC: Duration = "storage.stuck_sync", duration(SECOND, 3600 * SECOND), "20s",
+        "A write or sync that takes this long ends the process with exit code 13.";
+    STORAGE_SCRUB_BYTES_PER_SECOND: u64 = "storage.scrub_bytes_per_second", size(0, 10 * GIB), "16MiB",
+        "Read rate limit of the background scrub, which checks sealed segments for corruption; 0 disables the scrub.";
+    STORAGE_CATCH_UP_BYTES_PER_SECOND: u64 = "storage.catch_up_bytes_per_second", size(0, 100 * GIB), "64MiB",
+        "Disk read rate limit for followers that lag by more than 16 times the tail cache, which protects other traffic; 0 sets no limit. It is lifted while the quorum needs that follower.";
+    STORAGE_SCRUB_INTERVAL: Duration = "storage.scrub_interval", duration(SECOND, 90 * 24 * 3600 * SECOND), "7d",
+        "Every sealed segment is scrubbed within this interval, if the rate limit allows.";
+
+    LIMITS_MAX_BATCH_BYTES: u64 = "limits.max_batch_bytes", size(256, 64 * MIB), "4190208",
+        "Largest batch of a topic that sets no max_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.";
+    LIMITS_MAX_TOPIC_BATCH_BYTES: u64 = "limits.max_topic_batch_bytes", size(256, 64 * MIB), "",
+        "Largest batch that a topic's max_batch_bytes can allow; never below limits.max_batch_bytes. Default: 16MiB, or limits.max_batch_bytes if that was changed.";
+    LIMITS_MAX_POLL_BYTES: u64 = "limits.max_poll_bytes", size(64 * KIB, 64 * MIB), "16MiB",
+        "Maximum bytes of batches in one poll reply; a larger max_bytes is clamped to it.";
+    LIMITS_DEFAULT_POLL_BYTES: u64 = "limits.default_poll_bytes", size(KIB, 64 * MIB), "1MiB",
+        "Bytes of batches in a poll reply when the request sets no limit.";
+    LIMITS_MAX_WAIT: Duration = "limits.max_wait", duration(0, 300 * SECOND), "30s",
+        "Longest wait of a long poll; a longer one is clamped to it.";
+    LIMITS_DEFAULT_DEADLINE: Duration = "limits.default_deadline", duration(100 * MS, 300 * SECOND), "5s",
+        "Deadline of a call that sets none, except long polls.";
+    LIMITS_MAX_DEADLINE: Duration = "limits.max_deadline", duration(100 * MS, 600 * SECOND), "30s",
+        "Maximum deadline of a call, except long polls; a longer one is clamped to it.";
+    LIMITS_NODE_BYTES: u64 = "limits.node_bytes", size(MIB, 64 * GIB), "128MiB",
+        "Produce bytes in flight through this node; above it, sends are refused with RESOURCE_EXHAUSTED.";
+    LIMITS_PARTITION_BYTES: u64 = "limits.partition_bytes", size(MIB, 16 * GIB), "16MiB",
+        "Produce bytes in flight to one partition through this node.";
+    LIMITS_CONNECTION_BYTES: u64 = "limits.connection_bytes", size(MIB, 16 * GIB), "32MiB",
+        "Produce bytes in flight on one client connection.";
+    LIMITS_STREAM_WINDOW: u64 = "limits.stream_window", size(64 * KIB, GIB), "8MiB",
+        "Produce bytes in flight on one SendStream; at the limit the node stops reading the stream.";
+    LIMITS_READ_BYTES: u64 = "limits.read_bytes", size(MIB, 64 * GIB), "128MiB",
+        "Memory for poll replies that are being built.";
+    LIMITS_MAX_CONNECTIONS: u64 = "limits.max_connections", integer(1, 1_000_000), "10000",
+        "Client connections on all listeners; more are closed at once. Lowered at start-up if the open-file limit is too small.";
+    LIMITS_MAX_PRODUCERS: u64 = "limits.max_producers", integer(2, 170_000), "100000",
+        "Idempotent producers that a partition remembers, in at most 48 MiB; beyond that the longest idle are evicted. A leader writes its value to the partition's log, so use the same on every node.";
+    LIMITS_MAX_STREAMS: u64 = "limits.max_streams", integer(1, 100_000), "3072",
+        "Concurrent calls on one client connection. Keep it above limits.send_streams plus limits.read_streams, so that open streams cannot block other calls.";
+    LIMITS_MAX_CALLS: u64 = "limits.max_calls", integer(1, 1_000_000), "4096",
+        "Concurrent calls on this node; more are refused with RESOURCE_EXHAUSTED.";
+    LIMITS_SEND_STREAMS: u64 = "limits.send_streams", integer(1, 1_000_000), "1024",
+        "Open SendStreams on this node; more are refused with RESOURCE_EXHAUSTED.";
+    LIMITS_READ_STREAMS: u64 = "limits.read_streams", integer(1, 1_000_000), "1024",
+        "Open Subscribe and PollStream calls on this node; more are refused with RESOURCE_EXHAUSTED.";
+    LIMITS_SLOW_READER: Duration = "limits.slow_reader", duration(100 * MS, 3600 * SECOND), "10s",
+        "A Subscribe or PollStream whose client reads nothing for this long is ended with SLOW_CONSUMER. A Kafka connection is closed then, if over half of limits.read_bytes is in use.";
+
+    KAFKA_LISTENERS: Option<String> = "kafka.listeners", TEXT, "",
+        "Listeners for Kafka clients, separated by commas, each `[NAME=]LISTEN[@ADVERTISE]`, for example `0.0.0.0:9092@node-1:9092`. Use the same names on every node. Default: none.";
+    KAFKA_AUTO_CREATE_TOPICS: bool = "kafka.auto_create_topics", BOOLEAN, "false",
+        "Whether a Kafka client creates a topic by asking for its metadata.";
+    KAFKA_DEFAULT_PARTITIONS: u64 = "kafka.default_partitions", integer(1, 1000), "1",
+        "Partitions of a topic that a Kafka client creates without giving a count.";
+    KAFKA_MAX_REQUEST_BYTES: u64 = "kafka.max_request_bytes", size(MIB, 256 * MIB), "16MiB",
+        "Largest Kafka request; a larger one closes the connection. Raised to limits.max_batch_bytes or limits.max_topic_batch_bytes if one is set higher.";
+    KAFKA_INITIAL_REBALANCE_DELAY: Duration = "kafka.initial_rebalance_delay", duration(0, 60 * SECOND), "0s",
+        "How long an empty Kafka consumer group waits for more members before its first assignment; at most half the first member's session and rebalance timeouts.";
+    KAFKA_IDLE_TIMEOUT: Duration = "kafka.idle_timeout", duration(100 * MS, 24 * 3600 * SECOND), "600s",
+        "A Kafka connection without a request for this long is closed.";
+
+    GROUPS_FORGET_AFTER: Duration = "groups.forget_after", duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "7d",
+        "A consumer group that has had no member and no commit for this long is deleted with its offsets.";
+    GROUPS_MAX_STATE_BYTES: u64 = "groups.max_state_bytes", size(64 * KIB, 48 * MIB), "32MiB",
+        "Size of each of the 8 partitions of @groups above which new consumer groups are refused; existing ones continue. A coordinator writes this and the next two settings to its log, so use the same on every node.";
+    GROUPS_MAX_MEMBERS: u64 = "groups.max_members", integer(1, 10_000), "1000",
+        "Members of one consumer group.";
+    GROUPS_MAX_PARTITIONS: u64 = "groups.max_partitions", integer(10_000, 100_000), "10000",
+        "Partitions in the topics of one consumer group, and subscriptions summed over its native members.";
+    GROUPS_MAX_SERIES: u64 = "groups.max_series", integer(0, 1_000_000), "10000",
+        "Series of each consumer group metric, per partition of @groups. Groups with members come first, then the most recently active.";
+
+    TRANSACTIONS_MAX_TIMEOUT: Duration = "transactions.max_timeout", duration(60 * SECOND, 7 * 24 * 3600 * SECOND), "1h",
+        "Longest transaction timeout that a producer may ask for.";
+    TRANSACTIONS_FORGET_AFTER: Duration = "transactions.forget_after", duration(60 * SECOND, 3650 * 24 * 3600 * SECOND), "7d",
+        "A transactional id that has not been used for this long is deleted.";
+    TRANSACTIONS_MAX_STATE_BYTES: u64 = "transactions.max_state_bytes", size(4 * KIB, 48 * MIB), "24MiB",
+        "Size of each of the 8 partitions of @transactions above which a new transactional id evicts finished single-use ids, or is refused if there are none. A coordinator writes its value to its log, so use the same on every node.";
+
+    CLUSTER_MAX_VERSION: u64 = "cluster.max_version", integer(0, 1_000_000), "0",
+        "Highest logical version that this node accepts; 0 is the newest that its binary supports. The cluster stays at the lowest limit of its nodes, which keeps a rollback possible.";
+
+    TOPICS_RAISE_TWO_REPLICAS: bool = "topics.raise_two_replicas", BOOLEAN, "false",
+        "Whether a new topic that asks for two replicas, which survive no failure, gets three if the cluster has three nodes. Set it on every node.";
+
+    BALANCE_LEADERS: bool = "balance.leaders", BOOLEAN, "true",
+        "Whether this node transfers leadership to even out the number of partitions that each node leads.";
+    BALANCE_INTERVAL: Duration = "balance.interval", duration(100 * MS, 3600 * SECOND), "10s",
+        "Interval between leader balance checks. A node receives leaders once it has been healthy for two checks in a row.";
+
+    TLS_CERT: Option<String> = "tls.cert", TEXT, "",
+        "PEM file with this node's certificate, followed by any intermediates. Turns TLS on. The three TLS files are reloaded when they change.";
+    TLS_KEY: Option<String> = "tls.key", TEXT, "",
+        "PEM file with the unencrypted private key of tls.cert.";
+    TLS_CA: Option<String> = "tls.ca", TEXT, "",
+        "PEM file with the CA certificates that sign those of nodes and clients.";
+    TLS_MODE: Option<String> = "tls.mode", MODES, "",
+        "TLS on all ports; optional accepts plaintext too, for a rolling move. Default: required if tls.cert is set.";
+    TLS_CLIENT: Option<String> = "tls.client", MODES, "",
+        "Overrides tls.mode for the gRPC listeners.";
+    TLS_KAFKA: Option<String> = "tls.kafka", MODES, "",
+        "Overrides tls.mode for the Kafka listeners.";
+    TLS_HTTP: Option<String> = "tls.http", MODES, "",
+        "Overrides tls.mode for the console, metrics and health checks.";
+    TLS_PEER: Option<String> = "tls.peer", MODES, "",
+        "Overrides tls.mode between nodes.";
+
+    AUTH_REQUIRED: bool = "auth.required", BOOLEAN, "false",
+        "Whether clients must authenticate. Rights, quotas and the audit log apply only then.";
+    AUTH_ADMINS: Option<String> = "auth.admins", TEXT, "admin",
+        "Comma-separated users who have every right and need no user record. Use the same list on every node.";
+    AUTH_ADMIN_PASSWORD_FILE: Option<String> = "auth.admin_password_file", TEXT, "",
+        "File with the password of the first of auth.admins, read at start. Not needed if that user has a client certificate.";
+    AUTH_MAX_STALENESS: Duration = "auth.max_staleness", duration(2 * SECOND, 86_400 * SECOND), "",
+        "How long a node that can't reach the controller goes on serving stored users, whose rights may have been revoked. Default: without limit.";
+
+    CONSOLE_ENABLED: bool = "console.enabled", BOOLEAN, "true",
+        "Whether the HTTP port serves the web console.";
+    CONSOLE_MESSAGES: bool = "console.messages", BOOLEAN, "false",
+        "Whether the console shows messages. Without auth.required, anyone who reaches the HTTP port can then read them.";
+    CONSOLE_HOSTS: Option<String> = "console.hosts", TEXT, "",
+        "Comma-separated host names, without ports, at which the console answers besides localhost and IP addresses. Guards against DNS rebinding; ignored with auth.required.";
+
+    SHUTDOWN_GRACE: Duration = "shutdown.grace", duration(0, 600 * SECOND), "10s",
+        "How long calls in flight may take to finish at shutdown.";
+}

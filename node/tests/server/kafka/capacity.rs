@@ -1,6 +1,7 @@
 //! The limits on transactional ids, open transactions and consumer groups, and how reaching one shows.
 
 use super::*;
+use imprint_node::{failure::Failure, forward::CallContext};
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -328,4 +329,83 @@ async fn a_full_groups_partition_refuses_only_new_groups_and_says_so() {
     }
     assert!(!warns_of(&broker, "group_state_bytes").await);
     assert_eq!(join(wire, &refused).await, 0);
+}
+
+/// Joins the native group `native` as member `number`, without a client that would send heartbeats.
+async fn join_native(broker: &Broker, number: u32, topics: &[String]) -> Result<(), Failure> {
+    let request = imprint_client::v1::JoinGroupRequest {
+        group: "native".into(),
+        member_id: number.to_string(),
+        topics: topics.to_vec(),
+        session_timeout_ms: 300_000,
+        ..Default::default()
+    };
+    let context = CallContext::new("default", PATIENCE);
+    let core = broker.cluster.nodes[0].core();
+    core.join_group(request, &context).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_max_members_bounds_native_and_kafka_groups() {
+    let (broker, mut wire) = start(2, &[("groups.max_members", "1")]).await;
+    let topics = ["t".to_owned()];
+    join_native(&broker, 0, &topics).await.unwrap();
+    wait_for_metric(&broker, "imprint_capacity_limit{cap=\"group_members\"}", 1).await;
+    let refusal = join_native(&broker, 1, &topics).await.unwrap_err();
+    assert!(refusal.message.contains("at most 1 members"), "{refusal}");
+    join_native(&broker, 0, &topics).await.unwrap();
+
+    // In the same partition of `@groups`, which has the limit by now.
+    let partition_of = |name: &str| imprint_node::consumer_groups::partition_of(name, 8);
+    let mut names = (0..).map(|number| format!("kafka-{number}"));
+    let name = names.find(|name| partition_of(name) == partition_of("native"));
+    let name = name.unwrap();
+    assert_eq!(join(&mut wire, &name).await, 0);
+    assert_eq!(join(&mut wire, &name).await, GroupMaxSizeReached.code());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn groups_max_partitions_admits_more_than_the_default_and_no_more_than_itself() {
+    let (broker, _) = start(1, &[("groups.max_partitions", "10100")]).await;
+    let topics: Vec<_> = (0..100).map(|number| format!("t{number}")).collect();
+    for some in topics.chunks(20) {
+        futures_util::future::join_all(some.iter().map(|name| broker.create_topic(name, 1))).await;
+    }
+    join_native(&broker, 0, &topics).await.unwrap();
+    let limit = "imprint_capacity_limit{cap=\"group_partitions\"}";
+    wait_for_metric(&broker, limit, 10_100).await;
+    for number in 1..101 {
+        join_native(&broker, number, &topics).await.unwrap();
+    }
+    let refusal = join_native(&broker, 101, &topics[..1]).await.unwrap_err();
+    assert!(
+        refusal.message.contains("at most 10100 subscriptions"),
+        "{refusal}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn long_transactions_forget_after_deletes_idle_ids_but_not_open_ones() {
+    let (broker, mut wire) = start(1, &[("transactions.forget_after", "60s")]).await;
+    let wire = &mut wire;
+    let open = Producer::init(wire, "open").await.unwrap();
+    assert_eq!(open.begin(wire).await, 0);
+    let began = tokio::time::Instant::now();
+    Producer::init(wire, "idle").await.unwrap();
+    let ids = async || -> Vec<String> {
+        let listed = broker.client.transactions().list().await.unwrap();
+        listed.into_iter().map(|one| one.transactional_id).collect()
+    };
+    // The coordinator looks for idle ids once a minute.
+    while ids().await != ["open"] {
+        assert!(
+            began.elapsed() < Duration::from_secs(300),
+            "{:?}",
+            ids().await
+        );
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    assert!(began.elapsed() >= Duration::from_secs(60));
+    assert_eq!(open.commit(wire).await, 0);
 }

@@ -1,20 +1,22 @@
 //! Names and settings of topics: what is allowed, and how settings are written canonically.
 //!
-//! [`SETTINGS`] and `CHOICES` list the settings: checks, refusals and `imprint topic options` follow them.
-//! Checked by the service, so that the caller hears of it before anything is proposed, and again
+//! `table` declares the settings. A topic's record stores them as text, and `TopicSettings` is that text parsed.
+//! They are checked by the service, so that the caller hears of it before anything is proposed, and again
 //! when the command is applied, which is the authority. Only canonical names and plain numbers are
 //! proposed, so replicas of older versions never see a spelling that they would reject.
 //!
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.
 
-mod choices;
+mod row;
+mod table;
 
-pub(crate) use choices::{CHOICES, CLEANUP_POLICY, Choice, TIMESTAMP_TYPE, TRANSACTIONS};
+pub(crate) use row::{Kind, Row};
+pub(crate) use table::*;
 
 use super::RollSettings;
 use super::setting_values as values;
-use crate::units::UnitError;
+use row::Range;
 use std::collections::BTreeMap;
 
 /// Bytes of a topic name: it becomes part of file and metric names.
@@ -29,7 +31,7 @@ pub enum Unit {
     Milliseconds,
 }
 
-/// One setting that a topic may have.
+/// A numeric setting that a topic may have.
 #[derive(Debug)]
 pub struct Setting {
     pub name: &'static str,
@@ -43,93 +45,15 @@ pub struct Setting {
     pub meaning: &'static str,
 }
 
-const HUNDRED_YEARS_MS: u64 = 36_500 * 86_400_000;
-
 /// Every numeric setting, by name.
-pub const SETTINGS: &[Setting] = &[
-    Setting {
-        name: MAX_BATCH_BYTES,
-        unit: Unit::Bytes,
-        min: LEAST_BATCH_BYTES,
-        max: 64 << 20,
-        may_be_none: false,
-        default: "limits.max_batch_bytes of each node",
-        meaning: "Largest batch as its producer sends it, at most limits.max_topic_batch_bytes. Above 4190208, gRPC clients other than Imprint's must raise their message limit.",
-    },
-    Setting {
-        name: "retention_bytes",
-        unit: Unit::Bytes,
-        min: 0,
-        max: 1 << 60,
-        may_be_none: true,
-        default: "none",
-        meaning: "Size to retain per partition: the oldest segment is deleted once the others hold this much. Deletes the active segment only if this is below 256 and full disks refuse writes.",
-    },
-    Setting {
-        name: "retention_ms",
-        unit: Unit::Milliseconds,
-        min: 1,
-        max: HUNDRED_YEARS_MS,
-        may_be_none: true,
-        default: "none",
-        meaning: "How long messages are kept. Older ones become unreadable at the next retention check, or up to 0.1% of this time later; a segment file is deleted when all its messages have expired.",
-    },
-    Setting {
-        name: SEGMENT_BYTES,
-        unit: Unit::Bytes,
-        min: 64 << 10,
-        max: 16 << 30,
-        may_be_none: false,
-        default: "storage.segment_bytes of the node that handles the request",
-        meaning: "Size at which the log rolls to a new segment. Disk space is freed in whole segments.",
-    },
-    Setting {
-        name: SEGMENT_MS,
-        unit: Unit::Milliseconds,
-        min: 100,
-        max: HUNDRED_YEARS_MS,
-        may_be_none: true,
-        default: "none",
-        meaning: "The log rolls to a new segment when a batch is this much newer than the segment's first. With none, a topic that has retention_ms uses a tenth of that, at least 1s.",
-    },
-];
-
-/// Below, no message with a key or a header fits.
-const LEAST_BATCH_BYTES: u64 = 1 << 10;
-/// What earlier versions took for the same. Replicas have to judge commands alike, whatever their version.
-const LEAST_BATCH_BYTES_APPLIED: u64 = 256;
-pub(crate) const MAX_BATCH_BYTES: &str = "max_batch_bytes";
-const SEGMENT_BYTES: &str = "segment_bytes";
-const SEGMENT_MS: &str = "segment_ms";
+pub const SETTINGS: &[Setting] = &row::numbers::<{ row::count_numbers(ROWS) }>();
 
 impl Setting {
     /// The allowed range in words.
     pub fn range(&self) -> String {
-        let none = if self.may_be_none { " or none" } else { "" };
-        let (min, max) = (
-            values::show(self.unit, self.min),
-            values::show(self.unit, self.max),
-        );
-        format!("{min} to {max}{none}")
-    }
-
-    /// A value as it is kept: a plain number, or `none`.
-    fn canonical(&self, value: &str) -> Result<String, String> {
-        let out_of_range = || format!("{value:?} is out of range; allowed: {}", self.range());
-        let number = match values::parse(self.unit, value) {
-            Ok(Some(number)) => number,
-            Ok(None) if self.may_be_none => return Ok(values::NONE.to_string()),
-            Ok(None) | Err(UnitError::Overflow) => return Err(out_of_range()),
-            Err(error) => return Err(format!("{value:?} is {error}; allowed: {}", self.range())),
-        };
-        let min = match self.name {
-            MAX_BATCH_BYTES => LEAST_BATCH_BYTES_APPLIED,
-            _ => self.min,
-        };
-        if !(min..=self.max).contains(&number) {
-            return Err(out_of_range());
-        }
-        Ok(number.to_string())
+        let mut range = Range::new(self.unit, self.min, self.max);
+        range.may_be_none = self.may_be_none;
+        Kind::Number(range).allowed()
     }
 }
 
@@ -161,18 +85,10 @@ fn refuse(field: impl Into<String>, problem: impl Into<String>) -> Refusal {
     }
 }
 
-/// The canonical name of a setting, from that name or Kafka's: `retention.ms`, `max.message.bytes`.
-fn known(field: &str, name: &str) -> Result<&'static str, Refusal> {
-    let numbers = SETTINGS.iter().map(|setting| setting.name);
-    let known: Vec<_> = numbers
-        .chain(CHOICES.iter().map(|choice| choice.name))
-        .collect();
-    let found = match name.to_ascii_lowercase().replace(['.', '-'], "_").as_str() {
-        "max_message_bytes" => Some(MAX_BATCH_BYTES),
-        "message_timestamp_type" => Some(TIMESTAMP_TYPE.name),
-        name => known.iter().copied().find(|known| *known == name),
-    };
-    found.ok_or_else(|| {
+/// The row of a setting, from its name or Kafka's: `retention.ms`, `max.message.bytes`.
+fn known(field: &str, name: &str) -> Result<&'static Row, Refusal> {
+    ROWS.iter().find(|row| row.is_named(name)).ok_or_else(|| {
+        let known: Vec<_> = ROWS.iter().map(|row| row.name).collect();
         let problem = format!("unknown setting {name:?}; known: {}", known.join(", "));
         refuse(field, problem)
     })
@@ -214,12 +130,8 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
     let mut canonical = BTreeMap::new();
     for (name, value) in settings {
         let field = format!("{field}.{name}");
-        let name = known(&field, name)?;
-        let value = match (find(name), Choice::find(name)) {
-            (Some(setting), _) => setting.canonical(value),
-            (_, Some(choice)) => choice.canonical(value),
-            (None, None) => unreachable!("a known setting is in one of the lists"),
-        };
+        let Row { name, kind, .. } = *known(&field, name)?;
+        let value = kind.canonical(value);
         let value = value.map_err(|problem| refuse(&field, problem))?;
         if canonical.insert(name.to_owned(), value).is_some() {
             return Err(refuse(field, format!("{name} is set twice")));
@@ -231,7 +143,7 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
 /// What a call may ask for, beyond what is accepted when it is applied: no more than `node_bytes`, the largest batch of the node
 /// that takes it, and no less than anybody can use.
 pub fn check_batch_bytes(field: &str, settings: &Settings, node_bytes: u64) -> Result<(), Refusal> {
-    let Some(bytes) = number(settings, MAX_BATCH_BYTES) else {
+    let Some(bytes) = TopicSettings::of(settings).max_batch_bytes else {
         return Ok(());
     };
     let problem = if bytes < LEAST_BATCH_BYTES {
@@ -241,7 +153,7 @@ pub fn check_batch_bytes(field: &str, settings: &Settings, node_bytes: u64) -> R
     } else {
         return Ok(());
     };
-    Err(refuse(format!("{field}.{MAX_BATCH_BYTES}"), problem))
+    Err(refuse(format!("{field}.{}", MAX_BATCH_BYTES.name), problem))
 }
 
 /// A change of settings: what is set, canonical, and what goes back to its default.
@@ -260,7 +172,7 @@ impl Change {
         let set = canonical("set", set)?;
         let names = unset
             .iter()
-            .map(|name| Ok(known("unset", name)?.to_owned()));
+            .map(|name| Ok(known("unset", name)?.name.to_owned()));
         let unset = names.collect::<Result<Vec<_>, Refusal>>()?;
         for name in &unset {
             if set.contains_key(name) {
@@ -273,9 +185,11 @@ impl Change {
 
     /// Makes an unset of what is always written out a set to the default.
     pub fn write_out_roll(mut self, default_segment_bytes: u64) -> Self {
+        let mut defaults = Settings::new();
+        write_out_roll(&mut defaults, default_segment_bytes);
         for name in std::mem::take(&mut self.unset) {
-            match roll_default(&name, default_segment_bytes) {
-                Some(value) => drop(self.set.insert(name, value)),
+            match defaults.get(&name) {
+                Some(value) => drop(self.set.insert(name, value.clone())),
                 None => self.unset.push(name),
             }
         }
@@ -293,19 +207,22 @@ impl Change {
     }
 }
 
-fn roll_default(name: &str, default_segment_bytes: u64) -> Option<String> {
-    match name {
-        SEGMENT_BYTES => Some(default_segment_bytes.to_string()),
-        SEGMENT_MS => Some(values::NONE.to_string()),
-        _ => None,
+/// Adds the settings that decide where segments end, where they aren't set.
+pub fn write_out_roll(settings: &mut Settings, default_segment_bytes: u64) {
+    for (name, value) in [
+        (SEGMENT_BYTES.name, default_segment_bytes.to_string()),
+        (SEGMENT_MS.name, values::NONE.to_owned()),
+    ] {
+        settings.entry(name.to_owned()).or_insert(value);
     }
 }
 
-/// Adds the settings that decide where segments end, where they aren't set.
-pub fn write_out_roll(settings: &mut Settings, default_segment_bytes: u64) {
-    for name in [SEGMENT_BYTES, SEGMENT_MS] {
-        if let Some(value) = roll_default(name, default_segment_bytes) {
-            settings.entry(name.to_string()).or_insert(value);
+/// Adds what a new topic's record holds for the settings that it was not given. `is_on` tells whether a feature is active.
+pub(crate) fn write_out_initial(settings: &mut Settings, is_on: impl Fn(&'static str) -> bool) {
+    for row in ROWS.iter().filter(|row| row.feature.is_none_or(&is_on)) {
+        if let Some(value) = row.initial {
+            let entry = settings.entry(row.name.to_owned());
+            entry.or_insert_with(|| value.to_owned());
         }
     }
 }
@@ -317,9 +234,10 @@ pub fn number(settings: &Settings, name: &str) -> Option<u64> {
 
 /// Where segments are to end; `None` for a topic from before that was written out.
 pub fn roll(settings: &Settings) -> Option<RollSettings> {
+    let topic = TopicSettings::of(settings);
     Some(RollSettings {
-        segment_bytes: number(settings, SEGMENT_BYTES)?,
-        segment_span_us: number(settings, SEGMENT_MS).map(|ms| ms.saturating_mul(1000)),
+        segment_bytes: topic.segment_bytes?,
+        segment_span_us: topic.segment_ms.map(|ms| ms.saturating_mul(1000)),
     })
 }
 
@@ -454,6 +372,81 @@ mod tests {
                 .iter()
                 .all(|setting| setting.meaning.ends_with('.'))
         );
+    }
+
+    #[test]
+    fn rows_are_consistent() {
+        let numbers = ROWS
+            .iter()
+            .filter(|row| matches!(row.kind, Kind::Number(_)));
+        assert_eq!(numbers.count(), SETTINGS.len(), "numbers come first");
+        for row in ROWS {
+            assert!(row.meaning.ends_with('.'), "{}", row.name);
+            for name in [row.name].into_iter().chain(row.kafka) {
+                assert_eq!(known("", name).expect("known").name, row.name);
+                assert!(!IGNORED_CONFIGS.contains(&name), "{name}");
+            }
+            // A number's default may be in words.
+            let default = (!matches!(row.kind, Kind::Number(_))).then_some(row.default);
+            let values = [default, row.initial, row.kafka_initial]
+                .into_iter()
+                .flatten();
+            for value in values.chain(row.kind.choices().iter().copied()) {
+                assert_eq!(row.kind.canonical(value).as_deref(), Ok(value));
+            }
+        }
+    }
+
+    #[test]
+    fn stored_text_is_parsed_with_defaults() {
+        let parsed = |name, value| {
+            TopicSettings::of(&canonical("settings", &one(name, value)).expect("valid"))
+        };
+        let plain = parsed("retention.ms", "1s");
+        assert_eq!(
+            (plain.retention_ms, plain.retention_bytes),
+            (Some(1000), None)
+        );
+        assert_eq!((plain.max_batch_bytes, plain.transactions), (None, false));
+        assert_eq!(plain.cleanup_policy, CleanupPolicy::Delete);
+        assert_eq!(plain.timestamp_type, TimestampType::CreateTime);
+        for (value, deletes, compacts) in [
+            ("delete", true, false),
+            ("compact", false, true),
+            ("Delete, compact", true, true),
+        ] {
+            let policy = parsed("cleanup.policy", value).cleanup_policy;
+            assert_eq!((policy.deletes(), policy.compacts()), (deletes, compacts));
+        }
+        let stamped = parsed("message.timestamp.type", "LogAppendTime");
+        assert_eq!(stamped.timestamp_type, TimestampType::LogAppendTime);
+        assert!(parsed("transactions", "TRUE").transactions);
+        assert_eq!(
+            parsed("max.message.bytes", "256").max_batch_bytes,
+            Some(256)
+        );
+    }
+
+    #[test]
+    fn initial_values_replace_none_that_was_given() {
+        let (mut given, mut blank) = (one("segment_ms", "500"), Settings::new());
+        write_out_initial(&mut given, |_| false);
+        write_out_initial(&mut blank, |_| false);
+        assert_eq!(
+            (given, blank),
+            (one("segment_ms", "500"), one("segment_ms", "none"))
+        );
+    }
+
+    #[test]
+    fn a_ratio_is_from_0_to_1() {
+        for (value, stored) in [(".50", "0.5"), ("1.0", "1"), ("-0", "0")] {
+            assert_eq!(Kind::Ratio.canonical(value).as_deref(), Ok(stored));
+        }
+        for value in ["1.01", "-0.1", "NaN", "inf", "half", ""] {
+            let problem = Kind::Ratio.canonical(value).expect_err(value);
+            assert!(problem.ends_with("; allowed: 0 to 1"), "{problem}");
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@
 
 use crate::{
     config::{Limits, Settings},
-    controller::settings::{self, MAX_BATCH_BYTES},
+    controller::settings::{self, TopicSettings},
     failure::{Failure, Reason},
 };
 use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
@@ -71,7 +71,7 @@ impl BatchSizes {
 
     /// The limit on a batch as its producer sends it.
     pub fn of_topic(&self, topic: &settings::Settings) -> SizeLimit {
-        match settings::number(topic, MAX_BATCH_BYTES) {
+        match TopicSettings::of(topic).max_batch_bytes {
             None => self.default,
             Some(bytes) if bytes > self.ceiling.bytes => self.ceiling,
             Some(bytes) => SizeLimit {

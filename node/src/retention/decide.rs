@@ -22,13 +22,13 @@ pub struct Retention {
 
 impl Retention {
     pub fn of(settings: &Settings) -> Self {
-        if !settings::CLEANUP_POLICY.of(settings).contains("delete") {
+        let topic = settings::TopicSettings::of(settings);
+        if !topic.cleanup_policy.deletes() {
             return Self::default();
         }
-        let age_ms = settings::number(settings, "retention_ms");
         Self {
-            bytes: settings::number(settings, "retention_bytes"),
-            age_us: age_ms.map(|ms| ms.saturating_mul(1000)),
+            bytes: topic.retention_bytes,
+            age_us: topic.retention_ms.map(|ms| ms.saturating_mul(1000)),
         }
     }
 

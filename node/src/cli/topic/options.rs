@@ -3,59 +3,44 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
-use crate::controller::settings::{self, CHOICES, CLEANUP_POLICY, SETTINGS, Unit};
+use crate::controller::settings::{
+    self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TopicSettings, Unit,
+};
 use imprint_client::v1;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
 /// Prints every setting that a topic may have.
 pub(super) fn run(context: &Context) -> Result<(), CliError> {
-    let value: Value = SETTINGS
-        .iter()
-        .map(|setting| {
-            json!({
-                "name": setting.name,
-                "unit": unit(setting.unit),
-                "min": setting.min,
-                "max": setting.max,
-                "may_be_none": setting.may_be_none,
-                "default": setting.default,
-                "meaning": setting.meaning,
-            })
-        })
-        .chain(CHOICES.iter().map(|choice| {
-            json!({
-                "name": choice.name,
-                "unit": "choice",
-                "min": null,
-                "max": null,
-                "values": choice.values,
-                "may_be_none": false,
-                "default": choice.values[0],
-                "meaning": choice.meaning,
-            })
-        }))
-        .collect();
+    let value: Value = ROWS.iter().map(described).collect();
     output::document(context.format, &value, || {
         let mut table = Table::new(&["NAME", "ALLOWED", "DEFAULT", "MEANING"]);
-        for setting in SETTINGS {
+        for row in ROWS {
             table.row([
-                setting.name.to_owned(),
-                setting.range(),
-                setting.default.to_owned(),
-                setting.meaning.to_owned(),
-            ]);
-        }
-        for choice in CHOICES {
-            table.row([
-                choice.name.to_owned(),
-                choice.allowed(),
-                choice.values[0].to_owned(),
-                choice.meaning.to_owned(),
+                row.name.to_owned(),
+                row.kind.allowed(),
+                settings::show(row.name, row.default),
+                row.meaning.to_owned(),
             ]);
         }
         table.render()
     })
+}
+
+fn described(row: &Row) -> Value {
+    let mut value = match row.kind {
+        Kind::Number(range) => {
+            json!({"name": row.name, "unit": unit(range.unit), "min": range.min, "max": range.max})
+        }
+        Kind::Ratio => json!({"name": row.name, "unit": "ratio", "min": 0, "max": 1}),
+        kind => {
+            json!({"name": row.name, "unit": "choice", "min": null, "max": null, "values": kind.choices()})
+        }
+    };
+    value["may_be_none"] = matches!(row.kind, Kind::Number(range) if range.may_be_none).into();
+    value["default"] = row.default.into();
+    value["meaning"] = row.meaning.into();
+    value
 }
 
 fn unit(unit: Unit) -> &'static str {
@@ -73,13 +58,17 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
     for (name, value) in &topic.settings {
         rows.insert(name, Some(value));
     }
+    let parsed = TopicSettings::of(&topic.settings.clone().into_iter().collect());
     for (name, value) in rows {
         let shown = match (value, settings::find(name)) {
-            (Some(value), _) if name == CLEANUP_POLICY.name && value.contains("compact") => {
+            (Some(value), _) if name == CLEANUP_POLICY.name && parsed.cleanup_policy.compacts() => {
                 format!("{value} (nothing is compacted)")
             }
             (Some(value), _) => settings::show(name, value),
-            (None, setting) => format!("default: {}", setting.map_or("", |s| s.default)),
+            (None, setting) => {
+                let default = setting.map_or("", |setting| setting.default);
+                format!("default: {}", settings::show(name, default))
+            }
         };
         table.row([name.to_owned(), shown]);
     }

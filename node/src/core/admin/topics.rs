@@ -63,6 +63,8 @@ impl Admin {
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
         self.need_features(&settings, &[], context).await?;
+        let is_on = |feature| self.node.controller().versions.is_on(feature);
+        settings::write_out_initial(&mut settings, is_on);
         let mut token = [0; 16];
         self.entropy.fill(&mut token);
         Ok(Command::CreateTopic(CreateTopic {
@@ -108,9 +110,11 @@ impl Admin {
         unset: &[String],
         context: &CallContext,
     ) -> Result<(), Failure> {
-        for choice in settings::CHOICES {
-            if set.contains_key(choice.name) || unset.iter().any(|name| name == choice.name) {
-                Box::pin(self.control.need_feature(choice.feature, context)).await?;
+        for row in settings::ROWS {
+            if let Some(feature) = row.feature
+                && (set.contains_key(row.name) || unset.iter().any(|name| name == row.name))
+            {
+                Box::pin(self.control.need_feature(feature, context)).await?;
             }
         }
         Ok(())

@@ -2,13 +2,13 @@
 
 use super::{
     invalid, outcome,
-    settings::{self, Config, MAPPED},
+    settings::{self, Config},
 };
 use crate::{
     access::{Resource, Right},
     controller::{
         is_internal,
-        settings::{CLEANUP_POLICY, Change, Settings},
+        settings::{Change, Kind, Settings},
     },
     failure::Failure,
     listener::kafka::Call,
@@ -180,7 +180,7 @@ pub(crate) async fn alter_configs(
     };
     let mut results = Vec::new();
     for resource in request.resources {
-        let change = |_: &Settings| replacement(&resource.configs);
+        let change = |_: &Settings| replacement(call, &resource.configs);
         let (code, message) = outcome(
             &alter
                 .apply(resource.resource_type, &resource.resource_name, &change)
@@ -194,14 +194,21 @@ pub(crate) async fn alter_configs(
     AlterConfigsResponse::default().with_responses(results)
 }
 
-/// Sets these configs, and resets all others.
-fn replacement(configs: &[alter_configs_request::AlterableConfig]) -> Result<Change, Failure> {
+/// Sets these configs, and resets the others. No topic has a setting whose feature is not active.
+fn replacement(
+    call: &Call,
+    configs: &[alter_configs_request::AlterableConfig],
+) -> Result<Change, Failure> {
     let mut set = Settings::new();
     for config in configs.iter().filter(|config| config.value.is_some()) {
         settings::insert(&mut set, &config.name, config.value.as_deref())?;
     }
-    let all = MAPPED.iter().map(|(_, setting, ..)| setting.to_string());
-    let unset = all.filter(|setting| !set.contains_key(setting)).collect();
+    let is_on = |feature| call.core.controller().versions.is_on(feature);
+    let unset = settings::mapped()
+        .filter(|(_, row)| !row.spared_by_alter_configs && row.feature.is_none_or(is_on))
+        .map(|(_, row)| row.name.to_owned())
+        .filter(|name| !set.contains_key(name))
+        .collect();
     Ok(Change { set, unset })
 }
 
@@ -239,27 +246,27 @@ fn increment(
     let (mut change, mut seen) = (Change::default(), BTreeSet::new());
     for config in configs {
         let (name, value) = (config.name.as_str(), config.value.as_deref());
-        let Some(setting) = settings::setting_for(name)? else {
+        let Some(row) = settings::setting_for(name)? else {
             continue;
         };
-        if !seen.insert(setting) {
+        if !seen.insert(row.name) {
             return Err(invalid("resources", format!("{name} is listed twice")));
         }
         match config.config_operation {
             SET => settings::insert(&mut change.set, name, value)?,
-            DELETE => change.unset.push(setting.to_owned()),
-            operation @ (APPEND | SUBTRACT) if setting == CLEANUP_POLICY.name => {
+            DELETE => change.unset.push(row.name.to_owned()),
+            operation @ (APPEND | SUBTRACT) if matches!(row.kind, Kind::List(_)) => {
                 let given: Vec<_> = value
                     .unwrap_or_default()
                     .split(',')
                     .map(str::trim)
                     .collect();
-                let mut policies: Vec<_> = CLEANUP_POLICY.of(current).split(',').collect();
-                policies.retain(|policy| !given.contains(policy));
+                let mut items: Vec<_> = row.of(current).split(',').collect();
+                items.retain(|item| !given.contains(item));
                 if operation == APPEND {
-                    policies.extend(given);
+                    items.extend(given);
                 }
-                change.set.insert(setting.to_owned(), policies.join(","));
+                change.set.insert(row.name.to_owned(), items.join(","));
             }
             other => {
                 return Err(invalid(

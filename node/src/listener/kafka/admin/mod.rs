@@ -5,9 +5,8 @@ mod settings;
 mod topics;
 
 pub(super) use configs::{alter_configs, describe_configs, incremental_alter_configs};
-pub(super) use topics::{
-    create_partitions, create_topics, delete_records, delete_topics, initial_settings,
-};
+pub(super) use settings::initial_settings;
+pub(super) use topics::{create_partitions, create_topics, delete_records, delete_topics};
 
 use super::errors;
 use crate::failure::{Failure, Reason};

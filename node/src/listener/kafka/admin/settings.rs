@@ -2,10 +2,15 @@
 
 use super::invalid;
 use crate::{
-    controller::settings::{self, CLEANUP_POLICY, MAX_BATCH_BYTES, Settings, TIMESTAMP_TYPE},
+    config::keys,
+    controller::settings::{
+        self, IGNORED_CONFIGS, Kind, MAX_BATCH_BYTES, ROWS, Row, SEGMENT_BYTES, Settings,
+        TopicSettings,
+    },
     core::Core,
     failure::Failure,
 };
+use std::collections::BTreeMap;
 
 /// Kafka's `ConfigSource`.
 pub(super) const SOURCE_TOPIC: i8 = 1;
@@ -18,89 +23,46 @@ pub(super) enum Type {
     String = 2,
     Int = 3,
     Long = 5,
+    Double = 6,
     List = 7,
 }
 
-/// Topic config, topic setting, the broker config with its default, and type.
-pub(super) const MAPPED: [(&str, &str, &str, Type); 7] = [
-    (
-        "cleanup.policy",
-        CLEANUP_POLICY.name,
-        "log.cleanup.policy",
-        Type::List,
-    ),
-    (
-        "max.message.bytes",
-        "max_batch_bytes",
-        "message.max.bytes",
-        Type::Int,
-    ),
-    (
-        "message.timestamp.type",
-        TIMESTAMP_TYPE.name,
-        "log.message.timestamp.type",
-        Type::String,
-    ),
-    (
-        "retention.bytes",
-        "retention_bytes",
-        "log.retention.bytes",
-        Type::Long,
-    ),
-    (
-        "retention.ms",
-        "retention_ms",
-        "log.retention.ms",
-        Type::Long,
-    ),
-    (
-        "segment.bytes",
-        "segment_bytes",
-        "log.segment.bytes",
-        Type::Long,
-    ),
-    ("segment.ms", "segment_ms", "log.roll.ms", Type::Long),
-];
+impl Type {
+    fn of(kind: Kind) -> Self {
+        match kind {
+            Kind::Number(range) if i32::try_from(range.max).is_ok() => Self::Int,
+            Kind::Number(_) => Self::Long,
+            Kind::Ratio => Self::Double,
+            Kind::Boolean => Self::Boolean,
+            Kind::Choice(_) => Self::String,
+            Kind::List(_) => Self::List,
+        }
+    }
+}
 
-/// Accepted and dropped: they tune mechanisms that Imprint lacks, or that Raft replaces.
-const IGNORED: &[&str] = &[
-    "compression.gzip.level",
-    "compression.lz4.level",
-    "compression.type",
-    "compression.zstd.level",
-    "delete.retention.ms",
-    "file.delete.delay.ms",
-    "flush.messages",
-    "flush.ms",
-    "follower.replication.throttled.replicas",
-    "index.interval.bytes",
-    "leader.replication.throttled.replicas",
-    "max.compaction.lag.ms",
-    "message.downconversion.enable",
-    "message.format.version",
-    "message.timestamp.after.max.ms",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.difference.max.ms",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
-    "min.insync.replicas",
-    "preallocate",
-    "segment.index.bytes",
-    "segment.jitter.ms",
-    "unclean.leader.election.enable",
-];
+/// The topic configs that are settings, sorted, each with its row.
+pub(super) fn mapped() -> impl Iterator<Item = (&'static str, &'static Row)> {
+    let rows = ROWS.iter().filter_map(|row| Some((row.kafka?, row)));
+    rows.collect::<BTreeMap<_, _>>().into_iter()
+}
 
 /// The setting that a config maps to, or `None` if it is ignored.
-pub(super) fn setting_for(config: &str) -> Result<Option<&'static str>, Failure> {
-    let mapped = MAPPED.iter().find(|(name, ..)| *name == config);
-    if mapped.is_none() && !IGNORED.contains(&config) {
-        let supported = MAPPED.map(|(name, ..)| name).join(", ");
+pub(super) fn setting_for(config: &str) -> Result<Option<&'static Row>, Failure> {
+    let row = ROWS.iter().find(|row| row.kafka == Some(config));
+    if row.is_none() && !IGNORED_CONFIGS.contains(&config) {
+        let supported = Vec::from_iter(mapped().map(|(name, _)| name)).join(", ");
         return Err(invalid(
             "configs",
             format!("{config:?} is not supported; supported: {supported}"),
         ));
     }
-    Ok(mapped.map(|(_, setting, ..)| *setting))
+    Ok(row)
+}
+
+/// The settings of every topic that a Kafka client creates.
+pub(crate) fn initial_settings() -> Settings {
+    let initial = |row: &Row| Some((row.name.to_owned(), row.kafka_initial?.to_owned()));
+    ROWS.iter().filter_map(initial).collect()
 }
 
 /// Adds a config to `settings`. The native call validates the value.
@@ -109,28 +71,29 @@ pub(super) fn insert(
     config: &str,
     value: Option<&str>,
 ) -> Result<(), Failure> {
-    let Some(name) = setting_for(config)? else {
+    let Some(row) = setting_for(config)? else {
         return Ok(());
     };
     let value = value
         .ok_or_else(|| invalid("configs", format!("{config} has no value")))?
         .trim();
     // Kafka users write Long.MAX_VALUE for "never", and 0 or 1 for "at once".
-    let limit = settings::find(name).filter(|setting| setting.may_be_none);
-    let value = match (limit, value.parse::<u64>()) {
-        (Some(limit), Ok(number)) if number > limit.max => "none".to_owned(),
-        (Some(limit), Ok(number)) => number.max(limit.min).to_string(),
+    let value = match (row.kind, value.parse::<u64>()) {
+        (Kind::Number(limit), Ok(number)) if limit.may_be_none => match number > limit.max {
+            true => "none".to_owned(),
+            false => number.max(limit.min).to_string(),
+        },
         _ => value.to_owned(),
     };
-    settings.insert(name.to_owned(), value);
+    settings.insert(row.name.to_owned(), value);
     Ok(())
 }
 
 /// Kafka accepts any `max.message.bytes`, and applications ask for far more than they send. The node's ceiling takes its place.
 pub(super) fn lower_to_ceiling(core: &Core, settings: &mut Settings) {
     let ceiling = core.node.batch_sizes.ceiling.bytes;
-    if settings::number(settings, MAX_BATCH_BYTES).is_some_and(|bytes| bytes > ceiling) {
-        settings.insert(MAX_BATCH_BYTES.to_owned(), ceiling.to_string());
+    if TopicSettings::of(settings).max_batch_bytes > Some(ceiling) {
+        settings.insert(MAX_BATCH_BYTES.name.to_owned(), ceiling.to_string());
     }
 }
 
@@ -154,29 +117,40 @@ fn fixed(name: &'static str, value: impl ToString, kind: Type) -> Config {
 }
 
 /// The effective value of a setting, in Kafka's notation.
-fn value(core: &Core, settings: &Settings, name: &str) -> String {
-    let number = settings::number(settings, name);
-    match name {
-        "cleanup_policy" => CLEANUP_POLICY.of(settings).to_owned(),
-        "timestamp_type" if TIMESTAMP_TYPE.of(settings) == "create_time" => "CreateTime".to_owned(),
-        "timestamp_type" => "LogAppendTime".to_owned(),
-        MAX_BATCH_BYTES => core.node.batch_sizes.of_topic(settings).bytes.to_string(),
-        "segment_bytes" => number.unwrap_or(core.parts.segment_bytes).to_string(),
-        "segment_ms" => number.map_or(i64::MAX, u64::cast_signed).to_string(),
-        _ => number.map_or(-1, u64::cast_signed).to_string(),
+fn value(core: &Core, settings: &Settings, row: &Row) -> String {
+    let stored = row.of(settings);
+    match row.kafka_values.iter().find(|(own, _)| *own == stored) {
+        Some((_, kafkas)) => kafkas.to_string(),
+        None if row.name == MAX_BATCH_BYTES.name => {
+            core.node.batch_sizes.of_topic(settings).bytes.to_string()
+        }
+        None if row.name == SEGMENT_BYTES.name => {
+            let own = TopicSettings::of(settings).segment_bytes;
+            own.unwrap_or(core.parts.segment_bytes).to_string()
+        }
+        None if matches!(row.kind, Kind::Number(_)) => stored.parse().unwrap_or(-1_i64).to_string(),
+        None => stored.to_owned(),
     }
 }
 
-pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) -> Vec<Config> {
-    // These are stored even when the user has not set them.
+/// What a new topic stores even when the user has set nothing.
+fn implicit(core: &Core) -> Settings {
     let mut implicit = Settings::new();
     settings::write_out_roll(&mut implicit, core.parts.segment_bytes);
-    let mapped = MAPPED.map(|(name, setting, _, kind)| Config {
+    settings::write_out_initial(&mut implicit, |feature| {
+        core.controller().versions.is_on(feature)
+    });
+    implicit
+}
+
+pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) -> Vec<Config> {
+    let implicit = implicit(core);
+    let mapped = mapped().map(|(name, row)| Config {
         name,
-        value: value(core, settings, setting),
-        kind,
-        source: match settings.get(setting) {
-            Some(own) if implicit.get(setting) != Some(own) => SOURCE_TOPIC,
+        value: value(core, settings, row),
+        kind: Type::of(row.kind),
+        source: match settings.get(row.name) {
+            Some(own) if implicit.get(row.name) != Some(own) => SOURCE_TOPIC,
             _ => SOURCE_DEFAULT,
         },
         read_only: false,
@@ -186,16 +160,19 @@ pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) 
         fixed("min.insync.replicas", replication / 2 + 1, Type::Int),
         fixed("unclean.leader.election.enable", false, Type::Boolean),
     ];
-    mapped.into_iter().chain(facts).collect()
+    mapped.chain(facts).collect()
 }
 
 pub(super) fn broker_configs(core: &Core) -> Vec<Config> {
-    let defaults = MAPPED
-        .map(|(_, setting, name, kind)| fixed(name, value(core, &Settings::new(), setting), kind));
+    let implicit = implicit(core);
+    let defaults = mapped().filter_map(|(_, row)| {
+        let value = value(core, &implicit, row);
+        Some(fixed(row.kafka_broker?, value, Type::of(row.kind)))
+    });
     let facts = [
         fixed(
             "auto.create.topics.enable",
-            core.node.settings.flag("kafka.auto_create_topics"),
+            core.node.settings.get(keys::KAFKA_AUTO_CREATE_TOPICS),
             Type::Boolean,
         ),
         fixed("broker.id", core.node_id().0, Type::Int),
@@ -207,11 +184,11 @@ pub(super) fn broker_configs(core: &Core) -> Vec<Config> {
         fixed("delete.topic.enable", true, Type::Boolean),
         fixed(
             "num.partitions",
-            core.node.settings.integer("kafka.default_partitions"),
+            core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS),
             Type::Int,
         ),
     ];
-    defaults.into_iter().chain(facts).collect()
+    defaults.chain(facts).collect()
 }
 
 #[cfg(test)]
@@ -219,11 +196,31 @@ mod tests {
     use super::*;
 
     #[test]
+    fn configs_have_kafkas_types() {
+        let types = mapped().map(|(name, row)| (name, Type::of(row.kind) as i8));
+        let types: BTreeMap<_, _> = types.collect();
+        for (name, kind) in [
+            ("cleanup.policy", Type::List),
+            ("max.message.bytes", Type::Int),
+            ("message.timestamp.type", Type::String),
+            ("retention.bytes", Type::Long),
+            ("retention.ms", Type::Long),
+            ("segment.bytes", Type::Long),
+            ("segment.ms", Type::Long),
+        ] {
+            assert_eq!(types[name], kind as i8, "{name}");
+        }
+    }
+
+    #[test]
     fn every_accepted_config_is_documented() {
         let page =
             std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka.md"));
         let page = page.expect("docs/kafka.md");
-        for name in MAPPED.map(|(name, ..)| name).iter().chain(IGNORED) {
+        for name in mapped()
+            .map(|(name, _)| name)
+            .chain(IGNORED_CONFIGS.iter().copied())
+        {
             assert!(page.contains(&format!("`{name}`")), "{name}");
         }
     }

@@ -2,10 +2,7 @@
 
 use super::{invalid, outcome, settings};
 use crate::{
-    controller::{
-        is_internal,
-        settings::{Settings, TRANSACTIONS},
-    },
+    controller::is_internal,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
     request::CallContext,
@@ -79,16 +76,11 @@ pub(crate) async fn create_topics(
     CreateTopicsResponse::default().with_topics(results)
 }
 
-/// The settings of every topic that a Kafka client creates.
-pub(crate) fn initial_settings() -> Settings {
-    Settings::from([(TRANSACTIONS.name.to_owned(), true.to_string())])
-}
-
 fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicRequest, Failure> {
     if !topic.assignments.is_empty() {
         return Err(manual_assignment());
     }
-    let mut settings = initial_settings();
+    let mut settings = settings::initial_settings();
     for config in &topic.configs {
         settings::insert(&mut settings, &config.name, config.value.as_deref())?;
     }

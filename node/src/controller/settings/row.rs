@@ -1,0 +1,299 @@
+//! What a row of the table of topic settings says, and how each kind of value is checked and read.
+
+use super::{ROWS, Setting, Settings, Unit};
+use crate::{controller::setting_values as values, units::UnitError};
+use std::collections::BTreeSet;
+
+/// One topic setting.
+#[derive(Debug)]
+pub(crate) struct Row {
+    pub name: &'static str,
+    pub kind: Kind,
+    /// What holds while a topic's record has no value: canonical text, or words that say where the value comes from.
+    pub default: &'static str,
+    pub meaning: &'static str,
+    /// Must be active before the setting is proposed, since older replicas would reject the command.
+    pub feature: Option<&'static str>,
+    /// Written to the record of a new topic that gives no value, if the feature is active. Existing topics keep `default`.
+    pub initial: Option<&'static str>,
+    /// Kafka's topic config. Native calls accept it as an alias.
+    pub kafka: Option<&'static str>,
+    /// The broker config that shows its default.
+    pub kafka_broker: Option<&'static str>,
+    /// Values, or the `default`, that Kafka spells differently. Otherwise `none` is -1 and the rest is the same.
+    pub kafka_values: &'static [(&'static str, &'static str)],
+    /// The value of a topic that a Kafka client creates.
+    pub kafka_initial: Option<&'static str>,
+    /// Whether AlterConfigs, which resets the configs that it does not list, leaves this one alone.
+    pub spared_by_alter_configs: bool,
+}
+
+impl Row {
+    /// What a row has unless it says otherwise.
+    pub(super) const PLAIN: Self = Self {
+        name: "",
+        kind: Kind::Boolean,
+        default: "",
+        meaning: "",
+        feature: None,
+        initial: None,
+        kafka: None,
+        kafka_broker: None,
+        kafka_values: &[],
+        kafka_initial: None,
+        spared_by_alter_configs: false,
+    };
+
+    /// Its text for a topic with these settings. Code that acts on the value reads [`super::TopicSettings`].
+    pub fn of<'a>(&self, settings: &'a Settings) -> &'a str {
+        settings.get(self.name).map_or(self.default, String::as_str)
+    }
+
+    /// Whether `name` is its own or Kafka's, ignoring case and the kind of separator.
+    pub(super) fn is_named(&self, name: &str) -> bool {
+        let plain = |name: &str| name.to_ascii_lowercase().replace(['.', '-'], "_");
+        let name = plain(name);
+        name == self.name || self.kafka.is_some_and(|kafka| name == plain(kafka))
+    }
+}
+
+/// The values that a setting allows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Kind {
+    Number(Range),
+    /// From 0 to 1.
+    #[cfg_attr(not(test), expect(dead_code, reason = "no setting is a ratio"))]
+    Ratio,
+    Boolean,
+    Choice(&'static [&'static str]),
+    /// A choice between lists of words with commas.
+    List(&'static [&'static str]),
+}
+
+impl Kind {
+    /// Every value; empty for numbers and ratios.
+    pub fn choices(self) -> &'static [&'static str] {
+        match self {
+            Self::Number(_) | Self::Ratio => &[],
+            Self::Boolean => &["false", "true"],
+            Self::Choice(choices) | Self::List(choices) => choices,
+        }
+    }
+
+    /// The allowed values in words.
+    pub fn allowed(self) -> String {
+        match self {
+            Self::Number(range) => {
+                let none = if range.may_be_none { " or none" } else { "" };
+                let [min, max] = [range.min, range.max].map(|end| values::show(range.unit, end));
+                format!("{min} to {max}{none}")
+            }
+            Self::Ratio => "0 to 1".to_owned(),
+            _ => self.choices().join(" or "),
+        }
+    }
+
+    /// A value as it is stored: a plain number, `none`, or one of the choices.
+    pub(super) fn canonical(self, value: &str) -> Result<String, String> {
+        let canonical = match self {
+            Self::Number(range) => range.canonical(value),
+            Self::Ratio => match value.parse::<f64>() {
+                // `abs` removes the sign of -0.
+                Ok(ratio) if (0.0..=1.0).contains(&ratio) => Ok(ratio.abs().to_string()),
+                Ok(_) => Err(OUT_OF_RANGE.to_owned()),
+                Err(_) => Err("not a number".to_owned()),
+            },
+            _ => {
+                let given = words(value);
+                let found = self.choices().iter().find(|known| words(known) == given);
+                found
+                    .map(ToString::to_string)
+                    .ok_or_else(|| "unknown".to_owned())
+            }
+        };
+        canonical.map_err(|problem| format!("{value:?} is {problem}; allowed: {}", self.allowed()))
+    }
+}
+
+const OUT_OF_RANGE: &str = "out of range";
+
+/// Ignores case, word separators and order, so that Kafka's `LogAppendTime` and `delete, compact` match.
+fn words(list: &str) -> BTreeSet<String> {
+    let plain = |word: &str| word.to_ascii_lowercase().replace([' ', '_', '-'], "");
+    list.split(',').map(plain).collect()
+}
+
+/// The sizes or durations that a setting allows.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Range {
+    pub unit: Unit,
+    pub min: u64,
+    pub max: u64,
+    /// `none` is a value, and stands for no limit.
+    pub may_be_none: bool,
+    applied_min: u64,
+}
+
+impl Range {
+    pub(super) const fn new(unit: Unit, min: u64, max: u64) -> Self {
+        Self {
+            unit,
+            min,
+            max,
+            may_be_none: false,
+            applied_min: min,
+        }
+    }
+
+    pub(super) const fn or_none(mut self) -> Self {
+        self.may_be_none = true;
+        self
+    }
+
+    /// Commands are applied with the lower minimum of an earlier version, since replicas of all versions must decide alike.
+    pub(super) const fn applied_from(mut self, min: u64) -> Self {
+        self.applied_min = min;
+        self
+    }
+
+    fn canonical(self, value: &str) -> Result<String, String> {
+        match values::parse(self.unit, value) {
+            Ok(Some(number)) if (self.applied_min..=self.max).contains(&number) => {
+                Ok(number.to_string())
+            }
+            Ok(None) if self.may_be_none => Ok(values::NONE.to_owned()),
+            Ok(_) | Err(UnitError::Overflow) => Err(OUT_OF_RANGE.to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}
+
+/// How many rows at the start are numbers.
+pub(super) const fn count_numbers(rows: &[Row]) -> usize {
+    match rows {
+        [
+            Row {
+                kind: Kind::Number(_),
+                ..
+            },
+            rest @ ..,
+        ] => 1 + count_numbers(rest),
+        _ => 0,
+    }
+}
+
+/// The first `N` rows, which are numbers, as the public type.
+pub(super) const fn numbers<const N: usize>() -> [Setting; N] {
+    const fn setting(row: &Row) -> Setting {
+        let Kind::Number(Range {
+            unit,
+            min,
+            max,
+            may_be_none,
+            ..
+        }) = row.kind
+        else {
+            panic!("not a number");
+        };
+        let Row {
+            name,
+            default,
+            meaning,
+            ..
+        } = *row;
+        Setting {
+            name,
+            unit,
+            min,
+            max,
+            may_be_none,
+            default,
+            meaning,
+        }
+    }
+    let (mut settings, mut at) = ([const { setting(&ROWS[0]) }; N], 0);
+    while at < N {
+        settings[at] = setting(&ROWS[at]);
+        at += 1;
+    }
+    settings
+}
+
+/// The type of a field of [`super::TopicSettings`].
+pub(super) trait Value {
+    /// From canonical text, or from a row's default.
+    fn read(text: &str) -> Self;
+}
+
+/// `None` for `none`, and for a default that comes from elsewhere.
+impl Value for Option<u64> {
+    fn read(text: &str) -> Self {
+        text.parse().ok()
+    }
+}
+
+impl Value for u64 {
+    fn read(text: &str) -> Self {
+        text.parse().unwrap_or_default()
+    }
+}
+
+impl Value for f64 {
+    fn read(text: &str) -> Self {
+        text.parse().unwrap_or_default()
+    }
+}
+
+impl Value for bool {
+    fn read(text: &str) -> Self {
+        text == "true"
+    }
+}
+
+/// Declares the enum of a choice, with the text of each variant. A value from a newer version reads as the first.
+macro_rules! choices {
+    ($name:ident { $first:ident = $first_text:literal, $($variant:ident = $text:literal,)* }) => {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub(crate) enum $name {
+            $first,
+            $($variant,)*
+        }
+
+        impl $name {
+            const VALUES: &'static [&'static str] = &[$first_text, $($text),*];
+        }
+
+        impl super::row::Value for $name {
+            fn read(text: &str) -> Self {
+                match text {
+                    $($text => Self::$variant,)*
+                    _ => Self::$first,
+                }
+            }
+        }
+    };
+}
+pub(super) use choices;
+
+/// Declares a constant for each row, `ROWS`, and `TopicSettings` with a field for each. The field's name is the setting's.
+macro_rules! topic_settings {
+    ($($row:ident, $field:ident: $value:ty { $($key:ident: $given:expr,)* })*) => {
+        $(pub(crate) const $row: super::Row =
+            super::Row { name: stringify!($field), $($key: $given,)* ..super::Row::PLAIN };)*
+
+        pub(crate) const ROWS: &[super::Row] = &[$($row),*];
+
+        /// The settings of one topic, parsed, with the defaults of those that its record lacks.
+        #[derive(Debug, Clone, Copy)]
+        pub(crate) struct TopicSettings {
+            $(pub $field: $value,)*
+        }
+
+        impl TopicSettings {
+            pub fn of(settings: &super::Settings) -> Self {
+                Self { $($field: super::row::Value::read($row.of(settings)),)* }
+            }
+        }
+    };
+}
+pub(super) use topic_settings;

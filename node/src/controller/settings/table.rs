@@ -1,0 +1,126 @@
+//! Every topic setting, declared once. Checks, aliases, `imprint topic options` and Kafka's configs follow these rows.
+//!
+//! Numbers come first, sorted by name. [`super::Row`] explains the fields.
+
+use super::{
+    Unit,
+    row::{Kind, Range, choices, topic_settings},
+};
+use crate::version;
+
+const HUNDRED_YEARS_MS: u64 = 36_500 * 86_400_000;
+/// Below this, no message with a key or a header fits.
+pub(super) const LEAST_BATCH_BYTES: u64 = 1 << 10;
+
+topic_settings! {
+    MAX_BATCH_BYTES, max_batch_bytes: Option<u64> {
+        kind: Kind::Number(Range::new(Unit::Bytes, LEAST_BATCH_BYTES, 64 << 20).applied_from(256)),
+        default: "limits.max_batch_bytes of each node",
+        meaning: "Largest batch as its producer sends it, at most limits.max_topic_batch_bytes. Above 4190208, gRPC clients other than Imprint's must raise their message limit.",
+        kafka: Some("max.message.bytes"),
+        kafka_broker: Some("message.max.bytes"),
+    }
+    RETENTION_BYTES, retention_bytes: Option<u64> {
+        kind: Kind::Number(Range::new(Unit::Bytes, 0, 1 << 60).or_none()),
+        default: "none",
+        meaning: "Size to retain per partition: the oldest segment is deleted once the others hold this much. Deletes the active segment only if this is below 256 and full disks refuse writes.",
+        kafka: Some("retention.bytes"),
+        kafka_broker: Some("log.retention.bytes"),
+    }
+    RETENTION_MS, retention_ms: Option<u64> {
+        kind: Kind::Number(Range::new(Unit::Milliseconds, 1, HUNDRED_YEARS_MS).or_none()),
+        default: "none",
+        meaning: "How long messages are kept. Older ones become unreadable at the next retention check, or up to 0.1% of this time later; a segment file is deleted when all its messages have expired.",
+        kafka: Some("retention.ms"),
+        kafka_broker: Some("log.retention.ms"),
+    }
+    SEGMENT_BYTES, segment_bytes: Option<u64> {
+        kind: Kind::Number(Range::new(Unit::Bytes, 64 << 10, 16 << 30)),
+        default: "storage.segment_bytes of the node that handles the request",
+        meaning: "Size at which the log rolls to a new segment. Disk space is freed in whole segments.",
+        kafka: Some("segment.bytes"),
+        kafka_broker: Some("log.segment.bytes"),
+    }
+    SEGMENT_MS, segment_ms: Option<u64> {
+        kind: Kind::Number(Range::new(Unit::Milliseconds, 100, HUNDRED_YEARS_MS).or_none()),
+        default: "none",
+        meaning: "The log rolls to a new segment when a batch is this much newer than the segment's first. With none, a topic that has retention_ms uses a tenth of that, at least 1s.",
+        initial: Some("none"),
+        kafka: Some("segment.ms"),
+        kafka_broker: Some("log.roll.ms"),
+        kafka_values: &[("none", "9223372036854775807")],
+    }
+    CLEANUP_POLICY, cleanup_policy: CleanupPolicy {
+        kind: Kind::List(CleanupPolicy::VALUES),
+        default: "delete",
+        meaning: "Without delete, retention is off. With compact, Kafka producers must send keys, but nothing is compacted.",
+        feature: Some(version::KAFKA),
+        kafka: Some("cleanup.policy"),
+        kafka_broker: Some("log.cleanup.policy"),
+    }
+    TIMESTAMP_TYPE, timestamp_type: TimestampType {
+        kind: Kind::Choice(TimestampType::VALUES),
+        default: "create_time",
+        meaning: "Whether Kafka consumers see the producer's time or the server's, for records from Kafka producers.",
+        feature: Some(version::KAFKA),
+        kafka: Some("message.timestamp.type"),
+        kafka_broker: Some("log.message.timestamp.type"),
+        kafka_values: &[("create_time", "CreateTime"), ("log_append_time", "LogAppendTime")],
+    }
+    TRANSACTIONS, transactions: bool {
+        kind: Kind::Boolean,
+        default: "false",
+        meaning: "Whether producers may write transactions, which older native clients cannot read. Topics created through Kafka start with true.",
+        feature: Some(version::TRANSACTIONS),
+        kafka_initial: Some("true"),
+    }
+}
+
+choices!(CleanupPolicy {
+    Delete = "delete",
+    Compact = "compact",
+    CompactAndDelete = "compact,delete",
+});
+
+impl CleanupPolicy {
+    pub fn deletes(self) -> bool {
+        self != Self::Compact
+    }
+
+    pub fn compacts(self) -> bool {
+        self != Self::Delete
+    }
+}
+
+choices!(TimestampType {
+    CreateTime = "create_time",
+    LogAppendTime = "log_append_time",
+});
+
+/// Kafka's topic configs that are accepted and dropped: they tune mechanisms that Imprint lacks, or that Raft replaces.
+pub(crate) const IGNORED_CONFIGS: &[&str] = &[
+    "compression.gzip.level",
+    "compression.lz4.level",
+    "compression.type",
+    "compression.zstd.level",
+    "delete.retention.ms",
+    "file.delete.delay.ms",
+    "flush.messages",
+    "flush.ms",
+    "follower.replication.throttled.replicas",
+    "index.interval.bytes",
+    "leader.replication.throttled.replicas",
+    "max.compaction.lag.ms",
+    "message.downconversion.enable",
+    "message.format.version",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.difference.max.ms",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "min.insync.replicas",
+    "preallocate",
+    "segment.index.bytes",
+    "segment.jitter.ms",
+    "unclean.leader.election.enable",
+];

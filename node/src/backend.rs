@@ -191,6 +191,18 @@ pub trait Replica: Send + Sync {
     async fn batch_length(&self, _offset: u64) -> Option<u64> {
         None
     }
+    /// As [`Replica::read`], unless the first batch is larger than `max_bytes`: then the inner error is its size.
+    async fn read_at_most(
+        &self,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<Result<ReadBatches, u64>, ReadError> {
+        match self.batch_length(offset).await {
+            Some(first) if first > max_bytes => Ok(Err(first)),
+            _ => self.read(offset, below, max_bytes).await.map(Ok),
+        }
+    }
     /// The last epoch not above the given one, and the first offset of a later one or the log's end. Epoch 0: none known.
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64);
     /// How long ago it last knew that it was up to date. Zero only on a leader; `None`: not since it was opened.

@@ -306,12 +306,21 @@ impl Replica for RaftReplica {
         read.map(in_pieces)
     }
 
-    async fn batch_length(&self, offset: u64) -> Option<u64> {
-        if let Some(read) = self.journal().read_stamped_cached(offset, u64::MAX, 0) {
-            return Some(read.batches.first()?.len());
+    async fn read_at_most(
+        &self,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<Result<ReadBatches, u64>, ReadError> {
+        if let Some(read) = self.journal().read_stamped_cached(offset, below, max_bytes) {
+            return Ok(match read.batches.first() {
+                Some(first) if first.len() > max_bytes => Err(first.len()),
+                _ => Ok(in_pieces(read)),
+            });
         }
-        let stored = self.off_runtime(move |journal| Ok(journal.stored_batch_length(offset)));
-        stored.await.ok()?
+        let read =
+            self.off_runtime(move |journal| journal.read_stamped_at_most(offset, below, max_bytes));
+        Ok(read.await?.map(in_pieces))
     }
 
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {

@@ -7,7 +7,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch, peek_length};
+use imprint_proto::batch::{BatchError, HEADER_LEN, StampedBatch, peek_length};
 
 use super::config::ReadError;
 use super::log_metadata::LogMetadata;
@@ -99,6 +99,14 @@ impl Budget {
         Self {
             left: bytes,
             used: false,
+        }
+    }
+
+    /// A limit that holds for the first entry too.
+    fn strict(bytes: u64) -> Self {
+        Self {
+            left: bytes,
+            used: true,
         }
     }
 
@@ -351,14 +359,40 @@ impl Journal {
         below: u64,
         max_bytes: u64,
     ) -> Result<StampedRead, ReadError> {
-        self.read_from(Source::Disk, offset, below, max_bytes)
+        self.read_from(Source::Disk, offset, below, Budget::new(max_bytes))
+    }
+
+    /// As [`Journal::read_stamped`], unless the first batch is larger than `max_bytes`: then the inner error is its size, and it is
+    /// not read from the disk.
+    ///
+    /// # Errors
+    /// As for [`Journal::read_stamped`].
+    pub fn read_stamped_at_most(
+        &self,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<Result<StampedRead, u64>, ReadError> {
+        let read = self.read_from(Source::Disk, offset, below, Budget::strict(max_bytes))?;
+        if !read.batches.is_empty() {
+            return Ok(Ok(read));
+        }
+        let first = match self.read_stamped_cached(offset, below, 0) {
+            Some(cached) => cached.batches.first().map(StampedBatch::len),
+            None => self.stored_batch_length(offset),
+        };
+        match first {
+            Some(first) if first > max_bytes => Ok(Err(first)),
+            // There is no batch to read, or its header is unreadable now: the plain read tells which.
+            _ => self.read_stamped(offset, below, max_bytes).map(Ok),
+        }
     }
 
     /// As [`Journal::read_stamped_cached`], but a read of moderate size may also come from the page cache. Never blocks.
     pub fn try_read_stamped(&self, offset: u64, below: u64, max_bytes: u64) -> Option<StampedRead> {
         match max_bytes <= super::page_cache::MAX_BYTES {
             true => self
-                .read_from(Source::PageCache, offset, below, max_bytes)
+                .read_from(Source::PageCache, offset, below, Budget::new(max_bytes))
                 .ok(),
             false => self.read_stamped_cached(offset, below, max_bytes),
         }
@@ -369,9 +403,8 @@ impl Journal {
         source: Source,
         offset: u64,
         below: u64,
-        max_bytes: u64,
+        mut budget: Budget,
     ) -> Result<StampedRead, ReadError> {
-        let mut budget = Budget::new(max_bytes);
         let mut batches: Vec<StampedBatch> = Vec::new();
         let (mut at, mut tries) = (offset, 0);
         loop {
@@ -511,16 +544,17 @@ impl Journal {
         first: &Located,
         bytes: Vec<u8>,
     ) -> Result<Vec<StampedBatch>, ReadError> {
-        let mut rest = without_partial_batch(bytes);
+        let mut whole = whole_batches(bytes);
         let segment = &run.segment;
         let mut batches = Vec::new();
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
-        while offset < below && (batches.len() as u64) < run.max_count {
-            let Some(batch) = split_off_batch(&mut rest, self.group, offset, stamp)
-                .map_err(|found| corrupt(segment, pos, offset, found))?
-            else {
-                break;
-            };
+        while offset < below
+            && (batches.len() as u64) < run.max_count
+            && let Some(bytes) = whole.next()
+        {
+            let batch = bytes
+                .and_then(|bytes| verify_batch(bytes, self.group, offset, stamp))
+                .map_err(|error| corrupt(segment, pos, offset, error.to_string()))?;
             pos += batch.len();
             offset = batch.next_offset();
             stamp = batch.base_timestamp();
@@ -533,43 +567,38 @@ impl Journal {
     }
 }
 
-/// Frees a trailing partial batch, which the whole ones would keep in memory outside any budget. Its header stays, so that
-/// corruption there is still reported.
-fn without_partial_batch(mut bytes: Vec<u8>) -> Bytes {
-    let mut end = 0;
-    while let Ok(len) = peek_length(&bytes[end..])
-        && len <= (bytes.len() - end) as u64
-    {
-        end += len as usize;
+/// Splits `bytes` into whole batches, not yet verified; an invalid header is the last item. Frees a trailing partial batch, which
+/// the whole ones would keep in memory outside any budget.
+fn whole_batches(mut bytes: Vec<u8>) -> impl Iterator<Item = Result<Bytes, BatchError>> {
+    let (mut lengths, mut end, mut invalid) = (Vec::new(), 0, None);
+    while invalid.is_none() && bytes.len() - end >= HEADER_LEN {
+        match peek_length(&bytes[end..]) {
+            Ok(len) if len > (bytes.len() - end) as u64 => break,
+            Ok(len) => {
+                lengths.push(len as usize);
+                end += len as usize;
+            }
+            Err(error) => invalid = Some(error),
+        }
     }
-    bytes.truncate(end + HEADER_LEN);
-    bytes.into_boxed_slice().into()
+    bytes.truncate(end);
+    let mut rest = Bytes::from(bytes.into_boxed_slice());
+    let batches = lengths.into_iter().map(move |len| Ok(rest.split_to(len)));
+    batches.chain(invalid.map(Err))
 }
 
-/// Splits the next batch off `rest` and verifies it; `None` if it is incomplete.
-fn split_off_batch(
-    rest: &mut Bytes,
+fn verify_batch(
+    bytes: Bytes,
     group: u64,
     offset: u64,
     stamp: u64,
-) -> Result<Option<StampedBatch>, String> {
-    if rest.len() < HEADER_LEN {
-        return Ok(None);
-    }
-    let text = |error: imprint_proto::batch::BatchError| error.to_string();
-    let header = BatchHeader::decode_checked(rest).map_err(text)?;
-    let Some(len) = usize::try_from(header.batch_length)
-        .ok()
-        .filter(|len| *len <= rest.len())
-    else {
-        return Ok(None);
-    };
+) -> Result<StampedBatch, BatchError> {
     if crate::planted::Bug::SkipChecksum.is_planted() {
-        return Ok(StampedBatch::from_contiguous(rest.split_to(len)).ok());
+        return StampedBatch::from_contiguous(bytes);
     }
-    let batch = StampedBatch::verify(rest.split_to(len), group).map_err(text)?;
-    batch.verify_chain(offset, stamp).map_err(text)?;
-    Ok(Some(batch))
+    let batch = StampedBatch::verify(bytes, group)?;
+    batch.verify_chain(offset, stamp)?;
+    Ok(batch)
 }
 
 /// Bytes read from a segment at a time, unless one batch is larger.

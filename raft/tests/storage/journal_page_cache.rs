@@ -38,3 +38,25 @@ fn a_read_from_the_page_cache_equals_the_blocking_read() {
         }
     }
 }
+
+#[test]
+fn a_bounded_read_equals_the_plain_read_or_gives_the_size_of_a_larger_first_batch() {
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let io = io_on(Arc::new(RealDisk), Arc::new(InlineOffload));
+    let journal = open_in(io, dir.path(), small()).unwrap().journal;
+    fill(&journal);
+    let end = journal.next_offset();
+    let bounded = |offset, max_bytes| {
+        let read = journal.read_stamped_at_most(offset, end, max_bytes);
+        read.unwrap().map(|read| read.batches)
+    };
+    for offset in 0..end {
+        let first = journal.read_stamped(offset, end, 1).unwrap().batches[0].len();
+        assert_eq!(bounded(offset, first - 1), Err(first));
+        for max_bytes in [first, first + 2_500, 1 << 20] {
+            let plain = journal.read_stamped(offset, end, max_bytes).unwrap();
+            assert_eq!(bounded(offset, max_bytes), Ok(plain.batches));
+        }
+    }
+    assert_eq!(bounded(end, 1), Ok(Vec::new()));
+}

@@ -1,9 +1,9 @@
 //! Partition access for clients that route by themselves, as Kafka's do: writes are never forwarded.
 //!
-//! Nothing here checks rights.
+//! The caller checks rights before it looks up a partition.
 
 use super::{
-    CONTROLLER, Core, Polled,
+    CONTROLLER, Core, Cursor, Located, Lookup, ReadLimits, Sink,
     produce::pipeline::Pipeline,
     routing::{
         leader::linearize_failure,
@@ -19,7 +19,13 @@ use crate::{
     request::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+/// A replica that has been out of touch for this long sends its consumers elsewhere.
+const MAX_STALENESS: Duration = Duration::from_secs(10);
 
 /// A partition with its replica on this node.
 pub(crate) struct Hosted {
@@ -34,6 +40,28 @@ impl Hosted {
             .linearize(context.deadline)
             .await
             .map_err(linearize_failure)
+    }
+
+    /// Whether the replica is current enough to serve consumers.
+    pub async fn is_current(&self, context: &CallContext) -> bool {
+        match self.replica.staleness() {
+            Some(age) => age < MAX_STALENESS,
+            // Its high watermark is not known yet, and a low one would look like the end of the log.
+            None => self.replica.is_leader() && self.confirm_leadership(context).await.is_ok(),
+        }
+    }
+
+    /// The term in which an offset was written, or the current one for the end of the log.
+    pub fn term_at(&self, offset: u64) -> u64 {
+        let (mut low, mut high) = (0, self.replica.epoch());
+        while low < high {
+            let middle = low.midpoint(high);
+            match self.replica.end_of_epoch(middle).1 > offset {
+                true => high = middle,
+                false => low = middle + 1,
+            }
+        }
+        low
     }
 }
 
@@ -91,26 +119,54 @@ impl Core {
         self.router.state_at(found, node, context).await
     }
 
-    /// Reads by Poll's rules, without waiting for new messages.
-    pub(crate) async fn read_hosted(
+    /// A follower in `rack` that has `offset` and that the client can reach, if this is a leader in another rack.
+    pub(crate) async fn follower_in_rack(
         &self,
         hosted: &Hosted,
+        rack: &str,
         offset: u64,
-        max_bytes: u64,
+        is_reachable: impl Fn(NodeId) -> bool,
+        context: &CallContext,
+    ) -> Option<NodeId> {
+        let (own, state) = (self.node_id(), self.controller());
+        if rack.is_empty() || state.rack(own) == Some(rack) || !hosted.replica.is_leader() {
+            return None;
+        }
+        let commit = hosted.replica.offsets().commit;
+        for node in hosted.found.nodes() {
+            if state.rack(node) == Some(rack)
+                && self.node.is_alive(node)
+                && is_reachable(node)
+                && let Ok(follower) = self.replica_state(&hosted.found, node, context).await
+                && follower.leader == own.0
+                && (follower.start..=follower.end).contains(&offset)
+                && follower.end >= commit
+            {
+                return Some(node);
+            }
+        }
+        None
+    }
+
+    /// Reads from several partitions into their cursors. Each round of reads runs under a new `context`.
+    pub(crate) async fn read_many<S: Sink>(
+        &self,
+        cursors: &mut [&mut Cursor<S>],
+        limits: ReadLimits,
+        context: impl Fn() -> CallContext,
+    ) {
+        self.fetch.read_many(cursors, limits, context).await
+    }
+
+    /// Finds an offset that is visible at this isolation level. The caller has confirmed the replica's leadership.
+    pub(crate) async fn locate(
+        &self,
+        hosted: &Hosted,
+        lookup: Lookup,
         isolation: v1::Isolation,
         context: &CallContext,
-    ) -> Result<Polled, Failure> {
-        let request = v1::PollRequest {
-            topic: hosted.found.topic.name.clone(),
-            partition: hosted.found.index,
-            isolation: isolation.into(),
-            position: Some(v1::Position {
-                at: Some(v1::position::At::Offset(offset)),
-            }),
-            max_bytes: u32::try_from(max_bytes.max(1)).unwrap_or(u32::MAX),
-            ..Default::default()
-        };
-        Box::pin(self.fetch.poll_in_pieces(request, context)).await
+    ) -> Result<Option<Located>, Failure> {
+        self.fetch.locate(hosted, lookup, isolation, context).await
     }
 
     /// Bounds the bytes that are being read or sent to clients.

@@ -37,9 +37,13 @@ mod verifier;
 
 #[doc(hidden)]
 pub use crate::request::Caller as StreamCaller;
+pub(crate) use fetch::{
+    locate::{Located, Lookup},
+    multi::{Cursor, ReadLimits, Sink},
+};
 pub use fetch::{poll::Polled, poll_stream::PolledOne};
 pub(crate) use hosted::Hosted;
-pub(crate) use produce::pipeline::Pipeline;
+pub(crate) use produce::pipeline::{Pipeline, Submission};
 pub(crate) use routing::lookup::{Found, all_partitions};
 pub use streams::Items;
 
@@ -169,6 +173,7 @@ impl Core {
     /// Drops what is remembered of a partition that is no more.
     pub(crate) fn forget(&self, group: GroupId) {
         self.produce.budgets.forget(group.0);
+        self.fetch.times.forget(group);
         self.retention.forget(group);
         self.router.forget(group);
         self.parts.shards.forget(group);

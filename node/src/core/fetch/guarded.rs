@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 /// A throttled poll waits at least this long, so that its client does not spin.
 const MIN_THROTTLE: Duration = Duration::from_millis(50);
 /// And at most this long, so that it does not hold up a shutdown.
-const MAX_THROTTLE: Duration = Duration::from_secs(1);
+pub(super) const MAX_THROTTLE: Duration = Duration::from_secs(1);
 
 impl Fetch {
     /// As [`Fetch::poll_in_pieces`]. It fails as soon as the caller may not read the topic.
@@ -46,16 +46,14 @@ impl Fetch {
         mut request: v1::PollRequest,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
-        let access = &self.node.access;
-        let mut throttled = false;
-        if let Some(quota) = access.quota(context, Direction::Read) {
-            let started = Instant::now();
-            let wait = Duration::from_millis(request.max_wait_ms.into());
-            let patience = wait
-                .clamp(MIN_THROTTLE, MAX_THROTTLE)
-                .min(context.left() / 2);
-            let within = access.wait_for_quota(context, Direction::Read);
-            throttled = timeout(patience, within).await.is_err();
+        let started = Instant::now();
+        let wait = Duration::from_millis(request.max_wait_ms.into());
+        let patience = wait
+            .clamp(MIN_THROTTLE, MAX_THROTTLE)
+            .min(context.left() / 2);
+        let allowed = self.allowance(context, patience).await;
+        let throttled = allowed == Some(0);
+        if let Some(quota) = allowed {
             let (most, wait) = match throttled {
                 true => (1, Duration::ZERO),
                 false => (quota, wait.saturating_sub(started.elapsed())),
@@ -74,8 +72,16 @@ impl Fetch {
             polled.head.next_offset = polled.head.position_offset;
             polled.held.settle(0);
         }
-        let bytes = polled.batches.iter().map(|piece| piece.len() as u64).sum();
-        access.charge(context, Direction::Read, bytes);
+        let access = &self.node.access;
+        access.charge(context, Direction::Read, polled.bytes());
         Ok(polled)
+    }
+
+    /// The bytes that a user with a read quota may read now: one second's worth, or 0 if it is still over the quota after `wait`.
+    pub(super) async fn allowance(&self, context: &CallContext, wait: Duration) -> Option<u64> {
+        let access = &self.node.access;
+        let quota = access.quota(context, Direction::Read)?;
+        let within = timeout(wait, access.wait_for_quota(context, Direction::Read)).await;
+        Some(within.map_or(0, |()| quota))
     }
 }

@@ -1,12 +1,16 @@
-//! The read path. `poll` reads committed batches from any replica; streams, subscriptions and text reads are built on it.
+//! The read path. `poll` reads committed batches from any replica; streams, subscriptions, text reads, reads of several
+//! partitions (`multi`) and searches by record time (`locate`) are built on it.
 
 mod guarded;
 mod isolation;
+pub(super) mod locate;
+pub(super) mod multi;
 mod offsets;
 pub(super) mod poll;
 pub(super) mod poll_stream;
 mod subscribe;
 mod text;
+mod time_index;
 
 use super::{CoreParts, local::LocalNode, routing::Router, streams::StreamLimit};
 use crate::permits::Budget;
@@ -20,6 +24,7 @@ pub(crate) struct Fetch {
     pub(super) read_budget: Arc<Budget>,
     /// Bounds the read buffers that connections refer to without a copy.
     pub(super) lent_budget: Arc<Budget>,
+    pub(super) times: time_index::TimeIndexes,
     streams: StreamLimit,
 }
 
@@ -30,6 +35,7 @@ impl Fetch {
             router: Arc::clone(router),
             read_budget: Budget::new(parts.limits.read_bytes),
             lent_budget: Budget::new(parts.limits.read_bytes / 4),
+            times: Default::default(),
             streams: StreamLimit::new(node, parts.limits.read_streams),
         })
     }

@@ -100,6 +100,11 @@ pub struct Polled {
 }
 
 impl Polled {
+    /// The stored size of the batches.
+    pub(super) fn bytes(&self) -> u64 {
+        self.batches.iter().map(|piece| piece.len() as u64).sum()
+    }
+
     /// In one piece, for callers that need it so.
     pub fn into_response(self) -> v1::PollResponse {
         v1::PollResponse {
@@ -507,11 +512,20 @@ impl Fetch {
         {
             return Ok((read, held));
         }
-        let first_batch = replica.batch_length(offset).await.unwrap_or(0);
-        let free = budget.take_when_free(want.max_bytes.max(first_batch));
-        let mut held = want.wait_for_budget(free).await?;
-        let read = replica.read(offset, below, want.max_bytes).await;
-        let read = read.map_err(|error| failed_read(error, replica))?;
+        let reserve = |bytes| want.wait_for_budget(budget.take_when_free(bytes));
+        let failed = |error| failed_read(error, replica);
+        let mut held = reserve(want.max_bytes).await?;
+        let read = replica.read_at_most(offset, below, want.max_bytes).await;
+        let read = match read.map_err(failed)? {
+            Ok(read) => read,
+            Err(first_batch) => {
+                // Never wait for the budget while holding a part of it.
+                drop(held);
+                held = reserve(first_batch).await?;
+                let read = replica.read(offset, below, want.max_bytes).await;
+                read.map_err(failed)?
+            }
+        };
         held.settle(byte_count(&read));
         Ok((read, held))
     }

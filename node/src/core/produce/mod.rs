@@ -1,8 +1,16 @@
-//! The write path. A batch arrives by `unary`, `stream` or `pipeline`, passes the same `admission`, and is proposed to the Raft log.
+//! The write path.
+//!
+//! ```text
+//! native batch:  unary, stream ─▶ admission ─┐
+//!                                            ├─▶ AdmittedBatch ─▶ append ─▶ Raft log
+//! Kafka records: pipeline      ─▶ records   ─┘
+//! ```
 
 mod admission;
+mod append;
 pub(super) mod pipeline;
 mod producers;
+mod records;
 mod retries;
 mod stream;
 mod text;

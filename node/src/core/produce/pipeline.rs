@@ -1,24 +1,29 @@
-//! Pipelined appends of one connection to any partition that this node leads.
+//! Pipelined appends of one Kafka connection to any partition that this node leads.
 //!
 //! A partition has a [`Lane`] while the connection has batches in flight to it, so none is stored after one that failed. Unlike a
 //! `SendStream`, the pipeline survives a failure: the next batch starts a new lane.
 
 use super::{
     Produce,
+    append::{Target, append_failure},
+    records::Refused,
     retries::{PartitionKey, Retries},
 };
 use crate::{
-    backend::{Lane, ProposeError, Proposed, Replica},
+    backend::{Lane, Proposed, Replica},
     core::routing::lookup::Found,
     failure::Failure,
-    permits::{AppendPermit, Wanted},
+    permits::AppendPermit,
     request::CallContext,
 };
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use imprint_proto::{
     batch::{AdmittedBatch, ProducerStamp},
     ids::GroupId,
+    kafka::RecordBatch,
 };
+use imprint_raft::disk::Io;
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -27,9 +32,19 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
 };
-use tokio::{task::JoinHandle, time::Instant};
+use tokio::task::JoinHandle;
 
 type Appended = Result<Proposed, Failure>;
+
+/// A batch that was proposed or refused. It holds no slice of the request's buffer.
+pub(crate) struct Submission {
+    /// Await the outcomes in the order of submission.
+    pub outcome: BoxFuture<'static, Appended>,
+    /// Consumers get the time of the append instead of the records' own.
+    pub log_append_time: bool,
+    /// The positions in the batch of the records for which it was refused.
+    pub refused_records: Vec<u32>,
+}
 
 pub(crate) struct Pipeline {
     produce: Arc<Produce>,
@@ -52,61 +67,71 @@ impl Pipeline {
         }
     }
 
-    /// Waits until the byte budgets allow a batch.
-    pub async fn reserve(
-        &self,
-        found: &Found,
-        bytes: u64,
-        context: &CallContext,
-    ) -> Result<AppendPermit, Failure> {
-        let wanted = Wanted {
-            partition_id: found.group().0,
-            bytes,
-            connection: context.connection.as_ref(),
-        };
-        self.produce
-            .budgets
-            .take_when_free(wanted, context.deadline)
-            .await
-    }
-
-    /// Proposes a batch without waiting for it. Await the outcomes in the order of submission.
+    /// Admits a record batch and proposes it. Waits for the byte budgets, but not for the outcome. Decompresses on `io`'s pool.
+    ///
+    /// # Errors
+    /// The batch's header is invalid, so it has no place in a producer's sequence.
     pub async fn submit(
         &mut self,
         found: &Found,
-        mut batch: AdmittedBatch,
-        mut permit: AppendPermit,
+        records: &Bytes,
+        io: &Io,
         context: &CallContext,
-    ) -> BoxFuture<'static, Appended> {
-        permit.settle(batch.batch_length());
-        let (key, stamp) = (
-            PartitionKey::of(&found.topic.name, found.index),
-            batch.producer(),
-        );
+    ) -> Result<Submission, Failure> {
+        let records = RecordBatch::parse(records).map_err(|error| Refused::from(error).failure)?;
+        let produce = Arc::clone(&self.produce);
+        let (stamp, policy) = (records.producer(), produce.policy(found));
+        let key = PartitionKey::of(&found.topic.name, found.index);
+        let admitted = produce
+            .admit_records(found, records, policy, io, context)
+            .await;
+        let (mut batch, permit) = match admitted {
+            Ok(admitted) => admitted,
+            Err(refused) => return Ok(self.refused(key, stamp, refused)),
+        };
         if stamp.is_some_and(|stamp| self.retries.lock().arrive(key, stamp)) {
             batch = batch.starting_anywhere();
         }
         let proposed = self.propose(found, batch, permit, context).await;
-        let (produce, group) = (Arc::clone(&self.produce), found.group());
-        self.outcome(key, stamp, proposed, move |producer_id| {
+        let group = found.group();
+        let outcome = self.outcome(key, stamp, proposed, move |producer_id| {
             let replica = produce.node.replica(group);
             replica.is_some_and(|replica| replica.knows_producer(producer_id))
+        });
+        Ok(Submission {
+            outcome,
+            log_append_time: policy.log_append_time,
+            refused_records: Vec::new(),
         })
     }
 
-    /// The outcome of a batch that failed before it was submitted. Await it in order with those of [`Pipeline::submit`].
+    /// Notes a batch whose partition could not be looked up, and which its producer will retry.
     pub fn refuse(
         &self,
         topic: &str,
         partition: u32,
-        stamp: Option<ProducerStamp>,
+        records: &Bytes,
         failure: Failure,
-    ) -> BoxFuture<'static, Appended> {
-        let key = PartitionKey::of(topic, partition);
+    ) -> Submission {
+        let records = RecordBatch::parse(records).ok();
+        let stamp = records.and_then(|records| records.producer());
+        self.refused(PartitionKey::of(topic, partition), stamp, failure.into())
+    }
+
+    fn refused(
+        &self,
+        key: PartitionKey,
+        stamp: Option<ProducerStamp>,
+        refused: Refused,
+    ) -> Submission {
         if let Some(stamp) = stamp {
             self.retries.lock().arrive(key, stamp);
         }
-        self.outcome(key, stamp, Err(failure), |_| true)
+        Submission {
+            outcome: self.outcome(key, stamp, Err(refused.failure), |_| true),
+            log_append_time: false,
+            refused_records: refused.records,
+        }
     }
 
     fn outcome(
@@ -138,25 +163,18 @@ impl Pipeline {
         let replica = produce.node.open_replica(found.group())?;
         let shared = self.lane(found.group(), replica.as_ref())?;
         produce.disks.check_room_of(found)?;
-        produce.disks.check_room(replica.as_ref())?;
-        produce
-            .check_producer(&batch, replica.as_ref(), context)
-            .await?;
-        let batch = produce
-            .verifier
-            .verify_batch(batch, replica.as_ref(), context)
-            .await?;
-        let (bytes, messages) = (batch.batch_length(), batch.message_count());
-        let proposed_at = Instant::now();
-        let submitted = shared
-            .lane
-            .lock()
-            .await
-            .submit(batch, None, context.deadline)
-            .await;
-        let outcome = submitted.map_err(|error| {
-            shared.failed.store(true, Ordering::Release);
-            produce.append_failure(error)
+        let mut lane = shared.lane.lock().await;
+        let target = Target {
+            found,
+            replica,
+            lane: Some(lane.as_mut()),
+            expected_offset: None,
+        };
+        let pending = produce.append(batch, target, context).await;
+        drop(lane);
+        let pending = pending.map_err(|refused| {
+            shared.failed.fetch_or(refused.by_lane, Ordering::Release);
+            refused.failure
         })?;
         let found = found.clone();
         // A task of its own, so that the permit is released with the outcome, whether or not the client reads or stays.
@@ -164,15 +182,14 @@ impl Pipeline {
             // Responses are in order, so waiting for the deadline would hold up the connection's other partitions.
             let outcome = tokio::select! {
                 biased;
-                outcome = outcome => outcome,
+                outcome = pending.outcome() => outcome,
                 () = produce.node.majority_lost(&found) => {
-                    let detail = "the partition lost its majority".to_owned();
-                    Err(ProposeError::Unknown { detail, deadline: false })
+                    Err(Failure::outcome_unknown("the partition lost its majority"))
                 }
             };
             shared.failed.fetch_or(outcome.is_err(), Ordering::Release);
             drop(permit);
-            produce.record_outcome(outcome, found.topic.topic_id, bytes, messages, proposed_at)
+            outcome
         }))
     }
 
@@ -183,7 +200,7 @@ impl Pipeline {
         }
         let lane = replica
             .lane()
-            .map_err(|error| self.produce.append_failure(error))?;
+            .map_err(|error| append_failure(self.produce.node.metrics(), error))?;
         let shared = Arc::new(SharedLane {
             lane: tokio::sync::Mutex::new(lane),
             failed: AtomicBool::new(false),

@@ -13,16 +13,20 @@
 //! Admission hashes the batch in the stream's task: that costs less than the copy out of the connection, and preserves
 //! order.
 
-use super::{Produce, admission::acknowledgement};
+use super::{
+    Produce,
+    admission::admit,
+    append::{Pending, Target, acknowledgement},
+};
 use crate::{
-    backend::{Lane, Outcome, ProposeError, Replica},
+    backend::{Lane, Replica},
     core::{
         routing::lookup::{Found, check_not_internal},
         streams::Items,
     },
     failure::{Failure, Reason},
     metrics::StreamKind,
-    permits::{AppendPermit, Budget, Permit, Wanted},
+    permits::{AppendPermit, Budget, Permit},
     request::{CallContext, Caller},
 };
 use futures_util::{Stream, StreamExt};
@@ -54,11 +58,7 @@ type Place = OwnedSemaphorePermit;
 
 /// A batch that is on its way into the log.
 struct Submitted {
-    outcome: Outcome,
-    topic_id: u64,
-    bytes: u64,
-    messages: u32,
-    proposed_at: Instant,
+    pending: Pending,
     _permit: AppendPermit,
     _window: Permit,
 }
@@ -93,7 +93,6 @@ impl Produce {
             lane: None,
         };
         let answerer = Answerer {
-            produce: Arc::clone(self),
             served_by,
             over: over.clone(),
         };
@@ -233,52 +232,32 @@ impl Reader {
         let Some(lane) = &mut self.lane else {
             return self.send_to_leader(&found, request, place, context).await;
         };
-        let partition_id = found.partition().partition_id;
-        let wanted = Wanted {
-            partition_id,
-            bytes: request.batch.len() as u64,
-            connection: context.connection.as_ref(),
+        let bytes = request.batch.len() as u64;
+        let permit = self.produce.reserve(&found, bytes, &context).await?;
+        let batch = admit(&request.batch, &found, &limits)?;
+        let target = Target {
+            found: &found,
+            replica,
+            lane: Some(lane.as_mut()),
+            expected_offset: request.expected_offset,
         };
-        let permit = self
-            .produce
-            .budgets
-            .take_when_free(wanted, context.deadline);
-        let permit = permit.await?;
-        let batch = self
-            .produce
-            .admit(
-                &request.batch,
-                replica.as_ref(),
-                partition_id,
-                &limits,
-                &context,
-            )
-            .await?;
-        let (bytes, messages) = (batch.batch_length(), batch.message_count());
-        let proposed_at = Instant::now();
-        let submitted = lane
-            .submit(batch, request.expected_offset, context.deadline)
-            .await;
-        match submitted {
-            Ok(outcome) => {
+        let appended = self.produce.append(batch, target, &context).await;
+        match appended {
+            Ok(pending) => {
                 let submitted = Submitted {
-                    outcome,
-                    topic_id: found.topic.topic_id,
-                    bytes,
-                    messages,
-                    proposed_at,
+                    pending,
                     _permit: permit,
                     _window: self.window.take_anyway(bytes),
                 };
                 self.tell(InFlight::Proposed(Box::new(submitted), place));
                 Ok(())
             }
-            Err(ProposeError::NotLeader { .. }) => {
+            Err(refused) if refused.by_lane && refused.failure.reason == Reason::NotLeader => {
                 drop(permit);
                 self.lane = None;
                 self.send_to_leader(&found, request, place, context).await
             }
-            Err(error) => Err(self.produce.append_failure(error)),
+            Err(refused) => Err(refused.failure),
         }
     }
 
@@ -310,7 +289,6 @@ impl Reader {
 
 /// The half that waits for outcomes and answers.
 struct Answerer {
-    produce: Arc<Produce>,
     served_by: v1::NodeRef,
     /// Stops the other half.
     over: CancellationToken,
@@ -334,7 +312,7 @@ impl Answerer {
         drop(answers);
         while let Some(next) = in_order.recv().await {
             if let InFlight::Proposed(submitted, _) = next {
-                let _ = submitted.outcome.await;
+                submitted.pending.discard().await;
             }
         }
     }
@@ -361,15 +339,7 @@ impl Answerer {
     }
 
     async fn outcome_of(&self, submitted: Submitted) -> Result<v1::SendResponse, Failure> {
-        let outcome = submitted.outcome.await;
-        let settled = self.produce.record_outcome(
-            outcome,
-            submitted.topic_id,
-            submitted.bytes,
-            submitted.messages,
-            submitted.proposed_at,
-        );
-        match settled {
+        match submitted.pending.outcome().await {
             Ok(proposed) => Ok(acknowledgement(&proposed, self.served_by.clone())),
             Err(failure) => {
                 // Before the permits are free, which the other half may wait for.

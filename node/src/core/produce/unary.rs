@@ -1,28 +1,31 @@
 //! `Send`: appends one batch.
 //!
 //! ```text
-//! SendRequest ─▶ find partition ─▶ size and permits ─▶ at the leader: admission ─▶ propose
+//! SendRequest ─▶ find partition ─▶ size and permits ─▶ at the leader: admission ─▶ append
 //! ```
 //!
 //! The batch is validated once, on the leader's node; a node that forwards it checks only its size.
 
-use super::{Produce, admission::acknowledgement};
+use super::{
+    Produce,
+    admission::{admit, wanted},
+    append::{Target, acknowledgement},
+};
 use crate::{
     backend::Replica,
     core::routing::{
-        leader::{Effect, LeaderCall, unknown_outcome},
+        leader::{Effect, LeaderCall},
         lookup::{Found, check_not_internal},
     },
     failure::{Failure, Reason},
     forward::ops::Op,
-    permits::{AppendPermit, Wanted},
+    permits::AppendPermit,
     request::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{limits::BatchLimits, v1};
 use prost::Message;
 use std::sync::Arc;
-use tokio::time::Instant;
 
 impl Produce {
     /// Appends one batch and answers when it is committed.
@@ -37,12 +40,7 @@ impl Produce {
         let (found, limits) = self
             .find_for(&request.batch, &request.topic, request.partition, context)
             .await?;
-        let partition = found.partition().partition_id;
-        let wanted = Wanted {
-            partition_id: partition,
-            bytes: request.batch.len() as u64,
-            connection: context.connection.as_ref(),
-        };
+        let wanted = wanted(&found, request.batch.len() as u64, context);
         let permit = Arc::new(self.budgets.take(wanted)?);
         let nodes = found.nodes();
         let call = LeaderCall {
@@ -76,26 +74,23 @@ impl Produce {
             );
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
-        let batch = self
-            .admit(&request.batch, replica.as_ref(), partition, limits, context)
-            .await?;
-        let (bytes, messages) = (batch.batch_length(), batch.message_count());
-        let proposed_at = Instant::now();
-        let (expected, deadline) = (request.expected_offset, context.deadline);
-        let permit = Arc::clone(permit);
-        // A task of its own: when the caller goes away the batch may still be in the log's queue,
-        // and its permit must not be given back before that is over.
-        let proposal = tokio::spawn(async move {
-            let result = replica.propose(batch, expected, deadline).await;
-            drop(permit);
-            result
-        });
-        let proposed = match proposal.await {
-            Ok(result) => {
-                self.record_outcome(result, found.topic.topic_id, bytes, messages, proposed_at)?
-            }
-            Err(error) => return Err(unknown_outcome(error.to_string(), false)),
+        let batch = admit(&request.batch, found, limits)?;
+        let target = Target {
+            found,
+            replica,
+            lane: None,
+            expected_offset: request.expected_offset,
         };
+        let pending = self.append(batch, target, context).await;
+        let pending = pending.map_err(|refused| refused.failure)?;
+        let permit = Arc::clone(permit);
+        // A task of its own, so that the permit is held until the outcome even if the caller leaves.
+        let outcome = tokio::spawn(async move {
+            let outcome = pending.outcome().await;
+            drop(permit);
+            outcome
+        });
+        let proposed = outcome.await.map_err(Failure::outcome_unknown)??;
         let served_by = self.node.node_ref(self.node.node_id(), &context.listener);
         Ok(acknowledgement(&proposed, served_by))
     }

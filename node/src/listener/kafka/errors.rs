@@ -4,7 +4,6 @@
 //! unknown outcome is always REQUEST_TIMED_OUT.
 
 use crate::failure::{Failure, Reason, Subreason};
-use imprint_proto::kafka::RecordError;
 use kafka_protocol::{ResponseError as Kafka, protocol::StrBytes};
 
 const MAX_MESSAGE_BYTES: usize = 1000;
@@ -138,30 +137,6 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | Reason::Stale => Kafka::InvalidRequest,
         Reason::Internal => Kafka::UnknownServerError,
     }
-}
-
-/// Clients retry CORRUPT_MESSAGE, so it is only for what the network may have damaged.
-pub(super) fn of_records(error: &RecordError) -> Failure {
-    let reason = match error {
-        RecordError::Truncated | RecordError::Crc { .. } => Reason::BatchChecksum,
-        RecordError::TooLarge { .. } | RecordError::TooManyRecords { .. } => Reason::BatchTooLarge,
-        _ => Reason::BatchMalformed,
-    };
-    let failure = Failure::new(reason, error.to_string());
-    match error {
-        RecordError::MissingKeys(indexes) => indexes.iter().fold(failure, |failure, index| {
-            failure.with_fact(RECORD_FACT, index)
-        }),
-        _ => failure,
-    }
-}
-
-const RECORD_FACT: &str = "record";
-
-/// The positions in their batch of the records that [`of_records`] refused.
-pub(super) fn refused_records(failure: &Failure) -> impl Iterator<Item = i32> + '_ {
-    let records = failure.facts.iter().filter(|(name, _)| name == RECORD_FACT);
-    records.filter_map(|(_, index)| index.parse().ok())
 }
 
 #[cfg(test)]

@@ -25,7 +25,6 @@ mod partitions;
 mod produce;
 mod sasl;
 mod throttle;
-mod time_index;
 mod transactions;
 
 pub(crate) use call::{Call, Connection};
@@ -70,7 +69,6 @@ pub(crate) struct Server {
     warned: Mutex<Option<Instant>>,
     inbox: inbox::Inbox,
     leaders: leaders::Leaders,
-    times: time_index::TimeIndexes,
 }
 
 impl Server {
@@ -83,7 +81,6 @@ impl Server {
             warned: Mutex::default(),
             inbox: inbox::Inbox::new(core),
             leaders: Default::default(),
-            times: Default::default(),
         })
     }
 

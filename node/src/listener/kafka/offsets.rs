@@ -2,11 +2,14 @@
 
 use super::{
     Call, errors,
+    fetch::isolation,
     partitions::{Epochs, Named},
-    time_index::{Located, Search},
 };
 use crate::{
-    access::Right, backend::Replica, core::Hosted, failure::Failure, request::CallContext,
+    access::Right,
+    core::{Hosted, Located, Lookup},
+    failure::Failure,
+    request::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_raft::planted::Bug;
@@ -54,10 +57,13 @@ async fn list_one(
     let response =
         ListOffsetsPartitionResponse::default().with_partition_index(wanted.partition_index);
     match locate(call, topic, &wanted, isolation_level, context).await {
-        Ok(Some(found)) => response
-            .with_offset(found.offset as i64)
-            .with_timestamp(found.timestamp)
-            .with_leader_epoch(if call.version >= 4 { found.epoch } else { -1 }),
+        Ok(Some((found, epochs))) => {
+            let term = found.term.filter(|_| call.version >= 4);
+            response
+                .with_offset(found.offset as i64)
+                .with_timestamp(found.timestamp_ms.unwrap_or(-1))
+                .with_leader_epoch(term.map_or(-1, |term| epochs.of_term(term)))
+        }
         Ok(None) => response,
         Err(ResponseError::OffsetNotAvailable) if call.version < 5 => {
             response.with_error_code(ResponseError::LeaderNotAvailable.code())
@@ -72,64 +78,25 @@ async fn locate(
     wanted: &ListOffsetsPartition,
     isolation_level: i8,
     context: &CallContext,
-) -> Result<Option<Located>, ResponseError> {
+) -> Result<Option<(Located, Epochs)>, ResponseError> {
     let named = Named {
         topic,
         index: wanted.partition_index,
     };
     let hosted = confirmed_leader(call, named, wanted.current_leader_epoch, context).await?;
-    let (log, epochs) = (
-        hosted.replica.offsets(),
-        Epochs::of(&call.core, &hosted.found),
-    );
-    let end = match isolation_level {
-        0 => log.commit,
-        _ => hosted
-            .replica
-            .stable_offset(log.commit)
-            .ok_or(ResponseError::OffsetNotAvailable)?,
-    };
-    let bound = |offset, term| {
-        Some(Located {
-            offset,
-            timestamp: -1,
-            epoch: epochs.of_term(term),
-        })
-    };
-    let search = match wanted.timestamp {
-        LATEST => return Ok(bound(end, hosted.replica.epoch())),
-        EARLIEST => {
-            return Ok(bound(
-                log.start,
-                term_at(hosted.replica.as_ref(), log.start),
-            ));
-        }
-        MAX_TIMESTAMP => Search::Newest,
-        time @ 0.. => Search::AtOrAfter(time),
+    let lookup = match wanted.timestamp {
+        LATEST => Lookup::End,
+        EARLIEST => Lookup::Start,
+        MAX_TIMESTAMP => Lookup::Newest,
+        time @ 0.. => Lookup::AtOrAfter(time),
         _ => return Err(ResponseError::UnsupportedVersion),
     };
     let found = call
-        .server()
-        .times
-        .search(&call.core, &hosted, search, context);
-    let found = tokio::time::timeout_at(context.deadline, Box::pin(found)).await;
-    found
-        .map_err(|_| ResponseError::OffsetNotAvailable)?
-        .map(|found| found.filter(|found| isolation_level == 0 || found.offset < end))
-        .map_err(|failure| lookup_error(&failure))
-}
-
-/// The term in which an offset was written, or the current one for the end of the log.
-fn term_at(replica: &dyn Replica, offset: u64) -> u64 {
-    let (mut low, mut high) = (0, replica.epoch());
-    while low < high {
-        let middle = low.midpoint(high);
-        match replica.end_of_epoch(middle).1 > offset {
-            true => high = middle,
-            false => low = middle + 1,
-        }
-    }
-    low
+        .core
+        .locate(&hosted, lookup, isolation(isolation_level), context)
+        .await
+        .map_err(|failure| lookup_error(&failure))?;
+    Ok(found.map(|found| (found, Epochs::of(&call.core, &hosted.found))))
 }
 
 /// A lookup that took too long, or was overtaken by a trim, should be retried.
@@ -190,11 +157,11 @@ async fn end_of_epoch(
         topic,
         index: wanted.partition,
     };
-    let (epochs, replica) =
-        match confirmed_leader(call, named, wanted.current_leader_epoch, context).await {
-            Ok(hosted) => (Epochs::of(&call.core, &hosted.found), hosted.replica),
-            Err(error) => return response.with_error_code(error.code()),
-        };
+    let hosted = match confirmed_leader(call, named, wanted.current_leader_epoch, context).await {
+        Ok(hosted) => hosted,
+        Err(error) => return response.with_error_code(error.code()),
+    };
+    let (epochs, replica) = (Epochs::of(&call.core, &hosted.found), &hosted.replica);
     let Some(term) = epochs
         .term(wanted.leader_epoch)
         .filter(|term| *term <= replica.epoch())
@@ -206,7 +173,7 @@ async fn end_of_epoch(
     let start = replica.offsets().start;
     // Kafka knows the current epoch and those with retained records. One before all of them ends at the start of the log.
     let epoch = match term < replica.epoch() && end > start {
-        true => epochs.of_term(term_at(replica.as_ref(), end - 1)),
+        true => epochs.of_term(hosted.term_at(end - 1)),
         false => wanted.leader_epoch,
     };
     response

@@ -5,21 +5,12 @@
 use super::{Call, call::millis, errors, partitions::Named, throttle};
 use crate::{
     access::Right,
-    backend::Proposed,
-    core::{Found, Pipeline, access::Direction},
+    core::{Pipeline, Submission, access::Direction},
     failure::Failure,
-    permits::AppendPermit,
     request::CallContext,
 };
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use imprint_proto::{
-    batch::AdmittedBatch,
-    ids::GroupId,
-    kafka::{ImportOptions, MAX_REPORTED_RECORDS, RecordBatch, RecordError},
-    v1,
-};
-use imprint_raft::{disk::offloaded, panics};
+use imprint_proto::{ids::GroupId, v1};
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -45,8 +36,7 @@ struct Partition {
 struct InFlight {
     /// `None` if the lookup failed.
     group: Option<GroupId>,
-    log_append_time: bool,
-    outcome: BoxFuture<'static, Result<Proposed, Failure>>,
+    batch: Submission,
 }
 
 /// Waits only for the byte budgets, and the socket is not read meanwhile: a refusal would disturb the producer's sequence.
@@ -62,7 +52,6 @@ pub(super) async fn submit(
             .min(limits.max_deadline),
     );
     let mut topics = Vec::with_capacity(request.topic_data.len());
-    let mut reportable = MAX_REPORTED_RECORDS;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
@@ -89,9 +78,6 @@ pub(super) async fn submit(
                 response.error_code = ResponseError::InvalidRequiredAcks.code();
                 None
             };
-            response.record_errors.truncate(reportable);
-            response.record_errors.shrink_to_fit();
-            reportable -= response.record_errors.len();
             partitions.push(Partition {
                 response,
                 in_flight,
@@ -113,86 +99,18 @@ async fn propose(
     records: Bytes,
     context: &CallContext,
 ) -> Result<InFlight, Failure> {
-    let found = match named.find(call, Right::Write, context).await {
+    let (group, batch) = match named.find(call, Right::Write, context).await {
+        Ok(found) => {
+            let batch = pipeline.submit(&found, &records, &call.server().io, context);
+            (Some(found.group()), batch.await?)
+        }
         Err(failure) if errors::error(&failure).is_retriable() => {
-            let stamp = RecordBatch::parse(&records)
-                .ok()
-                .and_then(|records| records.producer());
-            return Ok(InFlight {
-                group: None,
-                log_append_time: false,
-                outcome: pipeline.refuse(named.topic, named.index as u32, stamp, failure),
-            });
+            let batch = pipeline.refuse(named.topic, named.index as u32, &records, failure);
+            (None, batch)
         }
-        found => found?,
+        Err(failure) => return Err(failure),
     };
-    let options = import_options(call, &found);
-    let records = RecordBatch::parse(&records).map_err(|error| errors::of_records(&error))?;
-    let (stamp, log_append_time) = (records.producer(), options.log_append_time);
-    let outcome = match admit(call, pipeline, &found, records, options, context).await {
-        Ok((batch, permit)) => pipeline.submit(&found, batch, permit, context).await,
-        Err(failure) => pipeline.refuse(named.topic, found.index, stamp, failure),
-    };
-    Ok(InFlight {
-        group: Some(found.group()),
-        log_append_time,
-        outcome,
-    })
-}
-
-/// Converts the records to a batch, within the byte budgets.
-async fn admit(
-    call: &Call,
-    pipeline: &mut Pipeline,
-    found: &Found,
-    records: RecordBatch,
-    mut options: ImportOptions,
-    context: &CallContext,
-) -> Result<(AdmittedBatch, AppendPermit), Failure> {
-    let (node, topic) = (&call.core.node, &found.topic.settings);
-    let sizes = node.batch_sizes;
-    sizes.of_topic(topic).check("batch", records.sent_bytes())?;
-    let stored = sizes.stored(topic);
-    // A compressed batch reserves its limit. The ceiling would fill a partition's budget, so only batches that need it get it.
-    let mut limit = match records.is_compressed() {
-        true => sizes.default,
-        false => stored,
-    };
-    loop {
-        options.limits = node.batch_limits_up_to(limit.bytes);
-        let bytes = records.reservation(&options.limits);
-        let permit = pipeline.reserve(found, bytes, context).await?;
-        let admitted = if records.is_compressed() {
-            let records = records.clone();
-            let parse = panics::contain_blocking(move || records.admit(&options));
-            let admitted = offloaded(&call.server().io, parse).await;
-            admitted.map_err(Failure::internal)?
-        } else {
-            records.admit(&options)
-        };
-        match admitted {
-            Ok(batch) => {
-                node.access
-                    .charge(context, Direction::Write, batch.batch_length());
-                return Ok((batch, permit));
-            }
-            Err(RecordError::TooLarge { .. }) if limit != stored => limit = stored,
-            Err(RecordError::TooLarge { .. }) => {
-                return Err(
-                    limit.refusal("batch", "too large uncompressed and in the stored layout")
-                );
-            }
-            Err(error) => return Err(errors::of_records(&error)),
-        }
-    }
-}
-
-fn import_options(call: &Call, found: &Found) -> ImportOptions {
-    let setting = |name: &str| found.topic.settings.get(name).map_or("", String::as_str);
-    let mut options = ImportOptions::new(found.group().0, call.core.node.batch_limits());
-    options.log_append_time = setting("timestamp_type") == "log_append_time";
-    options.require_keys = setting("cleanup_policy").contains("compact");
-    options
+    Ok(InFlight { group, batch })
 }
 
 fn fail(call: &Call, response: &mut PartitionProduceResponse, failure: &Failure) {
@@ -200,12 +118,6 @@ fn fail(call: &Call, response: &mut PartitionProduceResponse, failure: &Failure)
     call.core.metrics().error(failure.reason_name());
     response.error_code = errors::code(failure);
     response.error_message = errors::message(failure);
-    for index in errors::refused_records(failure) {
-        let record = BatchIndexAndErrorMessage::default()
-            .with_batch_index(index)
-            .with_batch_index_error_message(response.error_message.clone());
-        response.record_errors.push(record);
-    }
 }
 
 impl Submitted {
@@ -231,21 +143,25 @@ impl Submitted {
 impl Partition {
     async fn finish(self, call: &Call) -> PartitionProduceResponse {
         let mut response = self.response;
-        let Some(in_flight) = self.in_flight else {
+        let Some(InFlight { group, batch }) = self.in_flight else {
             return response;
         };
-        match in_flight.outcome.await {
+        match batch.outcome.await {
             Ok(stored) => {
                 response.base_offset = stored.base_offset as i64;
-                if in_flight.log_append_time {
+                if batch.log_append_time {
                     response.log_append_time_ms = (stored.timestamp_us / 1000) as i64;
                 }
             }
             Err(failure) => fail(call, &mut response, &failure),
         }
-        let replica = in_flight
-            .group
-            .and_then(|group| call.core.node.replica(group));
+        for index in batch.refused_records {
+            let record = BatchIndexAndErrorMessage::default()
+                .with_batch_index(index as i32)
+                .with_batch_index_error_message(response.error_message.clone());
+            response.record_errors.push(record);
+        }
+        let replica = group.and_then(|group| call.core.node.replica(group));
         response.with_log_start_offset(replica.map_or(-1, |replica| replica.offsets().start as i64))
     }
 }

@@ -1,14 +1,12 @@
-//! Quotas for Kafka clients: a Produce is not read, and a Fetch gets no records, while its user is over the quota.
+//! Quotas for Kafka clients: a Produce is not read while its user is over the quota, and responses say how long to pause.
 
-use super::{Call, Connection, call::millis};
+use super::{Call, Connection};
 use crate::core::access::Direction;
-use kafka_protocol::messages::{ApiKey, FetchRequest};
+use kafka_protocol::messages::ApiKey;
 use std::time::Duration;
 
 /// The longest pause that a response asks for, so that a raised quota takes effect soon.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
-/// A Fetch is authorized again at least this often.
-const MAX_FETCH_WAIT_MS: i32 = 3_000;
 
 /// Waits for the write quota, unless the first bytes of the next request show that it is no Produce.
 pub(super) async fn before_request(connection: &Connection, buffered: &[u8]) {
@@ -18,22 +16,6 @@ pub(super) async fn before_request(connection: &Connection, buffered: &[u8]) {
         let context = connection.caller.lock().context(Duration::ZERO);
         access.wait_for_quota(&context, Direction::Write).await;
     }
-}
-
-/// Whether a Fetch may read, after a short wait for the quota. Limits it to one second's worth.
-pub(super) async fn before_fetch(call: &Call, request: &mut FetchRequest) -> bool {
-    let (access, context) = (&call.core.node.access, call.context());
-    if access.is_required() {
-        request.max_wait_ms = request.max_wait_ms.min(MAX_FETCH_WAIT_MS);
-    }
-    let Some(quota) = access.quota(&context, Direction::Read) else {
-        return true;
-    };
-    request.max_bytes = request.max_bytes.min(quota.try_into().unwrap_or(i32::MAX));
-    let within = access.wait_for_quota(&context, Direction::Read);
-    tokio::time::timeout(millis(request.max_wait_ms).min(MAX_PAUSE), within)
-        .await
-        .is_ok()
 }
 
 /// `throttle_time_ms` for a response.

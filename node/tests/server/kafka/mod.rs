@@ -8,6 +8,7 @@ mod epochs;
 mod groups;
 mod log;
 mod oracle;
+mod policy;
 mod producers;
 mod sizes;
 mod slow_readers;

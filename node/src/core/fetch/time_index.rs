@@ -5,14 +5,14 @@
 //!
 //! It lives in memory and searches extend it as far as they need, so writes pay nothing. A search that is cancelled keeps its progress.
 
-use super::partitions::{Epochs, PerPartition};
+use super::{Fetch, locate::Located};
 use crate::{
-    core::{Core, Hosted},
+    core::Hosted,
     failure::{Failure, Reason},
     request::CallContext,
 };
-use imprint_proto::{batch::batches_in, kafka::timestamps};
-use std::ops::Range;
+use imprint_proto::{batch::batches_in, ids::GroupId, kafka::timestamps, v1::Isolation};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::sync::Mutex;
 
 const READ_BYTES: u64 = 1 << 20;
@@ -27,13 +27,6 @@ pub(super) enum Search {
     Newest,
 }
 
-#[derive(Clone, Copy)]
-pub(super) struct Located {
-    pub offset: u64,
-    pub timestamp: i64,
-    pub epoch: i32,
-}
-
 struct Span {
     offsets: Range<u64>,
     bytes: u64,
@@ -41,21 +34,30 @@ struct Span {
 }
 
 #[derive(Default)]
-pub(super) struct TimeIndexes(PerPartition<Mutex<Vec<Span>>>);
+pub(crate) struct TimeIndexes(parking_lot::Mutex<BTreeMap<GroupId, Arc<Mutex<Vec<Span>>>>>);
 
 impl TimeIndexes {
-    pub async fn search(
+    pub fn forget(&self, group: GroupId) {
+        self.0.lock().remove(&group);
+    }
+
+    fn of(&self, group: GroupId) -> Arc<Mutex<Vec<Span>>> {
+        Arc::clone(self.0.lock().entry(group).or_default())
+    }
+}
+
+impl Fetch {
+    pub(super) async fn search_by_time(
         &self,
-        core: &Core,
         hosted: &Hosted,
         search: Search,
         context: &CallContext,
     ) -> Result<Option<Located>, Failure> {
-        let index = self.0.get(core, hosted.found.group());
+        let index = self.times.of(hosted.found.group());
         let mut spans = index.lock().await;
         let (log, bounds) = (
             Log {
-                core,
+                fetch: self,
                 hosted,
                 context,
             },
@@ -121,7 +123,7 @@ impl Span {
 }
 
 struct Log<'a> {
-    core: &'a Core,
+    fetch: &'a Fetch,
     hosted: &'a Hosted,
     context: &'a CallContext,
 }
@@ -146,12 +148,12 @@ impl Log<'_> {
         // Reads from the tail cache never yield.
         tokio::task::yield_now().await;
         let polled = self
-            .core
+            .fetch
             .read_hosted(
                 self.hosted,
                 offsets.start,
                 READ_BYTES,
-                imprint_proto::v1::Isolation::Uncommitted,
+                Isolation::Uncommitted,
                 self.context,
             )
             .await?;
@@ -164,11 +166,12 @@ impl Log<'_> {
                 span.offsets.end = offset + 1;
                 span.max_timestamp = span.max_timestamp.max(timestamp);
                 if found.is_none() && target.is_some_and(|target| timestamp >= target) {
+                    let mut epochs = polled.head.epochs.iter();
+                    let epoch = epochs.rfind(|range| range.start_offset <= offset);
                     found = Some(Located {
                         offset,
-                        timestamp,
-                        epoch: Epochs::of(self.core, &self.hosted.found)
-                            .at(&polled.head.epochs, offset),
+                        timestamp_ms: Some(timestamp),
+                        term: epoch.map(|range| range.epoch),
                     });
                 }
             }

@@ -10,7 +10,7 @@ use crate::{
     request::CallContext,
 };
 use bytes::Bytes;
-use imprint_proto::{ids::GroupId, v1};
+use imprint_proto::{ids::GroupId, kafka::MAX_REPORTED_RECORDS, v1};
 use kafka_protocol::{
     ResponseError,
     messages::{
@@ -52,6 +52,7 @@ pub(super) async fn submit(
             .min(limits.max_deadline),
     );
     let mut topics = Vec::with_capacity(request.topic_data.len());
+    let mut reportable = MAX_REPORTED_RECORDS;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
         for data in topic.partition_data {
@@ -62,7 +63,7 @@ pub(super) async fn submit(
             let mut response = PartitionProduceResponse::default()
                 .with_index(data.index)
                 .with_base_offset(-1);
-            let in_flight = if matches!(request.acks, -1..=1) {
+            let mut in_flight = if matches!(request.acks, -1..=1) {
                 let proposed = propose(
                     call,
                     pipeline,
@@ -78,6 +79,11 @@ pub(super) async fn submit(
                 response.error_code = ResponseError::InvalidRequiredAcks.code();
                 None
             };
+            if let Some(InFlight { batch, .. }) = &mut in_flight {
+                batch.refused_records.truncate(reportable);
+                batch.refused_records.shrink_to_fit();
+                reportable -= batch.refused_records.len();
+            }
             partitions.push(Partition {
                 response,
                 in_flight,

@@ -2,6 +2,7 @@
 
 use super::*;
 use imprint_client::{NewMessage, ProducerOptions};
+use imprint_proto::kafka::MAX_REPORTED_RECORDS;
 
 const INVALID_RECORD: i16 = 87;
 
@@ -54,4 +55,22 @@ async fn log_append_time_replaces_the_records_timestamps() {
     let appended_ms = response.responses[0].partition_responses[0].log_append_time_ms;
     assert!(appended_ms > 5);
     assert_eq!(log::offset_at(&mut wire, 7, 6).await, (0, appended_ms));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_response_names_a_bounded_number_of_refused_records() {
+    let (_broker, mut wire) = with_setting("cleanup_policy", "compact").await;
+    let keyless = batch(&vec![record(0, b""); MAX_REPORTED_RECORDS - 1]);
+    let mut request = produce_request("t", 0, keyless);
+    let partitions = &mut request.topic_data[0].partition_data;
+    for index in [1, 2] {
+        partitions.push(partitions[0].clone().with_index(index));
+    }
+    let response = wire.call(9, &request).await;
+    let refused = response.responses[0].partition_responses.iter();
+    let refused: Vec<_> = refused
+        .map(|partition| (partition.error_code, partition.record_errors.len()))
+        .collect();
+    let expected = [MAX_REPORTED_RECORDS - 1, 1, 0].map(|count| (INVALID_RECORD, count));
+    assert_eq!(refused, expected);
 }

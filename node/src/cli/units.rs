@@ -140,18 +140,12 @@ fn escape(after: &str) -> Result<(u8, usize), String> {
         [b't', ..] => Ok((b'\t', 1)),
         [b'0', ..] => Ok((0, 1)),
         [b'\\', ..] => Ok((b'\\', 1)),
-        [b'x', high, low, ..] => match (hex(*high), hex(*low)) {
-            (Some(high), Some(low)) => Ok((high << 4 | low, 3)),
+        [b'x', high, low, ..] => match hex::decode([*high, *low]).as_deref() {
+            Ok(&[byte]) => Ok((byte, 3)),
             _ => Err("\\x needs two hexadecimal digits".to_owned()),
         },
         _ => Err("a backslash must be followed by n, r, t, 0, \\ or xHH".to_owned()),
     }
-}
-
-fn hex(digit: u8) -> Option<u8> {
-    char::from(digit)
-        .to_digit(16)
-        .and_then(|value| u8::try_from(value).ok())
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 mod capacity;
 
-use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, hex, local::LocalNode};
+use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode};
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
@@ -89,7 +89,7 @@ impl Health {
                 .node
                 .cluster
                 .cluster_id()
-                .map(|id| hex(&id))
+                .map(hex::encode)
                 .unwrap_or_default(),
             answered_by: self.node.node_id().0,
             controller_leader: controller

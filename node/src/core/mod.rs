@@ -76,10 +76,7 @@ use imprint_raft::seams::{Clock, Entropy};
 use local::LocalNode;
 use produce::Produce;
 use routing::Router;
-use std::{
-    fmt::Write as _,
-    sync::{Arc, atomic::AtomicBool},
-};
+use std::sync::{Arc, atomic::AtomicBool};
 use tokio::sync::watch;
 
 /// The group that holds the controller's state.
@@ -205,13 +202,4 @@ pub fn batch_limits(limits: &Limits) -> BatchLimits {
 /// The settings that a node's configuration gives to [`CoreParts`].
 pub fn founders(config: &NodeConfig) -> usize {
     config.seeds.len()
-}
-
-/// Lower-case hex.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a String can't fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
 }

@@ -574,12 +574,7 @@ fn address_key(node: u64) -> Vec<u8> {
 
 /// Lower-case hex, as identities are shown everywhere.
 pub fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a String can't fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(bytes)
 }
 
 /// An identity that could not be written: final for the process unless it was for want of room.

@@ -13,7 +13,6 @@
 //! a new version, the file gets another block. `reads` lines say what older blocks' bytes mean to
 //! the version of this block, as that version writes them: so a default that changes shows.
 
-use crate::hex::{from_hex, to_hex};
 use std::fmt::Write as _;
 
 /// A version of a type, with the versions of what is inside of it.
@@ -30,7 +29,7 @@ impl Block {
     pub fn render(&self) -> String {
         let mut text = format!("[{}]\nfields: {}\n", self.key, self.fields);
         for (name, bytes) in &self.entries {
-            let _ = writeln!(text, "{name} = {}", to_hex(bytes));
+            let _ = writeln!(text, "{name} = {}", hex::encode(bytes));
         }
         text
     }
@@ -77,7 +76,7 @@ pub fn parse(text: &str) -> Result<Vec<Block>, String> {
             block.fields = fields.to_owned();
         } else {
             let (name, hex) = line.split_once(" = ").ok_or_else(bad)?;
-            let bytes = from_hex(hex).ok_or_else(bad)?;
+            let bytes = hex::decode(hex).map_err(|_| bad())?;
             block.entries.push((name.to_owned(), bytes));
         }
     }

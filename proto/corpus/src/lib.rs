@@ -13,7 +13,6 @@
 pub mod compat;
 mod declared;
 mod file;
-mod hex;
 pub mod memory;
 mod messages;
 pub mod mutate;

@@ -4,7 +4,6 @@
 //! layouts apart. What was written once must be understood for good, and what is written now is on
 //! file: a change of the bytes shows as new lines in a review. One file per decoder, a line per seed.
 
-use crate::hex::{from_hex, to_hex};
 use bytes::Bytes;
 use imprint_proto::envelope::Decoder;
 use std::fs;
@@ -22,7 +21,7 @@ fn kept(path: &Path) -> Vec<Vec<u8>> {
     let bad = |line| panic!("{}: {line:?} is not understood", path.display());
     let lines = text.lines();
     lines
-        .map(|line| from_hex(line).unwrap_or_else(|| bad(line)))
+        .map(|line| hex::decode(line).unwrap_or_else(|_| bad(line)))
         .collect()
 }
 
@@ -37,7 +36,7 @@ pub fn grow(dir: &Path, decoders: &[Decoder]) {
                 lines.push(seed.into());
             }
         }
-        let text: String = lines.iter().map(|line| to_hex(line) + "\n").collect();
+        let text: String = lines.iter().map(|line| hex::encode(line) + "\n").collect();
         fs::write(&path, text).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
     }
 }
@@ -49,7 +48,7 @@ pub fn faults(dir: &Path, decoders: &[Decoder]) -> Vec<String> {
         let lines = kept(&path(dir, decoder));
         for seed in (decoder.seeds)() {
             if !lines.iter().any(|line| line[..] == seed[..]) {
-                let hex = to_hex(&seed);
+                let hex = hex::encode(&seed);
                 faults.push(format!(
                     "{}: writes bytes that are not on file: {hex}",
                     decoder.name
@@ -58,7 +57,7 @@ pub fn faults(dir: &Path, decoders: &[Decoder]) -> Vec<String> {
         }
         for line in lines {
             if !(decoder.read)(Bytes::copy_from_slice(&line)) {
-                let hex = to_hex(&line);
+                let hex = hex::encode(&line);
                 faults.push(format!(
                     "{}: does not understand any more {hex}",
                     decoder.name

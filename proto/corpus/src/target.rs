@@ -117,7 +117,7 @@ struct Told<'a> {
 
 impl Drop for Told<'_> {
     fn drop(&mut self) {
-        let input = crate::hex::to_hex(self.input);
+        let input = hex::encode(self.input);
         eprintln!("{}, mutant {}: {input}", self.name, self.round);
     }
 }

@@ -1,6 +1,6 @@
 //! Decoded things as names and values, so that whoever shows them need not know each kind.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 /// One value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,11 +73,5 @@ pub(super) fn in_words(fields: &Fields) -> String {
 
 /// Lower-case hex.
 pub fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .fold(String::with_capacity(2 * bytes.len()), |mut text, byte| {
-            // Writing to a String can't fail.
-            let _ = write!(text, "{byte:02x}");
-            text
-        })
+    hex::encode(bytes)
 }

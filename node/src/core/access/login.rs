@@ -13,7 +13,7 @@ use crate::{
         users::Users,
     },
     config::DEFAULT_LISTENER,
-    core::{Core, hex},
+    core::Core,
     failure::{Failure, Reason, Subreason},
     request::CallContext,
     text_file,
@@ -296,7 +296,7 @@ impl Core {
                 .refuse_login(client, "malformed SCRAM message"));
         };
         let record = self.password_or_decoy(first.user).await?;
-        Ok(first.challenge(hash, record, &hex(&self.random())))
+        Ok(first.challenge(hash, record, &hex::encode(self.random())))
     }
 
     /// Checks the client's proof. Also returns the server's final message.

@@ -9,13 +9,10 @@
 use super::Admin;
 use crate::{
     backend::Replica,
-    core::{
-        hex,
-        routing::{
-            leader::{Effect, read_failure},
-            lookup::{Found, all_partitions},
-            query::{QUESTIONS_AT_A_TIME, replica_query},
-        },
+    core::routing::{
+        leader::{Effect, read_failure},
+        lookup::{Found, all_partitions},
+        query::{QUESTIONS_AT_A_TIME, replica_query},
     },
     failure::Failure,
     forward::ops::{ContentsQuery, Op},
@@ -197,7 +194,7 @@ impl Admin {
         }
         Ok(v1::ReplicaDigest {
             node_id: self.node.node_id().0,
-            digest: hex(&hash.finalize()),
+            digest: hex::encode(hash.finalize()),
             bytes,
             start_offset: offsets.start,
             ..v1::ReplicaDigest::default()

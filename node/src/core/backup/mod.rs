@@ -7,7 +7,6 @@ use super::{
     control::Control,
     coordinator::Coordinator,
     disk_guard::DiskGuard,
-    hex,
     local::LocalNode,
     produce::Produce,
     routing::{
@@ -92,7 +91,7 @@ impl Backups<'_> {
             })
         });
         Ok(v1::Checkpoint {
-            cluster_id: hex(&self.node.cluster.cluster_id().unwrap_or_default()),
+            cluster_id: hex::encode(self.node.cluster.cluster_id().unwrap_or_default()),
             timestamp_us,
             topics: topics.collect(),
             users: envelope::encode_checked(&*state.sections.users),

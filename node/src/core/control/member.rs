@@ -9,7 +9,6 @@ use crate::{
     controller::{
         Command, ControllerState, ReplaceVolume, Verdict, mutation::StoredMutation, version_step,
     },
-    core::hex,
     failure::{Failure, Reason},
     request::CallContext,
     version::VOLUME_REPLACEMENT,
@@ -48,7 +47,7 @@ impl Control {
             self.check_not_alive(node)?;
         }
         let answer = v1::ReplaceVolumeResponse {
-            storage_id: hex(&known.storage_id),
+            storage_id: hex::encode(&known.storage_id),
             awaited,
             only_replica: only_replicas(&state, node),
             waits_for: self.voters_down(&state, node),

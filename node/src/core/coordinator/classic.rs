@@ -17,7 +17,6 @@ use crate::{
         },
         unknown_member,
     },
-    core::hex,
     failure::{Failure, Reason},
     forward::ops::Op,
     request::CallContext,
@@ -97,7 +96,7 @@ impl Coordinator {
         let mut random = [0; 16];
         self.entropy.fill(&mut random);
         let prefix = &name[..name.floor_char_boundary(ID_PREFIX_BYTES)];
-        let id = format!("{prefix}-{}", hex(&random));
+        let id = format!("{prefix}-{}", hex::encode(random));
         if let Some(sessions) = seat.shard.sessions.lock().as_mut() {
             sessions.issue(id.clone());
         }

@@ -4,7 +4,7 @@ use super::{Call, cut_off, errors, partitions::broker_id};
 use crate::{
     access::{Resource, Right},
     controller::{TopicRecord, settings},
-    core::{Core, Found, all_partitions, hex},
+    core::{Core, Found, all_partitions},
     failure::Reason,
     request::CallContext,
 };
@@ -90,7 +90,7 @@ pub(super) async fn describe(call: &Call, _: DescribeClusterRequest) -> Describe
 }
 
 fn cluster_id(core: &Core) -> StrBytes {
-    hex(&core.parts.cluster.cluster_id().unwrap_or_default()).into()
+    hex::encode(core.parts.cluster.cluster_id().unwrap_or_default()).into()
 }
 
 /// Clients need it to notice that a topic was recreated, after which its leader epochs start again.

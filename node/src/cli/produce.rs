@@ -9,12 +9,14 @@ use super::exit::CliError;
 use super::input::{Decoder, Line};
 use super::lines::Splitter;
 use super::output::{self, say};
+use super::progress;
 use crate::units::format_size;
 use imprint_client::{
     Guarantee, NewMessage, Outcome, Partitioner, ProduceError, Producer, ProducerOptions,
     TransactionOptions, UserHeader,
 };
 use imprint_raft::causes::with_causes;
+use indicatif::ProgressBar;
 use serde_json::json;
 use std::convert::Infallible;
 use std::fs::File;
@@ -27,8 +29,6 @@ use tokio::sync::mpsc;
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks read ahead.
 const CHUNKS_AHEAD: usize = 2;
-/// Time between two progress lines on a terminal.
-const PROGRESS_EVERY: Duration = Duration::from_millis(500);
 /// A signal to a whole pipeline also ends the input. This is the time for it to be noticed before the commit.
 const SIGNAL_LAG: Duration = Duration::from_millis(50);
 
@@ -243,7 +243,10 @@ async fn pump(
         headers: &headers,
         ..NewMessage::default()
     };
-    let mut progress = Progress::new();
+    let progress = match io::stdin().is_terminal() {
+        true => ProgressBar::hidden(),
+        false => progress::counter("{msg} messages, {decimal_bytes_per_sec}"),
+    };
     while let Some(chunk) = input.recv().await {
         let chunk = chunk.map_err(|error| input_error(args, error))?;
         splitter.push(&chunk);
@@ -256,12 +259,12 @@ async fn pump(
         if let Some(error) = producer.first_failure() {
             return Err(error.into());
         }
-        progress.show(sent);
+        progress.set_message(sent.messages.to_string());
+        progress.set_position(sent.bytes);
     }
     if let Some(line) = splitter.rest() {
         send_line(producer, decoder.decode(line)?, common, sent).await?;
     }
-    progress.end();
     Ok(())
 }
 
@@ -398,45 +401,4 @@ fn read_chunk(source: &mut dyn Read) -> io::Result<Vec<u8>> {
             Err(error) => return Err(error),
         }
     }
-}
-
-/// A line that is written over again, if stderr is a terminal and stdin is not.
-#[derive(Debug)]
-struct Progress {
-    shown: Option<Instant>,
-    begun: Instant,
-    wanted: bool,
-}
-
-impl Progress {
-    fn new() -> Progress {
-        Progress {
-            shown: None,
-            begun: Instant::now(),
-            wanted: io::stderr().is_terminal() && !io::stdin().is_terminal(),
-        }
-    }
-
-    fn show(&mut self, sent: &Sent) {
-        let last = self.shown.unwrap_or(self.begun);
-        if self.wanted && last.elapsed() >= PROGRESS_EVERY {
-            self.shown = Some(Instant::now());
-            let seconds = self.begun.elapsed().as_secs_f64();
-            let rate = sent.bytes as f64 / seconds / 1e6;
-            eprint_quiet(&format!(
-                "\r{} messages, {rate:.1} MB/s\x1b[K",
-                sent.messages
-            ));
-        }
-    }
-
-    fn end(&self) {
-        if self.shown.is_some() {
-            eprint_quiet("\r\x1b[K");
-        }
-    }
-}
-
-fn eprint_quiet(text: &str) {
-    let _ = io::Write::write_all(&mut io::stderr(), text.as_bytes());
 }

@@ -1,59 +1,89 @@
-//! A progress bar on stderr.
+//! Progress on stderr. It is drawn only on a terminal, and is erased on drop.
 
 use super::output;
-use std::io::{self, IsTerminal, Write};
+use indicatif::{ProgressBar, ProgressStyle};
 
-const BAR_CELLS: usize = 20;
 /// With the bar, this fits 80 columns.
 const MESSAGE_CHARS: usize = 50;
 
-/// The bar is drawn only on a terminal, and is erased on drop.
+/// A line for work of unknown size. `template` is in the syntax of [`indicatif`].
+pub fn counter(template: &'static str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("a valid template");
+    ProgressBar::no_length().with_style(style.progress_chars("#-"))
+}
+
+/// A bar for work of known size, with notes above it.
 #[derive(Debug, Default)]
 pub struct Progress {
-    drawn: bool,
+    bar: Option<ProgressBar>,
     last_note: String,
 }
 
 impl Progress {
     pub fn show(&mut self, done: u64, total: u64, message: &str) {
-        if io::stderr().is_terminal() {
-            let _ = write!(io::stderr(), "\r\x1b[K{}", bar(done, total, message));
-            self.drawn = true;
-        }
+        // Rounded down, so that 100% means done.
+        let percent = u128::from(done.min(total)) * 100 / u128::from(total.max(1));
+        let bar = self.bar.get_or_insert_with(percent_bar);
+        bar.update(|state| {
+            state.set_len(100);
+            state.set_pos(percent as u64);
+        });
+        bar.set_message(format!("{:.MESSAGE_CHARS$}", crate::escape::line(message)));
     }
 
     /// Prints a line that stays, also without a terminal, unless it repeats the last one.
     pub fn note(&mut self, line: &str) {
         if self.last_note != line {
-            self.erase();
+            self.bar = None;
             output::say(line);
             line.clone_into(&mut self.last_note);
         }
     }
-
-    fn erase(&mut self) {
-        if std::mem::take(&mut self.drawn) {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
-    }
 }
 
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.erase();
-    }
-}
-
-fn bar(done: u64, total: u64, message: &str) -> String {
-    let percent = (u128::from(done.min(total)) * 100 / u128::from(total.max(1))) as usize;
-    let filled = "#".repeat(percent * BAR_CELLS / 100);
-    let message = crate::escape::line(message);
-    format!("[{filled:-<BAR_CELLS$}] {percent:3}% {message:.MESSAGE_CHARS$}")
+fn percent_bar() -> ProgressBar {
+    counter("[{bar:20}] {pos:>3}% {msg}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use indicatif::{ProgressDrawTarget, TermLike};
+    use parking_lot::Mutex;
+    use std::{io, sync::Arc};
+
+    /// Keeps the last text that was drawn.
+    #[derive(Debug, Clone, Default)]
+    struct Screen(Arc<Mutex<String>>);
+
+    #[rustfmt::skip]
+    impl TermLike for Screen {
+        fn write_str(&self, text: &str) -> io::Result<()> {
+            if !text.trim().is_empty() {
+                text.clone_into(&mut self.0.lock());
+            }
+            Ok(())
+        }
+        fn width(&self) -> u16 { 200 }
+        fn move_cursor_up(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_down(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_right(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn move_cursor_left(&self, _: usize) -> io::Result<()> { Ok(()) }
+        fn write_line(&self, _: &str) -> io::Result<()> { Ok(()) }
+        fn clear_line(&self) -> io::Result<()> { Ok(()) }
+        fn flush(&self) -> io::Result<()> { Ok(()) }
+    }
+
+    fn bar(done: u64, total: u64, message: &str) -> String {
+        let (screen, bar) = (Screen::default(), percent_bar());
+        bar.set_draw_target(ProgressDrawTarget::term_like(Box::new(screen.clone())));
+        let mut progress = Progress {
+            bar: Some(bar),
+            ..Progress::default()
+        };
+        progress.show(done, total, message);
+        screen.0.lock().clone()
+    }
 
     #[test]
     fn the_bar_stays_within_its_bounds() {

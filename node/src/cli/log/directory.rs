@@ -3,6 +3,7 @@
 use super::super::args::Format;
 use super::super::exit::CliError;
 use super::super::output::{self, Table, say};
+use super::super::progress;
 use super::inspect::formation;
 use super::show::inline;
 use bytes::Bytes;
@@ -14,15 +15,11 @@ use imprint_raft::offline::check::{
     self, CheckError, Item, Options, Place, Range, Report, Verdict,
 };
 use serde_json::{Value, json};
-use std::cell::Cell;
-use std::io::{self, IsTerminal, Write};
+use std::io;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 /// A meta store above this is not copied to see whether it opens. Bytes.
 const META_COPY_MAX: u64 = 1 << 30;
-/// Between two looks at the clock for the progress line.
-const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 
 /// A directory that no node uses meanwhile.
 pub struct Directory {
@@ -52,7 +49,7 @@ impl Directory {
 
     /// Looks at everything.
     pub fn check(&self, quick: bool) -> Result<Report, CliError> {
-        let progress = Progress::new();
+        let progress = progress::counter("{binary_bytes} checked, {binary_bytes_per_sec}");
         let options = Options {
             quick,
             formation: &|bytes: Bytes| match formation(bytes) {
@@ -60,11 +57,9 @@ impl Directory {
                 Err(error) => Err(error.to_string()),
             },
             meta: &|dir| (!quick).then(|| opens(dir)).flatten(),
-            progress: &|bytes| progress.add(bytes),
+            progress: &|bytes| progress.inc(bytes),
         };
-        let report = check::check(&RealDisk, &self.place, &options).map_err(said);
-        progress.finish();
-        report
+        check::check(&RealDisk, &self.place, &options).map_err(said)
     }
 }
 
@@ -113,49 +108,6 @@ fn copy_flat(from: &Path, to: &Path) -> io::Result<bool> {
         }
     }
     Ok(true)
-}
-
-/// A line on a terminal that says how far a long check is.
-struct Progress {
-    shown: bool,
-    began: Instant,
-    last: Cell<Instant>,
-    bytes: Cell<u64>,
-}
-
-impl Progress {
-    fn new() -> Progress {
-        let now = Instant::now();
-        Progress {
-            shown: io::stderr().is_terminal(),
-            began: now,
-            last: Cell::new(now),
-            bytes: Cell::new(0),
-        }
-    }
-
-    fn add(&self, bytes: u64) {
-        self.bytes.set(self.bytes.get() + bytes);
-        if self.shown && self.last.get().elapsed() >= PROGRESS_EVERY {
-            self.last.set(Instant::now());
-            self.draw();
-        }
-    }
-
-    fn draw(&self) {
-        let mib = self.bytes.get() as f64 / (1 << 20) as f64;
-        let rate = mib / self.began.elapsed().as_secs_f64().max(0.001);
-        let _ = write!(
-            io::stderr(),
-            "\r{mib:.0} MiB checked, {rate:.0} MiB/s\x1b[K"
-        );
-    }
-
-    fn finish(&self) {
-        if self.shown && self.last.get() != self.began {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
-    }
 }
 
 /// Writes a report. `all` shows also what is as it should be.

@@ -2,7 +2,7 @@
 
 mod capacity;
 
-use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode};
+use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode, reach::voters};
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
@@ -142,17 +142,12 @@ impl Health {
     }
 
     fn is_leaderless(&self, state: &ControllerState, partition: &PartitionRecord) -> bool {
-        let nodes = partition.replicas.iter().map(|r| NodeId(r.node_id));
-        let voters: Vec<NodeId> = nodes
-            .filter(|node| !state.is_adding(partition, node.0))
-            .collect();
-        let alive = voters.iter().filter(|node| self.node.is_alive(**node));
         // A new replica knows no leader until its move begins.
         let local = self
             .node
             .replica(GroupId(partition.partition_id))
-            .filter(|_| voters.contains(&self.node.node_id()));
-        alive.count() <= voters.len() / 2
+            .filter(|_| voters(state, partition).any(|node| node == self.node.node_id()));
+        !self.node.reaches_majority_of(state, partition)
             || local.is_some_and(|replica| {
                 replica
                     .leader()

@@ -8,6 +8,17 @@ use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
+/// The nodes with a replica of the partition, except those that a move is adding.
+pub(super) fn voters(
+    state: &ControllerState,
+    partition: &PartitionRecord,
+) -> impl Iterator<Item = NodeId> {
+    let nodes = partition.replicas.iter().map(|replica| replica.node_id);
+    nodes
+        .filter(move |node| !state.is_adding(partition, *node))
+        .map(NodeId)
+}
+
 impl LocalNode {
     /// Whether most of a partition's voters are up.
     pub(crate) fn reaches_majority_of(
@@ -15,9 +26,7 @@ impl LocalNode {
         state: &ControllerState,
         partition: &PartitionRecord,
     ) -> bool {
-        let nodes = partition.replicas.iter().map(|replica| replica.node_id);
-        let voters = nodes.filter(|node| !state.is_adding(partition, *node));
-        self.reaches_most(voters.map(NodeId))
+        self.reaches_most(voters(state, partition))
     }
 
     /// Completes once a partition has had no majority at two checks in a row.

@@ -47,7 +47,7 @@ impl Control {
             self.check_not_alive(node)?;
         }
         let answer = v1::ReplaceVolumeResponse {
-            storage_id: hex::encode(&known.storage_id),
+            storage_id: hex::encode(known.storage_id),
             awaited,
             only_replica: only_replicas(&state, node),
             waits_for: self.voters_down(&state, node),

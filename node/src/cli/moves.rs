@@ -6,7 +6,7 @@ use super::exit::CliError;
 use super::output::{self, Table};
 use super::progress::Progress;
 use super::units;
-use crate::retention::words;
+use crate::retention::format;
 use clap::{Args, Subcommand};
 use imprint_client::{ClientError, v1};
 use serde_json::{Value, json};
@@ -155,7 +155,7 @@ pub async fn run_cluster(context: &Context, args: MovesArgs) -> Result<(), CliEr
     }
     let throttle = match status.throttle_bytes_per_second {
         0 => "none".to_owned(),
-        rate => format!("{}/s per node", words::size(rate)),
+        rate => format!("{}/s per node", format::size(rate)),
     };
     output::document(context.format, &value(&status), || {
         format!("{}throttle: {throttle}\n", table(&status))
@@ -306,8 +306,8 @@ impl<'a> Waiter<'a> {
                 let eta_us = total.saturating_sub(copied) as f64 / rate * 1e6;
                 pending += &format!(
                     ", {}/s, ETA {}",
-                    words::size(rate as u64),
-                    words::duration(eta_us as u64)
+                    format::size(rate as u64),
+                    format::duration(eta_us as u64)
                 );
             }
             if let Some(blocker) = &blocker {
@@ -330,8 +330,8 @@ pub fn table(status: &v1::MovesStatus) -> String {
             0 => "-".to_owned(),
             total => format!(
                 "{} of {}",
-                words::size(one.copied_bytes),
-                words::size(total)
+                format::size(one.copied_bytes),
+                format::size(total)
             ),
         };
         table.row([

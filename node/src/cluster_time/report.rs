@@ -1,7 +1,7 @@
 //! Tells the operator about wrong clocks: in the status, the metrics and the log.
 
 use super::{ClusterClock, advance, estimate::TOLERANCE_US};
-use crate::retention::words;
+use crate::retention::format;
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::Clock;
 use prometheus_client::{
@@ -35,7 +35,7 @@ impl ClusterClock {
             let side = if offset > 0 { "ahead of" } else { "behind" };
             (distance > TOLERANCE_US).then(|| {
                 // Rounded up a little, so that the delay of a ping does not turn 30d into 29d.
-                let distance = words::duration(distance.saturating_add(distance / 1000));
+                let distance = format::duration(distance.saturating_add(distance / 1000));
                 format!("the clock of node {node} is {distance} {side} the cluster's time")
             })
         });

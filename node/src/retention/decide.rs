@@ -6,7 +6,7 @@
 //!   for as long, or for [`WATCHED_US`].
 
 use super::clock::Now;
-use super::words;
+use super::format;
 use crate::controller::settings::{self, Settings};
 
 /// A limit of days is not held against a clock that was seen for the first time just now: a minute
@@ -149,17 +149,17 @@ fn not_yet(
     if let (Some(missing), Some(limit)) = (missing, retention.bytes)
         && missing > 0
     {
-        let (missing, limit) = (words::size(missing), words::size(limit));
+        let (missing, limit) = (format::size(missing), format::size(limit));
         why.push(format!("the rest is {missing} below the limit of {limit}"));
     }
     let due = retention.age_us.zip(oldest.last_stamp_us);
     let due = due.map(|(age_us, stamp_us)| stamp_us.saturating_add(age_us));
     if let (Some(due), Some(age_us)) = (due, retention.age_us) {
-        let age = words::duration(age_us);
+        let age = format::duration(age_us);
         if due < now.us {
             why.push("the clock has been watched for too short a time".to_string());
         } else {
-            let left = words::duration(due - now.us);
+            let left = format::duration(due - now.us);
             why.push(format!(
                 "the segment's newest message is kept for {age}, {left} more"
             ));

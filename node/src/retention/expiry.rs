@@ -1,6 +1,6 @@
 //! Expiry within a segment: `retention_ms` applies to each batch, however slowly the partition grows.
 
-use super::{Decision, Log, NextDeletion, Now, Retention, is_expired, words};
+use super::{Decision, Log, NextDeletion, Now, Retention, format, is_expired};
 use crate::{
     backend::{ReadError, Replica, RollSettings},
     controller::settings::{self, Settings},
@@ -80,7 +80,10 @@ pub(super) async fn refine(
 fn why_not(oldest_us: u64, age_us: u64, now: Now) -> String {
     match oldest_us.saturating_add(age_us).checked_sub(now.us) {
         _ if now == Now::UNKNOWN => "the clocks of a majority don't agree".to_owned(),
-        Some(left_us) => format!("the oldest message expires in {}", words::duration(left_us)),
+        Some(left_us) => format!(
+            "the oldest message expires in {}",
+            format::duration(left_us)
+        ),
         None if is_expired(oldest_us, age_us, now) => {
             "the next trim deletes the oldest message".to_owned()
         }

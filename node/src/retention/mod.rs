@@ -14,7 +14,7 @@
 mod clock;
 mod decide;
 pub(crate) mod expiry;
-pub(crate) mod words;
+pub(crate) mod format;
 
 #[doc(hidden)]
 pub use crate::tasks::retention::run;

@@ -1,7 +1,7 @@
 //! Shows the progress of concurrent transfers, and limits their rate.
 
 use crate::cli::progress::Progress;
-use crate::retention::words::size;
+use crate::retention::format::size;
 use parking_lot::Mutex;
 use std::{io::IsTerminal, time::Duration};
 use tokio::time::Instant;

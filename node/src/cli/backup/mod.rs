@@ -14,7 +14,7 @@ mod transactions;
 mod verify;
 
 use super::{context::Context, exit::CliError, output, units};
-use crate::retention::words::size;
+use crate::retention::format::size;
 use clap::Args;
 use copy::PartitionCopy;
 use format::{BackupId, Chunk, Manifest, Partition, Topic};

@@ -15,7 +15,7 @@ use crate::{
         output::{self, Table},
         time, units,
     },
-    retention::{Retention, words::size},
+    retention::{Retention, format::size},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;

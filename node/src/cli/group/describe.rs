@@ -5,7 +5,7 @@
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
-use crate::retention::words;
+use crate::retention::format;
 use imprint_client::v1;
 use serde_json::{Value, json};
 
@@ -197,7 +197,7 @@ fn name_of(member: &v1::GroupMember) -> String {
 }
 
 fn millis(millis: u64) -> String {
-    words::duration(millis.saturating_mul(1000))
+    format::duration(millis.saturating_mul(1000))
 }
 
 fn value(group: &v1::GroupDescription) -> Value {

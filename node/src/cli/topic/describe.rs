@@ -6,7 +6,7 @@ use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
 use crate::cli::time::format_micros;
-use crate::retention::words;
+use crate::retention::format;
 use imprint_client::v1;
 use serde_json::{Value, json};
 
@@ -76,7 +76,7 @@ fn next_deletion(next: &v1::NextDeletion) -> String {
     if next.up_to_offset == 0 {
         return format!("none: {}", next.why_not);
     }
-    let what = format!("below {} ({})", next.up_to_offset, words::size(next.bytes));
+    let what = format!("below {} ({})", next.up_to_offset, format::size(next.bytes));
     let due = next.due_timestamp_us.map(format_micros);
     match (due, next.why_not.as_str()) {
         (_, "") => format!("{what} now"),

@@ -17,7 +17,7 @@ use crate::{
     failure::{Failure, Subreason},
     forward::ops::Op,
     request::CallContext,
-    retention::words::size,
+    retention::format::size,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::NodeId;

@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn amounts_are_rounded() {
-        for (bytes, words) in [
+        for (bytes, text) in [
             (0, "0 bytes"),
             (1023, "1023 bytes"),
             (1024, "1 KiB"),
@@ -56,16 +56,16 @@ mod tests {
             ((12 << 20) + 700_000, "12 MiB"),
             (u64::MAX, "16777215 TiB"),
         ] {
-            assert_eq!(size(bytes), words);
+            assert_eq!(size(bytes), text);
         }
-        for (micros, words) in [
+        for (micros, text) in [
             (1, "1ms"),
             (300_000, "300ms"),
             (1_500_000, "1.5s"),
             (90 * 60_000_000, "1.5h"),
             (7 * 86_400_000_000, "7d"),
         ] {
-            assert_eq!(duration(micros), words);
+            assert_eq!(duration(micros), text);
         }
     }
 }

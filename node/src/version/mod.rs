@@ -361,4 +361,31 @@ mod tests {
             );
         }
     }
+
+    /// With UPDATE_DOCS set, the table is written instead of compared. Its last column is written by hand.
+    #[test]
+    fn the_documented_features_are_the_declared_ones() {
+        let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/wire.md");
+        let mut page = std::fs::read_to_string(path).expect("the page");
+        let start = page.find("<!-- features -->").expect("a start");
+        let end = page.find("<!-- /features -->").expect("an end");
+        let mut table = String::from(
+            "<!-- features -->\n| version | feature | purpose | enables |\n|---:|---|---|---|\n",
+        );
+        for feature in FEATURES {
+            let name = format!("| `{}` |", feature.name);
+            let row = page[start..end].lines().find(|row| row.contains(&name));
+            let enables = row.and_then(|row| row.rsplit('|').nth(1)).unwrap_or(" ");
+            table += &format!("| {} {name} {} |{enables}|\n", feature.since, feature.about);
+        }
+        if std::env::var_os("UPDATE_DOCS").is_some() {
+            page.replace_range(start..end, &table);
+            return std::fs::write(path, page).expect("written");
+        }
+        assert!(
+            page[start..end] == table,
+            "run this test once with UPDATE_DOCS=1"
+        );
+        assert!(!table.contains("| |"), "say what each feature enables");
+    }
 }

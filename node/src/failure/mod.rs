@@ -5,10 +5,12 @@
 //! travels between nodes when a call was forwarded, so that the client gets the same error whichever node
 //! it asked.
 
+mod cause;
 mod details;
 mod reason;
 mod subreason;
 
+pub(crate) use cause::{Argument, Cause};
 pub use reason::{Reason, reference};
 pub use subreason::Subreason;
 pub(crate) use subreason::catalog;

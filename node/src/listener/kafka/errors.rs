@@ -3,7 +3,8 @@
 //! Clients act on the code. They take NOT_LEADER_OR_FOLLOWER and KAFKA_STORAGE_ERROR to mean that nothing was stored, so an
 //! unknown outcome is always REQUEST_TIMED_OUT.
 
-use crate::failure::{Failure, Reason, Subreason};
+use crate::failure::{Argument, Cause, Failure, Reason, Subreason};
+use imprint_proto::v1::AclResource;
 use kafka_protocol::{ResponseError as Kafka, protocol::StrBytes};
 
 const MAX_MESSAGE_BYTES: usize = 1000;
@@ -36,6 +37,40 @@ pub(super) fn coordinator_code(failure: &Failure) -> i16 {
     error.code()
 }
 
+/// The code for a topic or a configuration in an admin request.
+pub(super) fn admin_code(failure: &Failure) -> i16 {
+    let Cause::Reason(reason) = failure.cause() else {
+        return code(failure);
+    };
+    let error = match (reason, failure.invalid_argument()) {
+        (_, Some(Argument::Name)) => Kafka::InvalidTopicException,
+        (_, Some(Argument::PartitionCount)) => Kafka::InvalidPartitions,
+        (_, Some(Argument::ReplicationFactor)) | (Reason::NotEnoughNodes, _) => {
+            Kafka::InvalidReplicationFactor
+        }
+        (_, Some(Argument::Assignments)) => Kafka::InvalidReplicaAssignment,
+        (_, Some(Argument::Settings)) => Kafka::InvalidConfig,
+        (Reason::InternalTopic, _) => Kafka::UnknownTopicOrPartition,
+        // Admin clients retry after this one.
+        _ if reason.retry_after().is_some() => Kafka::NotController,
+        _ => return code(failure),
+    };
+    error.code()
+}
+
+/// The code for a consumer group request.
+pub(super) fn group_code(failure: &Failure) -> i16 {
+    let error = match (failure.cause(), failure.invalid_argument()) {
+        (Cause::Reason(_), Some(Argument::Group)) => Kafka::InvalidGroupId,
+        (Cause::Reason(_), Some(Argument::Protocols)) => Kafka::InconsistentGroupProtocol,
+        (Cause::Reason(_), Some(Argument::SessionTimeout)) => Kafka::InvalidSessionTimeout,
+        (Cause::Reason(Reason::Stale), _) => Kafka::RebalanceInProgress,
+        (Cause::Reason(Reason::PartitionOwned), _) => Kafka::GroupSubscribedToTopic,
+        _ => return coordinator_code(failure),
+    };
+    error.code()
+}
+
 /// The error for a read of a partition. Java's consumer throws on a code that Kafka's Fetch never returns.
 pub(super) fn read_error(failure: &Failure) -> Kafka {
     match error(failure) {
@@ -56,86 +91,85 @@ pub(super) fn message(failure: &Failure) -> Option<StrBytes> {
     Some(failure.message[..end].to_owned().into())
 }
 
-/// The code of a refusal names the kind of resource.
-fn unauthorized(failure: &Failure) -> Option<Kafka> {
-    let resource = failure.facts.iter().find(|(name, _)| name == "resource");
-    Some(
-        match (
-            failure.subreason()?,
-            resource.map(|(_, kind)| kind.as_str()),
-        ) {
-            (Subreason::PermissionDenied, Some("topic")) => Kafka::TopicAuthorizationFailed,
-            (Subreason::PermissionDenied, Some("group")) => Kafka::GroupAuthorizationFailed,
-            (Subreason::PermissionDenied, Some("transactional-id")) => {
-                Kafka::TransactionalIdAuthorizationFailed
-            }
-            (Subreason::PermissionDenied | Subreason::Unauthenticated, _) => {
-                Kafka::ClusterAuthorizationFailed
-            }
-            _ => return None,
-        },
-    )
-}
-
 pub(super) fn error(failure: &Failure) -> Kafka {
-    if let Some(error) = unauthorized(failure) {
-        return error;
-    }
-    match failure.subreason() {
-        Some(Subreason::InvalidTransactionState) => return Kafka::InvalidTxnState,
-        Some(Subreason::TransactionalIdNotFound) => return Kafka::InvalidProducerIdMapping,
-        Some(Subreason::TransactionsDisabled | Subreason::TransactionLimit) => {
-            return Kafka::PolicyViolation;
-        }
-        _ => {}
-    }
-    match failure.reason {
-        Reason::TopicNotFound | Reason::PartitionNotFound => Kafka::UnknownTopicOrPartition,
-        Reason::TopicExists => Kafka::TopicAlreadyExists,
-        Reason::InternalTopic => Kafka::InvalidTopicException,
-        Reason::NotEnoughNodes => Kafka::InvalidReplicationFactor,
-        Reason::OffsetOutOfRange | Reason::CommitOutOfRange => Kafka::OffsetOutOfRange,
-        Reason::BatchTooLarge => Kafka::MessageTooLarge,
-        Reason::BatchChecksum => Kafka::CorruptMessage,
-        Reason::BatchMalformed | Reason::BatchStamped => Kafka::InvalidRecord,
+    use Cause::{Reason as R, Subreason as S};
+    match failure.cause() {
+        R(Reason::TopicNotFound) | R(Reason::PartitionNotFound) => Kafka::UnknownTopicOrPartition,
+        R(Reason::TopicExists) => Kafka::TopicAlreadyExists,
+        R(Reason::InternalTopic) => Kafka::InvalidTopicException,
+        R(Reason::NotEnoughNodes)
+        | S(Subreason::NodeIneligible)
+        | S(Subreason::QuorumAtRisk)
+        | S(Subreason::NoEligibleLeader) => Kafka::InvalidReplicationFactor,
+        R(Reason::OffsetOutOfRange) | R(Reason::CommitOutOfRange) => Kafka::OffsetOutOfRange,
+        R(Reason::BatchTooLarge) => Kafka::MessageTooLarge,
+        R(Reason::BatchChecksum) => Kafka::CorruptMessage,
+        R(Reason::BatchMalformed) | R(Reason::BatchStamped) => Kafka::InvalidRecord,
         // `AppendRefused`: an earlier batch of the lane failed.
-        Reason::AppendRefused
-        | Reason::NotLeader
-        | Reason::NoLeader
-        | Reason::NotAReplica
-        | Reason::NotReady
-        | Reason::ReplicaNotOpen
-        | Reason::ShuttingDown
-        | Reason::PeerUnreachable => Kafka::NotLeaderOrFollower,
-        Reason::NotConfirmed => Kafka::OffsetNotAvailable,
-        Reason::OutcomeUnknown
-        | Reason::OutcomeUnknownDeadline
-        | Reason::DeadlineExceeded
-        | Reason::NotUsableYet
-        | Reason::OverloadedBytes
-        | Reason::OverloadedCalls
-        | Reason::SlowConsumer => Kafka::RequestTimedOut,
-        Reason::DiskLow | Reason::DiskLowHere | Reason::Corrupt => Kafka::KafkaStorageError,
-        Reason::SequenceGap | Reason::SequenceReused => Kafka::OutOfOrderSequenceNumber,
+        R(Reason::AppendRefused)
+        | R(Reason::NotLeader)
+        | R(Reason::NoLeader)
+        | R(Reason::NotAReplica)
+        | R(Reason::NotReady)
+        | R(Reason::ReplicaNotOpen)
+        | R(Reason::ShuttingDown)
+        | R(Reason::PeerUnreachable)
+        | S(Subreason::ConcurrentTransaction)
+        | S(Subreason::UnstableOffsets)
+        | S(Subreason::RestoreInProgress) => Kafka::NotLeaderOrFollower,
+        R(Reason::NotConfirmed) => Kafka::OffsetNotAvailable,
+        R(Reason::OutcomeUnknown)
+        | R(Reason::OutcomeUnknownDeadline)
+        | R(Reason::DeadlineExceeded)
+        | R(Reason::NotUsableYet)
+        | R(Reason::OverloadedBytes)
+        | R(Reason::OverloadedCalls)
+        | R(Reason::SlowConsumer)
+        | S(Subreason::LoginsLimited)
+        | S(Subreason::QuotaExceeded) => Kafka::RequestTimedOut,
+        R(Reason::DiskLow) | R(Reason::DiskLowHere) | R(Reason::Corrupt) => {
+            Kafka::KafkaStorageError
+        }
+        R(Reason::SequenceGap) | R(Reason::SequenceReused) => Kafka::OutOfOrderSequenceNumber,
         // Clients take this code for success. The producer table never gives that reason for a Kafka batch.
-        Reason::DuplicateSequence => Kafka::DuplicateSequenceNumber,
-        Reason::ProducerFenced => Kafka::InvalidProducerEpoch,
-        Reason::GroupNotFound => Kafka::GroupIdNotFound,
-        Reason::GroupHasMembers => Kafka::NonEmptyGroup,
-        Reason::GroupLimit => Kafka::GroupMaxSizeReached,
-        Reason::UnknownMember | Reason::PartitionOwned => Kafka::UnknownMemberId,
-        Reason::MemberFenced => Kafka::FencedInstanceId,
-        Reason::StaleGeneration | Reason::NotOwner => Kafka::IllegalGeneration,
-        Reason::NodeNotFound => Kafka::BrokerNotAvailable,
-        Reason::Unsupported | Reason::FeatureInactive => Kafka::UnsupportedVersion,
-        Reason::InvalidArgument
-        | Reason::OffsetMismatch
-        | Reason::CommitBehind
-        | Reason::NodeAlive
-        | Reason::VolumeChanged
-        | Reason::FeatureNotFound
-        | Reason::Stale => Kafka::InvalidRequest,
-        Reason::Internal => Kafka::UnknownServerError,
+        R(Reason::DuplicateSequence) => Kafka::DuplicateSequenceNumber,
+        R(Reason::ProducerFenced) | S(Subreason::TransactionAborted) => Kafka::InvalidProducerEpoch,
+        R(Reason::GroupNotFound) => Kafka::GroupIdNotFound,
+        R(Reason::GroupHasMembers) => Kafka::NonEmptyGroup,
+        R(Reason::GroupLimit) => Kafka::GroupMaxSizeReached,
+        R(Reason::UnknownMember) | R(Reason::PartitionOwned) => Kafka::UnknownMemberId,
+        R(Reason::MemberFenced) => Kafka::FencedInstanceId,
+        R(Reason::StaleGeneration) | R(Reason::NotOwner) => Kafka::IllegalGeneration,
+        R(Reason::NodeNotFound) => Kafka::BrokerNotAvailable,
+        R(Reason::Unsupported) | R(Reason::FeatureInactive) | S(Subreason::ClientTooOld) => {
+            Kafka::UnsupportedVersion
+        }
+        R(Reason::InvalidArgument)
+        | R(Reason::OffsetMismatch)
+        | R(Reason::CommitBehind)
+        | R(Reason::NodeAlive)
+        | R(Reason::VolumeChanged)
+        | R(Reason::FeatureNotFound)
+        | R(Reason::Stale)
+        | S(Subreason::MemberExists)
+        | S(Subreason::UserNotFound)
+        | S(Subreason::UserExists)
+        | S(Subreason::TokenNotFound)
+        | S(Subreason::AclNotFound)
+        | S(Subreason::AccessLimit)
+        | S(Subreason::ClusterNotEmpty)
+        | S(Subreason::NotRestoring) => Kafka::InvalidRequest,
+        S(Subreason::InvalidTransactionState) => Kafka::InvalidTxnState,
+        S(Subreason::TransactionalIdNotFound) => Kafka::InvalidProducerIdMapping,
+        S(Subreason::TransactionsDisabled | Subreason::TransactionLimit) => Kafka::PolicyViolation,
+        S(Subreason::Unauthenticated) => Kafka::ClusterAuthorizationFailed,
+        S(Subreason::PermissionDenied) => match failure.denied_resource() {
+            Some(AclResource::Topic) => Kafka::TopicAuthorizationFailed,
+            Some(AclResource::Group) => Kafka::GroupAuthorizationFailed,
+            Some(AclResource::TransactionalId) => Kafka::TransactionalIdAuthorizationFailed,
+            _ => Kafka::ClusterAuthorizationFailed,
+        },
+        R(Reason::Internal) => Kafka::UnknownServerError,
     }
 }
 
@@ -148,6 +182,20 @@ mod tests {
             |reason: &&Reason| reason.retry_after().is_some() && **reason != Reason::SequenceGap;
         let reasons = Reason::ALL.iter().filter(is_temporary);
         reasons.map(|reason| Failure::new(*reason, ""))
+    }
+
+    #[test]
+    fn a_subreason_without_a_code_of_its_own_has_that_of_its_base() {
+        for subreason in Subreason::ALL {
+            let expected = match subreason {
+                Subreason::InvalidTransactionState => 48,
+                Subreason::TransactionalIdNotFound => 49,
+                Subreason::TransactionsDisabled | Subreason::TransactionLimit => 44,
+                Subreason::Unauthenticated | Subreason::PermissionDenied => 31,
+                _ => code(&Failure::new(subreason.base(), "")),
+            };
+            assert_eq!(code(&subreason.failure("")), expected, "{subreason:?}");
+        }
     }
 
     #[test]

@@ -34,6 +34,7 @@ mod panic_exit;
 pub mod permits;
 mod private_file;
 pub mod request;
+mod request_context;
 pub mod retention;
 mod runtime;
 pub mod serve;

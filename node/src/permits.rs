@@ -5,10 +5,7 @@
 //! fit is rejected, so overload shows at once and at the edge. A stream waits, which applies backpressure to its
 //! client.
 
-use crate::{
-    access::Principal,
-    failure::{Failure, Reason},
-};
+use crate::failure::{Failure, Reason};
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -23,13 +20,6 @@ use tokio::{sync::Notify, time::Instant};
 #[derive(Debug)]
 pub struct Budget {
     limit: u64,
-    usage: Arc<Usage>,
-    /// Whose bytes these are, for the budget of a connection.
-    owner: Principal,
-}
-
-#[derive(Debug, Default)]
-struct Usage {
     used: AtomicU64,
     freed: Notify,
 }
@@ -38,26 +28,13 @@ impl Budget {
     pub fn new(limit: u64) -> Arc<Self> {
         Arc::new(Self {
             limit,
-            usage: Arc::default(),
-            owner: Principal::default(),
+            used: AtomicU64::new(0),
+            freed: Notify::new(),
         })
-    }
-
-    /// The same bytes under another owner: the requests of one connection may come from different users.
-    pub(crate) fn owned_by(&self, owner: Principal) -> Arc<Self> {
-        Arc::new(Self {
-            limit: self.limit,
-            usage: Arc::clone(&self.usage),
-            owner,
-        })
-    }
-
-    pub(crate) fn owner(&self) -> &Principal {
-        &self.owner
     }
 
     pub fn used(&self) -> u64 {
-        self.usage.used.load(Ordering::Relaxed)
+        self.used.load(Ordering::Relaxed)
     }
 
     pub fn limit(&self) -> u64 {
@@ -80,8 +57,7 @@ impl Budget {
             let after = used.checked_add(bytes)?;
             (after <= self.limit || used == 0).then_some(after)
         };
-        self.usage
-            .used
+        self.used
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits)
             .ok()?;
         Some(Permit {
@@ -92,7 +68,7 @@ impl Budget {
 
     /// Accounts for bytes that are there already, whether they fit or not.
     pub fn take_anyway(self: &Arc<Self>, bytes: u64) -> Permit {
-        self.usage.used.fetch_add(bytes, Ordering::Relaxed);
+        self.used.fetch_add(bytes, Ordering::Relaxed);
         Permit {
             budget: Arc::clone(self),
             bytes,
@@ -119,7 +95,7 @@ impl Budget {
     async fn wait_for<T>(self: &Arc<Self>, look: impl Fn(&Arc<Self>) -> Option<T>) -> T {
         loop {
             // Told of what is freed from here on, so nothing is missed between looking and waiting.
-            let freed = self.usage.freed.notified();
+            let freed = self.freed.notified();
             if let Some(found) = look(self) {
                 return found;
             }
@@ -128,8 +104,8 @@ impl Budget {
     }
 
     fn give_back(&self, bytes: u64) {
-        self.usage.used.fetch_sub(bytes, Ordering::Relaxed);
-        self.usage.freed.notify_waiters();
+        self.used.fetch_sub(bytes, Ordering::Relaxed);
+        self.freed.notify_waiters();
     }
 }
 
@@ -147,7 +123,7 @@ impl Permit {
             Some(surplus) => self.budget.give_back(surplus),
             None => {
                 let more = bytes - self.bytes;
-                self.budget.usage.used.fetch_add(more, Ordering::Relaxed);
+                self.budget.used.fetch_add(more, Ordering::Relaxed);
             }
         }
         self.bytes = bytes;

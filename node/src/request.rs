@@ -1,20 +1,15 @@
-//! The context of a request, whatever protocol it arrived by.
+//! The context that a program passes to the public methods of [`crate::core::Core`].
 //!
-//! A listener describes its client once, as a [`Caller`]. Each unary request, and each step of a stream, then runs under a
-//! [`CallContext`] made from it, which adds the deadline and travels with the request when it is forwarded.
-//!
-//! The client's identity is the owner of `connection`. A request without a connection is the node's own, and needs no rights.
+//! Without a `connection`, a request is the program's own and needs no rights. With one, it is an anonymous client's.
 
+pub use crate::request_context::MAX_HOPS;
 use crate::{
     access::Principal,
-    failure::{Failure, Reason},
     permits::Budget,
+    request_context::{self as private, Identity},
 };
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
-
-/// How often a call may be passed on.
-pub const MAX_HOPS: u8 = 2;
 
 /// Who sent a request or opened a stream.
 #[derive(Debug, Clone)]
@@ -25,28 +20,6 @@ pub struct Caller {
     pub connection: Option<Arc<Budget>>,
     /// When the client wants it to end; a stream has no deadline of its own.
     pub ends: Option<Instant>,
-}
-
-impl Caller {
-    /// The context of a unary request, or of one step of a stream.
-    pub(crate) fn context(&self, timeout: Duration) -> CallContext {
-        let mut context = CallContext::new(Arc::clone(&self.listener), timeout);
-        context.connection.clone_from(&self.connection);
-        context.deadline = self
-            .ends
-            .map_or(context.deadline, |ends| ends.min(context.deadline));
-        context
-    }
-
-    /// Waits until the client's own deadline.
-    pub(crate) async fn ended(&self) -> Failure {
-        match self.ends {
-            Some(ends) => tokio::time::sleep_until(ends).await,
-            None => std::future::pending().await,
-        }
-        let message = "the stream's deadline has passed";
-        Failure::new(Reason::DeadlineExceeded, message)
-    }
 }
 
 /// What a handler knows about the call beside its request.
@@ -74,11 +47,6 @@ impl CallContext {
         }
     }
 
-    /// The client behind the call; `None` for the node itself.
-    pub(crate) fn principal(&self) -> Option<&Principal> {
-        self.connection.as_deref().map(Budget::owner)
-    }
-
     /// When nobody looks for a leader any more.
     pub fn looks_until(&self) -> Instant {
         self.patience
@@ -88,5 +56,44 @@ impl CallContext {
     /// Time left until the deadline.
     pub fn left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
+    }
+}
+
+fn identity(connection: Option<&Budget>) -> Identity {
+    connection.map_or(Identity::Node, |_| Identity::Client(Principal::default()))
+}
+
+impl Caller {
+    pub(crate) fn into_private(self) -> private::Caller {
+        private::Caller {
+            identity: identity(self.connection.as_deref()),
+            listener: self.listener,
+            connection: self.connection,
+            ends: self.ends,
+        }
+    }
+}
+
+impl CallContext {
+    pub(crate) fn to_private(&self) -> private::CallContext {
+        private::CallContext {
+            identity: identity(self.connection.as_deref()),
+            listener: Arc::clone(&self.listener),
+            deadline: self.deadline,
+            patience: self.patience,
+            hops_left: self.hops_left,
+            connection: self.connection.clone(),
+        }
+    }
+
+    /// This type cannot hold a user, so a user's request becomes an anonymous client's.
+    pub(crate) fn from_private(context: private::CallContext) -> Self {
+        Self {
+            connection: context.principal().map(|_| Budget::new(u64::MAX)),
+            listener: context.listener,
+            deadline: context.deadline,
+            patience: context.patience,
+            hops_left: context.hops_left,
+        }
     }
 }

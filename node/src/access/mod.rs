@@ -11,5 +11,5 @@ pub(crate) mod scram;
 pub(crate) mod token;
 pub(crate) mod users;
 
-pub(crate) use principal::{Login, Principal, Proof};
+pub(crate) use principal::{AuthMethod, Login, Principal};
 pub(crate) use rights::{Resource, Right};

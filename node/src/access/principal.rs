@@ -30,7 +30,7 @@ impl Principal {
 
     /// The user for whom another node forwarded a request.
     pub fn forwarded(user: &str) -> Self {
-        Self::default().with_login(Login::new(user, Proof::Forwarded))
+        Self::default().with_login(Login::new(user, AuthMethod::Forwarded))
     }
 
     pub fn with_login(&self, login: Login) -> Self {
@@ -87,25 +87,25 @@ impl fmt::Debug for Origin {
     }
 }
 
-/// A successful authentication. It stays valid for as long as its proof does.
+/// A successful authentication. It stays valid for as long as its credentials do.
 #[derive(Debug, Clone)]
 pub(crate) struct Login {
     pub user: Arc<str>,
-    pub proof: Proof,
+    pub method: AuthMethod,
 }
 
 impl Login {
-    pub fn new(user: &str, proof: Proof) -> Self {
+    pub fn new(user: &str, method: AuthMethod) -> Self {
         Self {
             user: user.into(),
-            proof,
+            method,
         }
     }
 }
 
 /// How a user authenticated. Holds no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Proof {
+pub(crate) enum AuthMethod {
     /// The salt identifies the password: a new password has a new one.
     Password {
         salt: Bytes,
@@ -118,7 +118,7 @@ pub(crate) enum Proof {
     Forwarded,
 }
 
-impl fmt::Display for Proof {
+impl fmt::Display for AuthMethod {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Password { .. } => f.write_str("password"),

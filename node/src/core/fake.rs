@@ -9,7 +9,7 @@ use crate::{
     config::NodeConfig,
     consumer_groups::Shards,
     controller::{Command, ControllerMachine, NodeRecord, Volumes},
-    forward::{CallContext, ForwardRequest},
+    forward::{CallContext, wire::Forwarded},
     metrics::Metrics,
     reconciler,
     version::{FIRST, LATEST, NodeVersions, VersionBoard},
@@ -104,8 +104,8 @@ impl Peers for FakeNode {
             return Err(PeerError::NotSent { node, detail });
         }
         let core = cluster.core(node.0);
-        let (request, op) = ForwardRequest::decode_any(request.concat().into()).expect("its own");
-        let answer = core.handle_any(request, op).await;
+        let request = Forwarded::decode(request.concat().into()).expect("its own");
+        let answer = core.serve_forwarded(request).await;
         if cluster.lose_answers_of.lock().contains(&node.0) {
             let detail = "lost".into();
             return Err(PeerError::NoAnswer { node, detail });

@@ -4,11 +4,12 @@ use super::{Core, routing::query::state_of};
 use crate::{
     failure::{Failure, Reason},
     forward::{
-        ForwardReply, ForwardRequest,
-        internal::InternalOp,
-        ops::{ContentsQuery, Op, PlaceQuery, ReplicaQuery},
+        ForwardReply,
+        internal::Op,
+        ops::{ContentsQuery, PlaceQuery, ReplicaQuery},
+        wire::Forwarded,
     },
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{envelope, ids::GroupId, v1};
@@ -16,59 +17,10 @@ use prost::Message;
 use std::sync::Arc;
 
 impl Core {
-    /// Handles the result of [`ForwardRequest::decode_any`].
-    pub(crate) async fn handle_any(
-        self: Arc<Self>,
-        request: ForwardRequest,
-        op: Option<InternalOp>,
-    ) -> Vec<Bytes> {
-        let Some(op) = op else {
-            return self.handle_forwarded(request).await;
-        };
-        let result = Box::pin(self.handle_internal(op, request.body, &request.context)).await;
-        ForwardReply(result).encode()
-    }
-
-    async fn handle_internal(
-        self: &Arc<Self>,
-        op: InternalOp,
-        body: Bytes,
-        context: &CallContext,
-    ) -> Result<Bytes, Failure> {
-        match op {
-            InternalOp::Join => Box::pin(self.membership.register_for(body, context)).await,
-            InternalOp::MoveProgress => Ok(self.membership.encode_progress()),
-            InternalOp::Transaction => {
-                let call = envelope::decode(body).map_err(Failure::internal)?;
-                self.transactions.serve(&call, context).await
-            }
-            InternalOp::VerifyTransaction => {
-                let query = envelope::decode(body).map_err(Failure::internal)?;
-                self.transactions
-                    .verifier
-                    .verify_here(&query, context)
-                    .await
-            }
-            InternalOp::RestoreBatches => {
-                let request = v1::RestoreBatchesRequest::decode(body).map_err(Failure::internal)?;
-                self.check_forwarded(&request, context).await?;
-                let reply = Box::pin(self.backups().restore_batches(request, context)).await?;
-                Ok(reply.encode_to_vec().into())
-            }
-            InternalOp::Report => Ok(envelope::encode(&self.operations.report())),
-            InternalOp::Activity => Ok(envelope::encode(&self.activity())),
-            InternalOp::TransferLeader => {
-                let transfer = envelope::decode(body).map_err(Failure::internal)?;
-                self.operations.transfer_here(transfer, context).await?;
-                Ok(Bytes::new())
-            }
-        }
-    }
-
-    /// Carries out what another node passed on; the parts are the bytes of the answer.
-    pub async fn handle_forwarded(self: Arc<Self>, request: ForwardRequest) -> Vec<Bytes> {
+    /// Serves a request that another node forwarded; the parts are the bytes of the reply.
+    pub(crate) async fn serve_forwarded(self: Arc<Self>, request: Forwarded) -> Vec<Bytes> {
         let result = match request {
-            ForwardRequest {
+            Forwarded {
                 op: Some(op),
                 context,
                 ..
@@ -80,12 +32,12 @@ impl Core {
                     op.label()
                 ),
             )),
-            ForwardRequest {
+            Forwarded {
                 op: Some(op),
                 context,
                 body,
             } => self.carry_out(op, body, &context).await,
-            ForwardRequest { op: None, .. } => Err(Failure::new(
+            Forwarded { op: None, .. } => Err(Failure::new(
                 Reason::Unsupported,
                 format!(
                     "node {} does not support this operation",
@@ -97,7 +49,7 @@ impl Core {
     }
 
     async fn carry_out(
-        &self,
+        self: &Arc<Self>,
         op: Op,
         body: Bytes,
         context: &CallContext,
@@ -152,6 +104,33 @@ impl Core {
                 let replica = self.node.open_replica(GroupId(query.partition_id))?;
                 let place = self.router.place_here(replica, &query, context).await?;
                 Ok(envelope::encode(&place))
+            }
+            Op::Join => Box::pin(self.membership.register_for(body, context)).await,
+            Op::MoveProgress => Ok(self.membership.encode_progress()),
+            Op::Transaction => {
+                let call = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                Box::pin(self.transactions.serve(&call, context)).await
+            }
+            Op::VerifyTransaction => {
+                let query = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                self.transactions
+                    .verifier
+                    .verify_here(&query, context)
+                    .await
+            }
+            Op::RestoreBatches => {
+                let request =
+                    v1::RestoreBatchesRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
+                let reply = Box::pin(self.backups().restore_batches(request, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
+            Op::Report => Ok(envelope::encode(&self.operations.report())),
+            Op::Activity => Ok(envelope::encode(&self.activity())),
+            Op::TransferLeader => {
+                let transfer = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                Box::pin(self.operations.transfer_here(transfer, context)).await?;
+                Ok(Bytes::new())
             }
             Op::Describe | Op::ReadIndex | Op::Digest => {
                 let query: ReplicaQuery = envelope::decode(body).map_err(|e| unreadable(&e))?;

@@ -16,7 +16,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::ops::ReplicaState,
     permits::Budget,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use std::{

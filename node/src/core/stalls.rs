@@ -15,8 +15,8 @@ use super::{
     verifier::{VerifyTransaction, has_ended},
 };
 use crate::{
-    backend::Replica, config::DEFAULT_LISTENER, controller::GROUPS_TOPIC, forward::ops::Op,
-    request::CallContext, transactions::ProducerEpoch,
+    backend::Replica, controller::GROUPS_TOPIC, forward::internal::Op,
+    request_context::CallContext, transactions::ProducerEpoch,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{batch::StampedBatch, ids::GroupId};
@@ -64,7 +64,7 @@ pub(crate) async fn watch(core: Arc<Core>) {
 
 /// A partition without a leader is reported elsewhere, and must not delay this.
 fn context() -> CallContext {
-    let mut context = CallContext::new(DEFAULT_LISTENER, TIMEOUT);
+    let mut context = CallContext::node(TIMEOUT);
     context.patience = Some(Instant::now());
     context
 }

@@ -23,8 +23,8 @@ use crate::{
     consumer_groups::Shards,
     controller::TRANSACTIONS_TOPIC,
     failure::{Failure, Reason, Subreason},
-    forward::internal::InternalOp,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
     transactions::{PARTITIONS, Phase, ProducerEpoch, TransactionsState},
 };
 use bytes::Bytes;
@@ -144,7 +144,7 @@ impl Verifier {
             group: place.group(),
             nodes: &place.nodes(),
             context,
-            op: InternalOp::VerifyTransaction,
+            op: Op::VerifyTransaction,
             effect: Effect::Reads,
             body: &|| envelope::encode(query),
         };

@@ -1,52 +1,89 @@
-//! Forwarded operations outside [`Op`], which is a public exhaustive enum and cannot gain variants.
-//!
-//! Both share one range of numbers. A node that does not know a number returns `UNSUPPORTED`.
+//! The operations that can be forwarded, by pinned number. A node that does not know a number returns `UNSUPPORTED`.
 
-use super::ops::Op;
-
-/// An operation that can be forwarded.
-pub(crate) trait Operation: Copy + Send + Sync {
-    fn number(self) -> u32;
-    /// For metrics and log lines.
-    fn label(self) -> &'static str;
-}
-
-impl Operation for Op {
-    fn number(self) -> u32 {
-        Op::number(self)
-    }
-
-    fn label(self) -> &'static str {
-        Op::label(self)
-    }
-}
-
-macro_rules! internal_ops {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal;)*) => {
+macro_rules! ops {
+    (
+        released { $($(#[$old_doc:meta])* $old:ident = $old_number:literal, $old_label:literal;)* }
+        $($(#[$doc:meta])* $new:ident = $number:literal, $label:literal;)*
+    ) => {
+        /// What is asked of the other node.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(crate) enum InternalOp { $($(#[$doc])* $name,)* }
+        #[repr(u32)]
+        pub(crate) enum Op { $($old = $old_number,)* $($(#[$doc])* $new = $number,)* }
 
-        $(const _: () = assert!(Op::from_number($number).is_none());)*
+        impl Op {
+            pub const fn number(self) -> u32 {
+                self as u32
+            }
 
-        impl InternalOp {
-            pub(crate) const fn from_number(number: u32) -> Option<Self> {
-                match number { $($number => Some(Self::$name),)* _ => None }
+            pub const fn from_number(number: u32) -> Option<Self> {
+                match number { $($old_number => Some(Self::$old),)* $($number => Some(Self::$new),)* _ => None }
+            }
+
+            /// For metrics and log lines.
+            pub const fn label(self) -> &'static str {
+                match self { $(Self::$old => $old_label,)* $(Self::$new => $label,)* }
             }
         }
 
-        impl Operation for InternalOp {
-            fn number(self) -> u32 {
-                match self { $(Self::$name => $number,)* }
-            }
+        /// Public and exhaustive, so it cannot gain variants.
+        pub(super) mod released {
+            #[cfg(doc)]
+            use crate::forward::ops::*;
 
-            fn label(self) -> &'static str {
-                match self { $(Self::$name => $label,)* }
+            /// What is asked of the other node.
+            #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+            pub enum Op { $($(#[$old_doc])* $old,)* }
+
+            impl Op {
+                pub const fn number(self) -> u32 {
+                    self.to_private().number()
+                }
+
+                pub const fn from_number(number: u32) -> Option<Self> {
+                    match number { $($old_number => Some(Self::$old),)* _ => None }
+                }
+
+                /// For metrics and log lines.
+                pub const fn label(self) -> &'static str {
+                    self.to_private().label()
+                }
+
+                pub(crate) const fn to_private(self) -> super::Op {
+                    match self { $(Self::$old => super::Op::$old,)* }
+                }
             }
         }
     };
 }
 
-internal_ops! {
+ops! {
+    released {
+        /// Append at this node's replica: `SendRequest` to `SendResponse`.
+        Send = 1, "send";
+        /// Poll this node's replica: `PollRequest` to `PollResponse`.
+        Poll = 2, "poll";
+        /// Propose to the controller: a command to its answer.
+        Control = 3, "control";
+        /// The state of one replica here: [`ReplicaQuery`] to [`ReplicaState`].
+        Describe = 4, "describe";
+        /// As `Describe` of the leader, after its leadership was confirmed.
+        ReadIndex = 5, "read_index";
+        /// The digest of one replica here: [`ReplicaQuery`] to `imprint.v1.ReplicaDigest`.
+        Digest = 6, "digest";
+        /// Trim at this node's replica: `TrimPartitionRequest` to `TrimPartitionResponse`.
+        Trim = 7, "trim";
+        /// A call of `imprint.v1.GroupService` at the coordinator: [`GroupCallRecord`] to that call's answer.
+        Group = 10, "group";
+        /// Where a position lies in a partition, from its leader: [`PlaceQuery`] to [`PlaceState`].
+        Place = 11, "place";
+        /// A digest of what a replica here has between two offsets: [`ContentsQuery`] to `imprint.v1.ReplicaDigest`.
+        Contents = 12, "contents";
+        /// Where an epoch ended, at the leader: `OffsetForEpochRequest` to `OffsetForEpochResponse`.
+        OffsetForEpoch = 20, "offset_for_epoch";
+        /// Look a time up in this node's replicas: `OffsetForTimeRequest` to `OffsetForTimeResponse`.
+        OffsetForTime = 21, "offset_for_time";
+    }
+
     /// Registers the caller with the controller, through any member: `NodeRecord` to the controller's answer.
     Join = 40, "join";
     /// The moves that a node leads: an empty body to `MovesStatus`.

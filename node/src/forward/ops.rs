@@ -1,57 +1,8 @@
-//! The operations that can be forwarded, by pinned number, and their internal messages.
+//! The messages of forwarded operations.
 
+pub use super::internal::released::Op;
 use bytes::Bytes;
 use imprint_proto::envelope;
-
-macro_rules! ops {
-    ($($(#[$doc:meta])* $name:ident = $number:literal, $label:literal;)*) => {
-        /// What is asked of the other node.
-        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-        pub enum Op { $($(#[$doc])* $name,)* }
-
-        impl Op {
-            pub const fn number(self) -> u32 {
-                match self { $(Self::$name => $number,)* }
-            }
-
-            pub const fn from_number(number: u32) -> Option<Self> {
-                match number { $($number => Some(Self::$name),)* _ => None }
-            }
-
-            /// For metrics and log lines.
-            pub const fn label(self) -> &'static str {
-                match self { $(Self::$name => $label,)* }
-            }
-        }
-    };
-}
-
-ops! {
-    /// Append at this node's replica: `SendRequest` to `SendResponse`.
-    Send = 1, "send";
-    /// Poll this node's replica: `PollRequest` to `PollResponse`.
-    Poll = 2, "poll";
-    /// Propose to the controller: a command to its answer.
-    Control = 3, "control";
-    /// The state of one replica here: [`ReplicaQuery`] to [`ReplicaState`].
-    Describe = 4, "describe";
-    /// As `Describe` of the leader, after its leadership was confirmed.
-    ReadIndex = 5, "read_index";
-    /// The digest of one replica here: [`ReplicaQuery`] to `imprint.v1.ReplicaDigest`.
-    Digest = 6, "digest";
-    /// Trim at this node's replica: `TrimPartitionRequest` to `TrimPartitionResponse`.
-    Trim = 7, "trim";
-    /// A call of `imprint.v1.GroupService` at the coordinator: [`GroupCallRecord`] to that call's answer.
-    Group = 10, "group";
-    /// Where a position lies in a partition, from its leader: [`PlaceQuery`] to [`PlaceState`].
-    Place = 11, "place";
-    /// A digest of what a replica here has between two offsets: [`ContentsQuery`] to `imprint.v1.ReplicaDigest`.
-    Contents = 12, "contents";
-    /// Where an epoch ended, at the leader: `OffsetForEpochRequest` to `OffsetForEpochResponse`.
-    OffsetForEpoch = 20, "offset_for_epoch";
-    /// Look a time up in this node's replicas: `OffsetForTimeRequest` to `OffsetForTimeResponse`.
-    OffsetForTime = 21, "offset_for_time";
-}
 
 envelope! {
     /// A question about one replica.

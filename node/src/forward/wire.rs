@@ -3,11 +3,12 @@
 //! The body stays a part of its own, after the envelope, so that a batch is not copied into it:
 //! a request or reply is `u32 head length | head envelope | body`.
 
-use super::{CallContext, internal::InternalOp, ops::Op};
+use super::{internal::Op, ops};
 use crate::{
     access::Principal,
     failure::{Failure, Reason},
-    permits::Budget,
+    request,
+    request_context::{CallContext, Identity},
 };
 use bytes::{Buf, Bytes};
 use imprint_proto::{envelope, ids::NodeId};
@@ -67,6 +68,14 @@ pub enum WireError {
 #[derive(Debug, Clone)]
 pub struct ForwardRequest {
     /// `None`: an operation that this version doesn't know.
+    pub op: Option<ops::Op>,
+    pub context: request::CallContext,
+    pub body: Bytes,
+}
+
+/// A call from another node. Unlike [`ForwardRequest`], it has any operation and the caller's identity.
+pub(crate) struct Forwarded {
+    /// `None`: an operation that this version doesn't know.
     pub op: Option<Op>,
     pub context: CallContext,
     pub body: Bytes,
@@ -90,13 +99,13 @@ fn split(mut bytes: Bytes) -> Result<(Bytes, Bytes), WireError> {
 }
 
 /// Parts of a request; one hop fewer than `context` had.
-pub fn encode_request(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> {
-    encode_numbered(op.number(), context, body)
+pub fn encode_request(op: ops::Op, context: &request::CallContext, body: Bytes) -> Vec<Bytes> {
+    encode(op.to_private(), &context.to_private(), body)
 }
 
-pub(crate) fn encode_numbered(op: u32, context: &CallContext, body: Bytes) -> Vec<Bytes> {
+pub(crate) fn encode(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> {
     let head = RequestHead {
-        op,
+        op: op.number(),
         listener: context.listener.to_string(),
         timeout_ms: u64::try_from(context.left().as_millis()).unwrap_or(u64::MAX),
         hops_left: context.hops_left.saturating_sub(1),
@@ -110,28 +119,31 @@ pub(crate) fn encode_numbered(op: u32, context: &CallContext, body: Bytes) -> Ve
 
 impl ForwardRequest {
     pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
-        Self::decode_any(bytes).map(|(request, _)| request)
+        let Forwarded { op, context, body } = Forwarded::decode(bytes)?;
+        let op = op.and_then(|op| ops::Op::from_number(op.number()));
+        let context = request::CallContext::from_private(context);
+        Ok(Self { op, context, body })
     }
+}
 
-    /// Also returns the operation if it is an [`InternalOp`].
-    pub(crate) fn decode_any(bytes: Bytes) -> Result<(Self, Option<InternalOp>), WireError> {
+impl Forwarded {
+    pub fn decode(bytes: Bytes) -> Result<Self, WireError> {
         let (head, body) = split(bytes)?;
         let head: RequestHead = envelope::decode(head)?;
         let timeout = Duration::from_millis(head.timeout_ms.min(MAX_TIMEOUT_MS));
-        let request = Self {
+        let client = |user: String| Identity::Client(Principal::forwarded(&user));
+        Ok(Self {
             op: Op::from_number(head.op),
             context: CallContext {
+                identity: head.user.map_or(Identity::Node, client),
                 listener: head.listener.into(),
                 deadline: Instant::now() + timeout,
                 patience: None,
                 hops_left: head.hops_left.min(super::MAX_HOPS),
-                connection: head
-                    .user
-                    .map(|user| Budget::new(u64::MAX).owned_by(Principal::forwarded(&user))),
+                connection: None,
             },
             body,
-        };
-        Ok((request, InternalOp::from_number(head.op)))
+        })
     }
 }
 
@@ -207,11 +219,11 @@ mod tests {
 
     #[test]
     fn a_request_loses_one_hop() {
-        let context = CallContext::new("host", Duration::from_secs(3));
+        let context = request::CallContext::new("host", Duration::from_secs(3));
         let body = Bytes::from_static(b"body");
-        let bytes = whole(encode_request(Op::Send, &context, body.clone()));
+        let bytes = whole(encode_request(ops::Op::Send, &context, body.clone()));
         let read = ForwardRequest::decode(bytes).expect("request");
-        assert_eq!((read.op, read.body), (Some(Op::Send), body));
+        assert_eq!((read.op, read.body), (Some(ops::Op::Send), body));
         assert_eq!(read.context.listener.as_ref(), "host");
         assert_eq!(read.context.hops_left, super::super::MAX_HOPS - 1);
         assert!(read.context.left() <= Duration::from_secs(3));
@@ -219,11 +231,14 @@ mod tests {
 
     #[test]
     fn a_request_carries_its_user() {
-        let mut context = CallContext::new("host", Duration::from_secs(3));
-        context.connection = Some(Budget::new(1).owned_by(Principal::forwarded("app")));
-        let bytes = whole(encode_request(Op::Send, &context, Bytes::new()));
-        let read = ForwardRequest::decode(bytes).expect("request").context;
+        let mut context = CallContext::node(Duration::from_secs(3));
+        context.identity = Identity::Client(Principal::forwarded("app"));
+        let bytes = whole(encode(Op::Send, &context, Bytes::new()));
+        let read = Forwarded::decode(bytes.clone()).expect("request").context;
         assert_eq!(read.principal().and_then(Principal::user), Some("app"));
+        // The public type has no place for the user, and must not turn the request into the node's.
+        let public = ForwardRequest::decode(bytes).expect("request").context;
+        assert!(matches!(public.to_private().identity, Identity::Client(_)));
     }
 
     #[test]

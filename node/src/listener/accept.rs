@@ -4,7 +4,12 @@
 //! Over the limit a connection is accepted and closed at once: left in the backlog it would look
 //! like a node that hangs.
 
-use crate::{access::Principal, metrics::Metrics, permits::Budget};
+use crate::{
+    access::Principal,
+    metrics::Metrics,
+    permits::Budget,
+    request_context::{Caller, Identity},
+};
 use futures_util::Stream;
 use imprint_raft::seams::{BoxStream, Listener, Session};
 use std::{
@@ -42,7 +47,7 @@ fn silence(stopping: CancellationToken) -> Silence {
     })
 }
 
-/// Where a call came from: an extension of each request.
+/// Where a call came from.
 #[derive(Debug, Clone)]
 pub struct Arrival {
     pub listener: Arc<str>,
@@ -51,10 +56,14 @@ pub struct Arrival {
     pub connection: Arc<Budget>,
 }
 
+/// A connection as the listeners accept it. Its [`Caller`] is an extension of each gRPC request.
+pub(crate) type Accepted = ClientStream<Caller>;
+
 /// A client's connection. Dropping it gives its place back.
-pub struct ClientStream {
+pub struct ClientStream<I = Arrival> {
     stream: BoxStream,
-    arrival: Arrival,
+    info: I,
+    pub(super) from: SocketAddr,
     session: Session,
     metrics: Arc<Metrics>,
     /// Until the first byte has come.
@@ -62,28 +71,28 @@ pub struct ClientStream {
     _place: OwnedSemaphorePermit,
 }
 
-impl ClientStream {
+impl<I> ClientStream<I> {
     /// The connection's TLS session, which is final once the first byte has been read.
     pub fn session(&self) -> Session {
         self.session.clone()
     }
 }
 
-impl Drop for ClientStream {
+impl<I> Drop for ClientStream<I> {
     fn drop(&mut self) {
         self.metrics.connection_closed();
     }
 }
 
-impl Connected for ClientStream {
-    type ConnectInfo = Arrival;
+impl<I: Clone + Send + Sync + 'static> Connected for ClientStream<I> {
+    type ConnectInfo = I;
 
-    fn connect_info(&self) -> Arrival {
-        self.arrival.clone()
+    fn connect_info(&self) -> I {
+        self.info.clone()
     }
 }
 
-impl AsyncRead for ClientStream {
+impl<I: Unpin> AsyncRead for ClientStream<I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -103,7 +112,7 @@ impl AsyncRead for ClientStream {
     }
 }
 
-impl AsyncWrite for ClientStream {
+impl<I: Unpin> AsyncWrite for ClientStream<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -141,7 +150,7 @@ pub(super) fn connections(
     connection_bytes: u64,
     metrics: Arc<Metrics>,
     stopping: CancellationToken,
-) -> impl Stream<Item = io::Result<ClientStream>> + Send + 'static {
+) -> impl Stream<Item = io::Result<Accepted>> + Send + 'static {
     let name: Arc<str> = name.into();
     futures_util::stream::unfold((listener, None), move |(mut listener, mut said_full)| {
         let (name, places, metrics) =
@@ -153,12 +162,13 @@ pub(super) fn connections(
             metrics.connection_opened();
             let stream = ClientStream {
                 stream,
-                arrival: Arrival {
+                info: Caller {
+                    identity: Identity::Client(Principal::connected(from, session.clone())),
                     listener: name,
-                    from,
-                    connection: Budget::new(connection_bytes)
-                        .owned_by(Principal::connected(from, session.clone())),
+                    connection: Some(Budget::new(connection_bytes)),
+                    ends: None,
                 },
+                from,
                 session,
                 metrics,
                 silence: Some(silence(stopping)),
@@ -205,15 +215,12 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    fn accepted(stream: BoxStream) -> ClientStream {
+    fn accepted(stream: BoxStream) -> ClientStream<()> {
         let places = Arc::new(Semaphore::new(1));
         ClientStream {
             stream,
-            arrival: Arrival {
-                listener: "test".into(),
-                from: ([127, 0, 0, 1], 1).into(),
-                connection: Budget::new(1),
-            },
+            info: (),
+            from: ([127, 0, 0, 1], 1).into(),
             session: Session::default(),
             metrics: Metrics::new("test"),
             silence: Some(silence(CancellationToken::new())),

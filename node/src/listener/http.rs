@@ -9,13 +9,11 @@
 use super::{console, evict::Evicting};
 use crate::{
     access::{Principal, Resource, Right},
-    config::DEFAULT_LISTENER,
     core::Core,
     failure::{Failure, Subreason},
     file_limit::HTTP_CONNECTIONS,
     metrics::CONTENT_TYPE,
-    permits::Budget,
-    request::CallContext,
+    request_context::{CallContext, Caller, Identity},
 };
 use axum::{
     Router,
@@ -84,9 +82,7 @@ pub(super) async fn log_in(
         let login = core.authenticate(&client, credentials).await?;
         client = client.with_login(login);
     }
-    let mut context = CallContext::new(DEFAULT_LISTENER, timeout);
-    context.connection = Some(Budget::new(0).owned_by(client));
-    Ok(context)
+    Ok(Caller::new(Identity::Client(client)).context(timeout))
 }
 
 async fn contain_panics(request: Request, next: Next) -> Response {

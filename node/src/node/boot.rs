@@ -7,13 +7,9 @@ use crate::{
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
     core::{CONTROLLER, Core, coordinator},
     formation::{Formation, FormationRecord, Formed},
-    forward::{
-        CallContext, ForwardReply,
-        internal::{InternalOp, Operation},
-        ops::Op,
-        wire::encode_numbered,
-    },
+    forward::{ForwardReply, internal::Op, wire},
     listener::kafka::registered_name,
+    request_context::CallContext,
     tasks::{membership, reconciler, retention, version},
 };
 use imprint_proto::{envelope, ids::NodeId};
@@ -108,14 +104,10 @@ impl Boot {
         let mut attempts = Vec::new();
         for seed in &self.config.seeds {
             let record = self.node_record();
+            attempts.push((seed.to_string(), Op::Join, envelope::encode(&record)));
             attempts.push((
                 seed.to_string(),
-                InternalOp::Join.number(),
-                envelope::encode(&record),
-            ));
-            attempts.push((
-                seed.to_string(),
-                Op::Control.number(),
+                Op::Control,
                 Command::RegisterNode(record).encode(),
             ));
         }
@@ -123,8 +115,8 @@ impl Boot {
             if seed == self.addresses.peer.to_string() {
                 continue;
             }
-            let context = CallContext::new(crate::config::DEFAULT_LISTENER, CLAIM_TIMEOUT);
-            let request = encode_numbered(op, &context, body);
+            let context = CallContext::node(CLAIM_TIMEOUT);
+            let request = wire::encode(op, &context, body);
             let options = CallOptions {
                 timeout: CLAIM_TIMEOUT,
                 class: Class::Bulk,
@@ -243,8 +235,13 @@ impl Boot {
     async fn register(&self) -> Result<(), NodeError> {
         let command = Command::RegisterNode(self.node_record());
         loop {
-            let context = CallContext::new(crate::config::DEFAULT_LISTENER, REGISTER_TIMEOUT);
-            match self.core.repeatable_command(&command, &context).await {
+            let context = CallContext::node(REGISTER_TIMEOUT);
+            match self
+                .core
+                .control
+                .repeatable_command(&command, &context)
+                .await
+            {
                 Ok(answer) if answer.verdict == Verdict::Done => {
                     tracing::info!("registered with the controller");
                     return Ok(());

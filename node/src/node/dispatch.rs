@@ -1,6 +1,6 @@
 //! Dispatches internal RPCs to Raft, formation or the handler of forwarded requests.
 
-use crate::forward::{ForwardRequest, WireError};
+use crate::forward::{WireError, wire::Forwarded};
 use crate::{
     core::Core,
     formation::{Access, Formation},
@@ -64,7 +64,7 @@ fn allowed(access: Access, method: u32) -> Result<(), &'static str> {
 
 impl NodeDispatcher {
     fn forwarded(&self, payload: Bytes, reply: Replier) {
-        let (request, op) = match ForwardRequest::decode_any(payload) {
+        let request = match Forwarded::decode(payload) {
             Ok(request) => request,
             Err(WireError::Head(error)) => return reply.unreadable(&error),
             Err(error) => return reply.distrust(&error.to_string()),
@@ -75,7 +75,7 @@ impl NodeDispatcher {
                 let forwards = Arc::clone(&self.forwards);
                 forwards.send_modify(|count| *count += 1);
                 tokio::spawn(async move {
-                    match panics::catch_async(core.handle_any(request, op)).await {
+                    match panics::catch_async(core.serve_forwarded(request)).await {
                         Some(response) => reply.ok(response),
                         None => reply.error(status::HANDLER_FAILED, "the handler panicked"),
                     }

@@ -1,10 +1,9 @@
 //! The loops behind [`crate::core::operations`]: sampling, rack registration, drain, and leader balance.
 
 use crate::{
-    config::DEFAULT_LISTENER,
     controller::maintenance::SetRack,
     core::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY},
-    request::CallContext,
+    request_context::CallContext,
     version::PLACEMENT,
 };
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -33,7 +32,7 @@ pub(crate) async fn run(core: Arc<Core>) {
 }
 
 fn context() -> CallContext {
-    CallContext::new(DEFAULT_LISTENER, ROUND)
+    CallContext::node(ROUND)
 }
 
 async fn sample(core: &Core) {

@@ -5,7 +5,6 @@
 //! that matters is remembered between rounds, so a new leader simply continues.
 
 use crate::{
-    config::DEFAULT_LISTENER,
     controller::{
         ControllerState, PartitionRecord,
         members::FinishRemoval,
@@ -14,7 +13,7 @@ use crate::{
     core::{CONTROLLER, Core},
     failure::Failure,
     formation::Formation,
-    request::CallContext,
+    request_context::CallContext,
     version::MEMBERSHIP,
 };
 use futures_util::future::join_all;
@@ -51,7 +50,7 @@ struct LedMove {
 type Stalled = BTreeMap<(u64, u64), (Instant, String)>;
 
 fn context() -> CallContext {
-    CallContext::new(DEFAULT_LISTENER, REQUEST_TIMEOUT)
+    CallContext::node(REQUEST_TIMEOUT)
 }
 
 fn replica_node(state: &ControllerState, node_id: u64) -> ReplicaNode {

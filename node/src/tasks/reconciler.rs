@@ -12,10 +12,9 @@
 
 use crate::{
     backend::{LogState, OpenReplica, Replicas},
-    config::DEFAULT_LISTENER,
     controller::{ControllerState, PartitionRecord},
     core::{CONTROLLER, Core},
-    request::CallContext,
+    request_context::CallContext,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};
@@ -151,7 +150,7 @@ pub async fn run(core: Arc<Core>, segment_bytes: u64) {
                 std::mem::replace(&mut pause, doubled)
             }
             Pass::NeedsCurrentState => {
-                let context = CallContext::new(DEFAULT_LISTENER, CATCH_UP_TIMEOUT);
+                let context = CallContext::node(CATCH_UP_TIMEOUT);
                 match core.membership.current_state(&context).await {
                     Ok(current) => {
                         current_from = Some(current.sections.moves.revision);

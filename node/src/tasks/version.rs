@@ -2,13 +2,12 @@
 //! it.
 
 use crate::{
-    config::DEFAULT_LISTENER,
     controller::{
         Verdict,
         version_step::{self, MemberVersions},
     },
     core::{CONTROLLER, Core},
-    forward::CallContext,
+    request_context::CallContext,
     version::FIRST,
 };
 use imprint_proto::ids::NodeId;
@@ -53,8 +52,8 @@ async fn look(core: &Core) {
     let Some(command) = command else {
         return;
     };
-    let context = CallContext::new(DEFAULT_LISTENER, COMMAND_TIMEOUT);
-    match core.command(&command, &context).await {
+    let context = CallContext::node(COMMAND_TIMEOUT);
+    match core.control.command(&command, &context).await {
         Ok(answer) if answer.verdict == Verdict::Done => {
             tracing::info!(?command, "activated a new logical version");
         }

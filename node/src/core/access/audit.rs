@@ -129,7 +129,7 @@ fn write(node: NodeId, principal: &Principal, outcome: &str, detail: &str, suppr
         target: "audit",
         node = node.0,
         user = principal.user(),
-        via = login.map(|login| tracing::field::display(&login.proof)),
+        via = login.map(|login| tracing::field::display(&login.method)),
         from = principal.address().map(tracing::field::display),
         outcome,
         suppressed = (suppressed > 0).then_some(suppressed),

@@ -5,17 +5,16 @@
 use super::Access;
 use crate::{
     access::{
-        Login, Principal, Proof,
+        AuthMethod, Login, Principal,
         password::{self, Hash, PasswordRecord},
         rate::FailedLogins,
         scram::{Challenge, ClientFirst},
         token::Token,
         users::Users,
     },
-    config::DEFAULT_LISTENER,
     core::Core,
     failure::{Failure, Reason, Subreason},
-    request::CallContext,
+    request_context::CallContext,
     text_file,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
@@ -215,7 +214,7 @@ impl Core {
             return Err(access.refuse_login(client, message));
         }
         if access.is_superuser(name) || self.current_users().await?.by_name.contains_key(name) {
-            return Ok(Login::new(name, Proof::Certificate));
+            return Ok(Login::new(name, AuthMethod::Certificate));
         }
         let message = format!("the client certificate names {name:?}, who is not a user");
         Err(access.refuse_login(client, &message))
@@ -236,7 +235,7 @@ impl Core {
             && record.is_live(access.clock.now_micros())
             && user.is_none_or(|user| user == record.user)
         {
-            return Ok(Login::new(&record.user, Proof::Token { id: token.id }));
+            return Ok(Login::new(&record.user, AuthMethod::Token { id: token.id }));
         }
         Err(access.refuse_login(client, "the token is invalid, revoked or expired"))
     }
@@ -254,7 +253,7 @@ impl Core {
         let access = &self.node.access;
         let record = self.password_or_decoy(user).await?;
         let salt = record.salt.clone();
-        let login = Login::new(user, Proof::Password { salt });
+        let login = Login::new(user, AuthMethod::Password { salt });
         let fingerprint = record.fingerprint(password);
         let origin = client.origin.as_ref();
         let verified = || origin.is_some_and(|origin| origin.has_verified(&fingerprint));
@@ -312,7 +311,10 @@ impl Core {
             return Err(access.wrong_password(client, &challenge.user));
         };
         let salt = challenge.password.salt;
-        Ok((Login::new(&challenge.user, Proof::Password { salt }), reply))
+        Ok((
+            Login::new(&challenge.user, AuthMethod::Password { salt }),
+            reply,
+        ))
     }
 
     async fn password_or_decoy(&self, user: &str) -> Result<PasswordRecord, Failure> {
@@ -341,7 +343,7 @@ impl Core {
     }
 
     pub(super) async fn catch_up_with_users(&self) -> Result<(), Failure> {
-        let context = CallContext::new(DEFAULT_LISTENER, CATCH_UP_TIMEOUT);
+        let context = CallContext::node(CATCH_UP_TIMEOUT);
         let catch_up = timeout(
             CATCH_UP_TIMEOUT,
             self.router.catch_up_with_controller(&context),

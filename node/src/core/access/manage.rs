@@ -22,8 +22,8 @@ use crate::{
         },
     },
     failure::{Failure, Reason, Subreason},
-    forward::ops::Op,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};

@@ -1,9 +1,8 @@
 //! Authentication, authorization, quotas and the audit log, below both protocols.
 //!
-//! A listener authenticates its client (`login`) and makes the [`Principal`] the owner of the connection's budget, which every
-//! [`CallContext`] of that client holds. A context without a connection is the node's own, and may do anything.
+//! A listener authenticates its client (`login`), whose [`Principal`] is then the identity of each of its [`CallContext`]s.
 //!
-//! Each request type has a [`Rule`], which [`Core`]'s methods check first. A check reads the newest applied controller state and
+//! Each request type has a [`Rule`], which [`Core::call`] checks first. A check reads the newest applied controller state and
 //! also confirms that the login still holds, so there is nothing to invalidate after a revocation.
 
 mod audit;
@@ -11,7 +10,7 @@ mod login;
 mod manage;
 mod producers;
 mod quota;
-mod rules;
+pub(super) mod rules;
 mod staleness;
 mod streams;
 
@@ -24,14 +23,14 @@ pub(crate) use rules::{Need, Rule};
 use super::{Core, CoreParts};
 use crate::{
     access::{
-        Login, Principal, Proof, Resource, Right,
+        AuthMethod, Login, Principal, Resource, Right,
         rights::{kind_name, right_name},
         users::Users,
     },
     config::Settings,
     controller::ControllerState,
     failure::{Failure, Subreason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1;
 use imprint_raft::seams::{Clock, Listener};
@@ -152,25 +151,25 @@ impl Access {
 
     /// Whether the login and its rights rest on this node's settings alone.
     fn is_configured(&self, login: &Login) -> bool {
-        match login.proof {
-            Proof::Password { .. } => self.password_from_file(&login.user).is_some(),
-            Proof::Token { .. } => false,
-            Proof::Certificate | Proof::Forwarded => self.is_superuser(&login.user),
+        match login.method {
+            AuthMethod::Password { .. } => self.password_from_file(&login.user).is_some(),
+            AuthMethod::Token { .. } => false,
+            AuthMethod::Certificate | AuthMethod::Forwarded => self.is_superuser(&login.user),
         }
     }
 
     /// Whether what a user authenticated with is still valid.
     fn holds(&self, login: &Login, users: &Users) -> bool {
         let name = &*login.user;
-        match &login.proof {
-            Proof::Password { salt } => self
+        match &login.method {
+            AuthMethod::Password { salt } => self
                 .password_of(name, users)
                 .is_some_and(|password| password.salt == *salt),
-            Proof::Token { id } => users
+            AuthMethod::Token { id } => users
                 .tokens
                 .get(id)
                 .is_some_and(|token| token.is_live(self.clock.now_micros())),
-            Proof::Certificate | Proof::Forwarded => {
+            AuthMethod::Certificate | AuthMethod::Forwarded => {
                 self.is_superuser(name) || users.by_name.contains_key(name)
             }
         }

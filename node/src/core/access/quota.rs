@@ -7,7 +7,7 @@ use crate::{
         users::MAX_USERS,
     },
     failure::{Failure, Subreason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};

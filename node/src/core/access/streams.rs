@@ -4,9 +4,9 @@
 use super::Direction;
 use crate::{
     access::{Resource, Right},
-    core::{Core, Items, local::LocalNode},
+    core::{Core, Items, PolledOne, local::LocalNode},
     failure::Failure,
-    request::{CallContext, Caller},
+    request_context::{CallContext, Caller},
 };
 use futures_util::{
     StreamExt,
@@ -21,7 +21,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 impl Core {
     /// A `SendStream` that ends when its user may not write to its topic, and is slowed to the user's quota.
-    pub(in crate::core) fn guarded_send_stream(
+    pub(crate) fn open_send_stream(
         &self,
         requests: Items<v1::SendStreamRequest>,
         caller: Caller,
@@ -46,8 +46,17 @@ impl Core {
         Ok(with_throttling(responses, reports, quota))
     }
 
-    /// Ends a `PollStream` with its login. Each poll checks its own topic.
-    pub(in crate::core) fn guard_polls(
+    /// A `PollStream` that ends with its login. Each poll checks its own topic.
+    pub(crate) fn open_poll_stream(
+        &self,
+        requests: Items<v1::PollStreamRequest>,
+        caller: Caller,
+    ) -> Result<Items<PolledOne>, Failure> {
+        let requests = self.guard_polls(requests, &caller);
+        self.fetch.poll_stream(requests, caller)
+    }
+
+    fn guard_polls(
         &self,
         requests: Items<v1::PollStreamRequest>,
         caller: &Caller,

@@ -9,8 +9,11 @@ use crate::{
         query::{QUESTIONS_AT_A_TIME, decode_state, state_of},
     },
     failure::Failure,
-    forward::ops::{DamageWire, Op, ReplicaDetails, ReplicaQuery, ReplicaState},
-    request::CallContext,
+    forward::{
+        internal::Op,
+        ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
+    },
+    request_context::CallContext,
     retention::{NextDeletion, Retention},
 };
 use futures_util::{StreamExt, stream};

@@ -6,7 +6,7 @@ use crate::{
     controller::{Command, ControllerState, Verdict},
     core::{Core, control::refusal},
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1;
 

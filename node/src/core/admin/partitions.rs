@@ -5,7 +5,7 @@ use crate::{
     controller::{ControllerState, TopicRecord, maintenance::AddPartitions, mutation::Mutation},
     core::routing::lookup::check_not_internal,
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{envelope, v1};
 use std::sync::Arc;

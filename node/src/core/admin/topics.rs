@@ -9,7 +9,7 @@ use crate::{
         routing::lookup::{all_partitions, check_not_internal},
     },
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{limits::BatchLimits, v1};
 use std::{

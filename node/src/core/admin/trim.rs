@@ -14,9 +14,9 @@ use crate::{
         query::QUESTIONS_AT_A_TIME,
     },
     failure::{Failure, Reason},
-    forward::ops::Op,
+    forward::internal::Op,
     metrics::TrimCause,
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};

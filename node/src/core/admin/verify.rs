@@ -15,8 +15,8 @@ use crate::{
         query::{QUESTIONS_AT_A_TIME, replica_query},
     },
     failure::Failure,
-    forward::ops::{ContentsQuery, Op},
-    request::CallContext,
+    forward::{internal::Op, ops::ContentsQuery},
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{envelope, ids::NodeId, v1};

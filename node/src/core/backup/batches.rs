@@ -13,9 +13,9 @@ use crate::{
         query::questions,
     },
     failure::{Failure, Reason},
-    forward::internal::InternalOp,
+    forward::internal::Op,
     permits::Wanted,
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -51,7 +51,7 @@ impl Backups<'_> {
             group: found.group(),
             nodes: &nodes,
             context,
-            op: InternalOp::RestoreBatches,
+            op: Op::RestoreBatches,
             effect: Effect::Repeats,
             body: &|| request.encode_to_vec().into(),
         };

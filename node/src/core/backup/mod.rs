@@ -24,8 +24,8 @@ use crate::{
         settings,
     },
     failure::{Failure, Reason},
-    forward::ops::Op,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
     version::RESTORE,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};

@@ -10,7 +10,7 @@ use crate::{
         Command, ControllerState, ReplaceVolume, Verdict, mutation::StoredMutation, version_step,
     },
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
     version::VOLUME_REPLACEMENT,
 };
 use bytes::Bytes;

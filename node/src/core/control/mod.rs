@@ -16,8 +16,8 @@ use crate::{
     backend::Replica,
     controller::{Answer, Command, Verdict, batch_for, mutation::Mutation},
     failure::{Failure, Reason},
-    forward::{ForwardReply, ops::Op},
-    request::CallContext,
+    forward::{ForwardReply, internal::Op},
+    request_context::CallContext,
     version::VersionBoard,
 };
 use bytes::Bytes;

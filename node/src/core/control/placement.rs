@@ -4,7 +4,7 @@ use super::Control;
 use crate::{
     controller::{ControllerState, maintenance::SetDownNodes},
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
     version::PLACEMENT,
 };
 use std::{sync::Arc, time::Duration};

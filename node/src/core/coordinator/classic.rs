@@ -18,8 +18,8 @@ use crate::{
         unknown_member,
     },
     failure::{Failure, Reason},
-    forward::ops::Op,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;

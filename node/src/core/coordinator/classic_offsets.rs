@@ -10,7 +10,7 @@ use crate::{
     },
     core::routing::lookup::all_partitions,
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
 };
 use std::collections::BTreeMap;
 

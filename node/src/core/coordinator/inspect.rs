@@ -6,7 +6,7 @@ use crate::{
     core::routing::{Router, lookup::Found, query::QUESTIONS_AT_A_TIME},
     failure::Failure,
     forward::ops::PlaceState,
-    request::CallContext,
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1::{self, position::At};

@@ -2,10 +2,9 @@
 
 use super::{Coordinator, inspect::Leaderless, seat::Seat};
 use crate::{
-    config::DEFAULT_LISTENER,
     consumer_groups::{GroupsState, Lag},
     core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
-    request::CallContext,
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1;
@@ -91,7 +90,7 @@ async fn lags_at(coordinator: &Coordinator, position: Position, groups: Vec<Arc<
         next_offset: position.next_offset,
         ..v1::GroupPartition::default()
     };
-    let mut context = CallContext::new(DEFAULT_LISTENER, TIMEOUT);
+    let mut context = CallContext::node(TIMEOUT);
     // A partition without a leader must not delay the figures of the others.
     context.patience = Some(Instant::now());
     let found = coordinator

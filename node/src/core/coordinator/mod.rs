@@ -43,8 +43,8 @@ use crate::{
     consumer_groups::{GROUPS_PARTITIONS, GROUPS_TOPIC, Shards, partition_of, unknown_member},
     controller::{Command, ControllerState, CreateTopic, TopicRecord, Verdict, settings},
     failure::{Failure, Reason},
-    forward::ops::{GroupCallRecord, Op},
-    request::CallContext,
+    forward::{internal::Op, ops::GroupCallRecord},
+    request_context::CallContext,
     retention::RetentionState,
     version::{CONSUMER_GROUPS, KAFKA},
 };

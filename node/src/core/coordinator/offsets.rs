@@ -10,8 +10,8 @@ use crate::{
         query::{QUESTIONS_AT_A_TIME, questions},
     },
     failure::{Failure, Reason},
-    forward::ops::{Op, PlaceState},
-    request::CallContext,
+    forward::{internal::Op, ops::PlaceState},
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1::{self, position::At};

@@ -7,7 +7,7 @@ use crate::{
     access::{Resource, Right},
     core::access::Direction,
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1;
 use std::time::Duration;

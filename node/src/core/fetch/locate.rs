@@ -4,7 +4,7 @@ use super::{Fetch, isolation::visible_end, time_index::Search};
 use crate::{
     core::Hosted,
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1::Isolation;
 

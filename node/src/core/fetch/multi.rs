@@ -9,7 +9,7 @@ use crate::{
     backend::LogOffsets,
     core::{Hosted, access::Direction},
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::{

@@ -9,8 +9,8 @@ use crate::{
         query::QUESTIONS_AT_A_TIME,
     },
     failure::{Failure, Reason},
-    forward::ops::Op,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{

@@ -22,9 +22,9 @@ use crate::{
         position,
     },
     failure::{Failure, Reason},
-    forward::ops::Op,
+    forward::internal::Op,
     permits::Permit,
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::{Bytes, BytesMut};
 use imprint_proto::{ids::NodeId, v1};

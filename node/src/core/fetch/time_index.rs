@@ -9,7 +9,7 @@ use super::{Fetch, locate::Located};
 use crate::{
     core::Hosted,
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{batch::batches_in, ids::GroupId, kafka::timestamps, v1::Isolation};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};

@@ -21,7 +21,7 @@ use crate::{
         mutation::Mutation,
     },
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
     version::MEMBERSHIP,
 };
 use bytes::Bytes;

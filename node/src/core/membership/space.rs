@@ -15,8 +15,8 @@ use crate::{
         query::{QUESTIONS_AT_A_TIME, questions},
     },
     failure::{Failure, Subreason},
-    forward::ops::Op,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
     retention::format::size,
 };
 use futures_util::{StreamExt, stream};

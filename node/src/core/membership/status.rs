@@ -5,8 +5,8 @@ use crate::{
     controller::{ControllerState, moves::Targets},
     core::routing::leader::Effect,
     failure::Failure,
-    forward::internal::InternalOp,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -157,13 +157,7 @@ impl Membership {
         }
         let reply = self
             .router
-            .forward(
-                node,
-                InternalOp::MoveProgress,
-                context,
-                Effect::Reads,
-                Bytes::new(),
-            )
+            .forward(node, Op::MoveProgress, context, Effect::Reads, Bytes::new())
             .await;
         let status = reply
             .ok()
@@ -171,7 +165,7 @@ impl Membership {
         status.unwrap_or_default().moves
     }
 
-    /// The reply to [`InternalOp::MoveProgress`].
+    /// The reply to [`Op::MoveProgress`].
     pub(crate) fn encode_progress(&self) -> Bytes {
         let moves = self.led.lock().clone();
         v1::MovesStatus {

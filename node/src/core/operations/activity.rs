@@ -10,8 +10,8 @@ use crate::{
     access::{Resource, Right},
     controller::TopicRecord,
     core::Core,
-    forward::internal::InternalOp,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use futures_util::future::join_all;
 use imprint_proto::{
@@ -88,7 +88,7 @@ impl Operations {
 }
 
 impl Core {
-    /// The reply to [`InternalOp::Activity`].
+    /// The reply to [`Op::Activity`].
     pub(crate) fn activity(&self) -> NodeActivity {
         let metrics = self.metrics();
         let mut topics = BTreeMap::new();
@@ -134,7 +134,7 @@ impl Core {
         if node == self.node_id() {
             return Some((node, self.activity()));
         }
-        let reply = self.operations.ask(node, InternalOp::Activity, context);
+        let reply = self.operations.ask(node, Op::Activity, context);
         Some((node, envelope::decode(reply.await.ok()?).ok()?))
     }
 

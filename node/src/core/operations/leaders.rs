@@ -12,8 +12,8 @@ use crate::{
         routing::{leader::Effect, lookup::Found},
     },
     failure::{Failure, Reason, Subreason},
-    forward::internal::InternalOp,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use futures_util::future::join_all;
 use imprint_proto::{
@@ -154,13 +154,9 @@ impl Operations {
             return self.transfer_here(transfer, context).await;
         }
         let body = envelope::encode(&transfer);
-        let reply = self.router.forward(
-            leader,
-            InternalOp::TransferLeader,
-            context,
-            Effect::Repeats,
-            body,
-        );
+        let reply = self
+            .router
+            .forward(leader, Op::TransferLeader, context, Effect::Repeats, body);
         reply.await.map(drop)
     }
 

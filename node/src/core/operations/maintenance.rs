@@ -8,7 +8,7 @@ use crate::{
     controller::{maintenance::SetDrained, placement::nodes_of},
     core::CONTROLLER,
     failure::{Failure, Reason, Subreason},
-    request::CallContext,
+    request_context::CallContext,
     tls::unusable_files,
     version::PLACEMENT,
 };

@@ -6,8 +6,8 @@ use crate::{
     controller::{ControllerState, redundancy},
     core::routing::leader::Effect,
     failure::Failure,
-    forward::internal::InternalOp,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
     tls::{NodeTls, expired_certificate},
 };
 use bytes::Bytes;
@@ -163,7 +163,7 @@ impl Operations {
         if node == self.node.node_id() {
             return Ok(self.report());
         }
-        let reply = self.ask(node, InternalOp::Report, context);
+        let reply = self.ask(node, Op::Report, context);
         envelope::decode(reply.await?).map_err(Failure::internal)
     }
 
@@ -171,7 +171,7 @@ impl Operations {
     pub(super) async fn ask(
         &self,
         node: NodeId,
-        op: InternalOp,
+        op: Op,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         let mut context = context.clone();

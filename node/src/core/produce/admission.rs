@@ -9,7 +9,7 @@ use crate::{
     core::routing::lookup::{Found, partition_in},
     failure::{Failure, Reason},
     permits::{AppendPermit, Wanted},
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{

@@ -13,7 +13,7 @@ use crate::{
     core::routing::{leader::propose_failure, lookup::Found},
     failure::{Failure, Reason},
     metrics::Metrics,
-    request::CallContext,
+    request_context::CallContext,
     version::{CAPACITY, IDEMPOTENT_PRODUCERS},
 };
 use imprint_proto::{

@@ -5,7 +5,7 @@ use crate::{
     controller::{Command, NameProducer, ProducerGrant, Verdict},
     core::control::refusal,
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
     version::IDEMPOTENT_PRODUCERS,
 };
 use imprint_proto::{

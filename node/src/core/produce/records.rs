@@ -7,7 +7,7 @@ use crate::{
     core::{access::Direction, routing::lookup::Found},
     failure::{Failure, Reason},
     permits::AppendPermit,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{
     batch::AdmittedBatch,

@@ -27,7 +27,7 @@ use crate::{
     failure::{Failure, Reason},
     metrics::StreamKind,
     permits::{AppendPermit, Budget, Permit},
-    request::{CallContext, Caller},
+    request_context::{CallContext, Caller},
 };
 use futures_util::{Stream, StreamExt};
 use imprint_proto::v1::{self, send_stream_response::Kind};

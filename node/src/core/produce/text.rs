@@ -3,7 +3,7 @@
 use super::Produce;
 use crate::{
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_client::{KEY_HEADER, partition_for_key};

@@ -18,9 +18,9 @@ use crate::{
         lookup::{Found, check_not_internal},
     },
     failure::{Failure, Reason},
-    forward::ops::Op,
+    forward::internal::Op,
     permits::AppendPermit,
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{limits::BatchLimits, v1};

@@ -7,8 +7,8 @@ use super::{FORWARDS_PER_NODE, Router, lookup::Found};
 use crate::{
     backend::{LinearizeError, PeerError, ProducerRefusal, ProposeError, ReadError, Replica},
     failure::{Failure, Reason, Subreason},
-    forward::{ForwardReply, internal::Operation, ops::Op, wire::encode_numbered},
-    request::{CallContext, MAX_HOPS},
+    forward::{ForwardReply, internal::Op, wire},
+    request_context::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
 use imprint_proto::ids::{GroupId, NodeId};
@@ -37,12 +37,12 @@ pub(crate) enum Effect {
 
 /// One call to be carried out at a group's leader.
 #[derive(Clone, Copy)]
-pub(crate) struct LeaderCall<'a, O = Op> {
+pub(crate) struct LeaderCall<'a> {
     pub group: GroupId,
     /// Where replicas are, the preferred leader first.
     pub nodes: &'a [NodeId],
     pub context: &'a CallContext,
-    pub op: O,
+    pub op: Op,
     pub effect: Effect,
     /// What is sent to another node, made only when it is.
     pub body: &'a (dyn Fn() -> Bytes + Sync),
@@ -53,7 +53,7 @@ impl Router {
     /// `decode` reads a forwarded answer.
     pub(crate) async fn at_leader<T, F>(
         &self,
-        call: LeaderCall<'_, impl Operation>,
+        call: LeaderCall<'_>,
         local: impl Fn(Arc<dyn Replica>) -> F,
         decode: impl Fn(Bytes) -> Result<T, Failure>,
     ) -> Result<T, Failure>
@@ -148,11 +148,7 @@ impl Router {
         self.hints.lock().insert(group, leader);
     }
 
-    async fn pass_on(
-        &self,
-        node: NodeId,
-        call: &LeaderCall<'_, impl Operation>,
-    ) -> Result<Bytes, Failure> {
+    async fn pass_on(&self, node: NodeId, call: &LeaderCall<'_>) -> Result<Bytes, Failure> {
         if call.context.hops_left == 0 {
             let message = format!(
                 "node {} does not lead Raft group {}",
@@ -169,7 +165,7 @@ impl Router {
     pub(crate) async fn forward(
         &self,
         node: NodeId,
-        op: impl Operation,
+        op: Op,
         context: &CallContext,
         effect: Effect,
         body: Bytes,
@@ -180,7 +176,7 @@ impl Router {
             return Err(Failure::new(Reason::DeadlineExceeded, message));
         }
         let _place = self.forward_place(node, context).await?;
-        let request = encode_numbered(op.number(), context, body);
+        let request = wire::encode(op, context, body);
         self.node.metrics().forwarded_as(op.label());
         let answer = self.peers.forward(node, request, left + ANSWER_GRACE).await;
         match answer.map(ForwardReply::decode) {

@@ -5,8 +5,8 @@ use crate::{
     controller::{ControllerState, PartitionRecord, TopicRecord, is_internal},
     core::CONTROLLER,
     failure::{Failure, Reason},
-    forward::ops::Op,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
 };
 use imprint_proto::ids::{GroupId, NodeId};
 use std::{

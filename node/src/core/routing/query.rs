@@ -10,8 +10,11 @@ use crate::{
     backend::{DamagedRange, Replica},
     controller::TopicRecord,
     failure::{Failure, Reason},
-    forward::ops::{DamageWire, Op, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
-    request::{CallContext, MAX_HOPS},
+    forward::{
+        internal::Op,
+        ops::{DamageWire, PlaceQuery, PlaceState, ReplicaQuery, ReplicaState},
+    },
+    request_context::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
 use imprint_proto::{

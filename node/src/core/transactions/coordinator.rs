@@ -9,8 +9,8 @@ use crate::{
     controller::{ControllerState, CreateTransactionsTopic, TRANSACTIONS_TOPIC, settings},
     core::routing::lookup::{Found, check_not_internal, partition_in},
     failure::{Failure, Reason, Subreason},
-    forward::{ForwardReply, ops::Op},
-    request::CallContext,
+    forward::{ForwardReply, internal::Op},
+    request_context::CallContext,
     transactions::{
         Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,
         TransactionCommand, not_found,

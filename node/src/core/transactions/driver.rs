@@ -8,7 +8,6 @@ use super::{
     calls::{Act, TransactionRequest, WriteMarker},
 };
 use crate::{
-    config::DEFAULT_LISTENER,
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
     core::{
         Core,
@@ -18,7 +17,7 @@ use crate::{
         },
     },
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
     retention::is_expired,
     transactions::{AbortOpen, Action, Complete, Expire, Participant, Shard, Transaction},
 };
@@ -207,7 +206,7 @@ impl Driver<'_> {
     async fn act(&self, id: &str, action: Action) -> Result<(), Failure> {
         let leader = self.transactions.leader(self.log)?;
         let act = Act::new(id.to_owned(), action);
-        let context = CallContext::new(DEFAULT_LISTENER, ATTEMPT);
+        let context = CallContext::node(ATTEMPT);
         Box::pin(self.transactions.act_here(&leader, &act, &context))
             .await
             .map(drop)
@@ -281,7 +280,7 @@ impl Driver<'_> {
             coordinator_term: self.core.node.replica(self.log)?.epoch(),
             for_offsets: participant.topic == GROUPS_TOPIC,
         });
-        let context = CallContext::new(DEFAULT_LISTENER, ATTEMPT);
+        let context = CallContext::node(ATTEMPT);
         let written = self.transactions.ask(&place, request, &context).await;
         let written = written.inspect_err(|failure| tracing::debug!(partition_id, %failure, "a transaction marker was not written"));
         written.is_ok().then_some(partition_id)

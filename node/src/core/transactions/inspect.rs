@@ -11,7 +11,7 @@ use crate::{
         lookup::{Found, all_partitions},
     },
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
     transactions::{Phase, Transaction, not_found},
 };
 use bytes::Bytes;

@@ -29,8 +29,8 @@ use crate::{
     backend::Replica,
     consumer_groups::Shards,
     failure::{Failure, Reason, Subreason},
-    forward::internal::InternalOp,
-    request::CallContext,
+    forward::internal::Op,
+    request_context::CallContext,
     transactions::Action,
 };
 use bytes::Bytes;
@@ -107,7 +107,7 @@ impl Transactions {
                 group: place.group(),
                 nodes: &place.nodes(),
                 context,
-                op: InternalOp::Transaction,
+                op: Op::Transaction,
                 effect,
                 body: &|| envelope::encode(&call),
             };

@@ -1,4 +1,4 @@
-//! Validates and authorizes the requests of `imprint.v1.TransactionService`.
+//! The handlers of `imprint.v1.TransactionService`. Their rights are in `core/calls.rs`.
 
 use super::{Transactions, calls::Act, check_id};
 use crate::{
@@ -6,7 +6,7 @@ use crate::{
     consumer_groups::pending::AnyCommit,
     core::Core,
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
     transactions::{AbortOpen, Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::{batch::MAX_PRODUCER_EPOCH, v1};
@@ -19,36 +19,29 @@ fn invalid(field: &str, problem: impl Into<String>) -> Failure {
     Failure::field(Reason::InvalidArgument, field, problem)
 }
 
-impl Core {
-    fn transactional_producer(
-        &self,
-        given: Option<v1::TransactionalIdentity>,
-        context: &CallContext,
-    ) -> Result<(String, ProducerEpoch), Failure> {
-        let given = given.ok_or_else(|| invalid("producer", "is required"))?;
-        self.authorize(
-            context,
-            Right::Write,
-            Resource::TransactionalId(&given.transactional_id),
-        )?;
-        match u16::try_from(given.epoch) {
-            Ok(epoch @ 0..=MAX_PRODUCER_EPOCH) => Ok((
-                given.transactional_id,
-                ProducerEpoch {
-                    id: given.producer_id,
-                    epoch,
-                },
-            )),
-            _ => Err(invalid(
-                "producer.epoch",
-                format!(
-                    "{} is out of range; allowed: 0 to {MAX_PRODUCER_EPOCH}",
-                    given.epoch
-                ),
-            )),
-        }
+fn transactional_producer(
+    given: Option<v1::TransactionalIdentity>,
+) -> Result<(String, ProducerEpoch), Failure> {
+    let given = given.ok_or_else(|| invalid("producer", "is required"))?;
+    match u16::try_from(given.epoch) {
+        Ok(epoch @ 0..=MAX_PRODUCER_EPOCH) => Ok((
+            given.transactional_id,
+            ProducerEpoch {
+                id: given.producer_id,
+                epoch,
+            },
+        )),
+        _ => Err(invalid(
+            "producer.epoch",
+            format!(
+                "{} is out of range; allowed: 0 to {MAX_PRODUCER_EPOCH}",
+                given.epoch
+            ),
+        )),
     }
+}
 
+impl Core {
     async fn act_on_transaction(
         &self,
         act: Act,
@@ -63,14 +56,13 @@ impl Core {
         }))
     }
 
-    pub(crate) async fn init_transactions(
+    pub(in crate::core) async fn init_transactions(
         &self,
         request: v1::InitTransactionsRequest,
         context: &CallContext,
     ) -> Result<v1::InitTransactionsResponse, Failure> {
         let id = request.transactional_id;
         check_id(&id)?;
-        self.authorize(context, Right::Write, Resource::TransactionalId(&id))?;
         let timeout_ms = match request.timeout_ms {
             0 => DEFAULT_TIMEOUT_MS,
             given => self.transactions.check_timeout(given.into())?,
@@ -86,12 +78,12 @@ impl Core {
         Ok(v1::InitTransactionsResponse { producer })
     }
 
-    pub(crate) async fn add_to_transaction(
+    pub(in crate::core) async fn add_to_transaction(
         &self,
         request: v1::AddToTransactionRequest,
         context: &CallContext,
     ) -> Result<v1::AddToTransactionResponse, Failure> {
-        let (id, producer) = self.transactional_producer(request.producer, context)?;
+        let (id, producer) = transactional_producer(request.producer)?;
         let count = request.partitions.len();
         if !(1..=MAX_PARTITIONS).contains(&count) {
             return Err(invalid(
@@ -99,11 +91,8 @@ impl Core {
                 format!("{count} entries; allowed: 1 to {MAX_PARTITIONS}"),
             ));
         }
-        let mut names = Vec::with_capacity(count);
-        for named in &request.partitions {
-            self.authorize(context, Right::Write, Resource::Topic(&named.topic))?;
-            names.push((named.topic.as_str(), named.partition));
-        }
+        let names = request.partitions.iter();
+        let names: Vec<_> = names.map(|p| (p.topic.as_str(), p.partition)).collect();
         let found = self.transactions.find_participants(&names, context).await?;
         let found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
         let action = Transactions::add_action(producer, &found, None);
@@ -111,19 +100,15 @@ impl Core {
         Ok(v1::AddToTransactionResponse {})
     }
 
-    pub(crate) async fn commit_transaction_offsets(
+    pub(in crate::core) async fn commit_transaction_offsets(
         &self,
         request: v1::CommitTransactionOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::CommitTransactionOffsetsResponse, Failure> {
-        let (id, producer) = self.transactional_producer(request.producer, context)?;
+        let (id, producer) = transactional_producer(request.producer)?;
         let offsets = request
             .offsets
             .ok_or_else(|| invalid("offsets", "is required"))?;
-        self.authorize(context, Right::Read, Resource::Group(&offsets.group))?;
-        for offset in &offsets.offsets {
-            self.authorize(context, Right::Read, Resource::Topic(&offset.topic))?;
-        }
         let commit = self.coordinator.whole_commit(offsets, context).await?;
         let place = self
             .coordinator
@@ -137,12 +122,12 @@ impl Core {
         Ok(v1::CommitTransactionOffsetsResponse {})
     }
 
-    pub(crate) async fn end_transaction(
+    pub(in crate::core) async fn end_transaction(
         &self,
         request: v1::EndTransactionRequest,
         context: &CallContext,
     ) -> Result<v1::EndTransactionResponse, Failure> {
-        let (id, producer) = self.transactional_producer(request.producer, context)?;
+        let (id, producer) = transactional_producer(request.producer)?;
         let action = Action::End(End {
             producer,
             commit: request.commit,
@@ -157,35 +142,27 @@ impl Core {
         Ok(v1::EndTransactionResponse { producer })
     }
 
-    pub(crate) async fn abort_transaction(
+    pub(in crate::core) async fn abort_transaction(
         &self,
         request: v1::AbortTransactionRequest,
         context: &CallContext,
     ) -> Result<v1::AbortTransactionResponse, Failure> {
-        let audited = self.node.access.admit(&request, context)?;
         let (id, number) = (request.transactional_id, request.number);
         let act = Act {
             id: id.clone(),
             action: Action::Abort(AbortOpen { number }),
             wait_for_markers: true,
         };
-        let result = self.transactions.act(act, context).await;
-        audited.ended(result.as_ref().err());
-        result?;
+        self.transactions.act(act, context).await?;
         tracing::info!(transactional_id = ?id, number, "a transaction was aborted on request");
         Ok(v1::AbortTransactionResponse {})
     }
 
-    pub(crate) async fn describe_transaction(
+    pub(in crate::core) async fn describe_transaction(
         &self,
         request: v1::DescribeTransactionRequest,
         context: &CallContext,
     ) -> Result<v1::DescribeTransactionResponse, Failure> {
-        self.authorize(
-            context,
-            Right::Describe,
-            Resource::TransactionalId(&request.transactional_id),
-        )?;
         let mut described = self
             .transactions
             .describe(&request.transactional_id, context)
@@ -198,7 +175,7 @@ impl Core {
         })
     }
 
-    pub(crate) async fn list_transactions(
+    pub(in crate::core) async fn list_transactions(
         &self,
         request: v1::ListTransactionsRequest,
         context: &CallContext,

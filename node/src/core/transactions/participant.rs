@@ -14,7 +14,7 @@ use crate::{
         verifier::VerifyTransaction,
     },
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
     transactions::ProducerEpoch,
 };
 use bytes::Bytes;

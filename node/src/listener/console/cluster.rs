@@ -7,7 +7,7 @@ use crate::{
         operations::activity::{Leaders, NodeActivity},
     },
     metrics::latency,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{ids::NodeId, v1};
 use serde_json::{Value, json};

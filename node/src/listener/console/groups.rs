@@ -1,7 +1,7 @@
 //! Consumer groups. The metadata of committed offsets is left out, since it is application data.
 
 use super::Named;
-use crate::{core::Core, failure::Failure, request::CallContext};
+use crate::{core::Core, failure::Failure, request_context::CallContext};
 use imprint_proto::v1;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ pub(super) async fn list(core: &Core, page: Page, context: &CallContext) -> Resu
         page_size: 0,
         page_token: page.after,
     };
-    let listed = core.list_groups(request, context).await?;
+    let listed = core.call(request, context).await?;
     let groups = listed.groups.iter();
     let groups = groups.map(|one| json!({ "name": one.group, "members": one.members }));
     Ok(json!({ "groups": Value::from_iter(groups), "next": listed.next_page_token }))
@@ -29,7 +29,7 @@ pub(super) async fn describe(
     context: &CallContext,
 ) -> Result<Value, Failure> {
     let request = v1::DescribeGroupRequest { group: name };
-    let group = core.describe_group(request, context).await?;
+    let group = core.call(request, context).await?;
     let members = group.members.iter().map(|one| {
         json!({
             "id": one.member_id,

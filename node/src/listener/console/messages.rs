@@ -7,7 +7,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Polled, access::Direction},
     failure::{Failure, Reason, Subreason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use futures_util::future::join_all;
@@ -49,9 +49,7 @@ async fn admit(core: &Core, topic: &str, context: &CallContext) -> Result<usize,
     }
     core.authorize(context, Right::Read, Resource::Topic(topic))?;
     let name = topic.to_owned();
-    let found = core
-        .get_topic(v1::GetTopicRequest { name }, context)
-        .await?;
+    let found = core.call(v1::GetTopicRequest { name }, context).await?;
     Ok(found.topic.map_or(0, |topic| topic.partitions.len()))
 }
 
@@ -256,7 +254,7 @@ async fn poll(
             isolation: v1::Isolation::Committed.into(),
             ..v1::PollRequest::default()
         };
-        let result = Box::pin(core.poll_in_pieces(request, context)).await;
+        let result = Box::pin(core.poll_for_client(request, context)).await;
         match (at, result.as_ref().err().and_then(|failure| failure.range)) {
             (At::Offset(offset), Some((start, _))) if offset < start => at = At::First(true),
             _ => return result,

@@ -18,7 +18,7 @@ use crate::{
     access::Principal,
     core::Core,
     failure::{Failure, Reason, Subreason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use axum::{
     extract::{Request, State},

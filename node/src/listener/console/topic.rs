@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, operations::activity::Leaders},
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1;
 use serde_json::{Value, json};
@@ -21,7 +21,7 @@ pub(super) async fn describe(
     context: &CallContext,
 ) -> Result<Value, Failure> {
     let request = v1::GetTopicRequest { name: name.clone() };
-    let topic = core.get_topic(request, context).await?.topic;
+    let topic = core.call(request, context).await?.topic;
     let topic = topic.unwrap_or_default();
     let request = v1::DescribePartitionsRequest {
         topic: name.clone(),
@@ -29,7 +29,7 @@ pub(super) async fn describe(
     let (leaders, moves, described) = tokio::join!(
         core.operations.leaders(context),
         moves(core, context),
-        core.describe_partitions(request, context),
+        core.call(request, context),
     );
     let partitions = described?.partitions;
     let moves = moves.iter().filter(|one| one.topic == name).map(|one| {
@@ -60,9 +60,7 @@ async fn moves(core: &Core, context: &CallContext) -> Vec<v1::ReplicaMove> {
         return Vec::new();
     }
     let context = within(MOVES_TIMEOUT, context);
-    let listed = core
-        .membership
-        .list_moves(v1::ListMovesRequest {}, &context);
+    let listed = core.call(v1::ListMovesRequest {}, &context);
     listed.await.unwrap_or_default().moves
 }
 
@@ -119,7 +117,7 @@ pub(super) async fn verify(
     let verified = tokio::spawn(imprint_raft::panics::contain(async move {
         let _turn = turn;
         tokio::select! {
-            verified = core.verify(v1::VerifyRequest { topic: name }, &context) => verified,
+            verified = core.call(v1::VerifyRequest { topic: name }, &context) => verified,
             failure = core.node.stopped() => Err(failure),
         }
     }));

@@ -1,9 +1,10 @@
 //! Authenticates every call but health checks, before its body is read. [`Core`] checks the rights.
 
-use super::accept::Arrival;
+use super::services::has_rule;
 use crate::{
     core::Core,
     failure::{Failure, Reason},
+    request_context::Caller,
 };
 use std::{
     sync::Arc,
@@ -74,50 +75,16 @@ where
 /// Replaces the call's credentials with its principal.
 async fn log_in(core: &Core, head: &mut Parts) -> Result<(), Failure> {
     let header = head.headers.remove(AUTHORIZATION);
-    let Some(arrival) = head.extensions.get_mut::<Arrival>() else {
+    let Some(caller) = head.extensions.get_mut::<Caller>() else {
         return Err(Failure::internal("the call has no connection"));
     };
-    let client = arrival.connection.owner();
     let header = header.as_ref().map(|value| value.as_bytes());
-    let login = core.authenticate(client, header).await?;
-    arrival.connection = arrival.connection.owned_by(client.with_login(login));
+    let login = core.authenticate(&caller.principal(), header).await?;
+    caller.log_in(login);
     check_has_rule(head.uri.path())
 }
 
-/// The methods whose handlers apply a rule, by service. No other is served, so a new method is closed until it has one.
-#[rustfmt::skip]
-const WITH_RULE: &[(&str, &[&str])] = &[
-    ("/imprint.v1.LogService", &[
-        "Send", "SendStream", "SendText", "InitProducer", "Poll", "PollStream", "PollText", "Subscribe", "GetOffsets",
-        "OffsetForEpoch", "OffsetForTime",
-    ]),
-    ("/imprint.v1.GroupService", &["Join", "Heartbeat", "Leave", "Commit", "Fetch", "List", "Describe", "Seek", "Delete"]),
-    ("/imprint.v1.AdminService", &[
-        "CreateTopic", "GetTopic", "ListTopics", "UpdateTopic", "DeleteTopic", "TrimPartition", "TrimTopic", "DescribePartitions",
-        "GetStatus", "GetLimits", "ReplaceVolume", "GetFeatures", "SetFeature", "Verify",
-    ]),
-    ("/imprint.v1.AccessService", &[
-        "CreateUser", "UpdateUser", "DeleteUser", "ListUsers", "WhoAmI", "CreateToken", "RevokeToken", "CreateAcls", "DeleteAcls",
-        "ListAcls",
-    ]),
-    ("/imprint.v1.OperationsService", &[
-        "AddPartitions", "TransferLeader", "SetLeaderBalance", "PlanRebalance", "Drain", "Undrain", "CanStop", "GetReplicationStatus",
-    ]),
-    ("/imprint.v1.MemberService", &[
-        "ListMembers", "AddMember", "RemoveMember", "MoveReplicas", "SetReplication", "ListMoves", "CancelMoves", "SetMoveThrottle",
-    ]),
-    ("/imprint.v1.TransactionService", &["Init", "Add", "CommitOffsets", "End", "List", "Describe", "Abort"]),
-    ("/imprint.v1.BackupService", &["GetCheckpoint", "ExportOffsets", "BeginRestore", "RestoreBatches", "RestoreOffsets", "FinishRestore"]),
-    ("/grpc.reflection.v1.ServerReflection", &["ServerReflectionInfo"]),
-    ("/grpc.reflection.v1alpha.ServerReflection", &["ServerReflectionInfo"]),
-];
-
-pub(super) fn has_rule(path: &str) -> bool {
-    let (service, method) = path.rsplit_once('/').unwrap_or_default();
-    let mut services = WITH_RULE.iter();
-    services.any(|(name, methods)| *name == service && methods.contains(&method))
-}
-
+/// A method without a row in the table of calls has no rule, and is not served.
 fn check_has_rule(path: &str) -> Result<(), Failure> {
     if has_rule(path) {
         return Ok(());

@@ -3,19 +3,14 @@
 //! Nothing is decided here but how a call arrives (deadline, listener) and how its failure is
 //! written; [`crate::core`] does the work.
 
-mod access;
 mod authenticate;
-mod backups;
 mod deadline;
 mod health;
-mod members;
 mod observe;
-mod operations;
 mod outbox;
 mod readers;
 mod server;
 mod services;
-mod transactions;
 mod until_stop;
 
 use super::accept;

@@ -4,9 +4,8 @@
 //! the deadline closer. Health checks pass, so that an overloaded node isn't taken for a dead one.
 
 use super::{
-    authenticate::has_rule,
     deadline,
-    services::{is_size_limit, undecodable},
+    services::{has_rule, is_size_limit, undecodable},
     until_stop::until_stop,
 };
 use crate::{

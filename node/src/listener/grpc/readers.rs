@@ -22,7 +22,6 @@ use std::{
     convert::Infallible,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
 };
 use tonic::{
     Request, Status, Streaming,
@@ -144,9 +143,8 @@ async fn poll(
     request: Request<Streaming<v1::PollRequest>>,
 ) -> Result<Outbox, Status> {
     let request = single(request).await?;
-    let wait = Duration::from_millis(u64::from(request.get_ref().max_wait_ms));
-    let (context, request) = open(&core, request, wait);
-    match core.poll_in_pieces(request, &context).await {
+    let (context, request) = open(&core, request);
+    match core.poll_for_client(request, &context).await {
         Ok(polled) => Ok(Outbox::of_one(framed(polled), patience(&core))),
         Err(failure) => Err(core.status_of(failure, &context.listener)),
     }
@@ -159,7 +157,7 @@ async fn subscribe(
     let request = single(request).await?;
     let caller = caller(&request);
     let listener = Arc::clone(&caller.listener);
-    let items = core.subscribe(request.into_inner(), caller);
+    let items = core.open_subscription(request.into_inner(), caller);
     many(&core, listener, items, framed)
 }
 
@@ -169,7 +167,7 @@ fn poll_stream(
 ) -> Result<Outbox, Status> {
     let caller = caller(&request);
     let listener = Arc::clone(&caller.listener);
-    let items = core.poll_stream(messages(request, None), caller);
+    let items = core.open_poll_stream(messages(request, None).boxed(), caller);
     many(core, listener, items, framed_one)
 }
 

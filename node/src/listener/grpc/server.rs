@@ -1,16 +1,8 @@
 //! The tonic server: its bounds and windows, and all services on one listener.
 
 use super::{
-    accept,
-    access::Access,
-    authenticate::Authenticate,
-    backups::Backups,
-    health,
-    members::Members,
-    observe::Observe,
-    operations::Operations,
-    readers::Readers,
-    services::{Admin, Groups, Log},
+    accept, authenticate::Authenticate, health, observe::Observe, readers::Readers,
+    services::Services,
 };
 use crate::{config::Limits, core::Core};
 use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
@@ -87,21 +79,21 @@ pub async fn serve(
     let max_request = message_bytes(limits.max_batch_bytes);
     let take = max_request.max((ceiling.bytes + WRAPPER_BYTES) as usize);
     let give = message_bytes(limits.max_poll_bytes.max(ceiling.bytes));
+    let services = Services(Arc::clone(&parts.core));
     let log = Readers {
-        inner: decompressing!(LogServiceServer::new(Log(Arc::clone(&parts.core))))
+        inner: decompressing!(LogServiceServer::new(services.clone()))
             .max_decoding_message_size(take)
             .max_encoding_message_size(give),
         core: Arc::clone(&parts.core),
         max_request,
     };
-    let admin = AdminServiceServer::new(Admin(Arc::clone(&parts.core)));
-    let members = MemberServiceServer::new(Members(Arc::clone(&parts.core)));
-    let groups = GroupServiceServer::new(Groups(Arc::clone(&parts.core)));
-    let operations = OperationsServiceServer::new(Operations(Arc::clone(&parts.core)));
-    let transactions =
-        TransactionServiceServer::new(super::transactions::Transactions(Arc::clone(&parts.core)));
-    let access = AccessServiceServer::new(Access(Arc::clone(&parts.core)));
-    let backups = BackupServiceServer::new(Backups(Arc::clone(&parts.core)))
+    let admin = AdminServiceServer::new(services.clone());
+    let members = MemberServiceServer::new(services.clone());
+    let groups = GroupServiceServer::new(services.clone());
+    let operations = OperationsServiceServer::new(services.clone());
+    let transactions = TransactionServiceServer::new(services.clone());
+    let access = AccessServiceServer::new(services.clone());
+    let backups = BackupServiceServer::new(services)
         .max_decoding_message_size(message_bytes(ceiling.bytes.max(DEFAULT_MAX_BATCH_BYTES)));
     let observe = Observe {
         metrics,

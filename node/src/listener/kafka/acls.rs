@@ -8,7 +8,7 @@ use super::{Call, errors};
 use crate::{
     access::{Resource, Right, rights::is_cluster, users::MAX_ACLS_PER_USER},
     failure::{Failure, Reason},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1::{self, AclResource, AclRight};
 use kafka_protocol::{
@@ -115,7 +115,7 @@ async fn find(
 ) -> Result<Vec<v1::Acl>, Failure> {
     let mut acls = call
         .core
-        .list_acls(v1::ListAclsRequest::default(), context)
+        .call(v1::ListAclsRequest::default(), context)
         .await?
         .acls;
     acls.retain(|acl| matches(filter, acl));
@@ -130,7 +130,7 @@ async fn grant(call: &Call, creation: &AclCreation, context: &CallContext) -> Re
     }
     let acl = native(creation).map_err(|problem| Failure::new(Reason::InvalidArgument, problem))?;
     let request = v1::CreateAclsRequest { acls: vec![acl] };
-    call.core.create_acls(request, context).await.map(drop)
+    call.core.call(request, context).await.map(drop)
 }
 
 async fn revoke(
@@ -141,7 +141,7 @@ async fn revoke(
     let found = find(call, filter, context).await?;
     for some in found.chunks(MAX_ACLS_PER_USER) {
         let request = v1::DeleteAclsRequest { acls: some.into() };
-        call.core.delete_acls(request, context).await?;
+        call.core.call(request, context).await?;
     }
     Ok(found)
 }

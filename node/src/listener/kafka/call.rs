@@ -4,8 +4,8 @@ use super::{Server, registered_name, sasl::Sasl};
 use crate::{
     config::HostPort,
     core::Core,
-    listener::accept::ClientStream,
-    request::{CallContext, Caller},
+    listener::accept::Accepted,
+    request_context::{CallContext, Caller},
 };
 use imprint_proto::ids::NodeId;
 use kafka_protocol::protocol::StrBytes;
@@ -37,20 +37,16 @@ pub(crate) struct Connection {
 impl Connection {
     pub(super) fn new(
         server: &Arc<Server>,
-        stream: &ClientStream,
+        stream: &Accepted,
         advertised: &HostPort,
         stopping: &CancellationToken,
     ) -> Arc<Self> {
-        let arrival = stream.connect_info();
+        let caller = stream.connect_info();
         Arc::new(Self {
             id: server.next_connection.fetch_add(1, Ordering::Relaxed),
-            listener: Arc::clone(&arrival.listener),
-            peer: arrival.from,
-            caller: Mutex::new(Caller {
-                listener: arrival.listener,
-                connection: Some(arrival.connection),
-                ends: None,
-            }),
+            listener: Arc::clone(&caller.listener),
+            peer: stream.from,
+            caller: Mutex::new(caller),
             sasl: Mutex::default(),
             server: Arc::clone(server),
             advertised: advertised.clone(),

@@ -6,7 +6,7 @@ use crate::{
     controller::{TopicRecord, settings},
     core::{Core, Found, all_partitions},
     failure::Reason,
-    request::CallContext,
+    request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{ids::NodeId, v1};
@@ -252,7 +252,7 @@ async fn create(
         settings: super::admin::initial_settings().into_iter().collect(),
         ..Default::default()
     };
-    if let Err(failure) = Box::pin(core.create_topic(request, context)).await {
+    if let Err(failure) = Box::pin(core.call(request, context)).await {
         let error = errors::error(&failure);
         if failure.reason != Reason::TopicExists && !error.is_retriable() {
             return Err(error);

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     core::{Core, Pipeline},
     failure::Failure,
-    listener::accept::ClientStream,
+    listener::accept::Accepted,
     version::KAFKA,
 };
 use bytes::Bytes;
@@ -66,7 +66,7 @@ pub(super) enum Closed {
     CutOff,
 }
 
-pub(super) async fn serve(connection: Arc<Connection>, stream: ClientStream) {
+pub(super) async fn serve(connection: Arc<Connection>, stream: Accepted) {
     let core = &connection.server.core;
     let (input, output) = tokio::io::split(stream);
     let (replies, queued) = mpsc::channel(MAX_IN_FLIGHT);
@@ -117,7 +117,7 @@ fn report(connection: &Connection, result: Result<(), Closed>) {
 
 struct Reader {
     connection: Arc<Connection>,
-    input: BufReader<ReadHalf<ClientStream>>,
+    input: BufReader<ReadHalf<Accepted>>,
     pipeline: Pipeline,
     /// Held by the request that is taking effect.
     turn: Arc<Mutex<()>>,
@@ -132,7 +132,7 @@ impl Reader {
             .caller
             .lock()
             .context(core.limits().default_deadline);
-        let active = timeout(context.left(), core.need_feature(KAFKA, &context)).await?;
+        let active = timeout(context.left(), core.control.need_feature(KAFKA, &context)).await?;
         active.map_err(Closed::Unavailable)?;
         while let Ok(slot) = replies.reserve().await {
             self.wait_for_request().await?;
@@ -206,7 +206,7 @@ impl Reader {
 
 async fn write_in_order(
     connection: &Connection,
-    mut output: WriteHalf<ClientStream>,
+    mut output: WriteHalf<Accepted>,
     mut queued: mpsc::Receiver<Reply>,
 ) -> Result<(), Closed> {
     let core = &connection.server.core;
@@ -223,7 +223,7 @@ async fn write_in_order(
 /// Writes a response, and frees each piece with its share of the read budget as soon as it is sent.
 async fn write(
     core: &Core,
-    output: &mut WriteHalf<ClientStream>,
+    output: &mut WriteHalf<Accepted>,
     mut pieces: VecDeque<Bytes>,
 ) -> Result<(), Closed> {
     let mut kept: usize = pieces.iter().map(Bytes::len).sum();

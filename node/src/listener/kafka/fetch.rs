@@ -12,7 +12,7 @@ use super::{
 use crate::{
     access::Right,
     core::{Cursor, ReadLimits, Sink, access::Direction},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{
     batch::StampedBatch,

@@ -6,7 +6,7 @@
 use super::partitions::{Epochs, PerPartition};
 use crate::{
     core::{Core, Found},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::ids::NodeId;
 use parking_lot::Mutex;

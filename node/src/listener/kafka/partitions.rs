@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     core::{Core, Found, Hosted},
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},

@@ -7,7 +7,7 @@ use crate::{
     access::Right,
     core::{Pipeline, Submission, access::Direction},
     failure::Failure,
-    request::CallContext,
+    request_context::CallContext,
 };
 use bytes::Bytes;
 use imprint_proto::{ids::GroupId, kafka::MAX_REPORTED_RECORDS, v1};
@@ -182,7 +182,7 @@ pub(super) async fn init_producer_id(
     }
     match call
         .core
-        .init_producer(v1::InitProducerRequest::default(), &call.context())
+        .call(v1::InitProducerRequest::default(), &call.context())
         .await
     {
         Ok(granted) => response

@@ -197,16 +197,11 @@ impl Connection {
     }
 
     fn principal(&self) -> Principal {
-        let budget = self.caller.lock().connection.clone();
-        budget
-            .map(|budget| budget.owner().clone())
-            .unwrap_or_default()
+        self.caller.lock().principal()
     }
 
     fn log_in(&self, login: Login) {
-        if let Some(budget) = &mut self.caller.lock().connection {
-            *budget = budget.owned_by(budget.owner().with_login(login));
-        }
+        self.caller.lock().log_in(login);
         self.sasl.lock().logged_in.cancel();
     }
 }

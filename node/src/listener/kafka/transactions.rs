@@ -10,7 +10,7 @@ use crate::{
     controller::is_internal,
     core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
     failure::{Failure, Reason, Subreason},
-    request::CallContext,
+    request_context::CallContext,
     transactions::{Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::v1::{self, TransactionState};
@@ -382,7 +382,7 @@ pub(super) async fn describe(
         let request = v1::DescribeTransactionRequest {
             transactional_id: id.to_string(),
         };
-        let state = match call.core.describe_transaction(request, &context).await {
+        let state = match call.core.call(request, &context).await {
             Ok(reply) => described(reply.transaction.unwrap_or_default()),
             Err(failure) => describe_transactions_response::TransactionState::default()
                 .with_error_code(match failure.subreason() {

@@ -12,7 +12,7 @@ use crate::{
     },
     failure::Failure,
     listener::kafka::Call,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1;
 use kafka_protocol::messages::{
@@ -128,7 +128,7 @@ async fn topic(
     let request = v1::GetTopicRequest {
         name: name.to_owned(),
     };
-    let found = Box::pin(call.core.get_topic(request, context)).await?.topic;
+    let found = Box::pin(call.core.call(request, context)).await?.topic;
     let topic = found
         .filter(|_| !is_internal(name))
         .ok_or_else(|| Failure::topic_not_found(name))?;
@@ -164,7 +164,7 @@ impl Alter<'_> {
         };
         match self.validate_only {
             true => core.check_update_topic(update, context).await,
-            false => core.update_topic(update, context).await.map(drop),
+            false => core.call(update, context).await.map(drop),
         }
     }
 }

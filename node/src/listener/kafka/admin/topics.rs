@@ -5,7 +5,7 @@ use crate::{
     controller::is_internal,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::v1::{self, position::At};
 use kafka_protocol::messages::{
@@ -57,7 +57,7 @@ pub(crate) async fn create_topics(
                 format!("{count} entries; allowed: {MAX_NEW_TOPICS}"),
             )),
             Ok(new) if request.validate_only => call.core.check_create_topic(new, &context).await,
-            Ok(new) => call.core.create_topic(new, &context).await,
+            Ok(new) => call.core.call(new, &context).await,
             Err(failure) => Err(failure),
         };
         let (code, message) = outcome(&created);
@@ -127,7 +127,7 @@ pub(crate) async fn delete_topics(
         let delete = v1::DeleteTopicRequest {
             name: name.to_string(),
         };
-        let (code, message) = outcome(&call.core.delete_topic(delete, &context).await);
+        let (code, message) = outcome(&call.core.call(delete, &context).await);
         results.push(
             DeletableTopicResult::default()
                 .with_name(Some(name))
@@ -150,7 +150,7 @@ pub(crate) async fn create_partitions(
                 total: new_total(&topic)?,
                 dry_run: request.validate_only,
             };
-            call.core.add_partitions(add, &context).await
+            call.core.call(add, &context).await
         };
         let (code, message) = outcome(&added.await);
         results.push(
@@ -221,5 +221,5 @@ async fn trim(
         before: Some(v1::Position { at: Some(before) }),
         dry_run: false,
     };
-    call.core.trim_partition(request, context).await
+    call.core.call(request, context).await
 }

@@ -152,7 +152,7 @@ pub(crate) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteG
         let request = v1::DeleteGroupRequest {
             group: name.to_string(),
         };
-        let result = call.core.delete_group(request, &context).await;
+        let result = call.core.call(request, &context).await;
         results.push(
             DeletableGroupResult::default()
                 .with_group_id(name)

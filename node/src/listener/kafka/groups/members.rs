@@ -6,7 +6,7 @@ use crate::{
     consumer_groups::classic::{ClassicJoin, ClassicLeave, ClassicMember},
     failure::{Failure, Reason},
     listener::kafka::Call,
-    request::CallContext,
+    request_context::CallContext,
 };
 use kafka_protocol::{
     ResponseError,

@@ -11,7 +11,7 @@ use crate::{
     core::coordinator::MAX_METADATA_BYTES,
     failure::Reason,
     listener::kafka::Call,
-    request::CallContext,
+    request_context::CallContext,
 };
 use imprint_proto::limits::MAX_TOPIC_NAME_BYTES;
 use kafka_protocol::{

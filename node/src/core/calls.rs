@@ -1,0 +1,254 @@
+//! The calls of the gRPC API, one row each. [`Core::call`] serves them for every listener.
+//!
+//! A row is `method(Request) -> Response { handler, needs RIGHTS, audit LINES, writes BYTES, waits DURATION }`, where `r` is the request
+//! and the last three parts are optional:
+//!
+//! * `handler` is a path from [`Core`] to an `async fn(Request, &CallContext) -> Result<Response, Failure>`.
+//! * `needs`, `audit` and `writes` are the request's [`Rule`], which is applied before the handler runs.
+//! * `waits` is added to the default deadline.
+//!
+//! `listener/grpc/services.rs` makes the services from the same rows. A method without a row is not served.
+
+use super::{
+    Core,
+    access::{Need, Rule, rules::*},
+};
+use crate::{
+    access::{
+        Principal,
+        Resource::{Everything, Group, Topic, TransactionalId},
+        Right::{Admin, Create, Describe, Read, Write},
+        token,
+    },
+    failure::Failure,
+    request_context::CallContext,
+};
+use futures_util::future::BoxFuture;
+use imprint_proto::v1;
+use prost::Message;
+use std::time::Duration;
+
+/// Passes the table to a macro. `streams` and `readers` check rights themselves, for as long as they run.
+macro_rules! with_calls {
+    ($consumer:ident) => {
+        $consumer! {
+            r, caller:
+
+            log_service_server::LogService {
+                send(SendRequest) -> SendResponse { produce.send, needs [(Write, Topic(&r.topic))], writes r.batch.len() }
+                poll(PollRequest) -> PollResponse { poll_whole, needs [(Read, Topic(&r.topic))], waits millis(r.max_wait_ms) }
+                get_offsets(GetOffsetsRequest) -> GetOffsetsResponse { fetch.get_offsets, needs [(Describe, Topic(&r.topic))] }
+                send_text(SendTextRequest) -> SendResponse { produce.send_text, needs [(Write, Topic(&r.topic))], writes r.encoded_len() }
+                poll_text(PollTextRequest) -> PollTextResponse
+                    { fetch.poll_text, needs [(Read, Topic(&r.topic))], waits millis(r.max_wait_ms) }
+                offset_for_epoch(OffsetForEpochRequest) -> OffsetForEpochResponse
+                    { fetch.offset_for_epoch, needs [(Describe, Topic(&r.topic))] }
+                offset_for_time(OffsetForTimeRequest) -> OffsetForTimeResponse
+                    { fetch.offset_for_time, needs [(Describe, Topic(&r.topic))] }
+                // Taking a name fences the producer that has it.
+                init_producer(InitProducerRequest) -> InitProducerResponse
+                    { produce.init_producer, needs named(&r.name).map(|name| (Write, TransactionalId(name))) }
+            } + streams [send_stream(SendStreamRequest) -> SendStreamResponse] + readers [poll_stream subscribe]
+
+            admin_service_server::AdminService {
+                create_topic(CreateTopicRequest) -> CreateTopicResponse
+                    { admin.create_topic, needs [(Create, Topic(&r.name))], audit whole(r), waits LONG }
+                get_topic(GetTopicRequest) -> GetTopicResponse { admin.get_topic, needs [(Describe, Topic(&r.name))] }
+                list_topics(ListTopicsRequest) -> ListTopicsResponse { admin.list_topics, needs ANY_USER }
+                update_topic(UpdateTopicRequest) -> UpdateTopicResponse
+                    { admin.update_topic, needs [(Admin, Topic(&r.name))], audit whole(r) }
+                delete_topic(DeleteTopicRequest) -> DeleteTopicResponse
+                    { admin.delete_topic, needs [(Admin, Topic(&r.name))], audit whole(r) }
+                trim_partition(TrimPartitionRequest) -> TrimPartitionResponse
+                    { admin.trim_partition, needs [(Admin, Topic(&r.topic))], audit whole(r) }
+                trim_topic(TrimTopicRequest) -> TrimTopicResponse { admin.trim_topic, needs [(Admin, Topic(&r.topic))], audit whole(r) }
+                describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse
+                    { admin.describe_partitions, needs [(Describe, Topic(&r.topic))] }
+                get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }
+                get_limits(GetLimitsRequest) -> GetLimitsResponse { client_limits, needs ANY_USER }
+                replace_volume(ReplaceVolumeRequest) -> ReplaceVolumeResponse { control.replace_volume, needs OPERATOR, audit whole(r) }
+                get_features(GetFeaturesRequest) -> FeaturesStatus { control.get_features, needs OBSERVER }
+                set_feature(SetFeatureRequest) -> FeaturesStatus { control.set_feature, needs OPERATOR, audit whole(r) }
+                verify(VerifyRequest) -> VerifyResponse
+                    { admin.verify, needs [(Admin, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG }
+            }
+
+            group_service_server::GroupService {
+                join(JoinGroupRequest) -> GroupAssignment
+                    { coordinator.join_group, needs group_and_topics(Read, &r.group, r.topics.iter()), waits LONG }
+                heartbeat(GroupHeartbeatRequest) -> GroupAssignment
+                    { coordinator.group_heartbeat, needs group_and_topics(Read, &r.group, r.owned.iter().map(|p| &p.topic)),
+                      waits millis(r.max_wait_ms) }
+                leave(LeaveGroupRequest) -> LeaveGroupResponse { coordinator.leave_group, needs [(Read, Group(&r.group))] }
+                commit(CommitOffsetsRequest) -> CommitOffsetsResponse
+                    { coordinator.commit_offsets, needs group_and_topics(Read, &r.group, r.offsets.iter().map(|p| &p.topic)) }
+                fetch(FetchOffsetsRequest) -> FetchOffsetsResponse
+                    { visible_offsets, needs group_and_topics(Describe, &r.group, r.partitions.iter().map(|p| &p.topic)) }
+                list(ListGroupsRequest) -> ListGroupsResponse { visible_groups, needs ANY_USER }
+                describe(DescribeGroupRequest) -> GroupDescription { visible_group, needs [(Describe, Group(&r.group))] }
+                seek(SeekGroupRequest) -> SeekGroupResponse
+                    { coordinator.seek_group,
+                      needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
+                      audit whole(r) }
+                delete(DeleteGroupRequest) -> DeleteGroupResponse
+                    { coordinator.delete_group, needs [(Admin, Group(&r.group))], audit whole(r) }
+            }
+
+            transaction_service_server::TransactionService {
+                init(InitTransactionsRequest) -> InitTransactionsResponse
+                    { init_transactions, needs [(Write, TransactionalId(&r.transactional_id))] }
+                add(AddToTransactionRequest) -> AddToTransactionResponse { add_to_transaction, needs to_add_partitions(r) }
+                commit_offsets(CommitTransactionOffsetsRequest) -> CommitTransactionOffsetsResponse
+                    { commit_transaction_offsets, needs to_commit_offsets(r) }
+                end(EndTransactionRequest) -> EndTransactionResponse { end_transaction, needs to_write_as(r.producer.as_ref()) }
+                list(ListTransactionsRequest) -> ListTransactionsResponse { list_transactions, needs ANY_USER }
+                describe(DescribeTransactionRequest) -> DescribeTransactionResponse
+                    { describe_transaction, needs [(Describe, TransactionalId(&r.transactional_id))] }
+                abort(AbortTransactionRequest) -> AbortTransactionResponse
+                    { abort_transaction, needs [(Write, TransactionalId(&r.transactional_id))], audit whole(r) }
+            }
+
+            operations_service_server::OperationsService {
+                add_partitions(AddPartitionsRequest) -> AddPartitionsResponse
+                    { admin.add_partitions, needs [(Admin, Topic(&r.topic))], audit whole(r), waits LONG }
+                transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse
+                    { operations.transfer_leader, needs OPERATOR, audit whole(r), waits LONG }
+                set_leader_balance(SetLeaderBalanceRequest) -> SetLeaderBalanceResponse
+                    { operations.set_leader_balance, needs OPERATOR, audit whole(r), waits LONG }
+                plan_rebalance(PlanRebalanceRequest) -> RebalancePlan { operations.plan_rebalance, needs OBSERVER, waits LONG }
+                drain(DrainRequest) -> DrainStatus { operations.drain, needs OPERATOR, audit whole(r), waits LONG }
+                undrain(UndrainRequest) -> DrainStatus { operations.undrain, needs OPERATOR, audit whole(r), waits LONG }
+                can_stop(CanStopRequest) -> CanStopResponse { operations.can_stop, needs OBSERVER, waits LONG }
+                get_replication_status(GetReplicationStatusRequest) -> ReplicationStatus
+                    { operations.get_replication_status, needs OBSERVER, waits LONG }
+            }
+
+            member_service_server::MemberService {
+                list_members(ListMembersRequest) -> ListMembersResponse { membership.list_members, needs OBSERVER }
+                add_member(AddMemberRequest) -> AddMemberResponse { membership.add_member, needs OPERATOR, audit whole(r) }
+                remove_member(RemoveMemberRequest) -> MovesStatus { membership.remove_member, needs OPERATOR, audit whole(r) }
+                move_replicas(MoveReplicasRequest) -> MovesStatus { membership.move_replicas, needs OPERATOR, audit whole(r) }
+                set_replication(SetReplicationRequest) -> MovesStatus { membership.set_replication, needs OPERATOR, audit whole(r) }
+                list_moves(ListMovesRequest) -> MovesStatus { membership.list_moves, needs OBSERVER }
+                cancel_moves(CancelMovesRequest) -> MovesStatus { membership.cancel_moves, needs OPERATOR, audit whole(r) }
+                set_move_throttle(SetMoveThrottleRequest) -> MovesStatus { membership.set_move_throttle, needs OPERATOR, audit whole(r) }
+            }
+
+            backup_service_server::BackupService {
+                get_checkpoint(GetCheckpointRequest) -> Checkpoint { backups().get_checkpoint, needs OWNER, audit whole(r) }
+                export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse { backups().export_offsets, needs OWNER }
+                begin_restore(BeginRestoreRequest) -> BeginRestoreResponse
+                    { backups().begin_restore, needs OWNER,
+                      audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)] }
+                restore_batches(RestoreBatchesRequest) -> RestoreBatchesResponse { backups().restore_batches, needs OWNER }
+                restore_offsets(RestoreOffsetsRequest) -> RestoreOffsetsResponse { backups().restore_offsets, needs OWNER }
+                finish_restore(FinishRestoreRequest) -> FinishRestoreResponse { backups().finish_restore, needs OWNER, audit whole(r) }
+            }
+
+            access_service_server::AccessService {
+                create_user(CreateUserRequest) -> CreateUserResponse
+                    { users.create_user, needs OPERATOR, audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
+                update_user(UpdateUserRequest) -> UpdateUserResponse
+                    { users.update_user, needs to_update_user(r, caller),
+                      audit whole(&Self { password: hidden(r.password.as_deref()), ..r.clone() }) }
+                delete_user(DeleteUserRequest) -> DeleteUserResponse { users.delete_user, needs OPERATOR, audit whole(r) }
+                list_users(ListUsersRequest) -> ListUsersResponse { users.list_users, needs OPERATOR }
+                who_am_i(WhoAmIRequest) -> WhoAmIResponse { users.who_am_i, needs ANY_USER }
+                create_token(CreateTokenRequest) -> CreateTokenResponse { users.create_token, needs OPERATOR, audit whole(r) }
+                revoke_token(RevokeTokenRequest) -> RevokeTokenResponse
+                    { users.revoke_token, needs OPERATOR, audit if token::is_id(&r.id) { whole(r) } else { whole(&Self::default()) } }
+                create_acls(CreateAclsRequest) -> CreateAclsResponse
+                    { users.create_acls, needs OPERATOR, audit each_acl("CreateAcl", &r.acls) }
+                delete_acls(DeleteAclsRequest) -> DeleteAclsResponse
+                    { users.delete_acls, needs OPERATOR, audit each_acl("DeleteAcl", &r.acls) }
+                list_acls(ListAclsRequest) -> ListAclsResponse { users.list_acls, needs OPERATOR }
+            }
+        }
+    };
+}
+pub(crate) use with_calls;
+
+/// For calls that wait for other nodes or for elections.
+const LONG: Duration = Duration::from_secs(25);
+
+fn millis(ms: u32) -> Duration {
+    Duration::from_millis(ms.into())
+}
+
+/// The request of a unary call.
+#[diagnostic::on_unimplemented(note = "add a row to the table in core/calls.rs")]
+pub(crate) trait Unary: Rule {
+    type Response;
+
+    /// How long the call may take beyond the default deadline.
+    fn wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
+    /// Applies the rule, then runs the handler.
+    fn serve<'a>(self, core: &'a Core, context: &'a CallContext) -> Reply<'a, Self::Response>;
+}
+
+type Reply<'a, T> = BoxFuture<'a, Result<T, Failure>>;
+
+impl Core {
+    /// Serves a request if its caller has the rights, and audits it.
+    pub(crate) fn call<'a, R: Unary>(
+        &'a self,
+        request: R,
+        context: &'a CallContext,
+    ) -> Reply<'a, R::Response> {
+        request.serve(self, context)
+    }
+}
+
+macro_rules! implement {
+    ($r:ident, $caller:ident: $(
+        $module:ident::$service:ident {$(
+            $method:ident($request:ident) -> $response:ident {
+                $($handler:ident $(($($argument:tt)*))?).+, needs $needs:expr
+                $(, audit $actions:expr)? $(, writes $bytes:expr)? $(, waits $wait:expr)?
+            }
+        )*}
+        $(+ streams $streams:tt + readers $readers:tt)?
+    )*) => {$($(
+        #[allow(unused_variables, reason = "not every rule depends on the request and the caller")]
+        impl Rule for v1::$request {
+            fn needs(&self, $caller: &Principal) -> Vec<Need<'_>> {
+                let $r = self;
+                Vec::from_iter($needs)
+            }
+
+            $(fn actions(&self) -> Vec<String> {
+                let $r = self;
+                Vec::from_iter($actions)
+            })?
+
+            $(fn written_bytes(&self) -> u64 {
+                let $r = self;
+                $bytes as u64
+            })?
+        }
+
+        #[allow(unused_variables, reason = "not every wait depends on the request")]
+        impl Unary for v1::$request {
+            type Response = v1::$response;
+
+            $(fn wait(&self) -> Duration {
+                let $r = self;
+                $wait
+            })?
+
+            fn serve<'a>(self, core: &'a Core, context: &'a CallContext) -> Reply<'a, v1::$response> {
+                Box::pin(async move {
+                    let action = core.node.access.admit(&self, context)?;
+                    let result = core$(.$handler $(($($argument)*))?)+(self, context).await;
+                    action.ended(result.as_ref().err());
+                    result
+                })
+            }
+        }
+    )*)*};
+}
+
+with_calls!(implement);

@@ -1,37 +1,14 @@
 //! Administration of users, tokens and ACLs.
 
-use crate::client::{ALL_THE_TIME, Client};
+use crate::client::Client;
 use crate::error::ClientError;
-use crate::options::RetryUnknown;
-use crate::retry::Repeat;
-use crate::routes::Want;
-use imprint_proto::v1::{self, access_service_client::AccessServiceClient};
-use std::time::Duration;
+use crate::unary::{Policy, call};
+use imprint_proto::v1::{self, access_service_client::AccessServiceClient as Service};
 
 /// Manages users, API tokens and ACLs. Most calls need `admin` on the cluster.
 #[derive(Debug, Clone)]
 pub struct Access {
     client: Client,
-}
-
-const IDEMPOTENT: (Repeat, Duration) = (Repeat::Harmless, Duration::ZERO);
-const ONCE: (Repeat, Duration) = (Repeat::Writes(RetryUnknown::No), ALL_THE_TIME);
-
-macro_rules! call {
-    ($access:expr, $how:expr, $method:ident, $request:expr) => {
-        $access
-            .client
-            .ask(
-                Want::Any,
-                $how.0,
-                $how.1,
-                $request,
-                |channel, request| async move {
-                    AccessServiceClient::new(channel).$method(request).await
-                },
-            )
-            .await
-    };
 }
 
 impl Client {
@@ -50,7 +27,9 @@ impl Access {
     /// `USER_EXISTS`, `ACCESS_LIMIT`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the
     /// user may have been created: check with [`Access::list_users`].
     pub async fn create_user(&self, request: v1::CreateUserRequest) -> Result<(), ClientError> {
-        call!(self, ONCE, create_user, request).map(drop)
+        call!(self.client, Service.create_user(request), Policy::once())
+            .await
+            .map(drop)
     }
 
     /// Changes a user's password or quotas.
@@ -59,7 +38,9 @@ impl Access {
     /// `USER_NOT_FOUND`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the change may
     /// have been applied.
     pub async fn update_user(&self, request: v1::UpdateUserRequest) -> Result<(), ClientError> {
-        call!(self, ONCE, update_user, request).map(drop)
+        call!(self.client, Service.update_user(request), Policy::once())
+            .await
+            .map(drop)
     }
 
     /// Deletes a user with their tokens and ACLs.
@@ -69,7 +50,9 @@ impl Access {
     /// have been deleted.
     pub async fn delete_user(&self, name: &str) -> Result<(), ClientError> {
         let request = v1::DeleteUserRequest { name: name.into() };
-        call!(self, ONCE, delete_user, request).map(drop)
+        call!(self.client, Service.delete_user(request), Policy::once())
+            .await
+            .map(drop)
     }
 
     /// Lists all users, sorted by name.
@@ -77,7 +60,11 @@ impl Access {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_users(&self) -> Result<Vec<v1::User>, ClientError> {
-        Ok(call!(self, IDEMPOTENT, list_users, v1::ListUsersRequest {})?.users)
+        Ok(
+            call!(self.client, Service.list_users(v1::ListUsersRequest {}))
+                .await?
+                .users,
+        )
     }
 
     /// This client's user and rights.
@@ -85,7 +72,7 @@ impl Access {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn who_am_i(&self) -> Result<v1::WhoAmIResponse, ClientError> {
-        call!(self, IDEMPOTENT, who_am_i, v1::WhoAmIRequest {})
+        call!(self.client, Service.who_am_i(v1::WhoAmIRequest {})).await
     }
 
     /// Creates an API token. Its secret cannot be retrieved again.
@@ -97,7 +84,7 @@ impl Access {
         &self,
         request: v1::CreateTokenRequest,
     ) -> Result<v1::CreateTokenResponse, ClientError> {
-        call!(self, ONCE, create_token, request)
+        call!(self.client, Service.create_token(request), Policy::once()).await
     }
 
     /// Revokes the token with this id.
@@ -107,7 +94,9 @@ impl Access {
     /// have been revoked.
     pub async fn revoke_token(&self, id: &str) -> Result<(), ClientError> {
         let request = v1::RevokeTokenRequest { id: id.into() };
-        call!(self, ONCE, revoke_token, request).map(drop)
+        call!(self.client, Service.revoke_token(request), Policy::once())
+            .await
+            .map(drop)
     }
 
     /// Grants rights, all or none.
@@ -117,7 +106,9 @@ impl Access {
     /// the rights may have been granted; repeating the call is safe.
     pub async fn grant(&self, acls: Vec<v1::Acl>) -> Result<(), ClientError> {
         let request = v1::CreateAclsRequest { acls };
-        call!(self, IDEMPOTENT, create_acls, request).map(drop)
+        call!(self.client, Service.create_acls(request))
+            .await
+            .map(drop)
     }
 
     /// Revokes exactly these ACLs, and returns those that existed.
@@ -125,7 +116,13 @@ impl Access {
     /// # Errors
     /// The [common errors](ClientError#common-errors). If the outcome is unknown, the ACLs may have been revoked.
     pub async fn revoke(&self, acls: Vec<v1::Acl>) -> Result<Vec<v1::Acl>, ClientError> {
-        Ok(call!(self, ONCE, delete_acls, v1::DeleteAclsRequest { acls })?.deleted)
+        Ok(call!(
+            self.client,
+            Service.delete_acls(v1::DeleteAclsRequest { acls }),
+            Policy::once()
+        )
+        .await?
+        .deleted)
     }
 
     /// Lists the ACLs of one user, or of all users.
@@ -134,6 +131,10 @@ impl Access {
     /// The [common errors](ClientError#common-errors).
     pub async fn list_acls(&self, user: Option<&str>) -> Result<Vec<v1::Acl>, ClientError> {
         let user = user.unwrap_or_default().to_owned();
-        Ok(call!(self, IDEMPOTENT, list_acls, v1::ListAclsRequest { user })?.acls)
+        Ok(
+            call!(self.client, Service.list_acls(v1::ListAclsRequest { user }))
+                .await?
+                .acls,
+        )
     }
 }

@@ -2,9 +2,9 @@
 
 use crate::client::{Client, partition_key};
 use crate::error::ClientError;
-use crate::retry::Repeat;
 use crate::routes::Want;
-use imprint_proto::v1::{self, backup_service_client::BackupServiceClient};
+use crate::unary::{Policy, call};
+use imprint_proto::v1::{self, backup_service_client::BackupServiceClient as Service};
 
 /// Exports a cluster's metadata, and fills an empty cluster.
 #[derive(Debug, Clone)]
@@ -21,32 +21,29 @@ impl Client {
     }
 }
 
-/// Every call is idempotent. Each may do a lot of work, so one attempt gets the client's whole deadline.
-macro_rules! call {
-    ($backups:ident.$method:ident($request:expr), $want:expr) => {{
-        let options = $backups.client.options();
-        let limit = options.max_message_bytes;
-        $backups.client.ask(
-            $want,
-            Repeat::Harmless,
-            options.deadline,
-            $request,
-            move |channel, request| async move {
-                let mut service =
-                    BackupServiceClient::new(channel).max_decoding_message_size(limit);
-                service.$method(request).await
-            },
-        )
-    }};
-}
-
 impl Backups {
+    /// Every call is idempotent. Each may do a lot of work, so one attempt gets the client's whole deadline.
+    fn policy(&self, want: Want) -> Policy {
+        let options = self.client.options();
+        Policy {
+            want,
+            wait: options.deadline,
+            max_reply_bytes: options.max_message_bytes,
+            ..Policy::idempotent()
+        }
+    }
+
     /// The users, the topics and each partition's high watermark.
     ///
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn checkpoint(&self) -> Result<v1::Checkpoint, ClientError> {
-        call!(self.get_checkpoint(v1::GetCheckpointRequest {}), Want::Any).await
+        call!(
+            self.client,
+            Service.get_checkpoint(v1::GetCheckpointRequest {}),
+            self.policy(Want::Any)
+        )
+        .await
     }
 
     /// The committed offsets of all consumer groups.
@@ -57,7 +54,12 @@ impl Backups {
         let (mut groups, mut partition) = (Vec::new(), 0);
         loop {
             let request = v1::ExportOffsetsRequest { partition };
-            let reply = call!(self.export_offsets(request), Want::Any).await?;
+            let reply = call!(
+                self.client,
+                Service.export_offsets(request),
+                self.policy(Want::Any)
+            )
+            .await?;
             groups.extend(reply.groups);
             partition += 1;
             if partition >= reply.partitions {
@@ -75,7 +77,12 @@ impl Backups {
         &self,
         request: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, ClientError> {
-        call!(self.begin_restore(request), Want::Any).await
+        call!(
+            self.client,
+            Service.begin_restore(request),
+            self.policy(Want::Any)
+        )
+        .await
     }
 
     /// Appends batches with their original offsets and timestamps, and returns the partition's high watermark.
@@ -88,7 +95,12 @@ impl Backups {
         request: v1::RestoreBatchesRequest,
     ) -> Result<u64, ClientError> {
         let key = partition_key(&request.topic, request.partition);
-        let reply = call!(self.restore_batches(request), Want::Leader(key.clone())).await?;
+        let reply = call!(
+            self.client,
+            Service.restore_batches(request),
+            self.policy(Want::Leader(key.clone()))
+        )
+        .await?;
         if let Some(leader) = &reply.served_by {
             self.client.learn_leader(&key, leader);
         }
@@ -104,9 +116,13 @@ impl Backups {
         &self,
         request: v1::RestoreOffsetsRequest,
     ) -> Result<(), ClientError> {
-        call!(self.restore_offsets(request), Want::Any)
-            .await
-            .map(drop)
+        call!(
+            self.client,
+            Service.restore_offsets(request),
+            self.policy(Want::Any)
+        )
+        .await
+        .map(drop)
     }
 
     /// Opens the restored topics to clients.
@@ -118,8 +134,12 @@ impl Backups {
         let request = v1::FinishRestoreRequest {
             backup_id: backup_id.to_owned(),
         };
-        call!(self.finish_restore(request), Want::Any)
-            .await
-            .map(drop)
+        call!(
+            self.client,
+            Service.finish_restore(request),
+            self.policy(Want::Any)
+        )
+        .await
+        .map(drop)
     }
 }

@@ -78,6 +78,7 @@ mod security;
 pub mod tls;
 mod trace;
 mod transactions;
+mod unary;
 
 pub use access::Access;
 pub use address::ConnectError;

@@ -5,30 +5,18 @@
 
 use crate::admin::Admin;
 use crate::error::ClientError;
-use crate::retry::Repeat;
-use crate::routes::Want;
-use imprint_proto::v1::{self, member_service_client::MemberServiceClient};
-use std::time::Duration;
+use crate::unary::{Policy, call};
+use imprint_proto::v1::{self, member_service_client::MemberServiceClient as Service};
 
 /// Enough for a list of several hundred thousand moves.
 const MAX_REPLY_BYTES: usize = 64 << 20;
 
 /// Every call is idempotent, and any node answers it.
-macro_rules! call {
-    ($admin:ident.$method:ident($request:expr)) => {
-        $admin.client.ask(
-            Want::Any,
-            Repeat::Harmless,
-            Duration::ZERO,
-            $request,
-            |channel, request| async move {
-                MemberServiceClient::new(channel)
-                    .max_decoding_message_size(MAX_REPLY_BYTES)
-                    .$method(request)
-                    .await
-            },
-        )
-    };
+fn policy() -> Policy {
+    Policy {
+        max_reply_bytes: MAX_REPLY_BYTES,
+        ..Policy::idempotent()
+    }
 }
 
 impl Admin {
@@ -37,9 +25,13 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_members(&self) -> Result<Vec<v1::ClusterMember>, ClientError> {
-        Ok(call!(self.list_members(v1::ListMembersRequest {}))
-            .await?
-            .members)
+        Ok(call!(
+            self.client,
+            Service.list_members(v1::ListMembersRequest {}),
+            policy()
+        )
+        .await?
+        .members)
     }
 
     /// Allows a node to join. It then starts on an empty data directory, with any members as its seeds.
@@ -58,7 +50,7 @@ impl Admin {
             peer_address: peer_address.to_owned(),
             dry_run,
         };
-        call!(self.add_member(request)).await
+        call!(self.client, Service.add_member(request), policy()).await
     }
 
     /// Starts moving a node's replicas away, after which the node is removed. The node may be down.
@@ -77,7 +69,7 @@ impl Admin {
             dry_run,
             cancel: false,
         };
-        call!(self.remove_member(request)).await
+        call!(self.client, Service.remove_member(request), policy()).await
     }
 
     /// Keeps a node that is leaving, and cancels the moves away from it.
@@ -95,7 +87,7 @@ impl Admin {
             dry_run,
             cancel: true,
         };
-        call!(self.remove_member(request)).await
+        call!(self.client, Service.remove_member(request), policy()).await
     }
 
     /// Starts to move partitions to the given nodes, all or nothing.
@@ -109,7 +101,7 @@ impl Admin {
         dry_run: bool,
     ) -> Result<v1::MovesStatus, ClientError> {
         let request = v1::MoveReplicasRequest { moves, dry_run };
-        call!(self.move_replicas(request)).await
+        call!(self.client, Service.move_replicas(request), policy()).await
     }
 
     /// Starts to change a topic's replication factor.
@@ -128,7 +120,7 @@ impl Admin {
             replication,
             dry_run,
         };
-        call!(self.set_replication(request)).await
+        call!(self.client, Service.set_replication(request), policy()).await
     }
 
     /// The moves in progress, and what blocks them.
@@ -136,7 +128,12 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn list_moves(&self) -> Result<v1::MovesStatus, ClientError> {
-        call!(self.list_moves(v1::ListMovesRequest {})).await
+        call!(
+            self.client,
+            Service.list_moves(v1::ListMovesRequest {}),
+            policy()
+        )
+        .await
     }
 
     /// Returns moving partitions to their original nodes. Empty `partitions` means all of the topic; an empty `topic`
@@ -156,7 +153,7 @@ impl Admin {
             partitions,
             dry_run,
         };
-        call!(self.cancel_moves(request)).await
+        call!(self.client, Service.cancel_moves(request), policy()).await
     }
 
     /// Limits the rate at which each node sends data to new replicas; 0 means no limit.
@@ -169,6 +166,6 @@ impl Admin {
         bytes_per_second: u64,
     ) -> Result<v1::MovesStatus, ClientError> {
         let request = v1::SetMoveThrottleRequest { bytes_per_second };
-        call!(self.set_move_throttle(request)).await
+        call!(self.client, Service.set_move_throttle(request), policy()).await
     }
 }

@@ -1,32 +1,10 @@
 //! Routine operations: more partitions, leadership, balance and node maintenance.
 
 use crate::admin::Admin;
-use crate::client::ALL_THE_TIME;
 use crate::error::ClientError;
-use crate::options::RetryUnknown;
-use crate::retry::Repeat;
-use crate::routes::Want;
+use crate::unary::{Policy, call};
 use imprint_proto::v1;
-use imprint_proto::v1::operations_service_client::OperationsServiceClient;
-use std::time::Duration;
-
-/// Calls a method of the service on any node.
-macro_rules! call {
-    ($admin:ident.$method:ident($request:expr)) => {
-        call!($admin.$method($request), Repeat::Harmless, Duration::ZERO)
-    };
-    ($admin:ident.$method:ident($request:expr), $repeat:expr, $wait:expr) => {
-        $admin.client.ask(
-            Want::Any,
-            $repeat,
-            $wait,
-            $request,
-            |channel, request| async move {
-                OperationsServiceClient::new(channel).$method(request).await
-            },
-        )
-    };
-}
+use imprint_proto::v1::operations_service_client::OperationsServiceClient as Service;
 
 impl Admin {
     /// Grows a topic to `total` partitions, which are usable when this returns. Keys then map to other partitions.
@@ -46,8 +24,7 @@ impl Admin {
             total,
             dry_run,
         };
-        let once = Repeat::Writes(RetryUnknown::No);
-        call!(self.add_partitions(request), once, ALL_THE_TIME).await
+        call!(self.client, Service.add_partitions(request), Policy::once()).await
     }
 
     /// Moves a partition's leadership to a node, by default to the in-sync follower that leads the fewest partitions.
@@ -69,7 +46,7 @@ impl Admin {
             to_node: to.unwrap_or(0),
             dry_run,
         };
-        call!(self.transfer_leader(request)).await
+        call!(self.client, Service.transfer_leader(request)).await
     }
 
     /// Turns automatic leader balancing on or off for the whole cluster.
@@ -79,7 +56,9 @@ impl Admin {
     /// call is safe.
     pub async fn set_leader_balance(&self, enabled: bool) -> Result<(), ClientError> {
         let request = v1::SetLeaderBalanceRequest { enabled };
-        call!(self.set_leader_balance(request)).await.map(|_| ())
+        call!(self.client, Service.set_leader_balance(request))
+            .await
+            .map(|_| ())
     }
 
     /// The replica moves that would even out nodes and racks. Nothing is changed.
@@ -87,7 +66,11 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn plan_rebalance(&self) -> Result<v1::RebalancePlan, ClientError> {
-        call!(self.plan_rebalance(v1::PlanRebalanceRequest {})).await
+        call!(
+            self.client,
+            Service.plan_rebalance(v1::PlanRebalanceRequest {})
+        )
+        .await
     }
 
     /// Starts the moves of a plan. [`Admin::list_moves`] shows their progress.
@@ -151,7 +134,7 @@ impl Admin {
         &self,
         request: v1::DrainRequest,
     ) -> Result<v1::DrainStatus, ClientError> {
-        call!(self.drain(request)).await
+        call!(self.client, Service.drain(request)).await
     }
 
     /// Ends or cancels a drain.
@@ -164,7 +147,7 @@ impl Admin {
             node_id: node,
             dry_run: false,
         };
-        call!(self.undrain(request)).await
+        call!(self.client, Service.undrain(request)).await
     }
 
     /// Whether every Raft group keeps a quorum of in-sync replicas without these nodes.
@@ -176,7 +159,7 @@ impl Admin {
         let request = v1::CanStopRequest {
             node_ids: nodes.to_vec(),
         };
-        call!(self.can_stop(request)).await
+        call!(self.client, Service.can_stop(request)).await
     }
 
     /// Leaders and replicas by node, and the partitions that are leaderless, under-replicated or moving.
@@ -184,6 +167,10 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn replication_status(&self) -> Result<v1::ReplicationStatus, ClientError> {
-        call!(self.get_replication_status(v1::GetReplicationStatusRequest {})).await
+        call!(
+            self.client,
+            Service.get_replication_status(v1::GetReplicationStatusRequest {})
+        )
+        .await
     }
 }

@@ -2,10 +2,9 @@
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::Repeat;
-use crate::routes::Want;
+use crate::unary::call;
 use imprint_proto::v1;
-use imprint_proto::v1::transaction_service_client::TransactionServiceClient;
+use imprint_proto::v1::transaction_service_client::TransactionServiceClient as Service;
 use std::time::Duration;
 
 /// Low-level transaction calls, for operators and for programs that build their own batches.
@@ -23,23 +22,6 @@ impl Client {
     }
 }
 
-/// Any node answers, and every call may be repeated.
-macro_rules! call {
-    ($client:expr, $method:ident, $request:expr) => {
-        $client.ask(
-            Want::Any,
-            Repeat::Harmless,
-            Duration::ZERO,
-            $request,
-            |channel, request| async move {
-                TransactionServiceClient::new(channel)
-                    .$method(request)
-                    .await
-            },
-        )
-    };
-}
-
 impl Transactions {
     /// Lists all transactional ids, without their partitions.
     ///
@@ -52,7 +34,7 @@ impl Transactions {
                 page_size: 0,
                 page_token,
             };
-            let reply = call!(self.client, list, request).await?;
+            let reply = call!(self.client, Service.list(request)).await?;
             all.extend(reply.transactions);
             page_token = reply.next_page_token;
             if page_token.is_empty() {
@@ -69,7 +51,7 @@ impl Transactions {
         let request = v1::DescribeTransactionRequest {
             transactional_id: id.to_owned(),
         };
-        let reply = call!(self.client, describe, request).await?;
+        let reply = call!(self.client, Service.describe(request)).await?;
         Ok(reply.transaction.unwrap_or_default())
     }
 
@@ -83,7 +65,7 @@ impl Transactions {
             transactional_id: id.to_owned(),
             number,
         };
-        call!(self.client, abort, request).await.map(drop)
+        call!(self.client, Service.abort(request)).await.map(drop)
     }
 
     /// Takes over a transactional id: fences its previous producer and aborts that producer's open transaction.
@@ -103,7 +85,7 @@ impl Transactions {
                 .max(1),
             token: self.client.options().ambient.random_u64(),
         };
-        let reply = call!(self.client, init, request).await?;
+        let reply = call!(self.client, Service.init(request)).await?;
         Ok(reply.producer.unwrap_or_default())
     }
 
@@ -126,7 +108,7 @@ impl Transactions {
                 partition,
             }],
         };
-        call!(self.client, add, request).await.map(drop)
+        call!(self.client, Service.add(request)).await.map(drop)
     }
 
     /// Adds a consumer group's offsets to the producer's transaction, and opens one if none is open.
@@ -144,7 +126,9 @@ impl Transactions {
             producer: Some(producer.clone()),
             offsets: Some(offsets),
         };
-        call!(self.client, commit_offsets, request).await.map(drop)
+        call!(self.client, Service.commit_offsets(request))
+            .await
+            .map(drop)
     }
 
     /// Commits or aborts, and returns the identity for the next transaction.
@@ -157,7 +141,7 @@ impl Transactions {
         &self,
         request: v1::EndTransactionRequest,
     ) -> Result<v1::TransactionalIdentity, ClientError> {
-        let reply = call!(self.client, end, request).await?;
+        let reply = call!(self.client, Service.end(request)).await?;
         Ok(reply.producer.unwrap_or_default())
     }
 }

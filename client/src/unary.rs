@@ -1,0 +1,68 @@
+//! Declares a unary call: its service, its method and how it is retried.
+
+use crate::client::ALL_THE_TIME;
+use crate::options::RetryUnknown;
+use crate::retry::Repeat;
+use crate::routes::Want;
+use std::time::Duration;
+
+/// Where a call goes, and when it is repeated.
+pub(crate) struct Policy {
+    pub want: Want,
+    pub repeat: Repeat,
+    /// Time that an attempt may take at the server beyond the usual.
+    pub wait: Duration,
+    pub max_reply_bytes: usize,
+}
+
+impl Policy {
+    /// Any node answers, and the call may be repeated.
+    pub fn idempotent() -> Self {
+        Self {
+            want: Want::Any,
+            repeat: Repeat::Harmless,
+            wait: Duration::ZERO,
+            // gRPC's default.
+            max_reply_bytes: 4 << 20,
+        }
+    }
+
+    /// Not repeated after an unknown outcome, so one attempt gets the whole deadline.
+    pub fn once() -> Self {
+        Self {
+            repeat: Repeat::Writes(RetryUnknown::No),
+            wait: ALL_THE_TIME,
+            ..Self::idempotent()
+        }
+    }
+}
+
+/// `call!(client, Service.method(request), policy)`; without a policy the call is idempotent.
+macro_rules! call {
+    ($client:expr, $service:ident.$method:ident($request:expr)) => {
+        $crate::unary::call!(
+            $client,
+            $service.$method($request),
+            $crate::unary::Policy::idempotent()
+        )
+    };
+    ($client:expr, $service:ident.$method:ident($request:expr), $policy:expr) => {{
+        let $crate::unary::Policy {
+            want,
+            repeat,
+            wait,
+            max_reply_bytes,
+        } = $policy;
+        $client.ask(
+            want,
+            repeat,
+            wait,
+            $request,
+            move |channel, request| async move {
+                let mut service = $service::new(channel).max_decoding_message_size(max_reply_bytes);
+                service.$method(request).await
+            },
+        )
+    }};
+}
+pub(crate) use call;

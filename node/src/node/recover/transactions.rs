@@ -37,7 +37,7 @@ use std::{
 const FORCED: u64 = u64::MAX;
 /// Markers are searched from this long before the oldest open transaction, and in the whole logs if an outcome is then
 /// ambiguous, or unknown for pending offsets.
-const SEARCH_MARGIN_US: u64 = 60_000_000;
+const SEARCH_MARGIN_US: u64 = 2 * super::outcome::MAX_SKEW_US;
 
 /// A transaction's unfinished part in one partition.
 pub(crate) struct Orphan {
@@ -264,6 +264,7 @@ impl Search<'_> {
             }
         }
         let mut open = BTreeMap::new();
+        let partition_id = self.kept(at).group().0;
         let scanned = log.scan(log.stable_offset().unwrap_or(u64::MAX), &mut |batch| {
             let Some(producer) = batch.producer().filter(|_| batch.is_transactional()) else {
                 return;
@@ -275,6 +276,7 @@ impl Search<'_> {
                 return;
             }
             let first = OpenBatches {
+                partition_id,
                 epoch: producer.epoch,
                 first_offset: batch.base_offset(),
                 first_us: stamp_us,

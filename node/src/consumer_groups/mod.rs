@@ -11,7 +11,8 @@
 //! The leader of such a partition is the coordinator of its consumer groups ([`Shard`]). Heartbeat times are kept in
 //! memory only; a new coordinator gives every member a fresh session.
 //!
-//! What follows is the native protocol. `classic` has Kafka's, which shares the committed offsets.
+//! A group is its committed offsets (`offsets`) and the members of one protocol (`membership`): `native`, described below, or
+//! Kafka's `classic`.
 //!
 //! # How is a partition reassigned?
 //!
@@ -38,6 +39,9 @@ mod command;
 mod group;
 mod limits;
 mod machine;
+mod membership;
+mod native;
+mod offsets;
 mod packed;
 pub(crate) mod pending;
 mod proposals;
@@ -57,6 +61,7 @@ pub(crate) use command::{AnswersRecord, GroupAnswerRecord, RefusalRecord};
 pub use group::{Committed, Group, Member, Slot, Topic, unknown_member};
 pub(crate) use limits::GroupLimits;
 pub use machine::{GroupsMachine, Lag, Shard, Shards};
+pub(crate) use membership::Protocol;
 pub(crate) use proposals::Log;
 pub use proposals::{NotProposed, Proposals};
 pub(crate) use records::{

@@ -97,7 +97,6 @@ impl Group {
         // An emptied map keeps its root node.
         self.members.clear();
         self.ids.clear();
-        self.classic.members.clear();
     }
 
     /// Every change starts with this.

@@ -5,9 +5,10 @@
 //! marker since.
 
 use super::{
-    CommitOffsets, GroupsState, NewOffset, Refusal, TopicFacts,
-    classic::{ClassicCommit, ClassicOffset, ClassicOffsets},
-    group::By,
+    CommitOffsets, GroupsState, Refusal, TopicFacts,
+    classic::{ClassicCommit, ClassicOffsets},
+    membership::Committer,
+    offsets::By,
 };
 use crate::{
     controller::command::{CommandError, CommandRecord},
@@ -187,17 +188,7 @@ impl GroupsState {
             let mut offsets = Vec::new();
             for offset in given.offsets {
                 group.commit(by, &given.topic, &offset, 0, u64::MAX)?;
-                let NewOffset {
-                    partition,
-                    next_offset,
-                    metadata,
-                } = offset;
-                offsets.push(ClassicOffset {
-                    partition,
-                    next_offset: Some(next_offset),
-                    leader_epoch: -1,
-                    metadata,
-                });
+                offsets.push(offset.into());
             }
             topics.push(ClassicOffsets {
                 topic: given.topic,
@@ -211,19 +202,13 @@ impl GroupsState {
         })
     }
 
-    /// Older Kafka producers name no member; their transactional id alone fences them.
     fn fence_classic(&self, commit: ClassicCommit) -> Result<PendingCommit, Refusal> {
         let ClassicCommit {
             group,
             member,
             topics,
         } = commit;
-        let is_native = self
-            .group(&group)
-            .is_some_and(|group| !group.members.is_empty());
-        if member.generation >= 0 || !member.member_id.is_empty() || is_native {
-            self.classic_member(&group, &member)?;
-        }
+        self.fence(&group, Committer::KafkaTransaction(&member))?;
         Ok(PendingCommit {
             group,
             may_rewind: true,
@@ -268,7 +253,7 @@ impl GroupsState {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::consumer_groups::TopicOffsets;
+    use crate::consumer_groups::{NewOffset, TopicOffsets};
 
     fn topic() -> TopicFacts {
         TopicFacts {

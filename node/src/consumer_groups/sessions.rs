@@ -3,13 +3,11 @@
 //! Sessions use their own clock, which advances in small ticks. It ignores wall clock jumps, and barely advances while
 //! the process is paused, starved or suspended, so a stall does not expire every member.
 
-use super::{
-    CONFIRM_EVERY, Group, GroupsState,
-    classic::{ClassicCommand, ClassicLeave, Identity, Phase, RebalanceTimeout},
-};
+use super::{CONFIRM_EVERY, Group, GroupsState, Protocol};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
@@ -69,8 +67,8 @@ pub struct Sessions {
     heard: HashMap<String, HashMap<String, Heard>>,
     /// The oldest first.
     issued: VecDeque<String>,
-    /// When each rebalancing classic group entered its phase, by name, generation and whether it is preparing.
-    phases: HashMap<(String, i32, bool), u64>,
+    /// When each rebalancing group entered its phase, by the command that ends that phase.
+    phases: HashMap<Bytes, u64>,
 }
 
 impl Sessions {
@@ -98,44 +96,25 @@ impl Sessions {
         at.and_then(|at| self.issued.remove(at)).is_some()
     }
 
-    /// The commands for the session and rebalance timeouts of classic groups that have passed.
-    pub(crate) fn classic_timeouts(
-        &mut self,
-        state: &GroupsState,
-        now_ms: u64,
-    ) -> Vec<ClassicCommand> {
+    /// The commands for the session and rebalance timeouts that have passed.
+    pub(crate) fn timeouts(&mut self, state: &GroupsState, now_ms: u64) -> Vec<Bytes> {
         let mut commands = Vec::new();
+        for (name, group, member_ids) in self.silent_members(state, now_ms) {
+            tracing::info!(group = ?name, ?member_ids, "consumer group members timed out; rebalancing");
+            commands.push(group.membership().expiry(name, member_ids));
+        }
         let phases = std::mem::take(&mut self.phases);
-        let groups = state.groups_with_members();
-        for (name, group) in groups.filter(|(_, group)| !group.classic.members.is_empty()) {
-            let (generation, preparing) = (group.classic.generation, group.classic.preparing);
-            let member_ids = silent(self.heard.entry(name.clone()).or_default(), group, now_ms);
-            if !member_ids.is_empty() {
-                tracing::info!(group = ?name, ?member_ids, "consumer group members timed out; rebalancing");
-                let members = member_ids.into_iter().map(|member_id| Identity {
-                    member_id,
-                    instance_id: String::new(),
-                    generation,
-                });
-                commands.push(ClassicCommand::Leave(ClassicLeave {
-                    group: name.clone(),
-                    members: members.collect(),
-                }));
-            }
-            if group.classic.phase() == Phase::Stable {
+        for (name, group) in state.groups_with_members() {
+            let Some((timeout_ms, command)) = group.membership().rebalance_timeout(name) else {
                 continue;
-            }
-            let phase = (name.clone(), generation, preparing);
-            let since_ms = phases.get(&phase).copied().unwrap_or(now_ms);
-            if now_ms - since_ms > u64::from(group.classic.rebalance_timeout_ms()) {
+            };
+            let since_ms = phases.get(&command).copied().unwrap_or(now_ms);
+            if now_ms - since_ms > u64::from(timeout_ms) {
+                let generation = group.current_generation();
                 tracing::info!(group = ?name, generation, "a rebalance timed out; removing the members that held it up");
-                commands.push(ClassicCommand::Timeout(RebalanceTimeout {
-                    group: name.clone(),
-                    generation,
-                    preparing,
-                }));
+                commands.push(command);
             } else {
-                self.phases.insert(phase, since_ms);
+                self.phases.insert(command, since_ms);
             }
         }
         commands
@@ -164,44 +143,48 @@ impl Sessions {
         heard.really.then(|| now_ms.saturating_sub(heard.at_ms))
     }
 
-    /// The members that have been silent for too long, by group. A session that isn't known begins now; what is known of others
+    /// The native members that have been silent for too long, by group. A session that isn't known begins now; what is known of others
     /// than members is dropped.
     pub fn expired(&mut self, state: &GroupsState, now_ms: u64) -> Vec<(String, Vec<String>)> {
+        let silent = self.silent_members(state, now_ms).into_iter();
+        let native =
+            silent.filter(|(_, group, _)| group.membership().protocol() == Protocol::Native);
+        native.map(|(name, _, ids)| (name.clone(), ids)).collect()
+    }
+
+    fn silent_members<'a>(
+        &mut self,
+        state: &'a GroupsState,
+        now_ms: u64,
+    ) -> Vec<(&'a String, &'a Group, Vec<String>)> {
         self.heard.retain(|group, _| {
             state
                 .group(group)
                 .is_some_and(|group| group.member_count() > 0)
         });
         let groups = state.groups_with_members();
-        let groups = groups.filter(|(_, group)| !group.members.is_empty());
         let expired = groups.filter_map(|(name, group)| {
             if !self.heard.contains_key(name) {
                 self.heard.insert(name.clone(), HashMap::new());
             }
             let silent = silent(self.heard.get_mut(name)?, group, now_ms);
-            (!silent.is_empty()).then(|| (name.clone(), silent))
+            (!silent.is_empty()).then_some((name, group, silent))
         });
         expired.collect()
     }
 }
 
 fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec<String> {
-    let classic = &group.classic.members;
-    if known.len() > group.member_count() {
-        known.retain(|id, _| classic.contains_key(id) || group.member(id).is_ok());
+    let sessions = group.membership().sessions();
+    if known.len() > sessions.len() {
+        let members: HashSet<_> = sessions.iter().map(|(id, _)| *id).collect();
+        known.retain(|id, _| members.contains(id));
     }
     let begins = Heard {
         at_ms: now_ms,
         really: false,
     };
-    let native = group
-        .members
-        .values()
-        .map(|member| (&member.id, member.session_timeout_ms));
-    let classic = classic
-        .iter()
-        .map(|(id, member)| (id, member.session_timeout_ms));
-    let silent = native.chain(classic).filter(|&(id, session_timeout_ms)| {
+    let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {
         let Some(heard) = known.get(id) else {
             known.insert(id.clone(), begins);
             return false;

@@ -3,7 +3,9 @@
 use super::{
     BOUNDS, Bounds, GroupLimits,
     command::{Answer, Command, CommitOffsets, DeleteGroup, JoinGroup, Refusal},
-    group::{By, ENTRY_BYTES, Group, SLOT_BYTES, full, unknown_member},
+    group::{ENTRY_BYTES, Group, SLOT_BYTES, full, unknown_member},
+    membership::Protocol,
+    offsets::By,
     pending::PendingOffsets,
     records::{self, GroupsRecord},
 };
@@ -222,7 +224,7 @@ impl GroupsState {
             ));
         }
         let group = group.unwrap_or(&none);
-        if !group.classic.members.is_empty() {
+        if group.excludes(Protocol::Native) {
             let text = "the consumer group has Kafka members: stop them before native clients join";
             return Err(Refusal::new(Reason::GroupHasMembers, text));
         }

@@ -2,11 +2,14 @@
 
 use super::{
     ClassicCommand, ClassicCommit, ClassicGroup, ClassicJoin, ClassicLeave, ClassicMember,
-    ClassicOffsets, ClassicSync, DeleteOffsets, Identity, Phase, rebalancing,
+    ClassicSync, DeleteOffsets, Identity, Phase, rebalancing,
 };
 use crate::{
     consumer_groups::{
-        Answer, Committed, Group, GroupsState, Refusal, TopicSlots, state::too_many, unknown_member,
+        Answer, Group, GroupsState, Refusal,
+        membership::{Committer, Protocol},
+        state::too_many,
+        unknown_member,
     },
     failure::Reason,
 };
@@ -37,25 +40,24 @@ impl GroupsState {
         group: &str,
         member: &Identity,
     ) -> Result<&ClassicGroup, Refusal> {
-        let group = self
-            .group(group)
-            .ok_or_else(|| unknown_member(&member.member_id))?;
-        let group = &group.classic;
-        group.member(&member.member_id, &member.instance_id)?;
-        if member.generation != group.generation {
-            let text = format!(
-                "the consumer group is in generation {}; the request has generation {}",
-                group.generation, member.generation
-            );
-            return Err(Refusal::new(Reason::StaleGeneration, text));
-        }
-        Ok(group)
+        let group = self.classic_group(group, &member.member_id)?;
+        group.check_member(member).map(|()| group)
+    }
+
+    /// The group in which a member claims to be.
+    pub(crate) fn classic_group(
+        &self,
+        group: &str,
+        member_id: &str,
+    ) -> Result<&ClassicGroup, Refusal> {
+        let group = self.group(group).ok_or_else(|| unknown_member(member_id))?;
+        Ok(&group.classic)
     }
 
     fn classic_join(&mut self, join: &ClassicJoin, stamp_us: u64) -> Result<(), Refusal> {
         let none = Group::default();
         let group = self.group(&join.group).unwrap_or(&none);
-        if !group.members.is_empty() {
+        if group.excludes(Protocol::Classic) {
             let text = "the consumer group has native members, so Kafka clients cannot join it";
             return Err(Refusal::new(Reason::GroupHasMembers, text));
         }
@@ -127,52 +129,12 @@ impl GroupsState {
             member,
             topics,
         } = commit;
-        let is_empty = self
-            .group(group)
-            .is_none_or(|group| group.member_count() == 0);
-        let is_standalone = is_empty && member.generation < 0
-            || imprint_raft::planted::Bug::UnfencedCommit.is_planted();
-        // Members commit before they rejoin, but own nothing in a generation that has no assignment yet.
-        if !is_standalone && self.classic_member(group, member)?.phase() == Phase::Completing {
-            return Err(rebalancing());
+        if !imprint_raft::planted::Bug::UnfencedCommit.is_planted() {
+            self.fence(group, Committer::Kafka(member))?;
         }
         self.check_space(group, topics)?;
         self.store_offsets(group, topics, stamp_us);
         Ok(())
-    }
-
-    /// Whether these offsets fit within the bounds.
-    pub(crate) fn check_space(
-        &self,
-        group: &str,
-        topics: &[ClassicOffsets],
-    ) -> Result<(), Refusal> {
-        let facts: Vec<_> = topics.iter().map(|topic| topic.topic.clone()).collect();
-        let known = self.group(group);
-        let mut added = 0;
-        for ClassicOffsets { topic, offsets } in topics {
-            for offset in offsets {
-                let old = known.and_then(|group| group.committed(&topic.name, offset.partition));
-                added += offset
-                    .metadata
-                    .len()
-                    .saturating_sub(old.map_or(0, |old| old.metadata.len()));
-            }
-        }
-        self.check_growth(group, &facts, added as u64)
-    }
-
-    /// Stores offsets without any check. Those of a topic that has since been re-created are dropped.
-    pub(crate) fn store_offsets(&mut self, group: &str, topics: &[ClassicOffsets], stamp_us: u64) {
-        let facts: Vec<_> = topics.iter().map(|topic| topic.topic.clone()).collect();
-        self.change_or_make(group, |group| {
-            let touched = group.note_topics(&facts);
-            topics
-                .iter()
-                .for_each(|offsets| group.store(offsets, stamp_us));
-            group.active_us = stamp_us;
-            group.settle(touched);
-        });
     }
 
     fn delete_offsets(&mut self, delete: &DeleteOffsets) -> Answer {
@@ -181,12 +143,7 @@ impl GroupsState {
                 let text = "the group has members whose subscriptions are unknown";
                 return Answer::new(Err(Refusal::new(Reason::GroupHasMembers, text)));
             }
-            let offsets = delete
-                .topics
-                .iter()
-                .map(|topic| group.delete_offsets(topic))
-                .collect();
-            group.prune();
+            let offsets = group.delete_offsets(&delete.topics);
             Answer {
                 done: Ok(()),
                 offsets,
@@ -196,48 +153,5 @@ impl GroupsState {
             let text = format!("there is no consumer group {:?}", delete.group);
             Answer::new(Err(Refusal::new(Reason::GroupNotFound, text)))
         })
-    }
-}
-
-impl Group {
-    fn store(&mut self, ClassicOffsets { topic, offsets }: &ClassicOffsets, at_us: u64) {
-        let known = self.topics.get_mut(&topic.name);
-        let Some(known) = known.filter(|known| known.topic_id == topic.topic_id) else {
-            return;
-        };
-        for offset in offsets {
-            let Some(slot) = known.slots.get_mut(offset.partition as usize) else {
-                continue;
-            };
-            slot.committed = offset.next_offset.map(|next_offset| Committed {
-                next_offset,
-                metadata: offset.metadata.clone(),
-                at_us,
-            });
-            let key = (topic.topic_id, offset.partition);
-            match offset.leader_epoch {
-                ..0 => self.leader_epochs.remove(&key),
-                epoch => self.leader_epochs.insert(key, epoch),
-            };
-        }
-    }
-
-    fn delete_offsets(
-        &mut self,
-        TopicSlots { topic, partitions }: &TopicSlots,
-    ) -> Result<(), Refusal> {
-        let mut native = self.members.values();
-        if self.classic.topics.contains(topic) || native.any(|member| member.reads.contains(topic))
-        {
-            let text = format!("the consumer group is subscribed to topic {topic:?}");
-            return Err(Refusal::new(Reason::PartitionOwned, text));
-        }
-        for partition in partitions {
-            let topic = self.topics.get_mut(topic);
-            if let Some(slot) = topic.and_then(|topic| topic.slots.get_mut(*partition as usize)) {
-                slot.committed = None;
-            }
-        }
-        Ok(())
     }
 }

@@ -87,6 +87,24 @@ impl ClassicMember {
 }
 
 impl ClassicGroup {
+    /// Whether the group's latest members, if any, were of another protocol.
+    pub fn is_unused(&self) -> bool {
+        self.protocol_type.is_empty() && self.members.is_empty()
+    }
+
+    /// Fails unless this is a member in the current generation.
+    pub(super) fn check_member(&self, member: &Identity) -> Result<(), Refusal> {
+        self.member(&member.member_id, &member.instance_id)?;
+        if member.generation != self.generation {
+            let text = format!(
+                "the consumer group is in generation {}; the request has generation {}",
+                self.generation, member.generation
+            );
+            return Err(Refusal::new(Reason::StaleGeneration, text));
+        }
+        Ok(())
+    }
+
     pub fn phase(&self) -> Phase {
         match (self.members.is_empty(), self.preparing, self.assigned) {
             (true, ..) => Phase::Empty,
@@ -211,6 +229,8 @@ impl ClassicGroup {
             None if self.members.is_empty() => {
                 self.leader.clear();
                 self.topics.clear();
+                // An emptied map keeps its root node.
+                self.members.clear();
             }
             None => return,
         }
@@ -292,13 +312,6 @@ impl ClassicGroup {
             }
             Phase::Empty | Phase::Stable => {}
         }
-    }
-
-    /// Its approximate size in memory.
-    pub fn bytes(&self) -> u64 {
-        let topics: usize = self.topics.iter().map(|name| 32 + name.len()).sum();
-        let texts = self.protocol_type.len() + self.protocol.len() + topics;
-        texts as u64 + self.members.values().map(ClassicMember::bytes).sum::<u64>()
     }
 }
 

@@ -22,6 +22,7 @@ mod apply;
 mod command;
 pub(crate) mod consumer_protocol;
 mod membership;
+mod protocol;
 #[cfg(test)]
 mod tests;
 

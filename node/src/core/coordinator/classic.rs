@@ -12,10 +12,9 @@ use crate::{
     consumer_groups::{
         CONFIRM_EVERY, GroupsState, Refusal,
         classic::{
-            ClassicCommand, ClassicGroup, ClassicJoin, ClassicLeave, ClassicMember, ClassicSync,
-            Identity, Phase, consumer_protocol, rebalancing,
+            ClassicCommand, ClassicGroup, ClassicJoin, ClassicMember, ClassicSync, Identity, Phase,
+            consumer_protocol, rebalancing,
         },
-        unknown_member,
     },
     failure::{Failure, Reason},
     forward::internal::Op,
@@ -126,8 +125,7 @@ impl Coordinator {
                 tokio::time::sleep(delay).await;
             }
             let completed = self.wait_for(&seat, &name, &id, |state| {
-                let group = state.group(&name).ok_or_else(|| unknown_member(&id))?;
-                let group = &group.classic;
+                let group = state.classic_group(&name, &id)?;
                 Ok(match group.member(&id, &instance_id)?.waiting {
                     true => None,
                     false => Some((!group.preparing).then(|| joined(group, &id))),
@@ -148,7 +146,7 @@ impl Coordinator {
         let delay = self.node.settings.duration("kafka.initial_rebalance_delay");
         let is_first = seat.shard.read(|state| {
             let group = state.group(&join.group);
-            group.is_none_or(|group| group.classic.members.is_empty())
+            group.is_none_or(|group| group.member_count() == 0)
         });
         let timeout_ms = join
             .member
@@ -243,15 +241,18 @@ impl Coordinator {
         }
     }
 
-    /// Removes members, each with its own result.
-    pub async fn classic_leave(
+    /// Proposes a command for `group` that has a result for each of its items: members that leave, or topics whose offsets
+    /// are deleted.
+    pub async fn propose_each(
         &self,
-        leave: ClassicLeave,
+        group: &str,
+        command: ClassicCommand,
         context: &CallContext,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let seat = self.local_seat(&leave.group, context).await?;
-        let command = ClassicCommand::Leave(leave);
-        seat.propose_each(command, context).await
+        let seat = self.local_seat(group, context).await?;
+        let answer = seat.propose_encoded(command.encode(), context.deadline);
+        let results = answer.await?.offsets.into_iter();
+        Ok(results.map(|result| result.map_err(refused)).collect())
     }
 
     /// Waits until the state has a response for a member, which cannot send heartbeats meanwhile.
@@ -276,19 +277,6 @@ impl Coordinator {
             }
             seat.take(Instant::now() + CONFIRM_TIMEOUT).await?;
         }
-    }
-}
-
-impl Seat {
-    /// Proposes a command that has a result for each of its items.
-    pub(super) async fn propose_each(
-        &self,
-        command: ClassicCommand,
-        context: &CallContext,
-    ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let answer = self.propose_encoded(command.encode(), context.deadline);
-        let results = answer.await?.offsets.into_iter();
-        Ok(results.map(|result| result.map_err(refused)).collect())
     }
 }
 

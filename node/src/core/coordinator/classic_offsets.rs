@@ -4,9 +4,7 @@ use super::{Coordinator, members::facts};
 use crate::{
     consumer_groups::{
         Group, GroupsState,
-        classic::{
-            ClassicCommand, ClassicCommit, ClassicOffset, ClassicOffsets, DeleteOffsets, Identity,
-        },
+        classic::{ClassicCommand, ClassicCommit, ClassicOffset, ClassicOffsets, Identity},
     },
     core::routing::lookup::all_partitions,
     failure::Failure,
@@ -65,17 +63,6 @@ impl Coordinator {
         });
         let results = results.collect();
         Ok((topics.into_values().collect(), results))
-    }
-
-    /// Deletes committed offsets, with one result per topic.
-    pub async fn delete_offsets(
-        &self,
-        delete: DeleteOffsets,
-        context: &CallContext,
-    ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let seat = self.local_seat(&delete.group, context).await?;
-        let command = ClassicCommand::DeleteOffsets(delete);
-        seat.propose_each(command, context).await
     }
 
     /// A linearizable read of the state that holds a group which this node coordinates.

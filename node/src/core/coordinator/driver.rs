@@ -5,10 +5,7 @@
 
 use super::{Coordinator, lags, members::facts, seat::Seat};
 use crate::{
-    consumer_groups::{
-        Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, GroupLimits, LeaveGroup, TICK,
-        classic::ClassicCommand,
-    },
+    consumer_groups::{Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, GroupLimits, TICK},
     controller::ControllerState,
     core::routing::lookup::{Found, all_partitions},
     retention::is_expired,
@@ -144,29 +141,14 @@ impl Turn<'_> {
     async fn expire(&self) {
         let shard = &self.seat.shard;
         let now_ms = self.coordinator.shards.clock.now_ms();
-        let (silent, classic) = {
+        let commands = {
             let mut sessions = shard.sessions.lock();
             let Some(sessions) = sessions.as_mut() else {
                 return;
             };
-            shard.read(|state| {
-                (
-                    sessions.expired(state, now_ms),
-                    sessions.classic_timeouts(state, now_ms),
-                )
-            })
+            shard.read(|state| sessions.timeouts(state, now_ms))
         };
-        let leave = silent.into_iter().map(|(group, member_ids)| {
-            tracing::info!(
-                group,
-                ?member_ids,
-                "consumer group members timed out; rebalancing"
-            );
-            Command::Leave(LeaveGroup { group, member_ids })
-        });
-        self.propose(leave.collect()).await;
-        self.propose_encoded(classic.iter().map(ClassicCommand::encode).collect())
-            .await;
+        self.propose_encoded(commands).await;
     }
 
     /// Tells groups what became of their topics.

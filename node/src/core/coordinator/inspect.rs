@@ -2,7 +2,7 @@
 
 use super::{Coordinator, members::named, no_group, offsets::at_offset, seat::Seat};
 use crate::{
-    consumer_groups::{Command, DeleteGroup, Group, Slot},
+    consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
     core::routing::{Router, lookup::Found, query::QUESTIONS_AT_A_TIME},
     failure::Failure,
     forward::ops::PlaceState,
@@ -10,7 +10,7 @@ use crate::{
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::v1::{self, position::At};
-use std::{ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 /// Groups on a page when the caller doesn't say, and at most.
 pub(super) const PAGE_SIZE: usize = 1000;
@@ -36,7 +36,6 @@ fn partition(group: &Group, name: &str, partition: u32, slot: &Slot) -> v1::Grou
     v1::GroupPartition {
         topic: name.to_owned(),
         partition,
-        owner: member_id(group, slot.owner),
         next_owner: member_id(group, slot.next.filter(|_| changes_hands)),
         next_offset: committed.map(|committed| committed.next_offset),
         metadata: committed
@@ -70,12 +69,10 @@ impl Coordinator {
             let groups = state.groups().range::<str, _>((after, Bound::Unbounded));
             let groups = groups.take(request.page_size as usize);
             let groups = groups.map(|(name, group)| {
-                let in_use = |slot: &Slot| slot.owner.is_some() || slot.committed.is_some();
+                let subscribed = group.membership().subscribed_topics();
                 let partitions = group
                     .slots()
-                    .filter(|(topic, .., slot)| {
-                        in_use(slot) || group.classic.topics.contains(*topic)
-                    })
+                    .filter(|(topic, .., slot)| slot.is_in_use() || subscribed.contains(topic))
                     .count();
                 v1::GroupSummary {
                     group: name.clone(),
@@ -105,18 +102,19 @@ impl Coordinator {
                 .slots()
                 .map(|(name, topic, at, slot)| (topic.topic_id, partition(group, name, at, slot)));
             let (topic_ids, partitions): (Vec<_>, Vec<_>) = partitions.unzip();
-            let members = group.members.iter().map(|(number, member)| {
-                // Also what it is to let go of: until then it is its own.
-                let owned = group.slots();
-                let owned = owned.filter(|(.., slot)| slot.owner == Some(*number));
-                let owned = owned.map(|(name, topic, at, _)| named(name, topic, at));
+            let (membership, mut owners) = (group.membership(), BTreeMap::new());
+            let members = membership.describe(group).into_iter().map(|member| {
+                let owned = member.owned.iter().filter_map(|&(name, at)| {
+                    owners.insert((name, at), member.id);
+                    Some(named(name, group.topics.get(name)?, at))
+                });
                 v1::GroupMember {
-                    member_id: member.id.clone(),
-                    static_name: member.static_name.clone(),
-                    client: member.client.clone(),
+                    partitions: owned.collect(),
+                    member_id: member.id.to_owned(),
+                    static_name: member.instance_id.to_owned(),
+                    client: member.client_id.to_owned(),
                     session_timeout_ms: member.session_timeout_ms,
                     last_heartbeat_ms: None,
-                    partitions: owned.collect(),
                 }
             });
             let mut description = v1::GroupDescription {
@@ -127,7 +125,14 @@ impl Coordinator {
                 partitions,
                 ..v1::GroupDescription::default()
             };
-            super::classic_view::add_members(group, &mut description);
+            for (one, (topic, _, at, _)) in description.partitions.iter_mut().zip(group.slots()) {
+                one.owner = owners.remove(&(topic, at)).unwrap_or_default().to_owned();
+            }
+            if membership.protocol() != Protocol::Native {
+                let summary = membership.summary();
+                description.kafka_state = summary.state.to_owned();
+                description.kafka_protocol = summary.assignor.to_owned();
+            }
             Some((description, topic_ids))
         });
         let (mut description, topic_ids) = described.ok_or_else(|| no_group(name))?;

@@ -15,7 +15,6 @@ mod calls;
 mod check;
 mod classic;
 mod classic_offsets;
-mod classic_view;
 pub(crate) mod driver;
 mod inspect;
 mod lags;

@@ -1,8 +1,13 @@
 //! Committed offsets: commit, fetch and seek.
 
-use super::{Coordinator, members::facts, no_group, seat::Seat};
+use super::{
+    Coordinator,
+    members::facts,
+    no_group,
+    seat::{Seat, refused},
+};
 use crate::{
-    consumer_groups::{Command, CommitOffsets, NewOffset, Refusal, TopicOffsets},
+    consumer_groups::{Command, CommitOffsets, NewOffset, TopicOffsets},
     controller::ControllerState,
     core::routing::{
         leader::linearize_failure,
@@ -184,7 +189,7 @@ impl Coordinator {
         for committed in futures_util::future::join_all(commits).await {
             let (places, answers) = committed?;
             for (at, answer) in places.into_iter().zip(answers) {
-                results[at] = answer.map_err(|Refusal { reason, text }| Failure::new(reason, text));
+                results[at] = answer.map_err(refused);
             }
         }
         Ok(())
@@ -260,10 +265,8 @@ impl Coordinator {
             let current = |seat: &Seat| {
                 seat.shard.read(|state| {
                     let group = state.group(&request.group);
-                    let slot = group.and_then(|group| group.slot(&topic, partition));
-                    let committed = slot.and_then(|slot| slot.committed.as_ref());
-                    let owned = slot.is_some_and(|slot| slot.owner.is_some())
-                        || group.is_some_and(|group| !group.classic.members.is_empty());
+                    let committed = group.and_then(|group| group.committed(&topic, partition));
+                    let owned = group.is_some_and(|group| !group.can_seek(&topic, partition));
                     (owned, committed.map(|committed| committed.next_offset))
                 })
             };

@@ -3,13 +3,9 @@
 use super::{code_of, error_code, non_empty, text};
 use crate::{
     access::{Resource, Right},
-    consumer_groups::{
-        Group, GroupsState, TopicSlots,
-        classic::{ClassicGroup, Phase, consumer_protocol},
-    },
+    consumer_groups::{Group, GroupsState},
     listener::kafka::Call,
 };
-use bytes::Bytes;
 use imprint_proto::v1;
 use kafka_protocol::messages::{
     DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest, DescribeGroupsResponse,
@@ -19,17 +15,6 @@ use kafka_protocol::messages::{
     list_groups_response::ListedGroup,
 };
 use std::collections::BTreeSet;
-
-/// The name under which the server's own assignor appears.
-const NATIVE_ASSIGNOR: &str = "imprint";
-
-/// A group's state and protocol type.
-fn summary(group: &Group) -> (&'static str, &str) {
-    match group.members.is_empty() {
-        true => (group.classic.phase().name(), &group.classic.protocol_type),
-        false => (Phase::Stable.name(), consumer_protocol::PROTOCOL_TYPE),
-    }
-}
 
 /// The groups that this node coordinates: clients ask every broker.
 pub(crate) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
@@ -42,7 +27,8 @@ pub(crate) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
     let may_describe = |resource: Resource<'_>| call.core.may(&context, Right::Describe, resource);
     let sees_all = may_describe(Resource::Cluster);
     let visit = |name: &str, group: &Group| {
-        let (state, protocol_type) = summary(group);
+        let summary = group.membership().summary();
+        let (state, protocol_type) = (summary.state, summary.protocol_type);
         let is_wanted = states.is_empty() || states.contains(&state.to_lowercase());
         if is_wanted && (sees_all || may_describe(Resource::Group(name))) {
             let listed = ListedGroup::default().with_group_id(GroupId(text(name)));
@@ -90,60 +76,25 @@ pub(crate) async fn describe(
 }
 
 fn described(group: &Group) -> DescribedGroup {
-    let (state, protocol_type) = summary(group);
-    let (protocol, members) = match group.members.is_empty() {
-        true => (
-            group.classic.protocol.as_str(),
-            classic_members(&group.classic),
-        ),
-        false => (NATIVE_ASSIGNOR, native_members(group)),
-    };
+    let members = group
+        .membership()
+        .describe(group)
+        .into_iter()
+        .map(|member| {
+            DescribedGroupMember::default()
+                .with_member_id(text(member.id))
+                .with_group_instance_id(non_empty(member.instance_id))
+                .with_client_id(text(member.client_id))
+                .with_client_host(text(member.client_host))
+                .with_member_metadata(member.metadata)
+                .with_member_assignment(member.assignment)
+        });
+    let summary = group.membership().summary();
     DescribedGroup::default()
-        .with_group_state(state.into())
-        .with_protocol_type(text(protocol_type))
-        .with_protocol_data(text(protocol))
-        .with_members(members)
-}
-
-fn classic_members(group: &ClassicGroup) -> Vec<DescribedGroupMember> {
-    let if_stable = |bytes: Option<&Bytes>| {
-        bytes
-            .filter(|_| group.phase() == Phase::Stable)
-            .cloned()
-            .unwrap_or_default()
-    };
-    let members = group.members.iter().map(|(id, member)| {
-        DescribedGroupMember::default()
-            .with_member_id(text(id))
-            .with_group_instance_id(non_empty(&member.instance_id))
-            .with_client_id(text(&member.client_id))
-            .with_client_host(text(&member.client_host))
-            .with_member_metadata(if_stable(member.metadata(&group.protocol)))
-            .with_member_assignment(if_stable(Some(&member.assignment)))
-    });
-    members.collect()
-}
-
-fn native_members(group: &Group) -> Vec<DescribedGroupMember> {
-    let members = group.members.iter().map(|(number, member)| {
-        let mut topics: Vec<TopicSlots> = Vec::new();
-        for (name, _, index) in group.share(*number) {
-            match topics.last_mut().filter(|last| last.topic == name) {
-                Some(last) => last.partitions.push(index),
-                None => topics.push(TopicSlots {
-                    topic: name.to_owned(),
-                    partitions: vec![index],
-                }),
-            }
-        }
-        DescribedGroupMember::default()
-            .with_member_id(text(&member.id))
-            .with_group_instance_id(non_empty(&member.static_name))
-            .with_client_id(text(&member.client))
-            .with_member_metadata(consumer_protocol::encode_subscription(&member.reads))
-            .with_member_assignment(consumer_protocol::encode_assignment(&topics))
-    });
-    members.collect()
+        .with_group_state(summary.state.into())
+        .with_protocol_type(text(summary.protocol_type))
+        .with_protocol_data(text(summary.assignor))
+        .with_members(members.collect())
 }
 
 pub(crate) async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {

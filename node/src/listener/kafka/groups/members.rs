@@ -3,7 +3,7 @@
 use super::{code_of, error_code, identity, non_empty};
 use crate::{
     access::{Resource, Right},
-    consumer_groups::classic::{ClassicJoin, ClassicLeave, ClassicMember},
+    consumer_groups::classic::{ClassicCommand, ClassicJoin, ClassicLeave, ClassicMember},
     failure::{Failure, Reason},
     listener::kafka::Call,
     request_context::CallContext,
@@ -178,7 +178,11 @@ pub(crate) async fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroup
     };
     let results = async {
         let context = member_context(call, &leave.group)?;
-        call.core.coordinator.classic_leave(leave, &context).await
+        let (group, leave) = (leave.group.clone(), ClassicCommand::Leave(leave));
+        call.core
+            .coordinator
+            .propose_each(&group, leave, &context)
+            .await
     };
     let response = LeaveGroupResponse::default();
     match results.await {

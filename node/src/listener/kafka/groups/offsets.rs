@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     consumer_groups::{
         GroupsState, TopicSlots,
-        classic::{ClassicOffset, DeleteOffsets},
+        classic::{ClassicCommand, ClassicOffset, DeleteOffsets},
     },
     controller::ControllerState,
     core::coordinator::MAX_METADATA_BYTES,
@@ -258,10 +258,10 @@ fn committed(
     {
         return None;
     }
-    let epoch = group.leader_epochs.get(&(topic_id, index));
+    let epoch = group.leader_epoch(topic_id, index);
     let offset = OffsetFetchResponsePartitions::default()
         .with_committed_offset(committed.next_offset.cast_signed())
-        .with_committed_leader_epoch(epoch.copied().unwrap_or(-1))
+        .with_committed_leader_epoch(epoch.unwrap_or(-1))
         .with_metadata(Some(text(&committed.metadata)));
     Some(offset)
 }
@@ -308,7 +308,11 @@ pub(crate) async fn delete_offsets(
             group: group.to_owned(),
             topics: deleted,
         };
-        call.core.coordinator.delete_offsets(delete, &context).await
+        let delete = ClassicCommand::DeleteOffsets(delete);
+        call.core
+            .coordinator
+            .propose_each(group, delete, &context)
+            .await
     };
     let results = match results.await {
         Ok(results) => results,

@@ -1,0 +1,90 @@
+//! What every membership protocol answers. A consumer group is its committed offsets and the members of one protocol.
+//!
+//! A new protocol is its commands, an implementation of [`Membership`] and an arm in [`Group::membership`]. One that assigns
+//! on the server can keep its members as `native` does, and so reuse the assignor and the handover.
+
+use super::{Group, Refusal, Slot, classic::Identity, offsets::By};
+use bytes::Bytes;
+use std::collections::BTreeSet;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Protocol {
+    Native,
+    Classic,
+}
+
+/// A commit that asks to be accepted. Any client may send one, whichever protocol the members use.
+#[derive(Clone, Copy)]
+pub(crate) enum Committer<'a> {
+    /// A native client, for the slot of this topic and partition.
+    Native(By, &'a Slot, &'a str, u32),
+    Kafka(&'a Identity),
+    KafkaTransaction(&'a Identity),
+}
+
+/// A group in Kafka's terms.
+pub(crate) struct Summary<'a> {
+    pub state: &'static str,
+    pub protocol_type: &'a str,
+    pub assignor: &'a str,
+}
+
+pub(crate) struct MemberView<'a> {
+    pub id: &'a str,
+    /// Empty: not a static member.
+    pub instance_id: &'a str,
+    pub client_id: &'a str,
+    pub client_host: &'a str,
+    pub session_timeout_ms: u32,
+    /// Topics and partitions, including those that it must still revoke.
+    pub owned: Vec<(&'a str, u32)>,
+    /// Both in Kafka's encoding.
+    pub metadata: Bytes,
+    pub assignment: Bytes,
+}
+
+pub(crate) trait Membership {
+    fn protocol(&self) -> Protocol;
+    fn generation(&self) -> u64;
+    fn count(&self) -> usize;
+    /// Each member's id and session timeout in milliseconds.
+    fn sessions(&self) -> Vec<(&String, u32)>;
+    fn subscribed_topics(&self) -> BTreeSet<&str>;
+    /// The command that removes members whose sessions have expired.
+    fn expiry(&self, group: &str, member_ids: Vec<String>) -> Bytes;
+    /// During a rebalance, how many milliseconds its current phase may take, and the command that ends that phase.
+    fn rebalance_timeout(&self, group: &str) -> Option<(u32, Bytes)>;
+    fn fence(&self, committer: Committer<'_>) -> Result<(), Refusal>;
+    /// What the members are charged. Commands are refused by it, so it must not change between releases.
+    fn member_bytes(&self) -> u64;
+    fn summary(&self) -> Summary<'_>;
+    fn describe<'a>(&'a self, group: &'a Group) -> Vec<MemberView<'a>>;
+}
+
+impl Group {
+    /// The protocol of the members that it has, or had last. Native if it never had any.
+    pub(crate) fn membership(&self) -> &dyn Membership {
+        match self.classic.is_unused() {
+            true => self,
+            false => &self.classic,
+        }
+    }
+
+    pub(crate) fn member_count(&self) -> usize {
+        self.membership().count()
+    }
+
+    pub(crate) fn current_generation(&self) -> u64 {
+        self.membership().generation()
+    }
+
+    /// Whether members of another protocol keep this one's from joining.
+    pub(super) fn excludes(&self, protocol: Protocol) -> bool {
+        self.member_count() > 0 && self.membership().protocol() != protocol
+    }
+
+    /// Forgets what other protocols left, before a native member joins.
+    pub(super) fn become_native(&mut self) {
+        self.classic = Default::default();
+    }
+}

@@ -1,0 +1,188 @@
+//! The committed offsets of a consumer group, which belong to no membership protocol.
+//!
+//! [`Group::store`] stores every commit: native, Kafka's and a transaction's. An offset is kept in its public [`Slot`], which
+//! cannot gain a field, so its leader epoch is kept beside it.
+
+use super::{
+    Committed, Group, GroupsState, NewOffset, Refusal, Slot, TopicFacts, TopicSlots,
+    classic::{ClassicOffset, ClassicOffsets},
+    group::full,
+    membership::Committer,
+    native::not_owner,
+};
+use crate::failure::Reason;
+
+/// Who commits.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum By {
+    /// A member's number, and the generation that it has acted on.
+    Member(u64, u64),
+    Outsider,
+    /// An outsider who may go back.
+    Seeker,
+}
+
+impl From<NewOffset> for ClassicOffset {
+    fn from(offset: NewOffset) -> Self {
+        Self {
+            partition: offset.partition,
+            next_offset: Some(offset.next_offset),
+            leader_epoch: -1,
+            metadata: offset.metadata,
+        }
+    }
+}
+
+impl Group {
+    pub(crate) fn committed(&self, topic: &str, partition: u32) -> Option<&Committed> {
+        self.slot(topic, partition)?.committed.as_ref()
+    }
+
+    /// The leader epoch that a Kafka client committed with the offset.
+    pub(crate) fn leader_epoch(&self, topic_id: u64, partition: u32) -> Option<i32> {
+        self.leader_epochs.get(&(topic_id, partition)).copied()
+    }
+
+    /// Whether the members allow a seek in this partition.
+    pub(crate) fn can_seek(&self, topic: &str, partition: u32) -> bool {
+        let blank = Slot::default();
+        let slot = self.slot(topic, partition).unwrap_or(&blank);
+        let seek = Committer::Native(By::Seeker, slot, topic, partition);
+        self.membership().fence(seek).is_ok()
+    }
+
+    /// Commits by the native rules. `room` is what the metadata may take.
+    pub(super) fn commit(
+        &mut self,
+        by: By,
+        facts: &TopicFacts,
+        offset: &NewOffset,
+        at_us: u64,
+        room: u64,
+    ) -> Result<(), Refusal> {
+        let (name, partition) = (&facts.name, offset.partition);
+        let topic = self.topics.get(name);
+        if topic.is_some_and(|topic| topic.topic_id > facts.topic_id) {
+            let text = format!("topic {name:?} was deleted and re-created since it was read");
+            return Err(Refusal::new(Reason::TopicNotFound, text));
+        }
+        let topic = topic.filter(|topic| topic.topic_id == facts.topic_id);
+        let slot = topic.and_then(|topic| topic.slots.get(partition as usize));
+        // What the group doesn't know of, nobody in it can own; for an outsider it was just noted.
+        let slot = slot.ok_or_else(|| not_owner(name, partition))?;
+        self.membership()
+            .fence(Committer::Native(by, slot, name, partition))?;
+        let before = slot.committed.as_ref();
+        if let Some(before) = before.filter(|before| before.next_offset > offset.next_offset)
+            && by != By::Seeker
+            && !imprint_raft::planted::Bug::CommitGoesBack.is_planted()
+        {
+            let text = format!(
+                "next_offset: {} is below the committed offset {}; use a seek to rewind",
+                offset.next_offset, before.next_offset
+            );
+            return Err(Refusal::new(Reason::CommitBehind, text));
+        }
+        let freed = before.map_or(0, |before| before.metadata.len() as u64);
+        if offset.metadata.len() as u64 > room.saturating_add(freed) {
+            return Err(full());
+        }
+        self.store(facts, offset.clone().into(), at_us);
+        Ok(())
+    }
+
+    /// Does nothing if the group knows another topic by that name, or not that partition.
+    fn store(&mut self, topic: &TopicFacts, offset: ClassicOffset, at_us: u64) {
+        let known = self.topics.get_mut(&topic.name);
+        let known = known.filter(|known| known.topic_id == topic.topic_id);
+        let Some(slot) = known.and_then(|known| known.slots.get_mut(offset.partition as usize))
+        else {
+            return;
+        };
+        let key = (topic.topic_id, offset.partition);
+        match offset.leader_epoch {
+            ..0 => self.leader_epochs.remove(&key),
+            epoch => self.leader_epochs.insert(key, epoch),
+        };
+        slot.committed = offset.next_offset.map(|next_offset| Committed {
+            next_offset,
+            metadata: offset.metadata,
+            at_us,
+        });
+    }
+
+    /// Deletes the offsets of the topics that no member subscribes to, with one result per topic.
+    pub(super) fn delete_offsets(&mut self, topics: &[TopicSlots]) -> Vec<Result<(), Refusal>> {
+        let subscribed = self.membership().subscribed_topics();
+        let check = |TopicSlots { topic, .. }: &TopicSlots| {
+            if subscribed.contains(topic.as_str()) {
+                let text = format!("the consumer group is subscribed to topic {topic:?}");
+                return Err(Refusal::new(Reason::PartitionOwned, text));
+            }
+            Ok(())
+        };
+        let results: Vec<_> = topics.iter().map(check).collect();
+        for (deleted, _) in topics
+            .iter()
+            .zip(&results)
+            .filter(|(_, result)| result.is_ok())
+        {
+            for partition in &deleted.partitions {
+                let topic = self.topics.get_mut(&deleted.topic);
+                if let Some(slot) = topic.and_then(|topic| topic.slots.get_mut(*partition as usize))
+                {
+                    slot.committed = None;
+                }
+            }
+        }
+        self.prune();
+        results
+    }
+}
+
+impl GroupsState {
+    /// Whether the group's members allow a commit. A group that does not exist has none.
+    pub(super) fn fence(&self, group: &str, committer: Committer<'_>) -> Result<(), Refusal> {
+        let none = Group::default();
+        self.group(group)
+            .unwrap_or(&none)
+            .membership()
+            .fence(committer)
+    }
+
+    /// Whether these offsets fit within the bounds.
+    pub(crate) fn check_space(
+        &self,
+        group: &str,
+        topics: &[ClassicOffsets],
+    ) -> Result<(), Refusal> {
+        let facts: Vec<_> = topics.iter().map(|topic| topic.topic.clone()).collect();
+        let known = self.group(group);
+        let mut added = 0;
+        for ClassicOffsets { topic, offsets } in topics {
+            for offset in offsets {
+                let old = known.and_then(|group| group.committed(&topic.name, offset.partition));
+                added += offset
+                    .metadata
+                    .len()
+                    .saturating_sub(old.map_or(0, |old| old.metadata.len()));
+            }
+        }
+        self.check_growth(group, &facts, added as u64)
+    }
+
+    /// Stores offsets without any check. Those of a topic that has since been re-created are dropped.
+    pub(crate) fn store_offsets(&mut self, group: &str, topics: &[ClassicOffsets], stamp_us: u64) {
+        let facts: Vec<_> = topics.iter().map(|topic| topic.topic.clone()).collect();
+        self.change_or_make(group, |group| {
+            let touched = group.note_topics(&facts);
+            for ClassicOffsets { topic, offsets } in topics {
+                for offset in offsets {
+                    group.store(topic, offset.clone(), stamp_us);
+                }
+            }
+            group.active_us = stamp_us;
+            group.settle(touched);
+        });
+    }
+}

@@ -1,33 +1,33 @@
 //! The producer: batches messages and stores each once. [`Producer`] documents the guarantees.
 //!
 //! ```text
-//! send ─▶ lane (one per partition): open batch ─▶ full ones ─▶ courier: flight, stream ─▶ leader
+//! send ─▶ accumulator (one per partition): open batch ─▶ full ones ─▶ courier: flight, stream ─▶ leader
 //!  ▲                                                              │
 //!  └────────────── ack (one per batch, read by its messages) ◀────┘
 //! ```
 //!
-//! * `router`: chooses a message's lane, and replaces all lanes when the topic is re-created.
+//! * `router`: chooses a message's accumulator, and replaces all accumulators when the topic is re-created.
 //! * `accumulator`: accumulates one partition's messages into batches, under a short lock.
-//! * `sender`: the partition's sender task. It owns the gRPC stream (`link`) and carries out the decisions of `flight`.
-//! * `flight`: sequence numbers, ordering and retry decisions for in-flight batches. Does no I/O.
+//! * `sender`: the partition's sender task. It owns the gRPC stream (`stream`) and carries out the decisions of `in_flight`.
+//! * `in_flight`: sequence numbers, ordering and retry decisions for in-flight batches. Does no I/O.
 //! * `rebatch`: splits batches that are too large or in the wrong partition.
 //! * `clock`: message timestamps.
 //! * `throttle`: the write quota, and the deadlines that it extends.
-//! * `spare`: a pool of batch buffers.
+//! * `buffer_pool`: a pool of batch buffers.
 //! * `identity`: the producer id and epochs.
 //!
 //! A message costs only the copy into its batch. Allocations, wake-ups and acknowledgements happen per batch.
 
 mod accumulator;
 mod ack;
+mod buffer_pool;
 mod clock;
-mod flight;
 mod identity;
-mod link;
+mod in_flight;
 mod rebatch;
 mod router;
 mod sender;
-mod spare;
+mod stream;
 mod throttle;
 mod transactional;
 
@@ -37,15 +37,15 @@ use crate::client::Client;
 use crate::error::{ClientError, Outcome};
 use crate::trace::{self, TraceContext, TraceSource};
 use ack::{Ack, Resolution};
-use identity::Identities;
+use buffer_pool::BufferPool;
+use identity::ProducerIdManager;
 use imprint_proto::batch::{
     BuildError, FRAME_HEADER_LEN, HeaderValue, Message, PRODUCER_HEADER_KEY, UserHeader,
 };
 use imprint_proto::limits::BatchLimits;
 use imprint_proto::v1;
 use parking_lot::Mutex;
-use router::{Router, Target};
-use spare::BufferPool;
+use router::{PartitionChoice, Router};
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -232,8 +232,8 @@ impl Delivery {
         let mut place = self;
         let stored = loop {
             match place.ack.wait().await {
-                Resolution::Answered(answer) => break answer.clone()?,
-                Resolution::Moved(moved) => {
+                Resolution::Completed(answer) => break answer.clone()?,
+                Resolution::Split(moved) => {
                     place = moved[place.index as usize].as_ref().map_err(Clone::clone)?
                 }
             }
@@ -275,7 +275,7 @@ struct Shared {
     limits: BatchLimits,
     /// The size at which a batch is full: `options.batch_bytes`, or less after the server refused a batch as too large.
     batch_bytes: AtomicU64,
-    identities: Identities,
+    identities: ProducerIdManager,
     transaction: Option<Arc<transactional::Transaction>>,
     budget: Semaphore,
     spare: BufferPool,
@@ -299,7 +299,7 @@ impl Shared {
             (Some(transaction), None) => {
                 transaction.add(&self.client, &self.topic, partition).await
             }
-            _ => self.identities.after(last).await,
+            _ => self.identities.next_identity(last).await,
         }
     }
 
@@ -424,7 +424,11 @@ impl Client {
             batch_bytes: AtomicU64::new(options.batch_bytes),
             client: self.clone(),
             topic: Arc::from(topic),
-            identities: Identities::new(self.clone(), &options.name, options.delivery_timeout),
+            identities: ProducerIdManager::new(
+                self.clone(),
+                &options.name,
+                options.delivery_timeout,
+            ),
             spare: BufferPool::default(),
             throttle: Throttle::default(),
             budget: Semaphore::new(options.buffer_bytes.max(1) as usize),
@@ -450,17 +454,17 @@ impl Producer {
     /// Sets whether time spent waiting for the user's write quota is added to the
     /// [`delivery_timeout`](ProducerOptions::delivery_timeout). Default: no.
     pub fn wait_for_quota(&self, waits: bool) {
-        self.shared.throttle.set_waits(waits);
+        self.shared.throttle.set_extends_deadlines(waits);
     }
 
     /// Completes once the user's write quota has held a batch back, with that quota in bytes per second.
     pub async fn throttled(&self) -> u64 {
-        self.shared.throttle.quota().await
+        self.shared.throttle.wait_for_quota().await
     }
 
     /// Number of partitions of the topic, as last seen.
     pub fn partitions(&self) -> u32 {
-        self.router.partitions()
+        self.router.partition_count()
     }
 
     /// The topic's batch limits when the producer was created. A message has to fit into one batch.
@@ -498,10 +502,10 @@ impl Producer {
         let target = match (message.partition, message.key) {
             (Some(partition), _) => {
                 self.router.check_exists(partition).await?;
-                Target::Partition(partition)
+                PartitionChoice::Partition(partition)
             }
-            (None, Some(key)) => Target::Key(key),
-            (None, None) => Target::Any(shared.round_robin.load(Ordering::Relaxed)),
+            (None, Some(key)) => PartitionChoice::Key(key),
+            (None, None) => PartitionChoice::RoundRobin(shared.round_robin.load(Ordering::Relaxed)),
         };
         let trace = trace_of(&message, &shared.options);
         let bytes = frame_bytes(&message, trace.as_deref())?;
@@ -520,14 +524,14 @@ impl Producer {
         };
         let field_limit = shared.limits.max_header_field_bytes;
         let pinned = message.partition.is_some();
-        let accepted = self.router.with_lane(target, |lane| {
+        let accepted = self.router.with_accumulator(target, |accumulator| {
             with_headers(&message, trace.as_deref(), field_limit, |headers| {
                 let message = Message {
                     payload: message.payload,
                     headers,
                     ..Message::default()
                 };
-                lane.push(message, origin_timestamp_us, bytes, cost, pinned)
+                accumulator.push(message, origin_timestamp_us, bytes, cost, pinned)
             })
         });
         let delivery = accepted.await?;
@@ -554,10 +558,10 @@ impl Producer {
     pub async fn flush(&self) -> Result<(), ProduceError> {
         let mut waiting = Vec::new();
         self.router
-            .for_each_lane(|lane| waiting.extend(lane.flush()));
+            .for_each_accumulator(|accumulator| waiting.extend(accumulator.flush()));
         while let Some(ack) = waiting.pop() {
             // Failures are read from the tally below.
-            if let Resolution::Moved(moved) = ack.wait().await {
+            if let Resolution::Split(moved) = ack.wait().await {
                 let firsts = moved.iter().flatten().filter(|place| place.index == 0);
                 waiting.extend(firsts.map(|place| Arc::clone(&place.ack)));
             }

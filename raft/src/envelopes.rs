@@ -13,11 +13,11 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 
 use crate::consensus::codec::{self, AppendMessage, StreamResult};
-use crate::consensus::renewal;
 use crate::consensus::repair::wire as repair;
-use crate::consensus::snapshot::{self, Owner, Snap};
+use crate::consensus::snapshot::{self, DecodedSnapshot, SnapshotOwner};
 use crate::consensus::suspect;
 use crate::consensus::types::{self, AppRecord, Entry, Vote, decode_membership};
+use crate::consensus::volume_replacement;
 use crate::identity::Identity;
 use crate::journal::integrity::{damage, digest};
 use crate::journal::producers::record as producers;
@@ -71,8 +71,8 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<snapshot::SnapshotBody>(),
         Kind::of::<suspect::SuspectRecord>(),
         Kind::of::<suspect::SuspectTail>(),
-        Kind::of::<renewal::RenewedRecord>(),
-        Kind::of::<renewal::RenewedGroup>(),
+        Kind::of::<volume_replacement::RenewedRecord>(),
+        Kind::of::<volume_replacement::RenewedGroup>(),
         Kind::of::<Identity>(),
         Kind::of::<version_mark::MarkRecord>(),
         Kind::of::<VoidBody>(),
@@ -104,7 +104,7 @@ pub fn decoders() -> Vec<Decoder> {
             name: "AppendEntries",
             read: |bytes| {
                 let message = envelope::decode::<AppendMessage>(bytes);
-                message.is_ok_and(|message| codec::append_request(message).is_ok())
+                message.is_ok_and(|message| codec::append_request_from_wire(message).is_ok())
             },
             seeds: append_seeds,
         },
@@ -135,20 +135,26 @@ pub fn decoders() -> Vec<Decoder> {
         },
         Decoder {
             name: "a snapshot",
-            read: |bytes| Snap::from_file(bytes, Owner::NOBODY).is_ok(),
-            seeds: || vec![snap().file_bytes(Owner::NOBODY)],
+            read: |bytes| DecodedSnapshot::from_file(bytes, SnapshotOwner::ANY).is_ok(),
+            seeds: || vec![snap().encode_file(SnapshotOwner::ANY)],
         },
         Decoder {
             name: "where a leader's log begins",
-            read: |bytes| snapshot::start_cut(bytes).is_ok(),
+            read: |bytes| snapshot::decode_log_reset_point(bytes).is_ok(),
             seeds: || {
                 let machine = Bytes::new();
-                vec![Snap { machine, ..snap() }.file_bytes(Owner::NOBODY)]
+                vec![
+                    DecodedSnapshot {
+                        machine_state: machine,
+                        ..snap()
+                    }
+                    .encode_file(SnapshotOwner::ANY),
+                ]
             },
         },
         Decoder {
             name: "a table of producers",
-            read: |bytes| producers::check(&bytes).is_ok(),
+            read: |bytes| producers::validate(&bytes).is_ok(),
             seeds: || vec![producer_table()],
         },
         Decoder {
@@ -313,15 +319,15 @@ fn repair_seeds() -> Vec<Bytes> {
     vec![parts.concat().into()]
 }
 
-fn snap() -> Snap {
-    Snap {
+fn snap() -> DecodedSnapshot {
+    DecodedSnapshot {
         last: types::log_id(pos(9)),
         membership: Default::default(),
         next_offset: 4,
-        last_stamp_us: 5,
+        last_timestamp_us: 5,
         settings: Some((pos(2), ROLL)),
-        machine: Bytes::from_static(b"state"),
-        producers: producer_table(),
+        machine_state: Bytes::from_static(b"state"),
+        producer_table: producer_table(),
     }
 }
 
@@ -414,7 +420,7 @@ fn record_seeds() -> Vec<Bytes> {
 fn payload_of(record: &Record) -> Bytes {
     let mut framed = bytes::BytesMut::new();
     record::encode_into(record, &mut framed);
-    framed.freeze().slice(record::FRAME_OVERHEAD..)
+    framed.freeze().slice(record::FRAME_HEADER_LEN..)
 }
 
 fn controls() -> std::collections::BTreeMap<u64, state::Control> {

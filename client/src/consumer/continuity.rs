@@ -15,33 +15,33 @@ use tokio::time::timeout;
 use tonic::Code;
 
 /// Timeout for calls whose failure does not stop reading.
-const OPTIONAL_CALL: Duration = Duration::from_secs(1);
+const BEST_EFFORT_CALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Timestamp and end offset of the last batch before the reader's position.
 #[derive(Debug, Clone, Copy)]
-struct Anchor {
+struct LastBatch {
     timestamp_us: u64,
     next_offset: u64,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Continuity {
-    anchor: Option<Anchor>,
+pub(super) struct ContinuityCheck {
+    last_batch: Option<LastBatch>,
     /// Set after a reconnect, until the anchor has been checked against the current log.
-    pub in_doubt: bool,
+    pub needs_check: bool,
 }
 
-impl Continuity {
+impl ContinuityCheck {
     /// Makes the last batch read the anchor.
-    pub fn note(&mut self, batch: &StampedBatch) {
-        self.anchor = Some(Anchor {
+    pub fn record_last_batch(&mut self, batch: &StampedBatch) {
+        self.last_batch = Some(LastBatch {
             timestamp_us: batch.base_timestamp(),
             next_offset: batch.next_offset(),
         });
     }
 
     /// Makes the batch at `last_offset` the anchor, if it can be read. For a reader that starts at the end of the log.
-    pub async fn note_end(
+    pub async fn record_batch_at_log_end(
         &mut self,
         client: &Client,
         (partition, partition_id): (&TopicPartition, u64),
@@ -53,26 +53,26 @@ impl Continuity {
         };
         let position = Position::Offset(last_offset);
         let polled = client.poll(&partition.topic, partition.partition, position, options);
-        if let Ok(Ok(reply)) = timeout(OPTIONAL_CALL, polled).await
+        if let Ok(Ok(reply)) = timeout(BEST_EFFORT_CALL_TIMEOUT, polled).await
             && let Ok(batch) = StampedBatch::verify(reply.batches, partition_id)
         {
-            self.note(&batch);
+            self.record_last_batch(&batch);
         }
     }
 
     /// The offsets before the reader's position that now hold different messages, if any. `next` is the first batch of the new
     /// reply.
-    pub async fn replaced(
+    pub async fn replaced_offsets(
         &mut self,
         client: &Client,
         partition: &TopicPartition,
         next: Option<&StampedBatch>,
     ) -> Result<Option<std::ops::Range<u64>>, ClientError> {
-        let is_unproven = |anchor: &Anchor| {
-            self.in_doubt && next.is_none_or(|next| next.base_timestamp() > anchor.timestamp_us)
+        let is_unproven = |anchor: &LastBatch| {
+            self.needs_check && next.is_none_or(|next| next.base_timestamp() > anchor.timestamp_us)
         };
-        let Some(anchor) = self.anchor.filter(is_unproven) else {
-            self.in_doubt = false;
+        let Some(anchor) = self.last_batch.filter(is_unproven) else {
+            self.needs_check = false;
             return Ok(None);
         };
         let (partitions, after) = ([partition.partition], anchor.timestamp_us.saturating_add(1));
@@ -80,7 +80,7 @@ impl Continuity {
         let answer = match next {
             Some(_) => lookup.await,
             // The lookup needs a leader. The reply is empty, so the check can safely wait for the next one.
-            None => match timeout(OPTIONAL_CALL, lookup).await {
+            None => match timeout(BEST_EFFORT_CALL_TIMEOUT, lookup).await {
                 Ok(Ok(offsets)) => Ok(offsets),
                 _ => return Ok(None),
             },
@@ -91,7 +91,7 @@ impl Continuity {
             Err(error) => return Err(error),
         };
         let early = newer.filter(|newer| newer.offset < anchor.next_offset);
-        self.in_doubt = early.is_some();
+        self.needs_check = early.is_some();
         let found = early.filter(|newer| newer.found);
         Ok(found.map(|newer| newer.offset..anchor.next_offset))
     }

@@ -32,7 +32,7 @@ pub struct Fetched {
     /// Offsets skipped just before these records, because they were trimmed.
     pub skipped: u64,
     /// The requested offset range.
-    pub(super) wanted: Range<u64>,
+    pub(super) requested_range: Range<u64>,
     /// The last stable offset for a committed read, else the high watermark.
     pub(super) visible_end: u64,
     pub(super) batches: Vec<StampedBatch>,
@@ -97,7 +97,7 @@ impl Fetched {
         self.batches
             .iter()
             .flat_map(records_of)
-            .filter(|record| self.wanted.contains(&record.offset))
+            .filter(|record| self.requested_range.contains(&record.offset))
     }
 
     /// The batches as stored, without transaction markers and without transactions that the isolation level hides. The first
@@ -107,14 +107,14 @@ impl Fetched {
     }
 
     /// The requested offset range. The batches may extend beyond it.
-    pub(crate) fn wanted(&self) -> Range<u64> {
-        self.wanted.clone()
+    pub(crate) fn requested_range(&self) -> Range<u64> {
+        self.requested_range.clone()
     }
 
     /// Drops everything from offset `end` on.
-    pub(crate) fn cut_at(&mut self, end: u64) {
-        let end = end.max(self.wanted.start);
-        self.wanted.end = self.wanted.end.min(end);
+    pub(crate) fn truncate_at(&mut self, end: u64) {
+        let end = end.max(self.requested_range.start);
+        self.requested_range.end = self.requested_range.end.min(end);
         self.next_offset = self.next_offset.min(end);
         self.batches.retain(|batch| batch.base_offset() < end);
     }
@@ -126,7 +126,7 @@ impl Fetched {
 
     /// Whether the position moved. It can move without any record, past markers, aborted transactions or trimmed offsets.
     pub fn has_advanced(&self) -> bool {
-        self.next_offset > self.wanted.start || self.skipped > 0
+        self.next_offset > self.requested_range.start || self.skipped > 0
     }
 }
 
@@ -150,23 +150,23 @@ pub fn records_of(batch: &StampedBatch) -> impl Iterator<Item = Record<'_>> {
 
 /// The request and the server that a reply belongs to, for validation and error messages.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Origin<'a> {
+pub(super) struct ReplyContext<'a> {
     pub partition: u32,
     pub partition_id: u64,
     /// The requested offset.
-    pub from: u64,
+    pub requested_offset: u64,
     pub server: &'a str,
 }
 
 /// Splits a reply into batches and verifies their checksums, their partition id, and that their offsets continue from the
 /// requested one without a gap.
-pub(super) fn checked(
+pub(super) fn split_and_verify(
     batches: Bytes,
-    origin: Origin<'_>,
+    origin: ReplyContext<'_>,
 ) -> Result<Vec<StampedBatch>, ConsumeError> {
     let damaged = |error: BatchError| ConsumeError::Damaged {
         partition: origin.partition,
-        offset: origin.from,
+        offset: origin.requested_offset,
         server: origin.server.to_owned(),
         error: Arc::new(error),
     };
@@ -177,7 +177,7 @@ pub(super) fn checked(
         let (first, next) = (batch.base_offset(), batch.next_offset());
         let follows = match checked.last() {
             Some(previous) => first == previous.next_offset(),
-            None => first <= origin.from && origin.from < next,
+            None => first <= origin.requested_offset && origin.requested_offset < next,
         };
         if !follows {
             return Err(ConsumeError::Gap {
@@ -185,7 +185,7 @@ pub(super) fn checked(
                 server: origin.server.to_owned(),
                 expected: checked
                     .last()
-                    .map_or(origin.from, StampedBatch::next_offset),
+                    .map_or(origin.requested_offset, StampedBatch::next_offset),
                 got: first,
             });
         }

@@ -8,24 +8,24 @@
 //! * At most (partitions + 1) replies are buffered, so the fetch size is `buffer_bytes` divided by that number. A larger batch
 //!   is still returned whole.
 //!
-//! `reader` is one partition's task, and `readers` manages the set of them. `source` subscribes or polls, and `place` selects
+//! `reader` is one partition's task, and `readers` manages the set of them. `fetcher` subscribes or polls, and `replica_selector` selects
 //! the replica. `truncation` and `continuity` detect that messages already read have left the log. This module knows nothing
 //! of consumer groups, which build on `readers`.
 
 mod continuity;
 mod error;
 mod fetched;
-mod place;
+mod fetcher;
 mod reader;
 mod readers;
-mod source;
+mod replica_selector;
 mod truncation;
 
 pub use error::ConsumeError;
 pub use fetched::{Fetched, Record, records_of};
-pub use place::ReadFrom;
 pub(crate) use reader::{Assignment, FetchPermit, ReaderEvent};
-pub(crate) use readers::{Readers, endless};
+pub(crate) use readers::{Readers, unbounded_assignment};
+pub use replica_selector::ReadFrom;
 
 use crate::client::{Client, PollOptions, Position};
 use crate::error::ClientError;
@@ -111,15 +111,15 @@ impl Default for ConsumerOptions {
 struct PartitionState {
     partition_id: u64,
     /// The position of the next reply to return to the caller.
-    next: Position,
-    until: Option<u64>,
-    state: State,
+    next_position: Position,
+    end_offset: Option<u64>,
+    state: ReadState,
     /// A reply that arrived while the partition was paused. The reader is stopped while one is held.
-    held: Option<Fetched>,
+    paused_reply: Option<Fetched>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum State {
+enum ReadState {
     Reading,
     Paused,
     /// Read up to `until`, or failed permanently.
@@ -133,7 +133,7 @@ enum State {
 pub struct Consumer {
     topic: Arc<str>,
     readers: Readers,
-    parts: BTreeMap<u32, PartitionState>,
+    partitions: BTreeMap<u32, PartitionState>,
     /// Resumed partitions whose held reply must be returned first.
     resumed: VecDeque<u32>,
     on_trimmed: OnTrimmed,
@@ -158,23 +158,26 @@ impl Client {
         let mut consumer = Consumer {
             topic: Arc::from(topic),
             readers: Readers::new(self.clone(), options.reading.clone()),
-            parts: BTreeMap::new(),
+            partitions: BTreeMap::new(),
             resumed: VecDeque::new(),
             on_trimmed: options.on_trimmed,
         };
         for partition in chosen {
             let partition_id = ids.get(&partition).copied();
             let part = PartitionState {
-                partition_id: partition_id.ok_or_else(|| consumer.unknown(partition))?,
-                next: *options.from_each.get(&partition).unwrap_or(&options.from),
-                until: options.until.get(&partition).copied(),
-                state: State::Reading,
-                held: None,
+                partition_id: partition_id
+                    .ok_or_else(|| consumer.unknown_partition_error(partition))?,
+                next_position: *options.from_each.get(&partition).unwrap_or(&options.from),
+                end_offset: options.until.get(&partition).copied(),
+                state: ReadState::Reading,
+                paused_reply: None,
             };
-            consumer.parts.insert(partition, part);
+            consumer.partitions.insert(partition, part);
         }
-        let chosen: Vec<u32> = consumer.parts.keys().copied().collect();
-        chosen.into_iter().for_each(|one| consumer.start(one));
+        let chosen: Vec<u32> = consumer.partitions.keys().copied().collect();
+        chosen
+            .into_iter()
+            .for_each(|one| consumer.start_reader(one));
         Ok(consumer)
     }
 
@@ -246,14 +249,14 @@ impl Consumer {
     /// [`ConsumeError::UnknownPartition`] if this consumer does not read the partition. A position outside the log is reported
     /// later, by [`Consumer::next`].
     pub fn seek(&mut self, partition: u32, to: Position) -> Result<(), ConsumeError> {
-        let part = self.part(partition)?;
-        (part.next, part.held) = (to, None);
-        if part.state == State::Paused {
-            let partition = self.named(partition);
+        let part = self.partition_mut(partition)?;
+        (part.next_position, part.paused_reply) = (to, None);
+        if part.state == ReadState::Paused {
+            let partition = self.topic_partition(partition);
             self.readers.stop(&partition);
         } else {
-            part.state = State::Reading;
-            self.start(partition);
+            part.state = ReadState::Reading;
+            self.start_reader(partition);
         }
         Ok(())
     }
@@ -263,9 +266,9 @@ impl Consumer {
     /// # Errors
     /// [`ConsumeError::UnknownPartition`] if this consumer does not read the partition.
     pub fn pause(&mut self, partition: u32) -> Result<(), ConsumeError> {
-        let part = self.part(partition)?;
-        if part.state == State::Reading {
-            part.state = State::Paused;
+        let part = self.partition_mut(partition)?;
+        if part.state == ReadState::Reading {
+            part.state = ReadState::Paused;
         }
         Ok(())
     }
@@ -275,15 +278,15 @@ impl Consumer {
     /// # Errors
     /// [`ConsumeError::UnknownPartition`] if this consumer does not read the partition.
     pub fn resume(&mut self, partition: u32) -> Result<(), ConsumeError> {
-        let part = self.part(partition)?;
-        if part.state != State::Paused {
+        let part = self.partition_mut(partition)?;
+        if part.state != ReadState::Paused {
             return Ok(());
         }
-        part.state = State::Reading;
-        if part.held.is_some() {
+        part.state = ReadState::Reading;
+        if part.paused_reply.is_some() {
             self.resumed.push_back(partition);
-        } else if !self.readers.reads(&self.named(partition)) {
-            self.start(partition);
+        } else if !self.readers.is_reading(&self.topic_partition(partition)) {
+            self.start_reader(partition);
         }
         Ok(())
     }
@@ -291,36 +294,38 @@ impl Consumer {
     /// The position of a partition's next reply: an offset after the first reply, and until then the start or seek position.
     /// `None` if this consumer does not read the partition.
     pub fn position(&self, partition: u32) -> Option<Position> {
-        self.parts.get(&partition).map(|part| part.next)
+        self.partitions
+            .get(&partition)
+            .map(|part| part.next_position)
     }
 
     fn poll_reply(
         &mut self,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Fetched, ConsumeError>>> {
-        if let Some(held) = self.take_held() {
+        if let Some(held) = self.take_paused_reply() {
             return Poll::Ready(Some(Ok(held)));
         }
         loop {
-            let paused = |part: &PartitionState| part.state == State::Paused;
-            if self.readers.is_empty() && !self.parts.values().any(paused) {
+            let paused = |part: &PartitionState| part.state == ReadState::Paused;
+            if self.readers.is_empty() && !self.partitions.values().any(paused) {
                 return Poll::Ready(None);
             }
             let (partition, read) = std::task::ready!(self.readers.poll_next(context));
-            let Some(part) = self.parts.get_mut(&partition.partition) else {
+            let Some(part) = self.partitions.get_mut(&partition.partition) else {
                 continue;
             };
             match read {
-                ReaderEvent::Done => part.state = State::Ended,
+                ReaderEvent::Done => part.state = ReadState::Ended,
                 // Hold the reply until resume. An error is dropped: the restarted reader meets it again if it persists.
-                ReaderEvent::Reply(reply, _) if part.state == State::Paused => {
-                    part.held = reply.ok();
+                ReaderEvent::Reply(reply, _) if part.state == ReadState::Paused => {
+                    part.paused_reply = reply.ok();
                     self.readers.stop(&partition);
                 }
                 ReaderEvent::Reply(reply, _) => {
                     match &reply {
-                        Ok(fetched) => part.next = Position::Offset(fetched.next_offset),
-                        Err(error) if !error.is_transient() => part.state = State::Ended,
+                        Ok(fetched) => part.next_position = Position::Offset(fetched.next_offset),
+                        Err(error) if !error.is_transient() => part.state = ReadState::Ended,
                         Err(_) => {}
                     }
                     return Poll::Ready(Some(reply));
@@ -330,47 +335,47 @@ impl Consumer {
     }
 
     /// Takes the held reply of a resumed partition, and restarts its reader after that reply.
-    fn take_held(&mut self) -> Option<Fetched> {
+    fn take_paused_reply(&mut self) -> Option<Fetched> {
         while let Some(partition) = self.resumed.pop_front() {
-            let part = self.parts.get_mut(&partition)?;
-            if part.state == State::Reading
-                && let Some(held) = part.held.take()
+            let part = self.partitions.get_mut(&partition)?;
+            if part.state == ReadState::Reading
+                && let Some(held) = part.paused_reply.take()
             {
-                part.next = Position::Offset(held.next_offset);
-                self.start(partition);
+                part.next_position = Position::Offset(held.next_offset);
+                self.start_reader(partition);
                 return Some(held);
             }
         }
         None
     }
 
-    fn start(&mut self, partition: u32) {
-        let named = self.named(partition);
-        let Some(part) = self.parts.get(&partition) else {
+    fn start_reader(&mut self, partition: u32) {
+        let named = self.topic_partition(partition);
+        let Some(part) = self.partitions.get(&partition) else {
             return;
         };
         self.readers.start(Assignment {
             partition: named,
             partition_id: part.partition_id,
-            position: part.next,
-            until: part.until,
+            position: part.next_position,
+            end_offset: part.end_offset,
             on_trimmed: self.on_trimmed,
         });
     }
 
-    fn part(&mut self, partition: u32) -> Result<&mut PartitionState, ConsumeError> {
-        let unknown = self.unknown(partition);
-        self.parts.get_mut(&partition).ok_or(unknown)
+    fn partition_mut(&mut self, partition: u32) -> Result<&mut PartitionState, ConsumeError> {
+        let unknown = self.unknown_partition_error(partition);
+        self.partitions.get_mut(&partition).ok_or(unknown)
     }
 
-    fn named(&self, partition: u32) -> TopicPartition {
+    fn topic_partition(&self, partition: u32) -> TopicPartition {
         TopicPartition {
             topic: Arc::clone(&self.topic),
             partition,
         }
     }
 
-    fn unknown(&self, partition: u32) -> ConsumeError {
+    fn unknown_partition_error(&self, partition: u32) -> ConsumeError {
         ConsumeError::UnknownPartition {
             topic: self.topic.to_string(),
             partition,

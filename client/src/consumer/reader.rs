@@ -4,9 +4,9 @@
 //! a partition with a backlog cannot starve the others. If the consumer is slow to take a reply, the reader closes its
 //! subscription, which frees buffers on the server and on the shared connection.
 
-use super::continuity::Continuity;
-use super::fetched::{Origin, checked};
-use super::source::{Shared, Source};
+use super::continuity::ContinuityCheck;
+use super::fetched::{ReplyContext, split_and_verify};
+use super::fetcher::{PartitionFetcher, SharedReadState};
 use super::truncation::LastRead;
 use super::{ConsumeError, Fetched, OnTrimmed};
 use crate::client::{Client, Position};
@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use tonic::Code;
 
 /// How long a reply may wait for the consumer before the reader closes its subscription.
-const SLOW_AFTER: Duration = Duration::from_secs(1);
+const SLOW_CONSUMER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The partition and offset range for one reader.
 #[derive(Debug, Clone)]
@@ -32,7 +32,7 @@ pub(crate) struct Assignment {
     pub partition_id: u64,
     pub position: Position,
     /// The exclusive end offset; `None` reads indefinitely.
-    pub until: Option<u64>,
+    pub end_offset: Option<u64>,
     pub on_trimmed: OnTrimmed,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Assignment {
 #[derive(Debug)]
 pub(crate) enum ReaderEvent {
     Reply(Result<Fetched, ConsumeError>, FetchPermit),
-    /// Everything up to `until` was read.
+    /// Everything up to `end_offset` was read.
     Done,
 }
 
@@ -54,36 +54,41 @@ pub(crate) struct FetchPermit {
 #[derive(Debug)]
 pub(super) struct TaggedEvent {
     pub partition: TopicPartition,
-    pub start: u64,
-    pub read: ReaderEvent,
+    pub reader_id: u64,
+    pub event: ReaderEvent,
 }
 
 pub(super) struct Reader {
     client: Client,
     assignment: Assignment,
-    start: u64,
-    source: Source,
-    last: LastRead,
-    continuity: Continuity,
+    reader_id: u64,
+    source: PartitionFetcher,
+    last_read: LastRead,
+    continuity: ContinuityCheck,
     /// A single permit, so that the consumer holds at most one reply of this partition.
-    turn: Arc<Semaphore>,
+    fetch_permits: Arc<Semaphore>,
 }
 
 impl Reader {
-    pub fn new(client: Client, assignment: Assignment, start: u64, shared: Arc<Shared>) -> Reader {
+    pub fn new(
+        client: Client,
+        assignment: Assignment,
+        start: u64,
+        shared: Arc<SharedReadState>,
+    ) -> Reader {
         let partition = assignment.partition.clone();
         Reader {
-            source: Source::new(client.clone(), partition, shared),
+            source: PartitionFetcher::new(client.clone(), partition, shared),
             client,
             assignment,
-            start,
-            last: LastRead::default(),
-            continuity: Continuity::default(),
-            turn: Arc::new(Semaphore::new(1)),
+            reader_id: start,
+            last_read: LastRead::default(),
+            continuity: ContinuityCheck::default(),
+            fetch_permits: Arc::new(Semaphore::new(1)),
         }
     }
 
-    /// Reads until `until`, a permanent error, or the consumer is dropped.
+    /// Reads until `end_offset`, a permanent error, or the consumer is dropped.
     pub async fn run(mut self, replies: Sender<TaggedEvent>) {
         while !self.is_done() {
             let reply = self.fetch().await;
@@ -101,11 +106,11 @@ impl Reader {
         let _ = replies.send(done).await;
     }
 
-    fn tag(&self, read: ReaderEvent) -> TaggedEvent {
+    fn tag(&self, event: ReaderEvent) -> TaggedEvent {
         TaggedEvent {
             partition: self.assignment.partition.clone(),
-            start: self.start,
-            read,
+            reader_id: self.reader_id,
+            event,
         }
     }
 
@@ -114,13 +119,13 @@ impl Reader {
         &mut self,
         replies: &'a Sender<TaggedEvent>,
     ) -> Option<(Permit<'a, TaggedEvent>, FetchPermit)> {
-        let turn = Arc::clone(&self.turn);
+        let turn = Arc::clone(&self.fetch_permits);
         let both = async {
             let _permit = turn.acquire_owned().await.ok()?;
             Some((replies.reserve().await.ok()?, FetchPermit { _permit }))
         };
         tokio::pin!(both);
-        if let Ok(both) = timeout(SLOW_AFTER, &mut both).await {
+        if let Ok(both) = timeout(SLOW_CONSUMER_TIMEOUT, &mut both).await {
             return both;
         }
         self.source.close();
@@ -128,7 +133,7 @@ impl Reader {
     }
 
     fn is_done(&self) -> bool {
-        match (self.assignment.position, self.assignment.until) {
+        match (self.assignment.position, self.assignment.end_offset) {
             (Position::Offset(next), Some(until)) => next >= until,
             (_, Some(0)) => true,
             _ => false,
@@ -137,7 +142,7 @@ impl Reader {
 
     async fn fetch(&mut self) -> Result<Fetched, ConsumeError> {
         let fetched = match self.source.next(self.assignment.position).await {
-            Ok(reply) => self.accept(reply).await,
+            Ok(reply) => self.verify_reply(reply).await,
             Err(error) => self.handle_fetch_error(error).await,
         };
         if fetched.is_err() {
@@ -146,21 +151,21 @@ impl Reader {
         fetched
     }
 
-    async fn accept(&mut self, reply: v1::PollResponse) -> Result<Fetched, ConsumeError> {
+    async fn verify_reply(&mut self, reply: v1::PollResponse) -> Result<Fetched, ConsumeError> {
         let from = match self.assignment.position {
             Position::Offset(offset) => offset,
             _ => reply.position_offset,
         };
         let served_by = reply.served_by.unwrap_or_default();
-        let origin = Origin {
+        let origin = ReplyContext {
             partition: self.assignment.partition.partition,
             partition_id: self.assignment.partition_id,
-            from,
+            requested_offset: from,
             server: &served_by.address,
         };
-        let mut batches = match checked(reply.batches, origin) {
+        let mut batches = match split_and_verify(reply.batches, origin) {
             Ok(batches) => batches,
-            Err(error) => return Err(self.or_replaced(error).await),
+            Err(error) => return Err(self.replaced_error_or(error).await),
         };
         // Derive the next offset from the verified batches instead of trusting the reply's field.
         let next_offset = batches.last().map_or(from, StampedBatch::next_offset);
@@ -171,14 +176,18 @@ impl Reader {
         );
         if let Some(last) = batches.last() {
             let partition = &self.assignment.partition;
-            self.last
-                .check(&self.client, partition, reply.epochs.first())
+            self.last_read
+                .check_truncation(&self.client, partition, reply.epochs.first())
                 .await?;
-            self.last.note(reply.epochs.last(), next_offset);
-            self.continuity.note(last);
+            self.last_read.record(reply.epochs.last(), next_offset);
+            self.continuity.record_last_batch(last);
         } else if is_relative && from > reply.start_offset {
             let partition = (&self.assignment.partition, self.assignment.partition_id);
-            Box::pin(self.continuity.note_end(&self.client, partition, from - 1)).await;
+            Box::pin(
+                self.continuity
+                    .record_batch_at_log_end(&self.client, partition, from - 1),
+            )
+            .await;
         }
         let filter = TransactionFilter::new(reply.aborted);
         batches.retain(|batch| filter.shows(batch));
@@ -193,16 +202,18 @@ impl Reader {
             staleness: Duration::from_millis(reply.staleness_ms),
             epochs: reply.epochs,
             skipped: 0,
-            wanted: from..self.assignment.until.unwrap_or(u64::MAX),
+            requested_range: from..self.assignment.end_offset.unwrap_or(u64::MAX),
             batches,
         })
     }
 
     /// Fails if the log was restored to before the position. `next` is the first batch of the reply.
     async fn check_continuity(&mut self, next: Option<&StampedBatch>) -> Result<(), ConsumeError> {
-        self.continuity.in_doubt |= self.source.take_reconnected();
+        self.continuity.needs_check |= self.source.take_reconnected();
         let partition = &self.assignment.partition;
-        let replaced = self.continuity.replaced(&self.client, partition, next);
+        let replaced = self
+            .continuity
+            .replaced_offsets(&self.client, partition, next);
         let Some(replaced) = replaced.await? else {
             return Ok(());
         };
@@ -210,13 +221,13 @@ impl Reader {
             partition: partition.partition,
             from: replaced.start,
             read_to: replaced.end,
-            epoch: self.last.epoch(),
+            epoch: self.last_read.epoch(),
         };
-        Err(self.or_replaced(error).await)
+        Err(self.replaced_error_or(error).await)
     }
 
     /// Returns `Replaced` if the topic was re-created, and otherwise `error`.
-    async fn or_replaced(&self, error: ConsumeError) -> ConsumeError {
+    async fn replaced_error_or(&self, error: ConsumeError) -> ConsumeError {
         let TopicPartition { topic, partition } = &self.assignment.partition;
         // Trust the batch's partition id without a lookup: a node that just started may still report the old topic.
         if let ConsumeError::Damaged { error, .. } = &error
@@ -242,16 +253,18 @@ impl Reader {
             (self.assignment.position, error.offsets())
         else {
             return Err(match error.code() {
-                Code::NotFound => self.or_replaced(error.into()).await,
+                Code::NotFound => self.replaced_error_or(error.into()).await,
                 _ => error.into(),
             });
         };
         if from >= start {
             // The position is past the log's end: the topic was re-created, the log was truncated, or the position is wrong.
-            let error = self.or_replaced(error.into()).await;
+            let error = self.replaced_error_or(error.into()).await;
             if !matches!(error, ConsumeError::Replaced { .. }) {
                 let partition = &self.assignment.partition;
-                self.last.check(&self.client, partition, None).await?;
+                self.last_read
+                    .check_truncation(&self.client, partition, None)
+                    .await?;
             }
             return Err(error);
         }
@@ -261,7 +274,7 @@ impl Reader {
             OnTrimmed::End => end.max(start),
         };
         self.assignment.position = Position::Offset(next_offset);
-        let until = self.assignment.until.unwrap_or(u64::MAX);
+        let until = self.assignment.end_offset.unwrap_or(u64::MAX);
         Ok(Fetched {
             partition: self.assignment.partition.partition,
             start_offset: start,
@@ -272,7 +285,7 @@ impl Reader {
             staleness: Duration::ZERO,
             epochs: Vec::new(),
             skipped: next_offset.min(until) - from,
-            wanted: next_offset..until,
+            requested_range: next_offset..until,
             batches: Vec::new(),
         })
     }

@@ -3,8 +3,8 @@
 //! Each start gets a new number. Replies that carry an older number are dropped, so nothing prefetched before a seek is
 //! returned after it.
 
+use super::fetcher::SharedReadState;
 use super::reader::{Assignment, Reader, ReaderEvent, TaggedEvent};
-use super::source::Shared;
 use super::{OnTrimmed, ReadOptions};
 use crate::client::{Client, Position};
 use crate::partition::TopicPartition;
@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
 #[derive(Debug)]
-struct Running {
-    start: u64,
+struct RunningReader {
+    reader_id: u64,
     /// Dropping it ends the reader.
     _task: AbortOnDropHandle<()>,
 }
@@ -25,50 +25,50 @@ struct Running {
 #[derive(Debug)]
 pub(crate) struct Readers {
     client: Client,
-    shared: Arc<Shared>,
+    shared: Arc<SharedReadState>,
     sender: mpsc::Sender<TaggedEvent>,
     replies: mpsc::Receiver<TaggedEvent>,
-    running: HashMap<TopicPartition, Running>,
-    starts: u64,
+    running: HashMap<TopicPartition, RunningReader>,
+    last_reader_id: u64,
 }
 
 impl Readers {
     pub fn new(client: Client, options: ReadOptions) -> Readers {
         let (sender, replies) = mpsc::channel(1);
         Readers {
-            shared: Arc::new(Shared::new(client.clone(), options)),
+            shared: Arc::new(SharedReadState::new(client.clone(), options)),
             client: client.isolated(),
             sender,
             replies,
             running: HashMap::new(),
-            starts: 0,
+            last_reader_id: 0,
         }
     }
 
     /// Starts a reader for a partition, replacing any existing one.
     pub fn start(&mut self, assignment: Assignment) {
-        self.starts += 1;
-        let start = self.starts;
+        self.last_reader_id += 1;
+        let start = self.last_reader_id;
         let partition = assignment.partition.clone();
         let shared = Arc::clone(&self.shared);
         let reader = Reader::new(self.client.clone(), assignment, start, shared);
         let task = tokio::spawn(reader.run(self.sender.clone()));
-        let running = Running {
-            start,
+        let running = RunningReader {
+            reader_id: start,
             _task: AbortOnDropHandle::new(task),
         };
         self.running.insert(partition, running);
-        self.shared.set_readers(self.running.len());
+        self.shared.set_reader_count(self.running.len());
     }
 
     /// Stops a partition's reader. Its pending replies are discarded.
     pub fn stop(&mut self, partition: &TopicPartition) {
         self.running.remove(partition);
-        self.shared.set_readers(self.running.len());
+        self.shared.set_reader_count(self.running.len());
     }
 
     /// Whether a partition is being read.
-    pub fn reads(&self, partition: &TopicPartition) -> bool {
+    pub fn is_reading(&self, partition: &TopicPartition) -> bool {
         self.running.contains_key(partition)
     }
 
@@ -86,10 +86,10 @@ impl Readers {
                 return Poll::Pending;
             };
             let running = self.running.get(&said.partition);
-            if running.is_none_or(|running| running.start != said.start) {
+            if running.is_none_or(|running| running.reader_id != said.reader_id) {
                 continue;
             }
-            let ended = match &said.read {
+            let ended = match &said.event {
                 ReaderEvent::Done => true,
                 ReaderEvent::Reply(reply, _) => {
                     reply.as_ref().is_err_and(|error| !error.is_transient())
@@ -98,7 +98,7 @@ impl Readers {
             if ended {
                 self.stop(&said.partition);
             }
-            return Poll::Ready((said.partition, said.read));
+            return Poll::Ready((said.partition, said.event));
         }
     }
 
@@ -109,7 +109,7 @@ impl Readers {
 }
 
 /// An assignment without an end offset.
-pub(crate) fn endless(
+pub(crate) fn unbounded_assignment(
     partition: TopicPartition,
     partition_id: u64,
     position: Position,
@@ -119,7 +119,7 @@ pub(crate) fn endless(
         partition,
         partition_id,
         position,
-        until: None,
+        end_offset: None,
         on_trimmed,
     }
 }

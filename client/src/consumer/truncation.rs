@@ -23,7 +23,7 @@ pub(super) struct LastRead {
 
 impl LastRead {
     /// Records a reply's last epoch and end offset.
-    pub fn note(&mut self, last: Option<&v1::EpochRange>, next_offset: u64) {
+    pub fn record(&mut self, last: Option<&v1::EpochRange>, next_offset: u64) {
         self.epoch = last.map(|range| range.epoch);
         self.next_offset = next_offset;
     }
@@ -35,7 +35,7 @@ impl LastRead {
 
     /// Fails with `Truncated` if messages already read have left the log. `next` is the first epoch of the new reply, or
     /// `None` if the log now ends before the reader's position.
-    pub async fn check(
+    pub async fn check_truncation(
         &self,
         client: &Client,
         partition: &TopicPartition,

@@ -65,7 +65,7 @@ impl Groups {
                 page_token,
             };
             let reply = self
-                .ask(request, async |mut groups, request| {
+                .call_idempotent(request, async |mut groups, request| {
                     groups.list(request).await
                 })
                 .await?;
@@ -85,7 +85,7 @@ impl Groups {
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
         };
-        self.ask(request, async |mut groups, request| {
+        self.call_idempotent(request, async |mut groups, request| {
             groups.describe(request).await
         })
         .await
@@ -111,7 +111,7 @@ impl Groups {
             dry_run: seek.dry_run,
         };
         let reply = self
-            .ask(request, async |mut groups, request| {
+            .call_idempotent(request, async |mut groups, request| {
                 groups.seek(request).await
             })
             .await?;
@@ -128,7 +128,7 @@ impl Groups {
             group: group.to_owned(),
         };
         let deleted = self
-            .ask(request, async |mut groups, request| {
+            .call_idempotent(request, async |mut groups, request| {
                 groups.delete(request).await
             })
             .await;
@@ -160,7 +160,7 @@ impl Groups {
             partitions: partitions.iter().map(v1::TopicPartition::from).collect(),
         };
         let reply = self
-            .ask(request, async |mut groups, request| {
+            .call_idempotent(request, async |mut groups, request| {
                 groups.fetch(request).await
             })
             .await?;
@@ -179,7 +179,7 @@ impl Groups {
         request: v1::CommitOffsetsRequest,
     ) -> Result<Vec<v1::CommitResult>, ClientError> {
         let reply = self
-            .ask(request, async |mut groups, request| {
+            .call_idempotent(request, async |mut groups, request| {
                 groups.commit(request).await
             })
             .await?;
@@ -195,11 +195,11 @@ impl Groups {
         request: v1::JoinGroupRequest,
     ) -> Result<v1::GroupAssignment, ClientError> {
         let answer = self
-            .ask(request, async |mut groups, request| {
+            .call_idempotent(request, async |mut groups, request| {
                 groups.join(request).await
             })
             .await?;
-        self.learn(&answer);
+        self.remember_coordinator(&answer);
         Ok(answer)
     }
 
@@ -216,12 +216,12 @@ impl Groups {
                 async |mut service, request| service.heartbeat(request).await,
             )
             .await?;
-        self.learn(&answer);
+        self.remember_coordinator(&answer);
         Ok(answer)
     }
 
     /// Routes later calls to the coordinator named in `answer`.
-    fn learn(&self, answer: &v1::GroupAssignment) {
+    fn remember_coordinator(&self, answer: &v1::GroupAssignment) {
         if let Some(node) = &answer.coordinator {
             self.client.learn_node(node.node_id, &node.address);
             self.coordinator.store(node.node_id, Ordering::Relaxed);
@@ -233,7 +233,7 @@ impl Groups {
             group: group.to_owned(),
             member_id: member_id.to_owned(),
         };
-        self.ask(request, async |mut groups, request| {
+        self.call_idempotent(request, async |mut groups, request| {
             groups.leave(request).await
         })
         .await?;
@@ -241,7 +241,7 @@ impl Groups {
     }
 
     /// Makes an idempotent call, with retries.
-    async fn ask<Q, T, F, A>(&self, request: Q, method: F) -> Result<T, ClientError>
+    async fn call_idempotent<Q, T, F, A>(&self, request: Q, method: F) -> Result<T, ClientError>
     where
         Q: Clone,
         F: Fn(GroupServiceClient<Channel>, Request<Q>) -> A,

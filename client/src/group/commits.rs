@@ -6,8 +6,8 @@
 //! Finished offsets never decrease. After a seek backwards, the committed offset stays until the member passes it again.
 
 use super::admin::Groups;
+use super::delivery_count::CommitMetadata;
 use super::error::GroupError;
-use super::tries::CommitMetadata;
 use crate::partition::TopicPartition;
 use imprint_proto::v1;
 use parking_lot::Mutex;
@@ -20,7 +20,7 @@ use tokio::time::{MissedTickBehavior, interval};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct OffsetAndMetadata {
     next_offset: u64,
-    note: CommitMetadata,
+    metadata: CommitMetadata,
 }
 
 #[derive(Debug)]
@@ -32,7 +32,7 @@ struct CommitState {
 
 /// A member's finished and committed offsets, by partition.
 #[derive(Debug)]
-pub(super) struct Commits {
+pub(super) struct OffsetCommitter {
     groups: Groups,
     group: String,
     member_id: String,
@@ -42,19 +42,19 @@ pub(super) struct Commits {
     commit_states: Mutex<BTreeMap<TopicPartition, CommitState>>,
     commit_lock: tokio::sync::Mutex<()>,
     /// Whether commits carry delivery counts as metadata. On when there is a dead-letter topic.
-    pub with_notes: bool,
+    pub commits_delivery_counts: bool,
 }
 
-impl Commits {
-    pub fn new(groups: Groups, group: &str, member_id: &str) -> Commits {
-        Commits {
+impl OffsetCommitter {
+    pub fn new(groups: Groups, group: &str, member_id: &str) -> OffsetCommitter {
+        OffsetCommitter {
             groups,
             group: group.to_owned(),
             member_id: member_id.to_owned(),
             generation: AtomicU64::new(0),
             commit_states: Mutex::default(),
             commit_lock: tokio::sync::Mutex::default(),
-            with_notes: false,
+            commits_delivery_counts: false,
         }
     }
 
@@ -68,23 +68,26 @@ impl Commits {
         self.generation.store(generation, Ordering::Relaxed);
     }
 
-    fn point(&self, next_offset: u64, note: CommitMetadata) -> OffsetAndMetadata {
-        let note = match self.with_notes {
+    fn offset_and_metadata(&self, next_offset: u64, note: CommitMetadata) -> OffsetAndMetadata {
+        let note = match self.commits_delivery_counts {
             true => note,
             false => CommitMetadata::default(),
         };
-        OffsetAndMetadata { next_offset, note }
+        OffsetAndMetadata {
+            next_offset,
+            metadata: note,
+        }
     }
 
     /// Starts tracking a partition at `next_offset`. `committed` says whether the group already has that offset.
-    pub fn begin(
+    pub fn start_tracking(
         &self,
         partition: &TopicPartition,
         next_offset: u64,
         note: CommitMetadata,
         committed: bool,
     ) {
-        let now = self.point(next_offset, note);
+        let now = self.offset_and_metadata(next_offset, note);
         let mark = CommitState {
             finished: now,
             committed: committed.then_some(now),
@@ -93,36 +96,36 @@ impl Commits {
     }
 
     /// Marks all messages before `next_offset` as finished. Ignored if that would move backwards.
-    pub fn finish(&self, partition: &TopicPartition, next_offset: u64, note: CommitMetadata) {
+    pub fn finish_up_to(&self, partition: &TopicPartition, next_offset: u64, note: CommitMetadata) {
         if let Some(mark) = self.commit_states.lock().get_mut(partition)
             && next_offset >= mark.finished.next_offset
         {
-            mark.finished = self.point(next_offset, note);
+            mark.finished = self.offset_and_metadata(next_offset, note);
         }
     }
 
     /// Replaces the metadata for a partition's next commit. `note` receives the finished offset.
-    pub fn annotate(&self, partition: &TopicPartition, note: impl Fn(u64) -> CommitMetadata) {
+    pub fn set_metadata(&self, partition: &TopicPartition, note: impl Fn(u64) -> CommitMetadata) {
         if let Some(mark) = self.commit_states.lock().get_mut(partition) {
             let next_offset = mark.finished.next_offset;
-            mark.finished = self.point(next_offset, note(next_offset));
+            mark.finished = self.offset_and_metadata(next_offset, note(next_offset));
         }
     }
 
     /// Treats the finished offset as committed. A transaction is committing a later one, so the coordinator would refuse it.
-    pub fn supersede(&self, partition: &TopicPartition) {
+    pub fn assume_committed(&self, partition: &TopicPartition) {
         if let Some(mark) = self.commit_states.lock().get_mut(partition) {
             mark.committed = Some(mark.finished);
         }
     }
 
     /// Stops tracking a partition, discarding any uncommitted progress.
-    pub fn forget(&self, partition: &TopicPartition) {
+    pub fn stop_tracking(&self, partition: &TopicPartition) {
         self.commit_states.lock().remove(partition);
     }
 
     /// How far the finished offset is ahead of the committed one.
-    pub fn uncommitted(&self, partition: &TopicPartition) -> u64 {
+    pub fn uncommitted_count(&self, partition: &TopicPartition) -> u64 {
         let marks = self.commit_states.lock();
         let Some(mark) = marks.get(partition) else {
             return 0;
@@ -140,7 +143,7 @@ impl Commits {
         let due: Vec<_> = self.commit_states.lock().iter().filter_map(new).collect();
         match due.is_empty() {
             true => Ok(()),
-            false => self.send(due).await,
+            false => self.send_commit(due).await,
         }
     }
 
@@ -148,19 +151,22 @@ impl Commits {
     pub async fn commit(&self, offsets: &[(TopicPartition, u64)]) -> Result<(), GroupError> {
         for (partition, next_offset) in offsets {
             let marks = self.commit_states.lock();
-            let note = marks.get(partition).map(|mark| mark.finished.note);
+            let note = marks.get(partition).map(|mark| mark.finished.metadata);
             drop(marks);
-            self.finish(partition, *next_offset, note.unwrap_or_default());
+            self.finish_up_to(partition, *next_offset, note.unwrap_or_default());
         }
         self.flush().await
     }
 
-    async fn send(&self, due: Vec<(TopicPartition, OffsetAndMetadata)>) -> Result<(), GroupError> {
+    async fn send_commit(
+        &self,
+        due: Vec<(TopicPartition, OffsetAndMetadata)>,
+    ) -> Result<(), GroupError> {
         let offsets = due.iter().map(|(partition, point)| v1::OffsetCommit {
             topic: partition.topic.to_string(),
             partition: partition.partition,
             next_offset: point.next_offset,
-            metadata: point.note.write(),
+            metadata: point.metadata.encode(),
         });
         let request = v1::CommitOffsetsRequest {
             group: self.group.clone(),
@@ -189,7 +195,7 @@ impl Commits {
 }
 
 /// The auto-commit task. Runs until it is aborted.
-pub(super) async fn auto_commit(period: Duration, commits: Arc<Commits>) {
+pub(super) async fn auto_commit(period: Duration, commits: Arc<OffsetCommitter>) {
     let mut ticks = interval(period.max(Duration::from_millis(1)));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -43,18 +43,18 @@ pub(super) struct DeadLetterProducer {
     topic: Arc<str>,
     group: String,
     producer: Producer,
-    /// The copy in flight. Kept so that a cancelled `take` resumes waiting instead of sending a duplicate.
+    /// The copy in flight. Kept so that a cancelled `store_copy` resumes waiting instead of sending a duplicate.
     in_flight_copy: Option<InFlightCopy>,
 }
 
 #[derive(Debug)]
 struct InFlightCopy {
-    original: Original,
+    source_message: SourceMessageId,
     delivery: Delivery,
 }
 
 /// A message's partition, offset and id. The id tells it from the message at that offset in a re-created topic.
-type Original = (TopicPartition, u64, u128);
+type SourceMessageId = (TopicPartition, u64, u128);
 
 impl DeadLetterProducer {
     pub async fn open(
@@ -66,7 +66,7 @@ impl DeadLetterProducer {
         let producer = client.producer(&topic, ProducerOptions::default()).await;
         Ok(DeadLetterProducer {
             max_deliveries: letters.max_deliveries.max(1),
-            producer: producer.map_err(|error| failed(&topic, error.into()))?,
+            producer: producer.map_err(|error| dead_letter_error(&topic, error.into()))?,
             group: group.to_owned(),
             topic,
             in_flight_copy: None,
@@ -75,20 +75,23 @@ impl DeadLetterProducer {
 
     /// Stores a copy of `message` and waits for the acknowledgement. After cancellation, the next call for the same message
     /// resumes the wait.
-    pub async fn take(&mut self, message: &Received, why: &str) -> Result<(), GroupError> {
+    pub async fn store_copy(&mut self, message: &Received, why: &str) -> Result<(), GroupError> {
         let original = (message.partition.clone(), message.offset, message.id());
         let posted = self
             .in_flight_copy
-            .take_if(|posted| posted.original != original);
+            .take_if(|posted| posted.source_message != original);
         drop(posted);
         if self.in_flight_copy.is_none() {
             let delivery = self.send_copy(message, why).await?;
-            self.in_flight_copy = Some(InFlightCopy { original, delivery });
+            self.in_flight_copy = Some(InFlightCopy {
+                source_message: original,
+                delivery,
+            });
         }
         if let Some(posted) = &self.in_flight_copy {
             let stored = posted.delivery.answer().await;
             self.in_flight_copy = None;
-            stored.map_err(|error| failed(&self.topic, error))?;
+            stored.map_err(|error| dead_letter_error(&self.topic, error))?;
         }
         Ok(())
     }
@@ -100,14 +103,14 @@ impl DeadLetterProducer {
             ("offset", message.offset.to_string()),
             ("group", self.group.clone()),
             ("deliveries", message.deliveries.to_string()),
-            ("reason", cut(why).to_owned()),
+            ("reason", truncate_reason(why).to_owned()),
         ]
         .map(|(name, value)| (format!("{DEAD_LETTER_HEADERS}{name}"), value));
-        let mut content = Content::of(message);
+        let mut content = DeadLetterContent::of(message);
         loop {
             let missing = (
                 format!("{DEAD_LETTER_HEADERS}cut"),
-                content.missing(message),
+                content.describe_truncation(message),
             );
             let added = told.iter().chain([&missing]);
             let added = added
@@ -124,26 +127,26 @@ impl DeadLetterProducer {
             match self.producer.send(copy).await {
                 Ok(delivery) => return Ok(delivery),
                 Err(ProduceError::Message(error)) if content.shrink(&error) => {}
-                Err(error) => return Err(failed(&self.topic, error)),
+                Err(error) => return Err(dead_letter_error(&self.topic, error)),
             }
         }
     }
 }
 
 /// The part of a message's payload and headers that goes into its dead letter.
-struct Content<'a> {
+struct DeadLetterContent<'a> {
     payload: &'a [u8],
     headers: Vec<UserHeaderView<'a>>,
 }
 
 /// Bytes reserved for the `imprint.dead.cut` header.
-const CUT_HEADER_BYTES: u64 = 150;
+const TRUNCATION_HEADER_BYTES: u64 = 150;
 
-impl<'a> Content<'a> {
-    fn of(message: &'a Received) -> Content<'a> {
-        Content {
+impl<'a> DeadLetterContent<'a> {
+    fn of(message: &'a Received) -> DeadLetterContent<'a> {
+        DeadLetterContent {
             payload: &message.payload,
-            headers: kept(message).collect(),
+            headers: headers_to_copy(message).collect(),
         }
     }
 
@@ -151,14 +154,14 @@ impl<'a> Content<'a> {
     fn shrink(&mut self, error: &BuildError) -> bool {
         match error {
             BuildError::BatchFull { bytes, limit } if !self.payload.is_empty() => {
-                let excess = bytes.saturating_sub(*limit) + CUT_HEADER_BYTES;
+                let excess = bytes.saturating_sub(*limit) + TRUNCATION_HEADER_BYTES;
                 let excess = usize::try_from(excess).unwrap_or(usize::MAX);
                 let kept = self.payload.len().saturating_sub(excess);
                 self.payload = &self.payload[..kept];
                 true
             }
             BuildError::UserHeaders(HeadersError::BlockTooLong { len, limit }) => {
-                let mut excess = len.saturating_sub(u64::from(*limit)) + CUT_HEADER_BYTES;
+                let mut excess = len.saturating_sub(u64::from(*limit)) + TRUNCATION_HEADER_BYTES;
                 let before = self.headers.len();
                 while excess > 0
                     && let Some(header) = self.headers.pop()
@@ -177,13 +180,13 @@ impl<'a> Content<'a> {
     }
 
     /// The value of the `imprint.dead.cut` header; empty if nothing was cut.
-    fn missing(&self, message: &Received) -> String {
+    fn describe_truncation(&self, message: &Received) -> String {
         let mut missing = Vec::new();
         let (here, all) = (self.payload.len(), message.payload.len());
         if here < all {
             missing.push(format!("the payload's first {here} of {all} bytes"));
         }
-        let (here, all) = (self.headers.len(), kept(message).count());
+        let (here, all) = (self.headers.len(), headers_to_copy(message).count());
         if here < all {
             missing.push(format!("{here} of {all} headers"));
         }
@@ -195,7 +198,7 @@ impl<'a> Content<'a> {
 }
 
 /// The headers to copy: all but the key and producer headers, which the producer adds, and earlier dead-letter headers.
-fn kept(message: &Received) -> impl Iterator<Item = UserHeaderView<'_>> {
+fn headers_to_copy(message: &Received) -> impl Iterator<Item = UserHeaderView<'_>> {
     user_headers::iter(message.raw_headers())
         .map_while(Result::ok)
         .filter(|header| {
@@ -207,14 +210,14 @@ fn kept(message: &Received) -> impl Iterator<Item = UserHeaderView<'_>> {
 }
 
 /// Truncates `text` to `MAX_REASON_BYTES`, at a character boundary.
-fn cut(text: &str) -> &str {
+fn truncate_reason(text: &str) -> &str {
     match text.len() > MAX_REASON_BYTES {
         true => &text[..text.floor_char_boundary(MAX_REASON_BYTES)],
         false => text,
     }
 }
 
-fn failed(topic: &Arc<str>, error: ProduceError) -> GroupError {
+fn dead_letter_error(topic: &Arc<str>, error: ProduceError) -> GroupError {
     GroupError::DeadLetter {
         topic: Arc::clone(topic),
         error,

@@ -1,6 +1,6 @@
 //! Callbacks from a group consumer to the application.
 
-use super::commits::Commits;
+use super::commits::OffsetCommitter;
 use super::error::GroupError;
 use super::received::Received;
 use crate::partition::TopicPartition;
@@ -58,7 +58,7 @@ impl GroupEvents for NoEvents {}
 pub struct Revoked<'a> {
     /// The partitions being revoked.
     pub partitions: &'a [TopicPartition],
-    pub(super) commits: &'a Commits,
+    pub(super) commits: &'a OffsetCommitter,
 }
 
 impl Revoked<'_> {

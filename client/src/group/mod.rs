@@ -24,20 +24,20 @@
 //! `max_handling`.
 
 mod admin;
+mod assignment;
 mod commits;
 mod dead_letters;
+mod delivery;
+mod delivery_count;
+mod delivery_queue;
 mod error;
 mod events;
-mod handing;
-mod held;
 mod options;
+mod owned_partition;
 mod received;
 mod session;
-mod share;
 mod starts;
 mod transactional;
-mod tries;
-mod turns;
 
 pub use admin::{Groups, SeekGroup};
 pub use dead_letters::{DEAD_LETTER_HEADERS, DeadLetters};
@@ -49,13 +49,15 @@ pub use received::Received;
 use crate::client::Client;
 use crate::consumer::{ConsumeError, ReadOptions, Readers};
 use crate::partition::TopicPartition;
-use commits::Commits;
+use commits::OffsetCommitter;
 use dead_letters::DeadLetterProducer;
+use delivery_count::MAX_UNCOMMITTED_DELIVERIES;
+use delivery_queue::DeliveryQueue;
 use futures_util::{Stream, stream};
-use held::{OwnedPartition, State};
 use imprint_proto::v1;
-use session::{HandlingSince, Member, MemberState, OwnedPartitions, SessionChannels};
-use starts::Starts;
+use owned_partition::{OwnedPartition, ReadState};
+use session::{HandlingSince, MemberState, OwnedPartitions, SessionChannels, SessionConfig};
+use starts::StartResolver;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::fmt;
@@ -64,12 +66,10 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use tries::WINDOW;
-use turns::DeliveryQueue;
 
 /// With a dead-letter topic, the limit on both the batch size and the finished but uncommitted messages. Together they stay
-/// within the `WINDOW` that the next owner examines after a crash.
-const MAX_COUNTED_BATCH: u64 = WINDOW / 2;
+/// within the `MAX_UNCOMMITTED_DELIVERIES` that the next owner examines after a crash.
+const MAX_BATCH_WITH_DEAD_LETTERS: u64 = MAX_UNCOMMITTED_DELIVERIES / 2;
 
 /// A member of a consumer group: delivers the messages of its assigned partitions at least once, and commits their offsets.
 ///
@@ -85,25 +85,25 @@ pub struct GroupConsumer {
     group: Arc<str>,
     member_id: String,
     options: GroupOptions,
-    share: watch::Receiver<MemberState>,
-    owned_partitions: watch::Sender<OwnedPartitions>,
-    busy: Arc<HandlingSince>,
-    commits: Arc<Commits>,
+    member_state: watch::Receiver<MemberState>,
+    owned_partitions_sender: watch::Sender<OwnedPartitions>,
+    handling_since: Arc<HandlingSince>,
+    commits: Arc<OffsetCommitter>,
     readers: Readers,
-    held: BTreeMap<TopicPartition, OwnedPartition>,
-    starts: Starts,
+    owned: BTreeMap<TopicPartition, OwnedPartition>,
+    start_resolver: StartResolver,
     /// Set by [`GroupConsumer::stop_at`].
-    ends: Option<BTreeMap<TopicPartition, u64>>,
+    stop_offsets: Option<BTreeMap<TopicPartition, u64>>,
     /// The replies that are being delivered.
-    turns: DeliveryQueue,
+    delivery_queue: DeliveryQueue,
     /// The partition of the last delivered message.
-    last: Option<TopicPartition>,
-    membership: u64,
-    /// Forces `settle` to apply the assignment again, even if it has not changed.
+    last_delivered_partition: Option<TopicPartition>,
+    join_count: u64,
+    /// Forces `reconcile` to apply the assignment again, even if it has not changed.
     needs_reconcile: bool,
-    skipped: u64,
+    skipped_offsets: u64,
     /// Whether a newly resolved start offset must be committed before the next delivery.
-    start_uncommitted: bool,
+    has_uncommitted_start: bool,
     dead_letter_producer: Option<DeadLetterProducer>,
     /// The heartbeat and auto-commit tasks. Empty after `close`.
     tasks: Vec<AbortOnDropHandle<()>>,
@@ -142,29 +142,35 @@ impl Client {
             Some(letters) => Some(DeadLetterProducer::open(self, group, letters).await?),
             None => None,
         };
-        let starts = Starts::new(self, topics, options.start).await?;
+        let starts = StartResolver::new(self, topics, options.start).await?;
         let ambient = &self.options().ambient;
         let id = u128::from(ambient.random_u64()) << 64 | u128::from(ambient.random_u64());
         let member_id = format!("{id:032x}");
         let session_ms = options.session_timeout.as_millis();
         let busy = Arc::<HandlingSince>::default();
         let groups = self.groups();
-        let member = Member {
+        let member = SessionConfig {
             groups: groups.clone(),
-            join: v1::JoinGroupRequest {
+            join_request: v1::JoinGroupRequest {
                 group: group.to_owned(),
                 member_id: member_id.clone(),
                 static_name: options.static_name.clone().unwrap_or_default(),
                 topics: topics.iter().map(|&topic| topic.to_owned()).collect(),
                 session_timeout_ms: u32::try_from(session_ms).unwrap_or(u32::MAX),
-                client: options.name.clone().unwrap_or_else(own_name),
+                client: options.name.clone().unwrap_or_else(default_member_name),
             },
             max_handling: options.max_handling,
-            busy: Arc::clone(&busy),
+            handling_since: Arc::clone(&busy),
         };
-        let (session, SessionChannels { share, wishes }) = member.start().await?;
-        let mut commits = Commits::new(groups.clone(), group, &member_id);
-        commits.with_notes = office.is_some();
+        let (
+            session,
+            SessionChannels {
+                member_state: share,
+                owned_partitions: wishes,
+            },
+        ) = member.start().await?;
+        let mut commits = OffsetCommitter::new(groups.clone(), group, &member_id);
+        commits.commits_delivery_counts = office.is_some();
         let commits = Arc::new(commits);
         let mut tasks = vec![AbortOnDropHandle::new(tokio::spawn(session.run()))];
         if let Some(period) = options.commit_every {
@@ -183,19 +189,19 @@ impl Client {
             group: Arc::from(group),
             member_id,
             options,
-            share,
-            owned_partitions: wishes,
-            busy,
+            member_state: share,
+            owned_partitions_sender: wishes,
+            handling_since: busy,
             commits,
-            held: BTreeMap::new(),
-            starts,
-            ends: None,
-            turns: DeliveryQueue::default(),
-            last: None,
-            membership: 1,
+            owned: BTreeMap::new(),
+            start_resolver: starts,
+            stop_offsets: None,
+            delivery_queue: DeliveryQueue::default(),
+            last_delivered_partition: None,
+            join_count: 1,
             needs_reconcile: true,
-            skipped: 0,
-            start_uncommitted: false,
+            skipped_offsets: 0,
+            has_uncommitted_start: false,
             dead_letter_producer: office,
             tasks,
         })
@@ -203,7 +209,7 @@ impl Client {
 }
 
 /// The default member name: the program's name and process id.
-fn own_name() -> String {
+fn default_member_name() -> String {
     let program = std::env::current_exe().ok();
     let program = program.as_ref().and_then(|path| path.file_name());
     let program = program.map(|name| name.to_string_lossy().into_owned());
@@ -224,7 +230,7 @@ impl GroupConsumer {
     /// [`GroupError::Read`], [`GroupError::DeadLetter`] or another [`GroupError::Call`], the next call tries again, and no
     /// message is skipped.
     pub async fn next(&mut self) -> Result<Received, GroupError> {
-        self.finish_last();
+        self.finish_last_delivery();
         loop {
             if let Some(message) = self.try_next(None).await? {
                 return Ok(message);
@@ -239,7 +245,7 @@ impl GroupConsumer {
     /// As for [`next`](GroupConsumer::next).
     pub async fn next_batch(&mut self, most: usize) -> Result<Vec<Received>, GroupError> {
         let first = self.next().await?;
-        Ok(self.with_more(first, most))
+        Ok(self.batch_starting_with(first, most))
     }
 
     /// Like [`next_batch`](GroupConsumer::next_batch), but returns an empty batch if no message arrives within `patience`. A
@@ -252,11 +258,11 @@ impl GroupConsumer {
         most: usize,
         patience: Duration,
     ) -> Result<Vec<Received>, GroupError> {
-        self.finish_last();
+        self.finish_last_delivery();
         let until = Instant::now() + patience;
         loop {
             if let Some(first) = self.try_next(Some(until)).await? {
-                return Ok(self.with_more(first, most));
+                return Ok(self.batch_starting_with(first, most));
             }
             if Instant::now() >= until {
                 return Ok(Vec::new());
@@ -267,20 +273,20 @@ impl GroupConsumer {
     /// Delivers only messages before these offsets, and none from unlisted partitions. The member keeps partitions that have
     /// reached their end; check [`positions`](GroupConsumer::positions) for progress. Call this before the first message.
     pub fn stop_at(&mut self, ends: impl IntoIterator<Item = (TopicPartition, u64)>) {
-        self.ends = Some(ends.into_iter().collect());
+        self.stop_offsets = Some(ends.into_iter().collect());
     }
 
     /// Builds a batch from `first` and the following messages of the same reply.
-    fn with_more(&mut self, first: Received, most: usize) -> Vec<Received> {
-        let alone = self.dead_letter_producer.is_some() && self.is_careful(&first);
+    fn batch_starting_with(&mut self, first: Received, most: usize) -> Vec<Received> {
+        let alone = self.dead_letter_producer.is_some() && self.must_deliver_alone(&first);
         let most = match (alone, &self.dead_letter_producer) {
             (true, _) => 1,
-            (false, Some(_)) => most.min(MAX_COUNTED_BATCH as usize),
+            (false, Some(_)) => most.min(MAX_BATCH_WITH_DEAD_LETTERS as usize),
             (false, None) => most,
         };
         let mut batch = vec![first];
         while batch.len() < most
-            && let Some(message) = self.turns.pop()
+            && let Some(message) = self.delivery_queue.pop()
         {
             self.mark_delivered(&message);
             batch.push(message);
@@ -320,10 +326,10 @@ impl GroupConsumer {
 
     /// Marks all delivered messages as finished, so that the next commit includes them.
     pub fn done(&mut self) {
-        self.last = None;
-        self.busy.set(None);
-        for (partition, held) in &mut self.held {
-            finish(&self.commits, partition, held);
+        self.last_delivered_partition = None;
+        self.handling_since.set(None);
+        for (partition, held) in &mut self.owned {
+            finish_delivered(&self.commits, partition, held);
         }
     }
 
@@ -331,12 +337,12 @@ impl GroupConsumer {
     /// is off. This one and later ones are redelivered after `retry_after`; at `max_deliveries` this one is dead-lettered
     /// instead.
     pub fn failed(&mut self, message: &Received, why: &str) {
-        self.busy.set(None);
-        let Some(held) = self.held.get_mut(&message.partition) else {
+        self.handling_since.set(None);
+        let Some(held) = self.owned.get_mut(&message.partition) else {
             return;
         };
         tracing::warn!(partition = %message.partition, offset = message.offset, why, "not handled");
-        held.tries.failed(message.offset);
+        held.delivery_counter.record_failure(message.offset);
         held.failure_reason = Some(why.to_owned());
         self.redeliver(message);
     }
@@ -344,30 +350,30 @@ impl GroupConsumer {
     /// Like [`failed`](GroupConsumer::failed), but the delivery does not count towards `max_deliveries`. Use it when the
     /// message is not to blame, as when [`lost`](GroupConsumer::lost) interrupted its handler.
     pub fn abandon(&mut self, message: &Received) {
-        self.busy.set(None);
-        if let Some(held) = self.held.get_mut(&message.partition) {
-            held.tries.abandoned(message.offset);
+        self.handling_since.set(None);
+        if let Some(held) = self.owned.get_mut(&message.partition) {
+            held.delivery_counter.undo_delivery(message.offset);
         }
         self.redeliver(message);
     }
 
     /// Rewinds the partition to `message`, and finishes the messages before it.
     fn redeliver(&mut self, message: &Received) {
-        let Some(held) = self.held.get_mut(&message.partition) else {
+        let Some(held) = self.owned.get_mut(&message.partition) else {
             return;
         };
-        held.delivered_to = Some(message.offset);
+        held.delivered_end_offset = Some(message.offset);
         if self.options.commit_every.is_some() {
-            finish(&self.commits, &message.partition, held);
+            finish_delivered(&self.commits, &message.partition, held);
         }
-        held.next = Some(message.offset);
-        let tries = held.tries.of(message.offset);
+        held.next_offset = Some(message.offset);
+        let tries = held.delivery_counter.count_of(message.offset);
         let gives_up = |office: &DeadLetterProducer| tries >= office.max_deliveries;
         let pause = match self.dead_letter_producer.as_ref().is_some_and(gives_up) {
             true => Duration::ZERO,
             false => self.options.retry_after,
         };
-        held.state = State::WaitsUntil(Instant::now() + pause);
+        held.state = ReadState::BackingOffUntil(Instant::now() + pause);
         self.stop_reading(&message.partition);
     }
 
@@ -397,20 +403,22 @@ impl GroupConsumer {
 
     /// The partitions that this member owns, each with the next offset to deliver, once that is known.
     pub fn positions(&self) -> impl Iterator<Item = (&TopicPartition, Option<u64>)> {
-        self.held
+        self.owned
             .iter()
-            .map(|(partition, held)| (partition, held.next))
+            .map(|(partition, held)| (partition, held.next_offset))
     }
 
     /// Whether the member holds its whole assignment and knows of no pending rebalance.
     pub fn is_settled(&self) -> bool {
-        let share = self.share.borrow();
-        !self.needs_reconcile && !share.more_to_come && share.partitions.len() == self.held.len()
+        let share = self.member_state.borrow();
+        !self.needs_reconcile
+            && !share.has_pending_partitions
+            && share.partitions.len() == self.owned.len()
     }
 
     /// The number of offsets skipped because they were trimmed before the group had read them.
     pub fn skipped(&self) -> u64 {
-        self.skipped
+        self.skipped_offsets
     }
 
     /// Pauses a partition until [`resume`](GroupConsumer::resume) or until it is reassigned. The member keeps it.
@@ -418,7 +426,7 @@ impl GroupConsumer {
     /// # Errors
     /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn pause(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
-        self.owned(partition)?.state = State::Paused;
+        self.owned_partition_mut(partition)?.state = ReadState::Paused;
         self.stop_reading(partition);
         Ok(())
     }
@@ -428,7 +436,7 @@ impl GroupConsumer {
     /// # Errors
     /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn resume(&mut self, partition: &TopicPartition) -> Result<(), GroupError> {
-        if self.owned(partition)?.state == State::Paused {
+        if self.owned_partition_mut(partition)?.state == ReadState::Paused {
             self.start_reading(partition);
         }
         Ok(())
@@ -439,11 +447,11 @@ impl GroupConsumer {
     /// # Errors
     /// [`GroupError::Read`] with [`ConsumeError::UnknownPartition`] if this member does not own the partition.
     pub fn seek(&mut self, partition: &TopicPartition, next: u64) -> Result<(), GroupError> {
-        let held = self.owned(partition)?;
-        (held.next, held.delivered_to) = (Some(next), None);
+        let held = self.owned_partition_mut(partition)?;
+        (held.next_offset, held.delivered_end_offset) = (Some(next), None);
         match held.state {
-            State::Paused => {}
-            State::Reading | State::WaitsUntil(_) => {
+            ReadState::Paused => {}
+            ReadState::Reading | ReadState::BackingOffUntil(_) => {
                 self.stop_reading(partition);
                 self.start_reading(partition);
             }
@@ -459,8 +467,8 @@ impl GroupConsumer {
     /// The final commit or the request to leave failed. As for [`commit`](GroupConsumer::commit), the offsets may have been
     /// committed; uncommitted messages are redelivered. A member that failed to leave is removed when its session times out.
     pub async fn close(mut self) -> Result<(), GroupError> {
-        self.take_over_added().await;
-        let all: Vec<TopicPartition> = self.held.keys().cloned().collect();
+        self.take_over_added_partitions().await;
+        let all: Vec<TopicPartition> = self.owned.keys().cloned().collect();
         let committed = self.release(all).await;
         self.tasks.clear();
         if self.options.static_name.is_none() {
@@ -471,17 +479,20 @@ impl GroupConsumer {
     }
 
     /// Finishes the last delivered message or batch, unless commits are manual.
-    fn finish_last(&mut self) {
+    fn finish_last_delivery(&mut self) {
         if self.options.commit_every.is_some()
-            && let Some(partition) = self.last.take()
-            && let Some(held) = self.held.get_mut(&partition)
+            && let Some(partition) = self.last_delivered_partition.take()
+            && let Some(held) = self.owned.get_mut(&partition)
         {
-            finish(&self.commits, &partition, held);
+            finish_delivered(&self.commits, &partition, held);
         }
-        self.busy.set(None);
+        self.handling_since.set(None);
     }
 
-    fn owned(&mut self, partition: &TopicPartition) -> Result<&mut OwnedPartition, GroupError> {
+    fn owned_partition_mut(
+        &mut self,
+        partition: &TopicPartition,
+    ) -> Result<&mut OwnedPartition, GroupError> {
         let unknown = ConsumeError::UnknownPartition {
             topic: partition.topic.to_string(),
             partition: partition.partition,
@@ -490,14 +501,22 @@ impl GroupConsumer {
             partition: partition.clone(),
             error: unknown,
         };
-        self.held.get_mut(partition).ok_or(unknown)
+        self.owned.get_mut(partition).ok_or(unknown)
     }
 }
 
 /// Marks a partition's delivered messages as finished.
-fn finish(commits: &Commits, partition: &TopicPartition, held: &mut OwnedPartition) {
-    if let Some(next) = held.delivered_to.take() {
-        commits.finish(partition, next, held.tries.while_reading(next));
+fn finish_delivered(
+    commits: &OffsetCommitter,
+    partition: &TopicPartition,
+    held: &mut OwnedPartition,
+) {
+    if let Some(next) = held.delivered_end_offset.take() {
+        commits.finish_up_to(
+            partition,
+            next,
+            held.delivery_counter.metadata_while_owned(next),
+        );
     }
 }
 

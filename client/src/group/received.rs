@@ -76,7 +76,7 @@ impl Received {
 
 /// How many messages are decoded from a reply at a time. Each refill rescans the batch from its start, so this must not be
 /// small. Decoding all at once could take more memory than the batch itself.
-const DECODE_CHUNK: usize = 4096;
+const DECODE_CHUNK_MESSAGES: usize = 4096;
 
 /// The undelivered rest of a reply.
 #[derive(Debug)]
@@ -85,9 +85,9 @@ pub(super) struct BufferedReply {
     pub generation: u64,
     fetched: Fetched,
     /// The first offset not yet decoded into `decoded_messages`.
-    next: u64,
+    next_undecoded_offset: u64,
     decoded_messages: VecDeque<Received>,
-    _turn: FetchPermit,
+    _fetch_permit: FetchPermit,
 }
 
 impl BufferedReply {
@@ -99,10 +99,10 @@ impl BufferedReply {
         turn: FetchPermit,
     ) -> BufferedReply {
         BufferedReply {
-            _turn: turn,
+            _fetch_permit: turn,
             partition,
             generation,
-            next: 0,
+            next_undecoded_offset: 0,
             fetched,
             decoded_messages: VecDeque::new(),
         }
@@ -111,7 +111,7 @@ impl BufferedReply {
     /// The next message, without removing it.
     pub fn peek(&mut self) -> Option<&Received> {
         if self.decoded_messages.is_empty() {
-            self.refill();
+            self.decode_next_chunk();
         }
         self.decoded_messages.front()
     }
@@ -122,9 +122,9 @@ impl BufferedReply {
         self.decoded_messages.pop_front()
     }
 
-    fn refill(&mut self) {
-        let wanted = self.fetched.wanted();
-        let next = self.next.max(wanted.start);
+    fn decode_next_chunk(&mut self) {
+        let wanted = self.fetched.requested_range();
+        let next = self.next_undecoded_offset.max(wanted.start);
         let last = self
             .fetched
             .batches()
@@ -138,13 +138,13 @@ impl BufferedReply {
             let records = records_of(batch)
                 .skip_while(|record| record.offset < next)
                 .take_while(|record| record.offset < wanted.end)
-                .take(DECODE_CHUNK);
+                .take(DECODE_CHUNK_MESSAGES);
             let owned = records.map(|record| Received {
                 partition: self.partition.clone(),
                 offset: record.offset,
                 timestamp_us: record.timestamp_us,
                 origin_timestamp_us: record.origin_timestamp_us,
-                payload: part_of(blob, record.payload),
+                payload: shared_slice(blob, record.payload),
                 deliveries: 1,
                 generation: self.generation,
                 id: record.id,
@@ -152,11 +152,11 @@ impl BufferedReply {
                     true => self.fetched.next_offset,
                     false => record.offset + 1,
                 },
-                headers: part_of(blob, record.headers),
+                headers: shared_slice(blob, record.headers),
             });
             self.decoded_messages.extend(owned);
             if let Some(last) = self.decoded_messages.back() {
-                self.next = last.offset + 1;
+                self.next_undecoded_offset = last.offset + 1;
                 return;
             }
         }
@@ -164,6 +164,6 @@ impl BufferedReply {
 }
 
 /// A zero-copy `Bytes` for `part`, which must be a slice of `whole`.
-fn part_of(whole: &Bytes, part: &[u8]) -> Bytes {
+fn shared_slice(whole: &Bytes, part: &[u8]) -> Bytes {
     whole.slice_ref(part)
 }

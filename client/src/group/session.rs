@@ -34,56 +34,56 @@ const MEMBER_FENCED: &str = "MEMBER_FENCED";
 #[derive(Debug, Clone)]
 pub(super) struct MemberState {
     /// Incremented on each rejoin, which loses all partitions held before.
-    pub membership: u64,
+    pub join_count: u64,
     pub generation: u64,
     /// The assigned partitions, each with its topic id.
     pub partitions: BTreeMap<TopicPartition, u64>,
     /// More partitions will be assigned once their current owners release them.
-    pub more_to_come: bool,
+    pub has_pending_partitions: bool,
     /// When the last successful heartbeat or join was sent.
     last_heartbeat: Instant,
-    session: Duration,
+    session_timeout: Duration,
     /// The member left because a handler exceeded `max_handling`. It rejoins when the caller asks for the next message.
     pub has_left: bool,
     /// The transient error of the last heartbeat or join, until one succeeds.
-    pub trouble: Option<GroupError>,
+    pub transient_error: Option<GroupError>,
     /// The permanent error that ended the heartbeat task.
     pub fatal_error: Option<GroupError>,
 }
 
 impl MemberState {
     /// Whether the session may have expired, so that other members may own these partitions.
-    pub fn in_doubt(&self, now: Instant) -> bool {
-        now > self.expires()
+    pub fn session_may_have_expired(&self, now: Instant) -> bool {
+        now > self.session_expires_at()
     }
 
     /// When the session may expire, unless another heartbeat is answered.
-    pub fn expires(&self) -> Instant {
-        self.last_heartbeat + self.session
+    pub fn session_expires_at(&self) -> Instant {
+        self.last_heartbeat + self.session_timeout
     }
 
     /// Whether the partitions that were assigned during `membership` are lost.
     pub fn has_ended(&self, membership: u64) -> bool {
-        self.membership != membership || self.has_left || self.fatal_error.is_some()
+        self.join_count != membership || self.has_left || self.fatal_error.is_some()
     }
 
     /// Applies a join or heartbeat reply. Returns whether the consumer must be notified.
-    fn take(&mut self, answer: &v1::GroupAssignment, sent: Instant) -> bool {
+    fn apply_reply(&mut self, answer: &v1::GroupAssignment, sent: Instant) -> bool {
         let partitions = answer.partitions.iter();
         let partitions = partitions
             .map(|one| (TopicPartition::from(one), one.topic_id))
             .collect();
-        let changed = self.in_doubt(Instant::now())
-            || self.trouble.is_some()
+        let changed = self.session_may_have_expired(Instant::now())
+            || self.transient_error.is_some()
             || self.generation != answer.generation
-            || self.more_to_come != answer.more_to_come
+            || self.has_pending_partitions != answer.more_to_come
             || self.partitions != partitions;
         self.generation = answer.generation;
         self.partitions = partitions;
-        self.more_to_come = answer.more_to_come;
+        self.has_pending_partitions = answer.more_to_come;
         self.last_heartbeat = sent;
-        self.session = Duration::from_millis(answer.session_timeout_ms.into());
-        self.trouble = None;
+        self.session_timeout = Duration::from_millis(answer.session_timeout_ms.into());
+        self.transient_error = None;
         changed
     }
 }
@@ -92,7 +92,7 @@ impl MemberState {
 #[derive(Debug, Clone, Default)]
 pub(super) struct OwnedPartitions {
     /// Partitions that the consumer has not released.
-    pub held: BTreeSet<TopicPartition>,
+    pub partitions: BTreeSet<TopicPartition>,
     /// Incremented when the caller asks for a message after exceeding `max_handling`. Triggers the rejoin.
     pub rejoin_requests: u64,
 }
@@ -106,73 +106,73 @@ impl HandlingSince {
         *self.0.lock() = since;
     }
 
-    fn longer_than(&self, most: Duration) -> bool {
+    fn exceeds(&self, most: Duration) -> bool {
         self.0.lock().is_some_and(|since| since.elapsed() > most)
     }
 }
 
 /// The configuration of the heartbeat task.
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct SessionConfig {
     pub groups: Groups,
     /// The join request, reused unchanged for every rejoin.
-    pub join: v1::JoinGroupRequest,
+    pub join_request: v1::JoinGroupRequest,
     /// The member leaves if handling one message or batch takes longer.
     pub max_handling: Duration,
-    pub busy: Arc<HandlingSince>,
+    pub handling_since: Arc<HandlingSince>,
 }
 
 /// The consumer's ends of the channels to the heartbeat task.
 #[derive(Debug)]
 pub(super) struct SessionChannels {
-    pub share: watch::Receiver<MemberState>,
-    pub wishes: watch::Sender<OwnedPartitions>,
+    pub member_state: watch::Receiver<MemberState>,
+    pub owned_partitions: watch::Sender<OwnedPartitions>,
 }
 
 /// Why the heartbeat loop ended.
 enum HeartbeatExit {
     /// A heartbeat failed permanently, usually with `UNKNOWN_MEMBER`. The member must rejoin.
-    Unknown,
+    MustRejoin,
     /// A handler exceeded `max_handling`.
     HandlerTimeout,
     /// The member was fenced and must not rejoin.
-    Refused(GroupError),
+    Fenced(GroupError),
     /// The consumer was dropped.
     Closed,
 }
 
-impl Member {
+impl SessionConfig {
     /// Joins the group. The caller must then spawn [`Session::run`].
     pub async fn start(self) -> Result<(Session, SessionChannels), GroupError> {
         let sent = Instant::now();
-        let answer = self.groups.join(self.join.clone()).await?;
+        let answer = self.groups.join(self.join_request.clone()).await?;
         let mut share = MemberState {
-            membership: 1,
+            join_count: 1,
             generation: 0,
             partitions: BTreeMap::new(),
-            more_to_come: false,
+            has_pending_partitions: false,
             last_heartbeat: sent,
-            session: Duration::ZERO,
+            session_timeout: Duration::ZERO,
             has_left: false,
-            trouble: None,
+            transient_error: None,
             fatal_error: None,
         };
-        share.take(&answer, sent);
+        share.apply_reply(&answer, sent);
         let (share, share_seen) = watch::channel(share);
         // Make the consumer apply the first assignment like any later change.
         let mut share_seen = share_seen;
         share_seen.mark_changed();
         let (wishes, wishes_seen) = watch::channel(OwnedPartitions::default());
         let session = Session {
-            interval: interval_of(&answer),
+            heartbeat_interval: heartbeat_interval_of(&answer),
             member: self,
-            share,
-            wishes: wishes_seen,
-            joins: 0,
+            member_state: share,
+            owned_partitions: wishes_seen,
+            join_attempts: 0,
         };
         let ends = SessionChannels {
-            share: share_seen,
-            wishes,
+            member_state: share_seen,
+            owned_partitions: wishes,
         };
         Ok((session, ends))
     }
@@ -181,86 +181,88 @@ impl Member {
 /// The state of the heartbeat task.
 #[derive(Debug)]
 pub(super) struct Session {
-    member: Member,
-    share: watch::Sender<MemberState>,
-    wishes: watch::Receiver<OwnedPartitions>,
-    interval: Duration,
+    member: SessionConfig,
+    member_state: watch::Sender<MemberState>,
+    owned_partitions: watch::Receiver<OwnedPartitions>,
+    heartbeat_interval: Duration,
     /// Join attempts since the last successful heartbeat. Determines the back-off.
-    joins: u32,
+    join_attempts: u32,
 }
 
 impl Session {
     /// Keeps the member in its group until the consumer is gone or the group refuses it permanently.
     pub async fn run(mut self) {
         loop {
-            let over = match self.heartbeats().await {
+            let over = match self.run_heartbeats().await {
                 HeartbeatExit::Closed => return,
-                HeartbeatExit::Refused(error) => Some(error),
-                HeartbeatExit::Unknown => self.rejoin().await.err(),
+                HeartbeatExit::Fenced(error) => Some(error),
+                HeartbeatExit::MustRejoin => self.rejoin().await.err(),
                 HeartbeatExit::HandlerTimeout => {
                     self.leave_until_polled().await;
                     self.rejoin().await.err()
                 }
             };
             if over.is_some() {
-                self.share.send_modify(|share| share.fatal_error = over);
+                self.member_state
+                    .send_modify(|share| share.fatal_error = over);
                 return;
             }
         }
     }
 
-    async fn heartbeats(&mut self) -> HeartbeatExit {
+    async fn run_heartbeats(&mut self) -> HeartbeatExit {
         loop {
-            if self.member.busy.longer_than(self.member.max_handling) {
+            if self.member.handling_since.exceeds(self.member.max_handling) {
                 return HeartbeatExit::HandlerTimeout;
             }
-            let request = self.heartbeat();
+            let request = self.heartbeat_request();
             let sent = Instant::now();
             let answer = tokio::select! {
                 answer = self.member.groups.heartbeat(request) => answer,
                 // The owned partitions changed. Report that at once, since another member may be waiting for one.
-                changed = self.wishes.changed() => match changed {
+                changed = self.owned_partitions.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return HeartbeatExit::Closed,
                 },
             };
             match answer {
                 Ok(answer) => {
-                    self.joins = 0;
-                    self.interval = interval_of(&answer);
-                    let changed = self.share_modified(|share| share.take(&answer, sent));
-                    if !changed && self.pace(sent).await.is_err() {
+                    self.join_attempts = 0;
+                    self.heartbeat_interval = heartbeat_interval_of(&answer);
+                    let changed =
+                        self.update_member_state(|share| share.apply_reply(&answer, sent));
+                    if !changed && self.delay_next_heartbeat(sent).await.is_err() {
                         return HeartbeatExit::Closed;
                     }
                 }
                 Err(error) if error.reason() == Some(MEMBER_FENCED) => {
-                    let static_name = self.member.join.static_name.clone();
-                    return HeartbeatExit::Refused(GroupError::Fenced { static_name });
+                    let static_name = self.member.join_request.static_name.clone();
+                    return HeartbeatExit::Fenced(GroupError::Fenced { static_name });
                 }
                 // The call has used up its own retries; continue with a new heartbeat.
                 Err(error) if error.is_transient() => self.report_transient(error),
                 Err(error) => {
-                    tracing::info!(group = %self.member.join.group, %error, "no longer a member");
-                    return HeartbeatExit::Unknown;
+                    tracing::info!(group = %self.member.join_request.group, %error, "no longer a member");
+                    return HeartbeatExit::MustRejoin;
                 }
             }
         }
     }
 
-    fn heartbeat(&mut self) -> v1::GroupHeartbeatRequest {
-        let held = self.wishes.borrow_and_update().held.clone();
-        let share = self.share.borrow();
+    fn heartbeat_request(&mut self) -> v1::GroupHeartbeatRequest {
+        let held = self.owned_partitions.borrow_and_update().partitions.clone();
+        let share = self.member_state.borrow();
         let owned: BTreeSet<&TopicPartition> = share.partitions.keys().chain(&held).collect();
         // A coordinator failover restarts the long poll. With a full wait the session could then seem expired, which would
         // interrupt a slow handler.
-        let short = self.interval / 3;
-        let wait = match self.member.busy.longer_than(short) {
+        let short = self.heartbeat_interval / 3;
+        let wait = match self.member.handling_since.exceeds(short) {
             true => short,
-            false => self.interval,
+            false => self.heartbeat_interval,
         };
         v1::GroupHeartbeatRequest {
-            group: self.member.join.group.clone(),
-            member_id: self.member.join.member_id.clone(),
+            group: self.member.join_request.group.clone(),
+            member_id: self.member.join_request.member_id.clone(),
             generation: share.generation,
             owned: owned.into_iter().map(v1::TopicPartition::from).collect(),
             max_wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
@@ -268,14 +270,14 @@ impl Session {
     }
 
     /// Delays the next heartbeat after an early reply without changes, to avoid a busy loop.
-    async fn pace(&mut self, sent: Instant) -> Result<(), watch::error::RecvError> {
-        let early = (self.interval / 4).saturating_sub(sent.elapsed());
+    async fn delay_next_heartbeat(&mut self, sent: Instant) -> Result<(), watch::error::RecvError> {
+        let early = (self.heartbeat_interval / 4).saturating_sub(sent.elapsed());
         if early.is_zero() {
             return Ok(());
         }
         tokio::select! {
             () = sleep(early) => Ok(()),
-            changed = self.wishes.changed() => {
+            changed = self.owned_partitions.changed() => {
                 // Consuming the notification is safe: the next heartbeat reads the current value.
                 changed
             }
@@ -284,38 +286,43 @@ impl Session {
 
     /// Leaves the group so that other members take over, and waits until the caller asks for messages again.
     async fn leave_until_polled(&mut self) {
-        let join = &self.member.join;
+        let join = &self.member.join_request;
         tracing::warn!(
             group = %join.group,
             longest = ?self.member.max_handling,
             "a message took too long to handle: its partition goes to another member"
         );
-        let returns = self.wishes.borrow().rejoin_requests;
+        let returns = self.owned_partitions.borrow().rejoin_requests;
         // Set before leaving, so that the consumer stops delivering before its partitions are reassigned.
-        self.share.send_modify(|share| share.has_left = true);
+        self.member_state.send_modify(|share| share.has_left = true);
         // If this fails, the session times out.
         let _ = self.member.groups.leave(&join.group, &join.member_id).await;
         // An error means that the consumer was dropped, which the heartbeat loop detects.
         let _ = self
-            .wishes
+            .owned_partitions
             .wait_for(|wishes| wishes.rejoin_requests != returns)
             .await;
     }
 
     async fn rejoin(&mut self) -> Result<(), GroupError> {
         loop {
-            if self.joins > 0 {
+            if self.join_attempts > 0 {
                 let options = self.member.groups.options();
-                sleep(retry::pause(options, self.joins, None)).await;
+                sleep(retry::pause(options, self.join_attempts, None)).await;
             }
-            self.joins += 1;
+            self.join_attempts += 1;
             let sent = Instant::now();
-            match self.member.groups.join(self.member.join.clone()).await {
+            match self
+                .member
+                .groups
+                .join(self.member.join_request.clone())
+                .await
+            {
                 Ok(answer) => {
-                    self.interval = interval_of(&answer);
-                    self.share.send_modify(|share| {
-                        share.take(&answer, sent);
-                        share.membership += 1;
+                    self.heartbeat_interval = heartbeat_interval_of(&answer);
+                    self.member_state.send_modify(|share| {
+                        share.apply_reply(&answer, sent);
+                        share.join_count += 1;
                         share.has_left = false;
                     });
                     return Ok(());
@@ -327,18 +334,18 @@ impl Session {
     }
 
     fn report_transient(&self, error: ClientError) {
-        tracing::warn!(group = %self.member.join.group, %error, "the group can't be reached");
-        self.share
-            .send_modify(|share| share.trouble = Some(error.into()));
+        tracing::warn!(group = %self.member.join_request.group, %error, "the group can't be reached");
+        self.member_state
+            .send_modify(|share| share.transient_error = Some(error.into()));
     }
 
-    fn share_modified(&self, change: impl FnOnce(&mut MemberState) -> bool) -> bool {
-        self.share.send_if_modified(change)
+    fn update_member_state(&self, change: impl FnOnce(&mut MemberState) -> bool) -> bool {
+        self.member_state.send_if_modified(change)
     }
 }
 
 /// The heartbeat's long-poll time: the coordinator's interval, but at most a third of the session timeout.
-fn interval_of(answer: &v1::GroupAssignment) -> Duration {
+fn heartbeat_interval_of(answer: &v1::GroupAssignment) -> Duration {
     let third = answer.session_timeout_ms / 3;
     let asked = match answer.heartbeat_interval_ms {
         0 => third,

@@ -35,19 +35,19 @@ pub(super) enum Start {
 }
 
 #[derive(Debug)]
-pub(super) struct Starts {
+pub(super) struct StartResolver {
     client: Client,
-    configured: Position,
+    configured_position: Position,
     /// Each topic's partition count when the member joined. Empty if every partition starts at its beginning anyway.
-    counts: BTreeMap<String, u32>,
+    partition_counts_at_join: BTreeMap<String, u32>,
 }
 
-impl Starts {
+impl StartResolver {
     pub async fn new(
         client: &Client,
         topics: &[&str],
         configured: Position,
-    ) -> Result<Starts, ClientError> {
+    ) -> Result<StartResolver, ClientError> {
         let mut counts = BTreeMap::new();
         if configured != Position::First {
             for topic in topics {
@@ -55,30 +55,30 @@ impl Starts {
                 counts.insert((*topic).to_owned(), count.try_into().unwrap_or(u32::MAX));
             }
         }
-        Ok(Starts {
+        Ok(StartResolver {
             client: client.isolated(),
-            configured,
-            counts,
+            configured_position: configured,
+            partition_counts_at_join: counts,
         })
     }
 
     /// Whether the partition was added after the member joined, and would not start at its beginning otherwise.
-    pub fn is_added(&self, partition: &TopicPartition) -> bool {
-        let count = self.counts.get(&*partition.topic);
+    pub fn was_added_after_join(&self, partition: &TopicPartition) -> bool {
+        let count = self.partition_counts_at_join.get(&*partition.topic);
         count.is_some_and(|count| partition.partition >= *count)
     }
 
     /// The start of each partition. Empty if the configured position is `First`, which needs no early commit because the next
     /// owner would resolve it the same way.
-    pub async fn find(
+    pub async fn resolve_all(
         &self,
         group: &str,
         partitions: Vec<TopicPartition>,
     ) -> Result<BTreeMap<TopicPartition, Start>, ClientError> {
-        if self.configured == Position::First || partitions.is_empty() {
+        if self.configured_position == Position::First || partitions.is_empty() {
             return Ok(BTreeMap::new());
         }
-        let commits = &self.oldest_commits(group, &partitions).await?;
+        let commits = &self.oldest_commit_times(group, &partitions).await?;
         let until = Instant::now() + RESOLVE_TIMEOUT;
         let found = stream::iter(partitions).map(|partition| async move {
             let oldest_commit = commits.get(&*partition.topic).copied();
@@ -89,7 +89,7 @@ impl Starts {
     }
 
     /// The server time of the oldest committed offset, in each topic of `partitions` that has one.
-    async fn oldest_commits(
+    async fn oldest_commit_times(
         &self,
         group: &str,
         partitions: &[TopicPartition],
@@ -97,7 +97,11 @@ impl Starts {
         let topics: BTreeSet<&str> = partitions.iter().map(|one| &*one.topic).collect();
         let mut all = Vec::new();
         for topic in topics {
-            let count = self.counts.get(topic).copied().unwrap_or(0);
+            let count = self
+                .partition_counts_at_join
+                .get(topic)
+                .copied()
+                .unwrap_or(0);
             all.extend((0..count).map(|index| TopicPartition::new(topic, index)));
         }
         let mut oldest = BTreeMap::new();
@@ -114,8 +118,8 @@ impl Starts {
         oldest_commit_us: Option<u64>,
         until: Instant,
     ) -> Start {
-        let mut position = self.configured;
-        if self.is_added(partition) {
+        let mut position = self.configured_position;
+        if self.was_added_after_join(partition) {
             position = Position::First;
         } else if let Some(since) = oldest_commit_us.map(Position::Timestamp) {
             match self.resolve(partition, since, until).await {

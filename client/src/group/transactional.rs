@@ -46,7 +46,7 @@ impl GroupConsumer {
             *next = message.next_offset.max(*next);
         }
         let offset = |(partition, next_offset): (&TopicPartition, u64)| {
-            self.commits.supersede(partition);
+            self.commits.assume_committed(partition);
             v1::OffsetCommit {
                 topic: partition.topic.to_string(),
                 partition: partition.partition,

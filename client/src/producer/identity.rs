@@ -1,6 +1,6 @@
 //! A producer's identity: a unique producer id and an increasing epoch.
 //!
-//! Each partition tracks the epoch separately, so the lanes of one producer may use different epochs. A lane bumps its epoch
+//! Each partition tracks the epoch separately, so the accumulators of one producer may use different epochs. An accumulator bumps its epoch
 //! after abandoning a batch, whose sequence numbers would otherwise leave a permanent gap.
 //!
 //! * An unnamed producer is the only user of its id, so it bumps the epoch locally.
@@ -25,7 +25,7 @@ pub(super) struct ProducerIdentity {
     pub producer_id: u64,
     pub epoch: u16,
     /// How many recent batches the cluster remembers for deduplication.
-    pub remembered: u32,
+    pub dedup_window_batches: u32,
 }
 
 impl ProducerIdentity {
@@ -38,14 +38,14 @@ impl ProducerIdentity {
     }
 
     /// Whether `self` can replace `other`: it has a different producer id or a later epoch.
-    fn follows(self, other: ProducerIdentity) -> bool {
+    fn supersedes(self, other: ProducerIdentity) -> bool {
         self.producer_id != other.producer_id || self.epoch > other.epoch
     }
 }
 
-/// Supplies producer ids and epochs to all lanes of a producer.
+/// Supplies producer ids and epochs to all accumulators of a producer.
 #[derive(Debug)]
-pub(super) struct Identities {
+pub(super) struct ProducerIdManager {
     client: Client,
     name: String,
     /// The longest time that a batch may be retried.
@@ -53,9 +53,9 @@ pub(super) struct Identities {
     latest: tokio::sync::Mutex<Option<ProducerIdentity>>,
 }
 
-impl Identities {
-    pub fn new(client: Client, name: &str, repeats_for: Duration) -> Identities {
-        Identities {
+impl ProducerIdManager {
+    pub fn new(client: Client, name: &str, repeats_for: Duration) -> ProducerIdManager {
+        ProducerIdManager {
             client,
             name: name.to_owned(),
             max_retry_time: repeats_for,
@@ -63,20 +63,20 @@ impl Identities {
         }
     }
 
-    /// The identity that a lane uses after `last`, or its first one.
-    pub async fn after(
+    /// The identity that an accumulator uses after `last`, or its first one.
+    pub async fn next_identity(
         &self,
         last: Option<ProducerIdentity>,
     ) -> Result<ProducerIdentity, ClientError> {
         let mut latest = self.latest.lock().await;
         if let Some(known) = *latest
-            && last.is_none_or(|last| known.follows(last))
+            && last.is_none_or(|last| known.supersedes(last))
         {
             return Ok(known);
         }
         if let Some(last) = last {
             if !self.name.is_empty() {
-                return Err(self.ended_error());
+                return Err(self.named_producer_ended_error());
             }
             if last.epoch < MAX_PRODUCER_EPOCH {
                 let epoch = last.epoch + 1;
@@ -106,10 +106,10 @@ impl Identities {
                 async move { log.init_producer(request).await }
             })
             .await?;
-        self.check(&granted)
+        self.validate_response(&granted)
     }
 
-    fn ended_error(&self) -> ClientError {
+    fn named_producer_ended_error(&self) -> ClientError {
         let name = &self.name;
         let message = format!(
             "an earlier message of producer {name:?} failed; create a new producer to continue"
@@ -123,10 +123,13 @@ impl Identities {
         )
     }
 
-    fn check(&self, granted: &v1::InitProducerResponse) -> Result<ProducerIdentity, ClientError> {
+    fn validate_response(
+        &self,
+        granted: &v1::InitProducerResponse,
+    ) -> Result<ProducerIdentity, ClientError> {
         let epoch = u16::try_from(granted.epoch).unwrap_or(u16::MAX);
         if epoch > MAX_PRODUCER_EPOCH {
-            return Err(unusable(format!(
+            return Err(unusable_identity_error(format!(
                 "the cluster gave the producer epoch {}, the limit is {MAX_PRODUCER_EPOCH}",
                 granted.epoch
             )));
@@ -134,7 +137,7 @@ impl Identities {
         // A batch that is retried after the cluster forgot its producer would be stored twice.
         let forgotten_after = Duration::from_millis(granted.expires_after_ms);
         if self.max_retry_time >= forgotten_after {
-            return Err(unusable(format!(
+            return Err(unusable_identity_error(format!(
                 "delivery_timeout is {:?}, but the cluster remembers a silent producer for {forgotten_after:?} only",
                 self.max_retry_time
             )));
@@ -142,12 +145,12 @@ impl Identities {
         Ok(ProducerIdentity {
             producer_id: granted.producer_id,
             epoch,
-            remembered: granted.remembered_batches,
+            dedup_window_batches: granted.remembered_batches,
         })
     }
 }
 
-fn unusable(message: String) -> ClientError {
+fn unusable_identity_error(message: String) -> ClientError {
     let reason = "INVALID_ARGUMENT";
     ClientError::local(Code::InvalidArgument, reason, message, Outcome::NotSent, "")
 }

@@ -1,11 +1,11 @@
-//! Which lane a message goes to, also when the topic gains partitions, or is deleted and re-created under the producer.
+//! Which accumulator a message goes to, also when the topic gains partitions, or is deleted and re-created under the producer.
 //!
-//! A lane belongs to one topic id. When the id changes, all lanes are retired: each waits for the replies on its stream,
-//! moves its remaining messages to the lanes of the new topic and ends. New messages wait until all have ended. The
-//! messages of one key are in one lane at any time, so they keep their order and land in one partition.
+//! An accumulator belongs to one topic id. When the id changes, all accumulators are retired: each waits for the replies on its stream,
+//! moves its remaining messages to the accumulators of the new topic and ends. New messages wait until all have ended. The
+//! messages of one key are in one accumulator at any time, so they keep their order and land in one partition.
 
 use super::accumulator::Accumulator;
-use super::rebatch::{self, Unsent};
+use super::rebatch::{self, UnsentBatch};
 use super::{ProduceError, Shared, batch_limit_of, sender};
 use crate::error::ClientError;
 use crate::partitioner::Partitioner;
@@ -18,44 +18,45 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 /// Messages for a partition that does not exist cause a lookup at most this often.
-const LOOK_UP_EVERY: Duration = Duration::from_secs(1);
+const MIN_LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a producer checks for added partitions.
-const REFRESH_EVERY: Duration = Duration::from_secs(5);
+const METADATA_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How a message's partition is chosen.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Target<'a> {
+pub(super) enum PartitionChoice<'a> {
     Partition(u32),
     Key(&'a [u8]),
     /// No key or partition: use this counter modulo the partition count.
-    Any(u32),
+    RoundRobin(u32),
 }
 
 #[derive(Debug)]
-struct Table {
+struct RoutingTable {
     topic_id: u64,
     partitioner: Partitioner,
     /// One per partition, created on its first message.
-    lanes: Vec<OnceLock<Arc<Accumulator>>>,
-    /// Lanes of deleted topics of the same name whose sender tasks still run, oldest first.
-    retired: Vec<Arc<Accumulator>>,
+    accumulators: Vec<OnceLock<Arc<Accumulator>>>,
+    /// Accumulators of deleted topics of the same name whose sender tasks still run, oldest first.
+    retired_accumulators: Vec<Arc<Accumulator>>,
     /// Whether the producer was dropped.
     closed: bool,
 }
 
-impl Table {
-    fn partitions(&self) -> u32 {
-        u32::try_from(self.lanes.len()).unwrap_or(u32::MAX)
+impl RoutingTable {
+    fn partition_count(&self) -> u32 {
+        u32::try_from(self.accumulators.len()).unwrap_or(u32::MAX)
     }
 
-    fn started(&self) -> impl Iterator<Item = &Arc<Accumulator>> {
-        self.lanes.iter().filter_map(OnceLock::get)
+    fn created_accumulators(&self) -> impl Iterator<Item = &Arc<Accumulator>> {
+        self.accumulators.iter().filter_map(OnceLock::get)
     }
 
-    /// Closes the lanes of a dropped producer, but only when no retired lane can still move messages into them.
-    fn close_if_due(&self) {
-        if self.closed && self.retired.is_empty() {
-            self.started().for_each(|lane| lane.close());
+    /// Closes the accumulators of a dropped producer, but only when no retired accumulator can still move messages into them.
+    fn close_if_producer_dropped(&self) {
+        if self.closed && self.retired_accumulators.is_empty() {
+            self.created_accumulators()
+                .for_each(|accumulator| accumulator.close());
         }
     }
 }
@@ -63,24 +64,24 @@ impl Table {
 #[derive(Debug)]
 pub(super) struct Router {
     shared: Arc<Shared>,
-    table: RwLock<Table>,
-    retired_ended: Notify,
-    looked_up: Mutex<Option<Instant>>,
+    table: RwLock<RoutingTable>,
+    retired_sender_ended: Notify,
+    last_lookup_at: Mutex<Option<Instant>>,
 }
 
 impl Router {
     pub fn new(shared: Arc<Shared>, topic: &v1::Topic) -> Arc<Router> {
         let router = Arc::new(Router {
             shared,
-            table: RwLock::new(Table {
+            table: RwLock::new(RoutingTable {
                 topic_id: topic.topic_id,
-                lanes: vec![OnceLock::new(); topic.partitions.len()],
-                retired: Vec::new(),
+                accumulators: vec![OnceLock::new(); topic.partitions.len()],
+                retired_accumulators: Vec::new(),
                 closed: false,
                 partitioner: Partitioner::default(),
             }),
-            retired_ended: Notify::new(),
-            looked_up: Mutex::default(),
+            retired_sender_ended: Notify::new(),
+            last_lookup_at: Mutex::default(),
         });
         tokio::spawn(Router::refresh_periodically(Arc::downgrade(&router)));
         router
@@ -88,7 +89,7 @@ impl Router {
 
     async fn refresh_periodically(router: Weak<Router>) {
         loop {
-            sleep(REFRESH_EVERY).await;
+            sleep(METADATA_REFRESH_INTERVAL).await;
             let Some(router) = router
                 .upgrade()
                 .filter(|router| !router.table.read().closed)
@@ -104,46 +105,48 @@ impl Router {
         self.table.write().partitioner = partitioner;
     }
 
-    pub fn partitions(&self) -> u32 {
-        self.table.read().partitions()
+    pub fn partition_count(&self) -> u32 {
+        self.table.read().partition_count()
     }
 
-    /// Fails if the partition does not exist. Refreshes the partition count first, at most once per `LOOK_UP_EVERY`.
+    /// Fails if the partition does not exist. Refreshes the partition count first, at most once per `MIN_LOOKUP_INTERVAL`.
     pub async fn check_exists(&self, partition: u32) -> Result<(), ProduceError> {
-        if partition < self.partitions() {
+        if partition < self.partition_count() {
             return Ok(());
         }
-        let last = *self.looked_up.lock();
-        if last.is_none_or(|last| last.elapsed() >= LOOK_UP_EVERY) {
+        let last = *self.last_lookup_at.lock();
+        if last.is_none_or(|last| last.elapsed() >= MIN_LOOKUP_INTERVAL) {
             let patience = self.shared.client.options().attempt_timeout;
             // If the lookup fails, keep the known partition count. Boxed to keep the future of every send small.
             let _ = Box::pin(timeout(patience, self.refresh(None))).await;
-            *self.looked_up.lock() = Some(Instant::now());
+            *self.last_lookup_at.lock() = Some(Instant::now());
         }
-        self.choose(&self.table.read(), Target::Partition(partition))
+        self.choose_partition(&self.table.read(), PartitionChoice::Partition(partition))
             .map(drop)
     }
 
-    /// Waits until no retired lanes remain, then calls `push` with the target's lane. The lane cannot be retired during the
+    /// Waits until no retired accumulators remain, then calls `push` with the target's accumulator. The accumulator cannot be retired during the
     /// call.
-    pub async fn with_lane<T>(
+    pub async fn with_accumulator<T>(
         self: &Arc<Self>,
-        target: Target<'_>,
+        target: PartitionChoice<'_>,
         push: impl FnOnce(&Accumulator) -> Result<T, ProduceError>,
     ) -> Result<T, ProduceError> {
         loop {
             let ended = {
                 let table = self.table.read();
-                if table.retired.is_empty() {
-                    return push(self.lane(&table, self.choose(&table, target)?));
+                if table.retired_accumulators.is_empty() {
+                    return push(
+                        self.accumulator_for(&table, self.choose_partition(&table, target)?),
+                    );
                 }
-                self.retired_ended.notified()
+                self.retired_sender_ended.notified()
             };
             ended.await;
         }
     }
 
-    /// Looks the topic up, adds lanes for new partitions, and retires the lanes if it was re-created.
+    /// Looks the topic up, adds accumulators for new partitions, and retires the accumulators if it was re-created.
     ///
     /// Topic ids only increase, so a lower id comes from a lagging node, unless the whole cluster was replaced. A lower id is
     /// accepted only if it equals `seen`, the id that a stream reported.
@@ -152,8 +155,8 @@ impl Router {
         let topic = shared.client.admin().get_topic(&shared.topic).await?;
         let mut table = self.table.write();
         let (id, partitions) = (topic.topic_id, topic.partitions.len());
-        if id == table.topic_id && partitions > table.lanes.len() {
-            table.lanes.resize_with(partitions, OnceLock::new);
+        if id == table.topic_id && partitions > table.accumulators.len() {
+            table.accumulators.resize_with(partitions, OnceLock::new);
         }
         if id == table.topic_id || (id < table.topic_id && Some(id) != seen) {
             return Ok(());
@@ -166,56 +169,68 @@ impl Router {
         let batch_bytes = shared.options.batch_bytes.min(batch_limit_of(&topic));
         shared.batch_bytes.store(batch_bytes, Ordering::Relaxed);
         table.topic_id = id;
-        let old = std::mem::replace(&mut table.lanes, vec![OnceLock::new(); partitions]);
-        for lane in old.into_iter().filter_map(OnceLock::into_inner) {
-            lane.retire();
-            table.retired.push(lane);
+        let old = std::mem::replace(&mut table.accumulators, vec![OnceLock::new(); partitions]);
+        for accumulator in old.into_iter().filter_map(OnceLock::into_inner) {
+            accumulator.retire();
+            table.retired_accumulators.push(accumulator);
         }
         Ok(())
     }
 
-    /// Moves a retired lane's messages to the current lanes.
-    pub fn reroute(self: &Arc<Self>, from: &Accumulator, unsent: Vec<Unsent>) {
+    /// Moves a retired accumulator's messages to the current accumulators.
+    pub fn reroute(self: &Arc<Self>, from: &Accumulator, unsent: Vec<UnsentBatch>) {
         let table = self.table.read();
         for batch in unsent {
-            let route = |target: Target<'_>| Ok(&**self.lane(&table, self.choose(&table, target)?));
-            rebatch::split(from, batch, route, Accumulator::requeue);
+            let route = |target: PartitionChoice<'_>| {
+                Ok(&**self.accumulator_for(&table, self.choose_partition(&table, target)?))
+            };
+            rebatch::split_and_route(from, batch, route, Accumulator::requeue);
         }
     }
 
-    /// Called by each lane's task as it ends.
-    pub fn lane_ended(&self, lane: &Arc<Accumulator>) {
+    /// Called by each accumulator's task as it ends.
+    pub fn on_sender_ended(&self, accumulator: &Arc<Accumulator>) {
         let mut table = self.table.write();
-        if lane.is_retired() {
-            table.retired.retain(|other| !Arc::ptr_eq(other, lane));
-            table.close_if_due();
-            self.retired_ended.notify_waiters();
+        if accumulator.is_retired() {
+            table
+                .retired_accumulators
+                .retain(|other| !Arc::ptr_eq(other, accumulator));
+            table.close_if_producer_dropped();
+            self.retired_sender_ended.notify_waiters();
         } else if table.closed {
-            // Remove the lane: if it were retired later, no task would be left to take it off the retired list.
-            table.lanes[lane.partition as usize].take();
+            // Remove the accumulator: if it were retired later, no task would be left to take it off the retired list.
+            table.accumulators[accumulator.partition as usize].take();
         }
     }
 
-    /// Calls `visit` with every lane, under a lock that keeps messages from moving between lanes.
-    pub fn for_each_lane(&self, visit: impl FnMut(&Arc<Accumulator>)) {
+    /// Calls `visit` with every accumulator, under a lock that keeps messages from moving between accumulators.
+    pub fn for_each_accumulator(&self, visit: impl FnMut(&Arc<Accumulator>)) {
         #[allow(clippy::readonly_write_lock, reason = "excludes `reroute`")]
         let table = self.table.write();
-        table.retired.iter().chain(table.started()).for_each(visit);
+        table
+            .retired_accumulators
+            .iter()
+            .chain(table.created_accumulators())
+            .for_each(visit);
     }
 
     /// Marks the producer as dropped. Accepted messages are still sent.
     pub fn close(&self) {
         let mut table = self.table.write();
         table.closed = true;
-        table.close_if_due();
+        table.close_if_producer_dropped();
     }
 
-    fn choose(&self, table: &Table, target: Target<'_>) -> Result<u32, ProduceError> {
-        let count = table.partitions();
+    fn choose_partition(
+        &self,
+        table: &RoutingTable,
+        target: PartitionChoice<'_>,
+    ) -> Result<u32, ProduceError> {
+        let count = table.partition_count();
         let partition = match target {
-            Target::Partition(partition) => partition,
-            Target::Key(key) => table.partitioner.partition(key, count),
-            Target::Any(turn) => turn % count.max(1),
+            PartitionChoice::Partition(partition) => partition,
+            PartitionChoice::Key(key) => table.partitioner.partition(key, count),
+            PartitionChoice::RoundRobin(turn) => turn % count.max(1),
         };
         if partition < count {
             return Ok(partition);
@@ -228,11 +243,15 @@ impl Router {
         })
     }
 
-    fn lane<'a>(self: &Arc<Self>, table: &'a Table, partition: u32) -> &'a Arc<Accumulator> {
-        table.lanes[partition as usize].get_or_init(|| {
-            let lane = Accumulator::new(&self.shared, table.topic_id, partition);
-            tokio::spawn(sender::run(Arc::clone(self), Arc::clone(&lane)));
-            lane
+    fn accumulator_for<'a>(
+        self: &Arc<Self>,
+        table: &'a RoutingTable,
+        partition: u32,
+    ) -> &'a Arc<Accumulator> {
+        table.accumulators[partition as usize].get_or_init(|| {
+            let accumulator = Accumulator::new(&self.shared, table.topic_id, partition);
+            tokio::spawn(sender::run(Arc::clone(self), Arc::clone(&accumulator)));
+            accumulator
         })
     }
 }

@@ -4,11 +4,11 @@
 //! deadline of the oldest message, so that each message gets its result within the delivery timeout.
 
 use super::accumulator::{Accumulator, BatchContext, PendingBatch};
-use super::ack::Stored;
-use super::flight::{ErrorClass, InFlightBatch, InFlightBatches, RetryDecision, SendWindow};
+use super::ack::StoredAt;
 use super::identity::ProducerIdentity;
-use super::link::{self, BatchStream, Reply};
+use super::in_flight::{ErrorClass, InFlightBatch, InFlightBatches, RetryDecision, SendWindow};
 use super::router::Router;
+use super::stream::{self, BatchStream, Reply};
 use super::{Guarantee, ProduceError, rebatch};
 use crate::client::{Client, Plan, Progress, partition_key};
 use crate::error::{ClientError, Outcome};
@@ -21,125 +21,125 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 /// A stream with nothing in flight is closed after this long. Reopening costs one or two round trips.
-const IDLE_STREAM: Duration = Duration::from_secs(1);
-/// Replaces `IDLE_STREAM` when the client has few free stream slots. With none free, a busy stream also gives up its slot once
+const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Replaces `STREAM_IDLE_TIMEOUT` when the client has few free stream slots. With none free, a busy stream also gives up its slot once
 /// it is this old.
 const MIN_STREAM_HOLD: Duration = Duration::from_millis(100);
 /// Below this many free stream slots, idle streams are closed early.
-const FEW_STREAMS: usize = 16;
+const LOW_FREE_STREAM_SLOTS: usize = 16;
 /// The timeout of a step when no message is waiting.
 const NO_DEADLINE_WAIT: Duration = Duration::from_secs(3600);
 
 struct PartitionSender {
     router: Arc<Router>,
-    lane: Arc<Accumulator>,
+    accumulator: Arc<Accumulator>,
     client: Client,
     key: PartitionKey,
-    plan: Plan,
-    flight: InFlightBatches<BatchContext>,
-    link: Option<BatchStream>,
+    call_plan: Plan,
+    in_flight: InFlightBatches<BatchContext>,
+    stream: Option<BatchStream>,
     /// Send no more batches on this stream: the leader moved, the topic was re-created, or the client is out of stream slots.
     draining: bool,
     /// When the wait for the next reply began. Lies in the future while the node throttles the producer.
     waiting_since: Instant,
     /// Retry state since the last acknowledgement.
-    progress: Progress,
+    retry_state: Progress,
     last_failure: Option<ClientError>,
 }
 
 enum Step {
-    End,
+    Exit,
     Reroute,
     Idle,
     InitProducerId(Option<ProducerIdentity>),
-    Open,
+    OpenStream,
     SendAndReceive,
 }
 
-/// Runs until the lane is closed and all its batches have a result, or have moved to a re-created topic.
-pub(super) async fn run(router: Arc<Router>, lane: Arc<Accumulator>) {
-    let mut courier = PartitionSender::new(router, lane);
+/// Runs until the accumulator is closed and all its batches have a result, or have moved to a re-created topic.
+pub(super) async fn run(router: Arc<Router>, accumulator: Arc<Accumulator>) {
+    let mut courier = PartitionSender::new(router, accumulator);
     loop {
-        courier.expire();
+        courier.fail_expired_batches();
         match courier.next_step() {
-            Step::End => return,
+            Step::Exit => return,
             Step::Reroute => {
-                let unsent = courier.take_back();
-                return courier.router.reroute(&courier.lane, unsent);
+                let unsent = courier.drain_all_batches();
+                return courier.router.reroute(&courier.accumulator, unsent);
             }
             Step::Idle => {
-                courier.lane.shared.spare.clear();
-                courier.lane.wake.notified().await;
+                courier.accumulator.shared.spare.clear();
+                courier.accumulator.wake_sender.notified().await;
             }
-            Step::InitProducerId(last) => courier.identify(last).await,
-            Step::Open => courier.open().await,
+            Step::InitProducerId(last) => courier.acquire_identity(last).await,
+            Step::OpenStream => courier.open_stream().await,
             Step::SendAndReceive => courier.send_and_receive().await,
         }
     }
 }
 
 impl PartitionSender {
-    fn new(router: Arc<Router>, lane: Arc<Accumulator>) -> PartitionSender {
-        let (options, client) = (&lane.shared.options, &lane.shared.client);
-        let key = partition_key(&lane.shared.topic, lane.partition);
+    fn new(router: Arc<Router>, accumulator: Arc<Accumulator>) -> PartitionSender {
+        let (options, client) = (&accumulator.shared.options, &accumulator.shared.client);
+        let key = partition_key(&accumulator.shared.topic, accumulator.partition);
         let repeats = options.guarantee != Guarantee::AtMostOnce;
         // Without retries, one batch in flight limits a lost reply to that batch.
         let most = if repeats { options.in_flight } else { 1 };
         PartitionSender {
             client: client.clone(),
-            plan: link::to_leader(&key),
-            flight: InFlightBatches::new(options.guarantee.is_idempotent(), repeats, most),
-            link: None,
+            call_plan: stream::leader_call_plan(&key),
+            in_flight: InFlightBatches::new(options.guarantee.is_idempotent(), repeats, most),
+            stream: None,
             draining: false,
             waiting_since: Instant::now(),
-            progress: Progress::default(),
+            retry_state: Progress::default(),
             last_failure: None,
             key,
             router,
-            lane,
+            accumulator: accumulator,
         }
     }
 
     fn next_step(&self) -> Step {
         let has_work = self.has_work();
-        match (&self.link, has_work) {
-            (_, false) if self.lane.is_drained() => Step::End,
-            _ if self.lane.is_retired() && !self.flight.awaits_answer() => Step::Reroute,
+        match (&self.stream, has_work) {
+            (_, false) if self.accumulator.is_drained() => Step::Exit,
+            _ if self.accumulator.is_retired() && !self.in_flight.awaits_reply() => Step::Reroute,
             (None, false) => Step::Idle,
-            _ => match (self.flight.wants_identity(), &self.link) {
+            _ => match (self.in_flight.wants_identity(), &self.stream) {
                 (Some(last), _) if has_work => Step::InitProducerId(last),
-                (_, None) => Step::Open,
+                (_, None) => Step::OpenStream,
                 (_, Some(_)) => Step::SendAndReceive,
             },
         }
     }
 
     fn has_work(&self) -> bool {
-        !self.flight.is_empty() || self.lane.first_deadline().is_some()
+        !self.in_flight.is_empty() || self.accumulator.first_deadline().is_some()
     }
 
     /// Fails the batches whose delivery timeout has passed, and all unsent ones if the producer has stopped.
-    fn expire(&mut self) {
+    fn fail_expired_batches(&mut self) {
         let now = Instant::now();
         while self.first_deadline().is_some_and(|first| first <= now) {
             let error = self.delivery_timeout_error();
-            self.give_up(&error);
+            self.fail_oldest_batch(&error);
         }
         // A failure in another partition may have stopped the producer while messages were being added to this one.
-        if let Some(ended) = self.lane.shared.ended.get() {
+        if let Some(ended) = self.accumulator.shared.ended.get() {
             self.fail_all_unsent(ended);
         }
     }
 
     /// The delivery deadline of the oldest message, in flight or queued.
     fn first_deadline(&self) -> Option<Instant> {
-        self.flight_deadline()
-            .or_else(|| self.lane.first_deadline())
+        self.in_flight_deadline()
+            .or_else(|| self.accumulator.first_deadline())
     }
 
-    fn flight_deadline(&self) -> Option<Instant> {
-        let deadline = self.flight.oldest()?.context.deadline;
-        Some(self.lane.shared.throttle.instant_of(deadline))
+    fn in_flight_deadline(&self) -> Option<Instant> {
+        let deadline = self.in_flight.oldest()?.context.deadline;
+        Some(self.accumulator.shared.throttle.instant_of(deadline))
     }
 
     /// Runs `step` until the oldest message's deadline. `None` on timeout.
@@ -149,68 +149,79 @@ impl PartitionSender {
         timeout_at(deadline, step).await.ok()
     }
 
-    async fn identify(&mut self, last: Option<ProducerIdentity>) {
+    async fn acquire_identity(&mut self, last: Option<ProducerIdentity>) {
         let asked = self
-            .until_deadline(self.lane.shared.identity(self.lane.partition, last))
+            .until_deadline(
+                self.accumulator
+                    .shared
+                    .identity(self.accumulator.partition, last),
+            )
             .await;
         match asked {
             Some(Ok(who)) => {
-                if let Err(error) = self.flight.identify(who) {
+                if let Err(error) = self.in_flight.set_identity(who) {
                     self.fail_all(&ProduceError::Message(error));
                 }
             }
-            Some(Err(error)) => self.setup_failed(error).await,
+            Some(Err(error)) => self.on_setup_failed(error).await,
             None => {}
         }
     }
 
-    async fn open(&mut self) {
-        let most = self.lane.shared.options.in_flight;
-        let opening = BatchStream::open(&self.client, &self.key, most, &self.plan, &self.progress);
+    async fn open_stream(&mut self) {
+        let most = self.accumulator.shared.options.in_flight;
+        let opening = BatchStream::open(
+            &self.client,
+            &self.key,
+            most,
+            &self.call_plan,
+            &self.retry_state,
+        );
         match self.until_deadline(opening).await {
-            Some(Ok(link)) if link.topic_id != 0 && link.topic_id != self.lane.topic_id => {
-                let retired = self.is_recreated(Some(link.topic_id)).await;
+            Some(Ok(link)) if link.topic_id != 0 && link.topic_id != self.accumulator.topic_id => {
+                let retired = self.is_topic_recreated(Some(link.topic_id)).await;
                 if !retired {
-                    self.pause(link.other_topic()).await;
+                    self.back_off(link.topic_recreated_error()).await;
                 }
             }
             Some(Ok(link)) => {
-                self.link = Some(link);
+                self.stream = Some(link);
                 self.draining = false;
                 self.waiting_since = Instant::now();
             }
-            Some(Err(error)) => self.setup_failed(error).await,
+            Some(Err(error)) => self.on_setup_failed(error).await,
             None => {}
         }
     }
 
-    /// Checks with the cluster whether the topic was re-created, which retires this lane.
-    async fn is_recreated(&self, seen: Option<u64>) -> bool {
-        if !self.lane.is_retired() {
+    /// Checks with the cluster whether the topic was re-created, which retires this accumulator.
+    async fn is_topic_recreated(&self, seen: Option<u64>) -> bool {
+        if !self.accumulator.is_retired() {
             self.until_deadline(self.router.refresh(seen)).await;
         }
-        self.lane.is_retired()
+        self.accumulator.is_retired()
     }
 
     /// Whether the error comes from a topic that was re-created with fewer partitions.
-    async fn has_shrunk(&self, error: &ClientError) -> bool {
-        error.reason() == Some("PARTITION_NOT_FOUND") && self.is_recreated(None).await
+    async fn is_partition_gone(&self, error: &ClientError) -> bool {
+        error.reason() == Some("PARTITION_NOT_FOUND") && self.is_topic_recreated(None).await
     }
 
     /// Removes all in-flight and queued batches, oldest first.
-    fn take_back(&mut self) -> Vec<rebatch::Unsent> {
-        let mut unsent = self.flight.take_back();
-        unsent.extend(self.lane.take_unsent());
+    fn drain_all_batches(&mut self) -> Vec<rebatch::UnsentBatch> {
+        let mut unsent = self.in_flight.drain_and_rewind();
+        unsent.extend(self.accumulator.take_unsent());
         unsent
     }
 
     /// After `BATCH_TOO_LARGE`, lowers the batch size and splits the waiting batches. Returns false if the refused batch has
     /// only one message, or if an earlier attempt may have stored it.
-    fn split_smaller(&mut self, error: &ClientError) -> bool {
-        let (Some("BATCH_TOO_LARGE"), Some(oldest)) = (error.reason(), self.flight.oldest()) else {
+    fn split_oversized_batches(&mut self, error: &ClientError) -> bool {
+        let (Some("BATCH_TOO_LARGE"), Some(oldest)) = (error.reason(), self.in_flight.oldest())
+        else {
             return false;
         };
-        if oldest.messages == 1 || oldest.outcome() == Outcome::Unknown {
+        if oldest.message_count == 1 || oldest.outcome() == Outcome::Unknown {
             return false;
         }
         let refused = oldest.len_bytes();
@@ -218,21 +229,21 @@ impl PartitionSender {
             .limit()
             .filter(|limit| *limit < refused)
             .unwrap_or(refused / 2);
-        self.lane
+        self.accumulator
             .shared
             .batch_bytes
             .fetch_min(limit, Ordering::Relaxed);
         let mut pieces = VecDeque::new();
-        for batch in self.take_back() {
-            let lane = &*self.lane;
-            rebatch::split(
-                lane,
+        for batch in self.drain_all_batches() {
+            let accumulator = &*self.accumulator;
+            rebatch::split_and_route(
+                accumulator,
                 batch,
-                |_| Ok(lane),
+                |_| Ok(accumulator),
                 |_, piece| pieces.push_back(piece),
             );
         }
-        self.lane.put_back(pieces);
+        self.accumulator.put_back(pieces);
         true
     }
 
@@ -240,69 +251,69 @@ impl PartitionSender {
     async fn send_and_receive(&mut self) {
         self.send_ready();
         let timer = self.next_timer();
-        let Some(link) = &mut self.link else {
+        let Some(link) = &mut self.stream else {
             return;
         };
         let server = Arc::clone(&link.address);
-        let may_resend = self.flight.awaits_answer()
-            && self.lane.shared.options.guarantee != Guarantee::AtMostOnce;
+        let may_resend = self.in_flight.awaits_reply()
+            && self.accumulator.shared.options.guarantee != Guarantee::AtMostOnce;
         tokio::select! {
             biased;
-            answer = link.answer() => match answer {
-                Ok(Reply::Stored(stored)) => self.stored(&stored).await,
-                Ok(Reply::Throttled(notice)) => self.throttled(notice),
-                Err(error) => self.stream_failed(error).await,
+            answer = link.next_reply() => match answer {
+                Ok(Reply::Stored(stored)) => self.on_acknowledged(&stored).await,
+                Ok(Reply::Throttled(notice)) => self.on_throttled(notice),
+                Err(error) => self.on_stream_failed(error).await,
             },
             error = self.client.server_down(&server, self.waiting_since), if may_resend => {
-                self.stream_failed(error).await;
+                self.on_stream_failed(error).await;
             }
-            () = self.lane.wake.notified() => {}
+            () = self.accumulator.wake_sender.notified() => {}
             () = sleep_until(timer) => self.check_stream_timeout().await,
         }
     }
 
     fn send_ready(&mut self) {
-        let Some(link) = &self.link else {
+        let Some(link) = &self.stream else {
             return;
         };
-        if self.client.free_stream_places() == 0 && link.opened.elapsed() >= MIN_STREAM_HOLD {
+        if self.client.free_stream_places() == 0 && link.opened_at.elapsed() >= MIN_STREAM_HOLD {
             self.draining = true;
         }
-        self.draining |= self.lane.is_retired();
-        let was_idle = !self.flight.awaits_answer();
+        self.draining |= self.accumulator.is_retired();
+        let was_idle = !self.in_flight.awaits_reply();
         while !self.draining {
-            while let Some(batch) = self.flight.next_for_stream(link.window_bytes) {
+            while let Some(batch) = self.in_flight.next_for_stream(link.window_bytes) {
                 link.send(batch);
             }
-            let next = match self.flight.send_window() {
+            let next = match self.in_flight.send_window() {
                 SendWindow::SendNow => {
-                    let idle = self.flight.is_empty();
-                    self.lane.next_batch(Instant::now(), idle)
+                    let idle = self.in_flight.is_empty();
+                    self.accumulator.next_batch(Instant::now(), idle)
                 }
                 // Only a full batch is prepared ahead; the open one keeps accumulating.
-                SendWindow::BuildAhead => self.lane.next_complete(),
-                SendWindow::None => None,
+                SendWindow::BuildAhead => self.accumulator.next_ready_batch(),
+                SendWindow::Full => None,
             };
             let Some(batch) = next else {
                 break;
             };
-            take(&self.lane, &mut self.flight, batch);
+            move_to_in_flight(&self.accumulator, &mut self.in_flight, batch);
         }
-        if was_idle && self.flight.awaits_answer() {
+        if was_idle && self.in_flight.awaits_reply() {
             self.waiting_since = Instant::now();
         }
-        if self.draining && !self.flight.awaits_answer() {
-            self.link = None;
+        if self.draining && !self.in_flight.awaits_reply() {
+            self.stream = None;
         }
     }
 
     /// The earliest of the delivery deadline, the end of the linger and the stream's timeout.
     fn next_timer(&self) -> Instant {
         let silence = self.stream_timeout();
-        let deadline = self.flight_deadline();
-        let due = match self.flight.send_window() {
-            SendWindow::SendNow if !self.draining => self.lane.linger_deadline(),
-            _ => self.lane.first_deadline(),
+        let deadline = self.in_flight_deadline();
+        let due = match self.in_flight.send_window() {
+            SendWindow::SendNow if !self.draining => self.accumulator.linger_deadline(),
+            _ => self.accumulator.first_deadline(),
         };
         let first = deadline.into_iter().chain(due).min();
         first.map_or(self.waiting_since + silence, |first| {
@@ -312,46 +323,46 @@ impl PartitionSender {
 
     /// How long the stream may go without a reply before it is closed.
     fn stream_timeout(&self) -> Duration {
-        if self.flight.awaits_answer() {
+        if self.in_flight.awaits_reply() {
             self.client.options().attempt_timeout
-        } else if self.client.free_stream_places() < FEW_STREAMS {
+        } else if self.client.free_stream_places() < LOW_FREE_STREAM_SLOTS {
             MIN_STREAM_HOLD
         } else {
-            IDLE_STREAM
+            STREAM_IDLE_TIMEOUT
         }
     }
 
     /// Closes the stream if a reply is overdue or the stream has been idle too long.
     async fn check_stream_timeout(&mut self) {
-        let Some(link) = &self.link else {
+        let Some(link) = &self.stream else {
             return;
         };
         if self.waiting_since.elapsed() < self.stream_timeout() {
             return;
         }
-        if self.flight.awaits_answer() {
+        if self.in_flight.awaits_reply() {
             let error = link.timeout_error();
-            self.stream_failed(error).await;
+            self.on_stream_failed(error).await;
         } else {
-            self.link = None;
+            self.stream = None;
         }
     }
 
     /// Handles a quota notice. The announced wait does not count towards the stream's timeout.
-    fn throttled(&mut self, notice: v1::SendStreamThrottled) {
+    fn on_throttled(&mut self, notice: v1::SendStreamThrottled) {
         self.waiting_since = Instant::now() + Duration::from_millis(notice.wait_ms.into());
         self.last_failure = None;
-        let throttle = &self.lane.shared.throttle;
-        throttle.pause(self.waiting_since, notice.quota_bytes_per_second);
+        let throttle = &self.accumulator.shared.throttle;
+        throttle.record_pause(self.waiting_since, notice.quota_bytes_per_second);
     }
 
-    async fn stored(&mut self, reply: &v1::SendResponse) {
-        let Some(link) = &mut self.link else {
+    async fn on_acknowledged(&mut self, reply: &v1::SendResponse) {
+        let Some(link) = &mut self.stream else {
             return;
         };
-        let Some(sent) = self.flight.stored() else {
-            let error = link.unexpected();
-            return self.stream_failed(error).await;
+        let Some(sent) = self.in_flight.pop_acknowledged() else {
+            let error = link.unexpected_reply_error();
+            return self.on_stream_failed(error).await;
         };
         if let Some(served_by) = &reply.served_by
             && link.leader_moved(served_by)
@@ -360,118 +371,127 @@ impl PartitionSender {
             self.draining = true;
         }
         self.waiting_since = Instant::now();
-        self.progress = Progress::default();
+        self.retry_state = Progress::default();
         self.last_failure = None;
-        let stored = Stored {
+        let stored = StoredAt {
             base_offset: reply.base_offset,
             timestamp_us: reply.base_timestamp_us,
             epoch: reply.leader_epoch,
         };
-        sent.context.span.record("tries", sent.tries);
+        sent.context.span.record("tries", sent.attempts);
         let answer = Ok(Some(stored));
-        self.lane.answer(&sent.context, sent.messages, answer);
-        self.lane.shared.spare.give(sent.into_batch());
+        self.accumulator
+            .complete_batch(&sent.context, sent.message_count, answer);
+        self.accumulator.shared.spare.recycle(sent.into_batch());
     }
 
     /// Handles the end of the stream. `error` refers to the oldest unacknowledged batch.
-    async fn stream_failed(&mut self, error: ClientError) {
-        self.link = None;
+    async fn on_stream_failed(&mut self, error: ClientError) {
+        self.stream = None;
         let verdict = match ErrorClass::of(&error) {
             // A named producer cannot bump its own epoch to restart its sequence, so it retries unchanged.
-            ErrorClass::Gap if !self.lane.shared.options.name.is_empty() => ErrorClass::Transient,
+            ErrorClass::SequenceGap if !self.accumulator.shared.options.name.is_empty() => {
+                ErrorClass::Transient
+            }
             verdict => verdict,
         };
-        match self.flight.stream_failed(verdict, error.outcome()) {
+        match self.in_flight.stream_failed(verdict, error.outcome()) {
             // Servers may close idle streams.
             RetryDecision::Resend if !self.has_work() => {}
-            RetryDecision::Resend => self.pause(error).await,
-            RetryDecision::Stored(sent) => self.lane.answer(&sent.context, sent.messages, Ok(None)),
-            RetryDecision::GiveUp if verdict == ErrorClass::Fatal => self.end(&error),
+            RetryDecision::Resend => self.back_off(error).await,
+            RetryDecision::AlreadyStored(sent) => {
+                self.accumulator
+                    .complete_batch(&sent.context, sent.message_count, Ok(None))
+            }
+            RetryDecision::GiveUp if verdict == ErrorClass::Fatal => self.stop_producer(&error),
             RetryDecision::GiveUp => {
-                if !self.split_smaller(&error) && !self.has_shrunk(&error).await {
-                    self.give_up(&error);
+                if !self.split_oversized_batches(&error) && !self.is_partition_gone(&error).await {
+                    self.fail_oldest_batch(&error);
                 }
             }
         }
     }
 
     /// Handles a failure to get a producer id or to open a stream.
-    async fn setup_failed(&mut self, error: ClientError) {
+    async fn on_setup_failed(&mut self, error: ClientError) {
         match ErrorClass::of(&error) {
-            ErrorClass::Fatal => self.end(&error),
-            ErrorClass::Refused if self.has_shrunk(&error).await => {}
-            ErrorClass::Refused => self.give_up(&error),
-            _ => self.pause(error).await,
+            ErrorClass::Fatal => self.stop_producer(&error),
+            ErrorClass::NonRetriable if self.is_partition_gone(&error).await => {}
+            ErrorClass::NonRetriable => self.fail_oldest_batch(&error),
+            _ => self.back_off(error).await,
         }
     }
 
     /// Records the error for routing, and backs off before the next attempt.
-    async fn pause(&mut self, error: ClientError) {
-        self.client.learn_from(&self.plan, &error);
+    async fn back_off(&mut self, error: ClientError) {
+        self.client.learn_from(&self.call_plan, &error);
         let pause = self
             .client
-            .prepare_next(&self.plan, &error, &mut self.progress);
-        self.last_failure = Some(self.progress.in_the_end(error));
+            .prepare_next(&self.call_plan, &error, &mut self.retry_state);
+        self.last_failure = Some(self.retry_state.in_the_end(error));
         self.until_deadline(sleep(pause)).await;
     }
 
     /// Stops the whole producer and fails all batches of this partition.
-    fn end(&mut self, error: &ClientError) {
-        let shared = &self.lane.shared;
+    fn stop_producer(&mut self, error: &ClientError) {
+        let shared = &self.accumulator.shared;
         let ended = error.clone().about(error.attempts(), Outcome::NotSent);
         let _ = shared.ended.set(ended);
-        while !self.flight.is_empty() {
-            self.fail_sent(error);
+        while !self.in_flight.is_empty() {
+            self.fail_oldest_in_flight(error);
         }
         self.fail_all_unsent(error);
     }
 
     fn fail_all_unsent(&self, error: &ClientError) {
-        while self.lane.first_deadline().is_some() {
-            self.fail_unsent(error);
+        while self.accumulator.first_deadline().is_some() {
+            self.fail_oldest_unsent(error);
         }
     }
 
     /// Fails the oldest batch and those that depend on it. With `stop_at_failure`, stops the producer.
-    fn give_up(&mut self, error: &ClientError) {
-        let stops = self.lane.shared.options.stop_at_failure;
-        match (stops, self.flight.is_empty()) {
-            (true, _) => self.end(error),
-            (false, true) => self.fail_unsent(error),
-            (false, false) => self.fail_sent(error),
+    fn fail_oldest_batch(&mut self, error: &ClientError) {
+        let stops = self.accumulator.shared.options.stop_at_failure;
+        match (stops, self.in_flight.is_empty()) {
+            (true, _) => self.stop_producer(error),
+            (false, true) => self.fail_oldest_unsent(error),
+            (false, false) => self.fail_oldest_in_flight(error),
         }
     }
 
     /// Fails the oldest in-flight batch and, if that one is in doubt, the sequenced batches sent after it.
-    fn fail_sent(&mut self, error: &ClientError) {
+    fn fail_oldest_in_flight(&mut self, error: &ClientError) {
         // Drop the stream, so that its outstanding replies are not matched to later batches.
-        self.link = None;
-        for sent in self.flight.give_up() {
+        self.stream = None;
+        for sent in self.in_flight.remove_failed() {
             let InFlightBatch {
-                tries,
+                attempts: tries,
                 context: cargo,
                 ..
             } = &sent;
             let error = error.clone().about(*tries, sent.outcome());
-            self.lane.answer(cargo, sent.messages, Err(error.into()));
+            self.accumulator
+                .complete_batch(cargo, sent.message_count, Err(error.into()));
         }
     }
 
     /// Fails the oldest queued batch.
-    fn fail_unsent(&self, error: &ClientError) {
-        if let Some(batch) = self.lane.take_oldest() {
+    fn fail_oldest_unsent(&self, error: &ClientError) {
+        if let Some(batch) = self.accumulator.take_oldest() {
             let error = error.clone().about(error.attempts(), Outcome::NotSent);
             let messages = batch.builder.count();
-            self.lane.answer(&batch.load, messages, Err(error.into()));
+            self.accumulator
+                .complete_batch(&batch.context, messages, Err(error.into()));
         }
     }
 
     fn fail_all(&mut self, error: &ProduceError) {
-        self.link = None;
-        while !self.flight.is_empty() {
-            for sent in self.flight.give_up() {
+        self.stream = None;
+        while !self.in_flight.is_empty() {
+            for sent in self.in_flight.remove_failed() {
                 let answer = Err(error.clone());
-                self.lane.answer(&sent.context, sent.messages, answer);
+                self.accumulator
+                    .complete_batch(&sent.context, sent.message_count, answer);
             }
         }
     }
@@ -480,7 +500,7 @@ impl PartitionSender {
     fn delivery_timeout_error(&self) -> ClientError {
         self.last_failure
             .clone()
-            .or_else(|| self.lane.shared.throttle.timeout_error())
+            .or_else(|| self.accumulator.shared.throttle.timeout_error())
             .unwrap_or_else(|| ClientError::timed_out(""))
     }
 }
@@ -488,18 +508,22 @@ impl PartitionSender {
 impl Drop for PartitionSender {
     /// Fails pending deliveries, so that no caller hangs if the runtime shuts down.
     fn drop(&mut self) {
-        self.lane.abandon();
-        self.router.lane_ended(&self.lane);
+        self.accumulator.abandon();
+        self.router.on_sender_ended(&self.accumulator);
     }
 }
 
 /// Builds a batch with the next sequence number and adds it to the in-flight batches.
-fn take(lane: &Accumulator, flight: &mut InFlightBatches<BatchContext>, batch: PendingBatch) {
+fn move_to_in_flight(
+    accumulator: &Accumulator,
+    flight: &mut InFlightBatches<BatchContext>,
+    batch: PendingBatch,
+) {
     let messages = batch.builder.count();
     let bytes = batch.builder.len_bytes();
-    batch.load.span.record("messages", messages);
-    batch.load.span.record("bytes", bytes);
-    if let Err((load, error)) = flight.add(batch.builder, batch.load) {
-        lane.answer(&load, messages, Err(error.into()));
+    batch.context.span.record("messages", messages);
+    batch.context.span.record("bytes", bytes);
+    if let Err((load, error)) = flight.add(batch.builder, batch.context) {
+        accumulator.complete_batch(&load, messages, Err(error.into()));
     }
 }

@@ -19,11 +19,11 @@ pub(super) struct Deadline(Instant);
 
 #[derive(Debug, Default)]
 struct State {
-    waits: bool,
+    extends_deadlines: bool,
     /// The end of the latest throttling pause.
     paused_until: Option<Instant>,
     /// Total time added to deadlines so far.
-    credit: Duration,
+    total_extension: Duration,
 }
 
 #[derive(Debug, Default)]
@@ -34,27 +34,30 @@ pub(super) struct Throttle {
 }
 
 impl Throttle {
-    pub fn set_waits(&self, waits: bool) {
-        self.state.lock().waits = waits;
+    pub fn set_extends_deadlines(&self, waits: bool) {
+        self.state.lock().extends_deadlines = waits;
     }
 
     pub fn deadline_in(&self, timeout: Duration) -> Deadline {
         let at = Instant::now() + timeout;
-        Deadline(at.checked_sub(self.state.lock().credit).unwrap_or(at))
+        Deadline(
+            at.checked_sub(self.state.lock().total_extension)
+                .unwrap_or(at),
+        )
     }
 
     /// The instant at which `deadline` expires, given the throttling so far.
     pub fn instant_of(&self, deadline: Deadline) -> Instant {
-        deadline.0 + self.state.lock().credit
+        deadline.0 + self.state.lock().total_extension
     }
 
     /// Records that a node delays a batch until `until`, under a quota of `quota` bytes per second.
-    pub fn pause(&self, until: Instant, quota: u64) {
+    pub fn record_pause(&self, until: Instant, quota: u64) {
         let mut state = self.state.lock();
         let now = Instant::now();
         let from = state.paused_until.map_or(now, |known| known.max(now));
-        if state.waits {
-            state.credit += until.saturating_duration_since(from);
+        if state.extends_deadlines {
+            state.total_extension += until.saturating_duration_since(from);
         }
         state.paused_until = Some(until.max(from));
         drop(state);
@@ -62,7 +65,7 @@ impl Throttle {
     }
 
     /// Waits until a batch has been throttled, and returns the quota.
-    pub async fn quota(&self) -> u64 {
+    pub async fn wait_for_quota(&self) -> u64 {
         let mut quota = self.quota.subscribe();
         // The sender is in `self`, so the wait cannot fail.
         let known = quota.wait_for(|quota| *quota > 0).await;

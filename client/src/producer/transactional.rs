@@ -48,14 +48,14 @@ impl Default for TransactionOptions {
 pub(super) struct Transaction {
     identity: v1::TransactionalIdentity,
     /// Set before the first request that may open the transaction at the coordinator.
-    begun: AtomicBool,
+    may_be_open: AtomicBool,
 }
 
 impl Transaction {
     fn new(identity: v1::TransactionalIdentity) -> Arc<Self> {
         Arc::new(Transaction {
             identity,
-            begun: AtomicBool::new(false),
+            may_be_open: AtomicBool::new(false),
         })
     }
 
@@ -66,7 +66,7 @@ impl Transaction {
         topic: &str,
         partition: u32,
     ) -> Result<ProducerIdentity, ClientError> {
-        self.begun.store(true, Ordering::Release);
+        self.may_be_open.store(true, Ordering::Release);
         client
             .transactions()
             .add(&self.identity, topic, partition)
@@ -74,7 +74,7 @@ impl Transaction {
         Ok(ProducerIdentity {
             producer_id: self.identity.producer_id,
             epoch: u16::try_from(self.identity.epoch).unwrap_or(u16::MAX),
-            remembered: REMEMBERED_BATCHES as u32,
+            dedup_window_batches: REMEMBERED_BATCHES as u32,
         })
     }
 }
@@ -115,7 +115,7 @@ pub struct TransactionalProducer {
     producers: Vec<Producer>,
     metadata: BTreeMap<String, (Instant, v1::Topic, BatchLimits)>,
     /// The last successful commit or abort request. `close` repeats it to wait for the markers.
-    last_end: Option<v1::EndTransactionRequest>,
+    last_end_request: Option<v1::EndTransactionRequest>,
 }
 
 impl Client {
@@ -143,7 +143,7 @@ impl Client {
             state: State::Writing,
             producers: Vec::new(),
             metadata: BTreeMap::new(),
-            last_end: None,
+            last_end_request: None,
         })
     }
 }
@@ -197,11 +197,11 @@ impl TransactionalProducer {
     ) -> Result<(), ClientError> {
         self.check_writing()?;
         // Set first, so that the transaction stays failed after an error or a cancellation.
-        self.state = State::Failed(out_of_order(
+        self.state = State::Failed(invalid_state_error(
             "the transaction's offsets were not stored: abort it",
         ));
-        for request in requests.map_err(out_of_order)? {
-            self.transaction.begun.store(true, Ordering::Release);
+        for request in requests.map_err(invalid_state_error)? {
+            self.transaction.may_be_open.store(true, Ordering::Release);
             self.client
                 .transactions()
                 .commit_offsets(&self.transaction.identity, request)
@@ -221,12 +221,12 @@ impl TransactionalProducer {
         if !was_in_doubt {
             self.check_writing()?;
             self.flush().await?;
-            if !self.transaction.begun.load(Ordering::Acquire) {
+            if !self.transaction.may_be_open.load(Ordering::Acquire) {
                 return Ok(());
             }
         }
         self.state = State::InDoubt;
-        let Err(error) = self.end(true).await else {
+        let Err(error) = self.end_transaction(true).await else {
             return Ok(());
         };
         let attempts = error.attempts();
@@ -245,7 +245,7 @@ impl TransactionalProducer {
     /// a commit of unknown outcome succeeded; [`commit`](Self::commit) then confirms it. After `PRODUCER_FENCED` this
     /// producer is unusable.
     pub async fn abort(&mut self) -> Result<(), ClientError> {
-        let aborted = out_of_order("the transaction is being aborted");
+        let aborted = invalid_state_error("the transaction is being aborted");
         for producer in self.producers.drain(..) {
             let _ = producer.shared.ended.set(aborted.clone());
         }
@@ -253,7 +253,7 @@ impl TransactionalProducer {
             self.state = State::Failed(aborted);
         }
         self.metadata.clear();
-        self.end(false).await
+        self.end_transaction(false).await
     }
 
     /// Aborts any open transaction, and waits until every partition has the last transaction's marker.
@@ -262,10 +262,10 @@ impl TransactionalProducer {
     /// As for [`abort`](Self::abort), or the wait failed. Committed transactions stay committed, and an open one is aborted
     /// when it times out.
     pub async fn close(mut self) -> Result<(), ClientError> {
-        if !self.producers.is_empty() || self.transaction.begun.load(Ordering::Acquire) {
+        if !self.producers.is_empty() || self.transaction.may_be_open.load(Ordering::Acquire) {
             self.abort().await?;
         }
-        let Some(mut request) = self.last_end.take() else {
+        let Some(mut request) = self.last_end_request.take() else {
             return Ok(());
         };
         request.wait_for_markers = true;
@@ -288,20 +288,20 @@ impl TransactionalProducer {
         {
             None => Ok(()),
             Some(ProduceError::Call(error)) => Err(self.fail(error)),
-            Some(other) => Err(self.fail(out_of_order(&format!(
+            Some(other) => Err(self.fail(invalid_state_error(&format!(
                 "a message of the transaction failed: {other}"
             )))),
         }
     }
 
-    async fn end(&mut self, commit: bool) -> Result<(), ClientError> {
+    async fn end_transaction(&mut self, commit: bool) -> Result<(), ClientError> {
         let request = v1::EndTransactionRequest {
             producer: Some(self.transaction.identity.clone()),
             commit,
             wait_for_markers: false,
         };
         self.transaction = Transaction::new(self.client.transactions().end(request.clone()).await?);
-        (self.state, self.last_end) = (State::Writing, Some(request));
+        (self.state, self.last_end_request) = (State::Writing, Some(request));
         self.producers.clear();
         Ok(())
     }
@@ -318,14 +318,14 @@ impl TransactionalProducer {
         match &self.state {
             State::Writing => Ok(()),
             State::Failed(error) => Err(error.clone()),
-            State::InDoubt => Err(out_of_order(
+            State::InDoubt => Err(invalid_state_error(
                 "the outcome of the last commit is unknown: commit again",
             )),
         }
     }
 }
 
-fn out_of_order(message: &str) -> ClientError {
+fn invalid_state_error(message: &str) -> ClientError {
     ClientError::local(
         Code::FailedPrecondition,
         "INVALID_TRANSACTION_STATE",

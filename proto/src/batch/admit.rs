@@ -29,9 +29,9 @@
 //! lower-numbered rule. It keeps the lowest-numbered violation, and skips the checks that could only find a higher one.
 
 use super::frame::{FrameIter, FrameView, Frames};
-use super::header::{BatchHeader, ChecksumInput, reserved_fault};
+use super::header::{BatchHeader, ChecksumInput, first_nonzero_reserved_byte};
 use super::marker::{Marker, Ticket};
-use super::producer::{ProducerHeaderError, ProducerStamp, StampWithFlags, TRANSACTIONAL};
+use super::producer::{ProducerHeaderError, ProducerStamp, StampWithFlags, TRANSACTIONAL_FLAG};
 use super::user_headers::{self, HeadersError};
 use super::{BatchError, HEADER_LEN, StampedBatch, TilingError};
 use crate::limits::BatchLimits;
@@ -127,11 +127,11 @@ pub enum StampError {
 pub struct AdmittedBatch {
     header: BatchHeader,
     blob: Bytes,
-    seal: ChecksumInput,
+    checksum_input: ChecksumInput,
     producer: Option<StampWithFlags>,
     ticket: Option<Ticket>,
-    matches_by_sequence: bool,
-    may_start_anywhere: bool,
+    dedups_by_sequence_only: bool,
+    allows_any_first_sequence: bool,
 }
 
 impl AdmittedBatch {
@@ -144,7 +144,7 @@ impl AdmittedBatch {
         partition_id: u64,
         limits: &BatchLimits,
     ) -> Result<Self, (AdmissionError, Bytes)> {
-        Self::admit_flags(bytes, partition_id, limits, 0)
+        Self::admit_with_flags(bytes, partition_id, limits, 0)
     }
 
     /// As [`AdmittedBatch::admit`], but the batch may be part of a transaction.
@@ -156,26 +156,26 @@ impl AdmittedBatch {
         partition_id: u64,
         limits: &BatchLimits,
     ) -> Result<Self, (AdmissionError, Bytes)> {
-        Self::admit_flags(bytes, partition_id, limits, TRANSACTIONAL)
+        Self::admit_with_flags(bytes, partition_id, limits, TRANSACTIONAL_FLAG)
     }
 
-    pub(super) fn admit_flags(
+    pub(super) fn admit_with_flags(
         bytes: Bytes,
         partition_id: u64,
         limits: &BatchLimits,
         allowed: u8,
     ) -> Result<Self, (AdmissionError, Bytes)> {
-        match inspect(&bytes, limits, allowed) {
+        match validate_batch(&bytes, limits, allowed) {
             Ok((mut header, seal, producer)) => {
                 header.partition_id = partition_id;
                 Ok(Self {
                     header,
                     blob: bytes.slice(HEADER_LEN..),
-                    seal,
+                    checksum_input: seal,
                     producer,
                     ticket: None,
-                    matches_by_sequence: false,
-                    may_start_anywhere: false,
+                    dedups_by_sequence_only: false,
+                    allows_any_first_sequence: false,
                 })
             }
             Err(error) => Err((error, bytes)),
@@ -189,16 +189,16 @@ impl AdmittedBatch {
     /// # Errors
     /// As [`StampedBatch::verify_unbound`].
     pub fn restored(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
-        let (mut header, seal) = super::stamp::verify_whole(&bytes)?;
+        let (mut header, seal) = super::stamp::verify_batch(&bytes)?;
         header.partition_id = partition_id;
         Ok(Self {
             header,
             blob: bytes.slice(HEADER_LEN..),
-            seal,
+            checksum_input: seal,
             producer: None,
             ticket: None,
-            matches_by_sequence: false,
-            may_start_anywhere: false,
+            dedups_by_sequence_only: false,
+            allows_any_first_sequence: false,
         })
     }
 
@@ -208,41 +208,41 @@ impl AdmittedBatch {
     }
 
     /// A batch whose frames the server wrote itself, from a Kafka producer's records.
-    pub(super) fn assembled(
+    pub(super) fn from_assembled(
         header: BatchHeader,
         blob: Bytes,
         seal: ChecksumInput,
     ) -> Result<Self, ProducerHeaderError> {
         let frames = FrameIter::new(&blob, header.message_count);
-        let producer = ProducerStamp::of_frames(frames, TRANSACTIONAL)?;
+        let producer = ProducerStamp::from_frames(frames, TRANSACTIONAL_FLAG)?;
         Ok(Self {
             header,
             blob,
-            seal,
+            checksum_input: seal,
             producer,
             ticket: None,
-            matches_by_sequence: true,
-            may_start_anywhere: false,
+            dedups_by_sequence_only: true,
+            allows_any_first_sequence: false,
         })
     }
 
     /// Whether a recent batch with the same sequence range makes this one a duplicate, even if their bytes differ. True for
     /// Kafka producers, some of which give a retry new timestamps.
     pub fn matches_by_sequence(&self) -> bool {
-        self.matches_by_sequence
+        self.dedups_by_sequence_only
     }
 
     /// Lets a partition that does not know the producer accept this batch at any sequence. Only safe if the producer has no
     /// earlier batch to retry.
     #[must_use]
     pub fn starting_anywhere(mut self) -> Self {
-        self.may_start_anywhere = true;
+        self.allows_any_first_sequence = true;
         self
     }
 
     /// Whether a partition that does not know the producer may accept this batch at any sequence.
     pub fn may_start_anywhere(&self) -> bool {
-        self.may_start_anywhere
+        self.allows_any_first_sequence
     }
 
     /// The header as the producer sent it, with the partition id filled in. The checksum is not updated for that yet.
@@ -281,7 +281,8 @@ impl AdmittedBatch {
 
     /// The transaction marker, if this batch was built by [`Marker::batch`].
     pub fn marker(&self) -> Option<Marker> {
-        self.is_transactional().then(|| Marker::of(self.frames()))?
+        self.is_transactional()
+            .then(|| Marker::from_frames(self.frames()))?
     }
 
     /// Notes that the coordinator confirmed the batch's transaction after `ticket` was taken.
@@ -299,7 +300,7 @@ impl AdmittedBatch {
     /// The checksum that [`AdmittedBatch::stamp`] would give the batch at this offset and timestamp. It equals the checksum of
     /// the batch stored there only if this one is a retry of it.
     pub fn checksum_at(&self, base_offset: u64, base_timestamp: u64) -> u64 {
-        self.seal.checksum_with(&BatchHeader {
+        self.checksum_input.checksum_of_copy(&BatchHeader {
             base_offset,
             base_timestamp,
             ..self.header
@@ -326,19 +327,19 @@ impl AdmittedBatch {
             };
             return Err((error, self));
         }
-        let mut seal = self.seal;
+        let mut seal = self.checksum_input;
         header.batch_checksum = seal.checksum(&header);
         Ok(StampedBatch::from_stamped(header, self.blob))
     }
 }
 
-fn inspect(
+fn validate_batch(
     bytes: &[u8],
     limits: &BatchLimits,
     allowed_flags: u8,
 ) -> Result<(BatchHeader, ChecksumInput, Option<StampWithFlags>), AdmissionError> {
-    let header = inspect_header(bytes, limits)?;
-    let mut seal = inspect_frames(&header, &bytes[HEADER_LEN..], limits)?;
+    let header = validate_header(bytes, limits)?;
+    let mut seal = validate_frames(&header, &bytes[HEADER_LEN..], limits)?;
     let computed = seal.checksum(&header);
     if computed != header.batch_checksum {
         return Err(AdmissionError::BatchChecksum {
@@ -360,12 +361,12 @@ fn inspect(
     }
     let frames = FrameIter::new(&bytes[HEADER_LEN..], header.message_count);
     let producer =
-        ProducerStamp::of_frames(frames, allowed_flags).map_err(AdmissionError::Producer)?;
+        ProducerStamp::from_frames(frames, allowed_flags).map_err(AdmissionError::Producer)?;
     Ok((header, seal, producer))
 }
 
 /// Checks admission rules 1 to 5.
-fn inspect_header(bytes: &[u8], limits: &BatchLimits) -> Result<BatchHeader, AdmissionError> {
+fn validate_header(bytes: &[u8], limits: &BatchLimits) -> Result<BatchHeader, AdmissionError> {
     let given = bytes.len() as u64;
     let Ok(header) = BatchHeader::decode(bytes) else {
         return Err(AdmissionError::TooShort { len: given });
@@ -387,7 +388,7 @@ fn inspect_header(bytes: &[u8], limits: &BatchLimits) -> Result<BatchHeader, Adm
             limit,
         });
     }
-    if let Some((at, value)) = reserved_fault(bytes) {
+    if let Some((at, value)) = first_nonzero_reserved_byte(bytes) {
         return Err(AdmissionError::Reserved { at, value });
     }
     if message_count == 0 {
@@ -403,21 +404,21 @@ fn inspect_header(bytes: &[u8], limits: &BatchLimits) -> Result<BatchHeader, Adm
 }
 
 /// Checks admission rules 6 to 10, in one pass over the frames.
-fn inspect_frames(
+fn validate_frames(
     header: &BatchHeader,
     blob: &[u8],
     limits: &BatchLimits,
 ) -> Result<ChecksumInput, AdmissionError> {
     let mut seal = ChecksumInput::for_frames(header.message_count, blob.len());
     let mut least_delta = u32::MAX;
-    let mut fault = LowestFault::default();
+    let mut fault = LowestRuleViolation::default();
     for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {
         let frame = frame?;
         seal.push(frame.checksum);
         least_delta = least_delta.min(frame.timestamp_delta);
-        fault.inspect(index, &frame, limits);
+        fault.check_frame(index, &frame, limits);
     }
-    if least_delta != 0 && fault.could_be_lowered_by(9) {
+    if least_delta != 0 && fault.is_lower_rule(9) {
         return Err(AdmissionError::NoEarliest { least: least_delta });
     }
     fault.0.map_or(Ok(seal), Err)
@@ -425,33 +426,33 @@ fn inspect_frames(
 
 /// The violation of the lowest-numbered rule so far. If several frames break that rule, the first frame's.
 #[derive(Default)]
-struct LowestFault(Option<AdmissionError>);
+struct LowestRuleViolation(Option<AdmissionError>);
 
-impl LowestFault {
-    fn could_be_lowered_by(&self, rule: u8) -> bool {
+impl LowestRuleViolation {
+    fn is_lower_rule(&self, rule: u8) -> bool {
         self.0.as_ref().is_none_or(|fault| rule < fault.rule())
     }
 
     #[inline]
-    fn inspect(&mut self, index: u32, frame: &FrameView<'_>, limits: &BatchLimits) {
-        if let Some(found) = self.find(index, frame, limits) {
+    fn check_frame(&mut self, index: u32, frame: &FrameView<'_>, limits: &BatchLimits) {
+        if let Some(found) = self.find_violation(index, frame, limits) {
             self.0 = Some(found);
         }
     }
 
     /// The lowest-numbered rule that the frame breaks, if below the one recorded.
     #[inline]
-    fn find(
+    fn find_violation(
         &self,
         index: u32,
         frame: &FrameView<'_>,
         limits: &BatchLimits,
     ) -> Option<AdmissionError> {
-        if self.could_be_lowered_by(7) && frame.offset_delta != index {
+        if self.is_lower_rule(7) && frame.offset_delta != index {
             let found = frame.offset_delta;
             return Some(AdmissionError::OffsetDelta { index, found });
         }
-        if self.could_be_lowered_by(8) {
+        if self.is_lower_rule(8) {
             let (stored, computed) = (frame.checksum, frame.computed_checksum());
             if stored != computed {
                 return Some(AdmissionError::FrameChecksum {
@@ -461,7 +462,7 @@ impl LowestFault {
                 });
             }
         }
-        if !frame.user_headers.is_empty() && self.could_be_lowered_by(10) {
+        if !frame.user_headers.is_empty() && self.is_lower_rule(10) {
             let checked = user_headers::check(frame.user_headers, limits);
             return checked
                 .err()

@@ -7,8 +7,8 @@
 //! checksums in one pass.
 
 use super::frame::{
-    CHECKSUM, CHECKSUMMED_FROM, FrameIter, ID, OFFSET_DELTA, PAYLOAD_LENGTH, TIMESTAMP_DELTA,
-    USER_HEADERS_LENGTH,
+    CHECKSUM_POS, CHECKSUMMED_FROM, FrameIter, ID_POS, OFFSET_DELTA_POS, PAYLOAD_LENGTH_POS,
+    TIMESTAMP_DELTA_POS, USER_HEADERS_LENGTH_POS,
 };
 use super::header::{BatchHeader, ChecksumInput};
 use super::producer::{self, ProducerStamp};
@@ -104,15 +104,23 @@ impl ProducerBatch {
             producer::value_position(first.user_headers).ok_or(BuildError::NoPlaceForStamp)?;
         let mut bytes = self.0.to_vec();
         let flags = first.user_headers[value + producer::VALUE_LEN - 1];
-        put(&mut bytes, headers_at + value, &stamp.encode_flags(flags));
+        write_at(
+            &mut bytes,
+            headers_at + value,
+            &stamp.encode_with_flags(flags),
+        );
         let end = headers_at + first.user_headers.len();
         let checksum = xxh3_64(&bytes[HEADER_LEN + CHECKSUMMED_FROM..end]);
-        put(&mut bytes, HEADER_LEN + CHECKSUM, &checksum.to_le_bytes());
+        write_at(
+            &mut bytes,
+            HEADER_LEN + CHECKSUM_POS,
+            &checksum.to_le_bytes(),
+        );
         let mut seal = ChecksumInput::for_frames(header.message_count, bytes.len());
         seal.push(checksum);
         frames.for_each(|frame| seal.push(frame.checksum));
         header.batch_checksum = seal.checksum(&header);
-        put(&mut bytes, 0, &header.encode());
+        write_at(&mut bytes, 0, &header.encode());
         Ok(Self(Bytes::from(bytes)))
     }
 }
@@ -125,21 +133,21 @@ pub struct BatchBuilder {
     bytes: Vec<u8>,
     /// For each message, its frame's position in `bytes` and its timestamp in microseconds.
     frames: Vec<(usize, u64)>,
-    earliest: u64,
-    latest: u64,
+    min_timestamp_us: u64,
+    max_timestamp_us: u64,
     /// Where the producer header goes; `None` for a batch without one.
-    producer: Option<ProducerHeaderSlot>,
+    producer_header_slot: Option<ProducerHeaderSlot>,
     /// The producer header's flags.
-    flags: u8,
+    producer_flags: u8,
 }
 
 /// Whether space for the producer header is reserved yet.
 #[derive(Clone, Copy, Debug)]
 enum ProducerHeaderSlot {
     /// Not yet: the first push adds it to the first frame.
-    Wanted,
+    Unreserved,
     /// The header's value begins at this byte of the batch.
-    At(usize),
+    ReservedAt(usize),
 }
 
 impl BatchBuilder {
@@ -148,10 +156,10 @@ impl BatchBuilder {
             limits,
             bytes: vec![0; HEADER_LEN],
             frames: Vec::new(),
-            earliest: u64::MAX,
-            latest: 0,
-            producer: None,
-            flags: 0,
+            min_timestamp_us: u64::MAX,
+            max_timestamp_us: 0,
+            producer_header_slot: None,
+            producer_flags: 0,
         }
     }
 
@@ -163,13 +171,13 @@ impl BatchBuilder {
 
     /// As [`BatchBuilder::for_producer`], for a batch that is part of a transaction.
     pub fn for_transaction(limits: BatchLimits) -> Self {
-        Self::with_flags(limits, producer::TRANSACTIONAL)
+        Self::with_flags(limits, producer::TRANSACTIONAL_FLAG)
     }
 
-    pub(super) fn with_flags(limits: BatchLimits, flags: u8) -> Self {
+    pub(super) fn with_flags(limits: BatchLimits, producer_flags: u8) -> Self {
         Self {
-            flags,
-            producer: Some(ProducerHeaderSlot::Wanted),
+            producer_flags,
+            producer_header_slot: Some(ProducerHeaderSlot::Unreserved),
             ..Self::new(limits)
         }
     }
@@ -218,13 +226,16 @@ impl BatchBuilder {
     /// The limit that the message would exceed, or the fault in its headers. The builder is then unchanged.
     pub fn push(&mut self, message: Message<'_>) -> Result<(), BuildError> {
         let time = message.origin_timestamp_us;
-        let (earliest, latest) = (self.earliest.min(time), self.latest.max(time));
+        let (earliest, latest) = (
+            self.min_timestamp_us.min(time),
+            self.max_timestamp_us.max(time),
+        );
         self.check_limits(&message, latest - earliest)?;
         let start = self.bytes.len();
         match self.put_frame(&message, start) {
             Ok(()) => {
                 self.frames.push((start, time));
-                (self.earliest, self.latest) = (earliest, latest);
+                (self.min_timestamp_us, self.max_timestamp_us) = (earliest, latest);
                 Ok(())
             }
             Err(error) => {
@@ -246,7 +257,7 @@ impl BatchBuilder {
         }
         let least = (self.bytes.len() + FRAME_HEADER_LEN).saturating_add(message.payload.len());
         // Include the headers in the reported size, as `put_frame` does when only they exceed the limit.
-        self.check_bytes(least).map_err(|full| match full {
+        self.check_batch_size(least).map_err(|full| match full {
             BuildError::BatchFull { bytes, limit } => BuildError::BatchFull {
                 bytes: bytes.saturating_add(self.headers_len(message) as u64),
                 limit,
@@ -257,13 +268,13 @@ impl BatchBuilder {
 
     fn headers_len(&self, message: &Message<'_>) -> usize {
         let own: usize = message.headers.iter().map(UserHeader::encoded_len).sum();
-        match self.producer {
-            Some(ProducerHeaderSlot::Wanted) => own + producer::header_len(),
+        match self.producer_header_slot {
+            Some(ProducerHeaderSlot::Unreserved) => own + producer::header_len(),
             _ => own,
         }
     }
 
-    fn check_bytes(&self, bytes: usize) -> Result<(), BuildError> {
+    fn check_batch_size(&self, bytes: usize) -> Result<(), BuildError> {
         let (bytes, limit) = (bytes as u64, self.limits.batch_bytes());
         if bytes > limit {
             return Err(BuildError::BatchFull { bytes, limit });
@@ -277,30 +288,32 @@ impl BatchBuilder {
         self.bytes.extend_from_slice(message.payload);
         let headers_at = self.bytes.len();
         user_headers::encode_into(message.headers, &mut self.bytes);
-        let place = match self.producer {
-            Some(ProducerHeaderSlot::Wanted) => Some(producer::reserve(&mut self.bytes)),
+        let place = match self.producer_header_slot {
+            Some(ProducerHeaderSlot::Unreserved) => {
+                Some(producer::reserve_producer_header(&mut self.bytes))
+            }
             _ => None,
         };
         let block = &self.bytes[headers_at..];
         user_headers::check(block, &self.limits).map_err(BuildError::UserHeaders)?;
         let block_len = block.len();
-        self.check_bytes(headers_at + block_len)?;
+        self.check_batch_size(headers_at + block_len)?;
         let index = self.count();
         let frame = &mut self.bytes[start..];
-        put(frame, ID, &message.id.to_le_bytes());
-        put(frame, OFFSET_DELTA, &index.to_le_bytes());
-        put(
+        write_at(frame, ID_POS, &message.id.to_le_bytes());
+        write_at(frame, OFFSET_DELTA_POS, &index.to_le_bytes());
+        write_at(
             frame,
-            USER_HEADERS_LENGTH,
+            USER_HEADERS_LENGTH_POS,
             &(block_len as u32).to_le_bytes(),
         );
-        put(
+        write_at(
             frame,
-            PAYLOAD_LENGTH,
+            PAYLOAD_LENGTH_POS,
             &(message.payload.len() as u32).to_le_bytes(),
         );
         if let Some(at) = place {
-            self.producer = Some(ProducerHeaderSlot::At(at));
+            self.producer_header_slot = Some(ProducerHeaderSlot::ReservedAt(at));
         }
         Ok(())
     }
@@ -310,8 +323,8 @@ impl BatchBuilder {
     /// # Errors
     /// [`BuildError::NoMessages`] if it is empty, [`BuildError::NoStamp`] if the builder reserved a producer header.
     pub fn build(self) -> Result<ProducerBatch, BuildError> {
-        match self.producer {
-            None => self.close(),
+        match self.producer_header_slot {
+            None => self.finish_batch(),
             Some(_) => Err(BuildError::NoStamp),
         }
     }
@@ -322,34 +335,38 @@ impl BatchBuilder {
     /// # Errors
     /// [`BuildError::NoMessages`] if it is empty, [`BuildError::NoPlaceForStamp`] if the builder reserved no producer header.
     pub fn build_stamped(mut self, stamp: ProducerStamp) -> Result<ProducerBatch, BuildError> {
-        match self.producer {
+        match self.producer_header_slot {
             None => Err(BuildError::NoPlaceForStamp),
-            Some(ProducerHeaderSlot::Wanted) => Err(BuildError::NoMessages),
-            Some(ProducerHeaderSlot::At(at)) => {
-                put(&mut self.bytes, at, &stamp.encode_flags(self.flags));
-                self.close()
+            Some(ProducerHeaderSlot::Unreserved) => Err(BuildError::NoMessages),
+            Some(ProducerHeaderSlot::ReservedAt(at)) => {
+                write_at(
+                    &mut self.bytes,
+                    at,
+                    &stamp.encode_with_flags(self.producer_flags),
+                );
+                self.finish_batch()
             }
         }
     }
 
-    fn close(mut self) -> Result<ProducerBatch, BuildError> {
+    fn finish_batch(mut self) -> Result<ProducerBatch, BuildError> {
         if self.frames.is_empty() {
             return Err(BuildError::NoMessages);
         }
-        let mut seal = self.close_frames();
+        let mut seal = self.finish_frames();
         let mut header = BatchHeader {
-            origin_timestamp: self.earliest,
+            origin_timestamp: self.min_timestamp_us,
             batch_length: self.len_bytes(),
             message_count: self.count(),
             ..BatchHeader::default()
         };
         header.batch_checksum = seal.checksum(&header);
-        put(&mut self.bytes, 0, &header.encode());
+        write_at(&mut self.bytes, 0, &header.encode());
         Ok(ProducerBatch(Bytes::from(self.bytes)))
     }
 
     /// Fills in each frame's timestamp delta and checksum.
-    fn close_frames(&mut self) -> ChecksumInput {
+    fn finish_frames(&mut self) -> ChecksumInput {
         let mut seal = ChecksumInput::for_frames(self.count(), self.bytes.len());
         for (at, &(start, time)) in self.frames.iter().enumerate() {
             let end = self
@@ -358,16 +375,16 @@ impl BatchBuilder {
                 .map_or(self.bytes.len(), |next| next.0);
             let frame = &mut self.bytes[start..end];
             // This always fits, because `push` refuses a longer time span.
-            let distance = (time - self.earliest) as u32;
-            put(frame, TIMESTAMP_DELTA, &distance.to_le_bytes());
+            let distance = (time - self.min_timestamp_us) as u32;
+            write_at(frame, TIMESTAMP_DELTA_POS, &distance.to_le_bytes());
             let checksum = xxh3_64(&frame[CHECKSUMMED_FROM..]);
-            put(frame, CHECKSUM, &checksum.to_le_bytes());
+            write_at(frame, CHECKSUM_POS, &checksum.to_le_bytes());
             seal.push(checksum);
         }
         seal
     }
 }
 
-fn put(out: &mut [u8], at: usize, field: &[u8]) {
+fn write_at(out: &mut [u8], at: usize, field: &[u8]) {
     out[at..at + field.len()].copy_from_slice(field);
 }

@@ -7,15 +7,15 @@ use super::{FRAME_HEADER_LEN, user_headers};
 use crate::wire::{u32_at, u64_at, u128_at};
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(super) const CHECKSUM: usize = 0;
+pub(super) const CHECKSUM_POS: usize = 0;
 /// A frame's checksum covers its bytes from this position on.
 pub(super) const CHECKSUMMED_FROM: usize = 8;
-pub(super) const ID: usize = 8;
-pub(super) const OFFSET_DELTA: usize = 24;
-pub(super) const TIMESTAMP_DELTA: usize = 28;
-pub(super) const USER_HEADERS_LENGTH: usize = 32;
-pub(super) const PAYLOAD_LENGTH: usize = 36;
-const RESERVED: usize = 40;
+pub(super) const ID_POS: usize = 8;
+pub(super) const OFFSET_DELTA_POS: usize = 24;
+pub(super) const TIMESTAMP_DELTA_POS: usize = 28;
+pub(super) const USER_HEADERS_LENGTH_POS: usize = 32;
+pub(super) const PAYLOAD_LENGTH_POS: usize = 36;
+const RESERVED_POS: usize = 40;
 
 /// How a batch's frames fail to fill the bytes after its header (the blob) exactly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -58,19 +58,19 @@ pub struct FrameView<'a> {
     pub payload: &'a [u8],
     /// The undecoded block of user headers; see [`user_headers::iter`].
     pub user_headers: &'a [u8],
-    covered: &'a [u8],
+    checksummed_bytes: &'a [u8],
 }
 
 impl<'a> FrameView<'a> {
     /// Computes the checksum of the frame's bytes, for comparing with the stored one.
     #[inline]
     pub fn computed_checksum(&self) -> u64 {
-        xxh3_64(self.covered)
+        xxh3_64(self.checksummed_bytes)
     }
 
     /// Bytes of the whole frame, its header included.
     pub fn len_bytes(&self) -> usize {
-        CHECKSUMMED_FROM + self.covered.len()
+        CHECKSUMMED_FROM + self.checksummed_bytes.len()
     }
 
     /// The user headers, decoded one by one.
@@ -94,7 +94,7 @@ impl<'a> FrameView<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Frames<'a> {
     blob: &'a [u8],
-    at: usize,
+    position: usize,
     index: u32,
     message_count: u32,
     done: bool,
@@ -104,7 +104,7 @@ impl<'a> Frames<'a> {
     pub(super) fn new(blob: &'a [u8], message_count: u32) -> Self {
         Self {
             blob,
-            at: 0,
+            position: 0,
             index: 0,
             message_count,
             done: false,
@@ -112,10 +112,10 @@ impl<'a> Frames<'a> {
     }
 
     #[inline(always)]
-    fn step(&mut self) -> Result<Option<FrameView<'a>>, TilingError> {
-        let rest = &self.blob[self.at..];
+    fn next_frame(&mut self) -> Result<Option<FrameView<'a>>, TilingError> {
+        let rest = &self.blob[self.position..];
         if self.index == self.message_count {
-            return self.at_end(rest.len());
+            return self.check_no_trailing_bytes(rest.len());
         }
         if rest.is_empty() {
             return Err(TilingError::TooFewFrames {
@@ -123,13 +123,13 @@ impl<'a> Frames<'a> {
                 found: self.index,
             });
         }
-        let frame = parse_frame(rest, self.index, self.at)?;
-        self.at += frame.len_bytes();
+        let frame = parse_frame(rest, self.index, self.position)?;
+        self.position += frame.len_bytes();
         self.index += 1;
         Ok(Some(frame))
     }
 
-    fn at_end(&self, left: usize) -> Result<Option<FrameView<'a>>, TilingError> {
+    fn check_no_trailing_bytes(&self, left: usize) -> Result<Option<FrameView<'a>>, TilingError> {
         if left == 0 {
             return Ok(None);
         }
@@ -149,7 +149,7 @@ impl<'a> Iterator for Frames<'a> {
         if self.done {
             return None;
         }
-        let item = self.step().transpose();
+        let item = self.next_frame().transpose();
         self.done = !matches!(item, Some(Ok(_)));
         item
     }
@@ -165,8 +165,8 @@ fn parse_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, Tili
             left: rest.len() as u64,
         });
     };
-    let payload_length = u32_at(header, PAYLOAD_LENGTH);
-    let user_headers_length = u32_at(header, USER_HEADERS_LENGTH);
+    let payload_length = u32_at(header, PAYLOAD_LENGTH_POS);
+    let user_headers_length = u32_at(header, USER_HEADERS_LENGTH_POS);
     // In 64 bits, so that two lengths of 4 GiB can't wrap to a small sum.
     let body_length = u64::from(payload_length) + u64::from(user_headers_length);
     if body_length > body.len() as u64 {
@@ -177,7 +177,7 @@ fn parse_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, Tili
             left: body.len() as u64,
         });
     }
-    let reserved = u64_at(header, RESERVED);
+    let reserved = u64_at(header, RESERVED_POS);
     if reserved != 0 {
         return Err(TilingError::Reserved {
             index,
@@ -186,13 +186,13 @@ fn parse_frame(rest: &[u8], index: u32, at: usize) -> Result<FrameView<'_>, Tili
     }
     let (payload, after) = body.split_at(payload_length as usize);
     Ok(FrameView {
-        checksum: u64_at(header, CHECKSUM),
-        id: u128_at(header, ID),
-        offset_delta: u32_at(header, OFFSET_DELTA),
-        timestamp_delta: u32_at(header, TIMESTAMP_DELTA),
+        checksum: u64_at(header, CHECKSUM_POS),
+        id: u128_at(header, ID_POS),
+        offset_delta: u32_at(header, OFFSET_DELTA_POS),
+        timestamp_delta: u32_at(header, TIMESTAMP_DELTA_POS),
         payload,
         user_headers: &after[..user_headers_length as usize],
-        covered: &rest[CHECKSUMMED_FROM..FRAME_HEADER_LEN + body_length as usize],
+        checksummed_bytes: &rest[CHECKSUMMED_FROM..FRAME_HEADER_LEN + body_length as usize],
     })
 }
 

@@ -8,14 +8,14 @@ use crate::limits::CEILING_MAX_BATCH_BYTES;
 use crate::wire::{u32_at, u64_at};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-const PARTITION_ID: usize = 0;
-const BASE_OFFSET: usize = 8;
-const BASE_TIMESTAMP: usize = 16;
-const ORIGIN_TIMESTAMP: usize = 24;
-const BATCH_LENGTH: usize = 32;
-const BATCH_CHECKSUM: usize = 40;
-const MESSAGE_COUNT: usize = 48;
-const RESERVED: usize = 52;
+const PARTITION_ID_POS: usize = 0;
+const BASE_OFFSET_POS: usize = 8;
+const BASE_TIMESTAMP_POS: usize = 16;
+const ORIGIN_TIMESTAMP_POS: usize = 24;
+const BATCH_LENGTH_POS: usize = 32;
+const BATCH_CHECKSUM_POS: usize = 40;
+const MESSAGE_COUNT_POS: usize = 48;
+const RESERVED_POS: usize = 52;
 
 /// The length of the header fields at the start of the batch checksum's input.
 const CHECKSUMMED_FIELDS_LEN: usize = 44;
@@ -49,13 +49,13 @@ impl BatchHeader {
             return Err(BatchError::TooShort { len: bytes.len() });
         }
         Ok(Self {
-            partition_id: u64_at(bytes, PARTITION_ID),
-            base_offset: u64_at(bytes, BASE_OFFSET),
-            base_timestamp: u64_at(bytes, BASE_TIMESTAMP),
-            origin_timestamp: u64_at(bytes, ORIGIN_TIMESTAMP),
-            batch_length: u64_at(bytes, BATCH_LENGTH),
-            batch_checksum: u64_at(bytes, BATCH_CHECKSUM),
-            message_count: u32_at(bytes, MESSAGE_COUNT),
+            partition_id: u64_at(bytes, PARTITION_ID_POS),
+            base_offset: u64_at(bytes, BASE_OFFSET_POS),
+            base_timestamp: u64_at(bytes, BASE_TIMESTAMP_POS),
+            origin_timestamp: u64_at(bytes, ORIGIN_TIMESTAMP_POS),
+            batch_length: u64_at(bytes, BATCH_LENGTH_POS),
+            batch_checksum: u64_at(bytes, BATCH_CHECKSUM_POS),
+            message_count: u32_at(bytes, MESSAGE_COUNT_POS),
         })
     }
 
@@ -78,7 +78,7 @@ impl BatchHeader {
                 ceiling: CEILING_MAX_BATCH_BYTES,
             });
         }
-        if let Some((at, value)) = reserved_fault(bytes) {
+        if let Some((at, value)) = first_nonzero_reserved_byte(bytes) {
             return Err(BatchError::Reserved { at, value });
         }
         if header.message_count == 0 {
@@ -97,13 +97,13 @@ impl BatchHeader {
     pub fn encode_into(&self, out: &mut [u8; HEADER_LEN]) {
         out.fill(0);
         let mut put = |at: usize, field: &[u8]| out[at..at + field.len()].copy_from_slice(field);
-        put(PARTITION_ID, &self.partition_id.to_le_bytes());
-        put(BASE_OFFSET, &self.base_offset.to_le_bytes());
-        put(BASE_TIMESTAMP, &self.base_timestamp.to_le_bytes());
-        put(ORIGIN_TIMESTAMP, &self.origin_timestamp.to_le_bytes());
-        put(BATCH_LENGTH, &self.batch_length.to_le_bytes());
-        put(BATCH_CHECKSUM, &self.batch_checksum.to_le_bytes());
-        put(MESSAGE_COUNT, &self.message_count.to_le_bytes());
+        put(PARTITION_ID_POS, &self.partition_id.to_le_bytes());
+        put(BASE_OFFSET_POS, &self.base_offset.to_le_bytes());
+        put(BASE_TIMESTAMP_POS, &self.base_timestamp.to_le_bytes());
+        put(ORIGIN_TIMESTAMP_POS, &self.origin_timestamp.to_le_bytes());
+        put(BATCH_LENGTH_POS, &self.batch_length.to_le_bytes());
+        put(BATCH_CHECKSUM_POS, &self.batch_checksum.to_le_bytes());
+        put(MESSAGE_COUNT_POS, &self.message_count.to_le_bytes());
     }
 
     /// The header as bytes.
@@ -136,10 +136,10 @@ impl BatchHeader {
 }
 
 /// The position and value of the first nonzero reserved byte. The caller has checked that `bytes` holds a whole header.
-pub(super) fn reserved_fault(bytes: &[u8]) -> Option<(usize, u8)> {
-    let reserved = bytes.get(RESERVED..HEADER_LEN)?;
+pub(super) fn first_nonzero_reserved_byte(bytes: &[u8]) -> Option<(usize, u8)> {
+    let reserved = bytes.get(RESERVED_POS..HEADER_LEN)?;
     let at = reserved.iter().position(|&byte| byte != 0)?;
-    Some((RESERVED + at, reserved[at]))
+    Some((RESERVED_POS + at, reserved[at]))
 }
 
 /// The input of a batch checksum: 44 bytes of header fields, then 8 per frame.
@@ -171,7 +171,7 @@ impl ChecksumInput {
     }
 
     /// As [`ChecksumInput::checksum`], but does not modify the buffer.
-    pub(super) fn checksum_with(&self, header: &BatchHeader) -> u64 {
+    pub(super) fn checksum_of_copy(&self, header: &BatchHeader) -> u64 {
         let mut hash = Xxh3::new();
         hash.update(&header.checksummed_fields());
         hash.update(&self.0[CHECKSUMMED_FIELDS_LEN..]);

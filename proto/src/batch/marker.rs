@@ -3,7 +3,7 @@
 //! A marker is a batch of one frame whose producer header has the transactional and the control flag. It takes one offset and
 //! no sequence number. Only a partition's leader builds markers; admission refuses them from clients.
 
-use super::producer::{CONTROL, ProducerStamp, TRANSACTIONAL};
+use super::producer::{CONTROL_FLAG, ProducerStamp, TRANSACTIONAL_FLAG};
 use super::{AdmittedBatch, BatchBuilder, FrameIter, Message, StampedBatch};
 use crate::envelope;
 use crate::limits::BatchLimits;
@@ -71,17 +71,20 @@ impl Marker {
             epoch: self.epoch,
             first_sequence: 0,
         };
-        let (limits, flags) = (BatchLimits::default(), TRANSACTIONAL | CONTROL);
+        let (limits, flags) = (BatchLimits::default(), TRANSACTIONAL_FLAG | CONTROL_FLAG);
         let mut builder = BatchBuilder::with_flags(limits, flags);
         builder.push(message).ok()?;
         let bytes = builder.build_stamped(stamp).ok()?.into_bytes();
-        AdmittedBatch::admit_flags(bytes, partition_id, &limits, flags).ok()
+        AdmittedBatch::admit_with_flags(bytes, partition_id, &limits, flags).ok()
     }
 
-    pub(super) fn of(mut frames: FrameIter<'_>) -> Option<Self> {
+    pub(super) fn from_frames(mut frames: FrameIter<'_>) -> Option<Self> {
         let frame = frames.next()?;
-        let header = ProducerStamp::of_headers(frame.user_headers, TRANSACTIONAL | CONTROL);
-        let (stamp, _) = header.ok()?.filter(|(_, flags)| flags & CONTROL != 0)?;
+        let header =
+            ProducerStamp::from_user_headers(frame.user_headers, TRANSACTIONAL_FLAG | CONTROL_FLAG);
+        let (stamp, _) = header
+            .ok()?
+            .filter(|(_, flags)| flags & CONTROL_FLAG != 0)?;
         let record: MarkerRecord = envelope::decode(Bytes::copy_from_slice(frame.payload)).ok()?;
         Some(Self {
             producer_id: stamp.producer_id,
@@ -126,7 +129,7 @@ impl TransactionFilter {
         let Some((stamp, flags)) = batch.producer_header() else {
             return true;
         };
-        if flags != TRANSACTIONAL {
+        if flags != TRANSACTIONAL_FLAG {
             return flags == 0;
         }
         let (id, offset) = (stamp.producer_id, batch.base_offset());

@@ -13,8 +13,8 @@ pub fn batches_in(pieces: &[Bytes]) -> Result<Vec<StampedBatch>, BatchError> {
     rest.retain(|piece| !piece.is_empty());
     let mut batches = Vec::new();
     while !rest.is_empty() {
-        let header = BatchHeader::decode_checked(&take(&mut rest, HEADER_LEN))?;
-        let blob = take(&mut rest, header.blob_length() as usize);
+        let header = BatchHeader::decode_checked(&take_bytes(&mut rest, HEADER_LEN))?;
+        let blob = take_bytes(&mut rest, header.blob_length() as usize);
         if blob.len() as u64 != header.blob_length() {
             return Err(BatchError::LengthMismatch {
                 batch_length: header.batch_length,
@@ -30,7 +30,7 @@ pub fn batches_in(pieces: &[Bytes]) -> Result<Vec<StampedBatch>, BatchError> {
 }
 
 /// Takes up to `len` bytes from a stack of pieces.
-fn take(stack: &mut Vec<Bytes>, len: usize) -> Bytes {
+fn take_bytes(stack: &mut Vec<Bytes>, len: usize) -> Bytes {
     let mut joined = Vec::new();
     while joined.len() < len
         && let Some(mut piece) = stack.pop()

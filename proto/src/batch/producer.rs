@@ -18,9 +18,9 @@ pub const MAX_PRODUCER_EPOCH: u16 = 32_767;
 pub const MAX_SEQUENCE: u32 = i32::MAX as u32;
 
 /// Flag: the batch is part of a transaction.
-pub(super) const TRANSACTIONAL: u8 = 1;
-/// Flag: the batch is a marker. Always set together with [`TRANSACTIONAL`].
-pub(super) const CONTROL: u8 = 2;
+pub(super) const TRANSACTIONAL_FLAG: u8 = 1;
+/// Flag: the batch is a marker. Always set together with [`TRANSACTIONAL_FLAG`].
+pub(super) const CONTROL_FLAG: u8 = 2;
 
 /// A decoded producer header: id, epoch and sequence, then the flags.
 pub(super) type StampWithFlags = (ProducerStamp, u8);
@@ -32,7 +32,7 @@ crate::envelope! {
         producer_id: u64,
         epoch: u16,
         first_sequence: u32,
-        /// [`TRANSACTIONAL`] and [`CONTROL`].
+        /// [`TRANSACTIONAL_FLAG`] and [`CONTROL_FLAG`].
         flags: u8,
     }
 }
@@ -80,10 +80,10 @@ pub const fn sequence_distance(from: u32, to: u32) -> u32 {
 impl ProducerStamp {
     /// Encodes the producer header's value, with no flags set.
     pub fn encode(self) -> Bytes {
-        self.encode_flags(0)
+        self.encode_with_flags(0)
     }
 
-    pub(super) fn encode_flags(self, flags: u8) -> Bytes {
+    pub(super) fn encode_with_flags(self, flags: u8) -> Bytes {
         envelope::encode(&ProducerRecord {
             producer_id: self.producer_id,
             epoch: self.epoch,
@@ -97,10 +97,10 @@ impl ProducerStamp {
     /// # Errors
     /// The value is malformed, has a flag set, or its epoch or sequence is out of range.
     pub fn decode(value: &[u8]) -> Result<Self, ProducerHeaderError> {
-        Self::decode_flags(value, 0).map(|(stamp, _)| stamp)
+        Self::decode_with_flags(value, 0).map(|(stamp, _)| stamp)
     }
 
-    fn decode_flags(value: &[u8], allowed: u8) -> Result<StampWithFlags, ProducerHeaderError> {
+    fn decode_with_flags(value: &[u8], allowed: u8) -> Result<StampWithFlags, ProducerHeaderError> {
         let record: ProducerRecord = envelope::decode(Bytes::copy_from_slice(value))
             .map_err(ProducerHeaderError::Envelope)?;
         let ProducerRecord {
@@ -132,17 +132,17 @@ impl ProducerStamp {
     }
 
     /// Reads the producer header from a batch's first frame; `None` if it has none. Flags outside `allowed` are an error.
-    pub(super) fn of_frames(
+    pub(super) fn from_frames(
         mut frames: FrameIter<'_>,
         allowed: u8,
     ) -> Result<Option<StampWithFlags>, ProducerHeaderError> {
         let first = frames.next();
         first.map_or(Ok(None), |frame| {
-            Self::of_headers(frame.user_headers, allowed)
+            Self::from_user_headers(frame.user_headers, allowed)
         })
     }
 
-    pub(super) fn of_headers(
+    pub(super) fn from_user_headers(
         block: &[u8],
         allowed: u8,
     ) -> Result<Option<StampWithFlags>, ProducerHeaderError> {
@@ -156,7 +156,7 @@ impl ProducerStamp {
             let kind = header.value_kind.0;
             return Err(ProducerHeaderError::Kind { kind });
         }
-        Self::decode_flags(header.value, allowed).map(Some)
+        Self::decode_with_flags(header.value, allowed).map(Some)
     }
 }
 
@@ -166,7 +166,7 @@ pub(super) fn header_len() -> usize {
 }
 
 /// Appends a producer header with a zeroed value to `out`. Returns the value's position.
-pub(super) fn reserve(out: &mut Vec<u8>) -> usize {
+pub(super) fn reserve_producer_header(out: &mut Vec<u8>) -> usize {
     let header = UserHeader::new(PRODUCER_HEADER_KEY, HeaderValue::Raw(&[0; VALUE_LEN]));
     user_headers::encode_into(&[header], out);
     out.len() - VALUE_LEN

@@ -7,7 +7,7 @@
 use super::frame::{FrameIter, Frames};
 use super::header::{BatchHeader, ChecksumInput};
 use super::marker::Marker;
-use super::producer::{CONTROL, ProducerStamp, StampWithFlags, TRANSACTIONAL};
+use super::producer::{CONTROL_FLAG, ProducerStamp, StampWithFlags, TRANSACTIONAL_FLAG};
 use super::{HEADER_LEN, TilingError};
 use bytes::Bytes;
 
@@ -63,7 +63,7 @@ pub struct StampedBatch {
     header_bytes: Bytes,
     blob: Bytes,
     /// Header and blob as one buffer, if they arrived that way.
-    whole: Option<Bytes>,
+    contiguous_bytes: Option<Bytes>,
 }
 
 impl PartialEq for StampedBatch {
@@ -88,7 +88,7 @@ impl StampedBatch {
             header,
             header_bytes: Bytes::copy_from_slice(&header.encode()),
             blob,
-            whole: None,
+            contiguous_bytes: None,
         }
     }
 
@@ -114,7 +114,7 @@ impl StampedBatch {
     /// # Errors
     /// The first check that fails.
     pub fn verify_unbound(bytes: Bytes) -> Result<Self, BatchError> {
-        let (header, _) = verify_whole(&bytes)?;
+        let (header, _) = verify_batch(&bytes)?;
         Ok(Self::from_checked(header, bytes))
     }
 
@@ -124,7 +124,7 @@ impl StampedBatch {
     /// # Errors
     /// The first check that fails.
     pub fn from_contiguous(bytes: Bytes) -> Result<Self, BatchError> {
-        let header = whole_header(&bytes)?;
+        let header = decode_header_and_check_length(&bytes)?;
         for frame in Frames::new(&bytes[HEADER_LEN..], header.message_count) {
             frame?;
         }
@@ -136,7 +136,7 @@ impl StampedBatch {
             header,
             header_bytes: bytes.slice(..HEADER_LEN),
             blob: bytes.slice(HEADER_LEN..),
-            whole: Some(bytes),
+            contiguous_bytes: Some(bytes),
         }
     }
 
@@ -213,16 +213,16 @@ impl StampedBatch {
 
     /// The transaction marker, if this is a control batch. Applications must not see those.
     pub fn marker(&self) -> Option<Marker> {
-        Marker::of(self.frames())
+        Marker::from_frames(self.frames())
     }
 
     pub(super) fn producer_header(&self) -> Option<StampWithFlags> {
-        ProducerStamp::of_frames(self.frames(), TRANSACTIONAL | CONTROL).ok()?
+        ProducerStamp::from_frames(self.frames(), TRANSACTIONAL_FLAG | CONTROL_FLAG).ok()?
     }
 
     /// The batch in one buffer. Copies if header and blob are separate, as after stamping; otherwise shares the bytes.
     pub fn to_contiguous(&self) -> Bytes {
-        if let Some(whole) = &self.whole {
+        if let Some(whole) = &self.contiguous_bytes {
             return whole.clone();
         }
         let mut out = Vec::with_capacity(HEADER_LEN + self.blob.len());
@@ -259,7 +259,7 @@ impl BatchHeader {
 }
 
 /// Decodes and validates the header, and checks that `bytes` has exactly the batch's length.
-fn whole_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
+fn decode_header_and_check_length(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     let header = BatchHeader::decode_checked(bytes)?;
     let given = bytes.len() as u64;
     if header.batch_length != given {
@@ -272,8 +272,8 @@ fn whole_header(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
 }
 
 /// Verifies the header, the frame structure, and the frame and batch checksums.
-pub(super) fn verify_whole(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput), BatchError> {
-    let header = whole_header(bytes)?;
+pub(super) fn verify_batch(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput), BatchError> {
+    let header = decode_header_and_check_length(bytes)?;
     let mut seal = verify_frames(&header, &bytes[HEADER_LEN..])?;
     let computed = seal.checksum(&header);
     if computed != header.batch_checksum {
@@ -332,7 +332,7 @@ impl SplitBatches {
         &self.rest
     }
 
-    fn cut(&mut self) -> Result<Bytes, BatchError> {
+    fn split_next_batch(&mut self) -> Result<Bytes, BatchError> {
         let batch_length = peek_length(&self.rest)?;
         match usize::try_from(batch_length) {
             Ok(length) if length <= self.rest.len() => Ok(self.rest.split_to(length)),
@@ -351,7 +351,7 @@ impl Iterator for SplitBatches {
         if self.rest.is_empty() {
             return None;
         }
-        let item = self.cut();
+        let item = self.split_next_batch();
         if item.is_err() {
             self.rest.clear();
         }

@@ -48,12 +48,12 @@ impl HeaderKind {
 
     /// The kind's name, or `None` for one that this build does not know.
     pub const fn name(self) -> Option<&'static str> {
-        const NAMES: [&str; 16] = [
+        const KIND_NAMES: [&str; 16] = [
             "", "raw", "string", "bool", "int8", "int16", "int32", "int64", "int128", "uint8",
             "uint16", "uint32", "uint64", "uint128", "float32", "float64",
         ];
         match self.0 {
-            1..=15 => Some(NAMES[self.0 as usize]),
+            1..=15 => Some(KIND_NAMES[self.0 as usize]),
             _ => None,
         }
     }
@@ -187,7 +187,7 @@ impl<'a> HeaderValue<'a> {
     }
 
     /// Calls `with` on the encoded data, without kind and length.
-    fn with_data<R>(&self, with: impl FnOnce(&[u8]) -> R) -> R {
+    fn with_encoded_data<R>(&self, with: impl FnOnce(&[u8]) -> R) -> R {
         match self {
             Self::Raw(data) | Self::Other(_, data) => with(data),
             Self::String(text) => with(text.as_bytes()),
@@ -207,9 +207,9 @@ impl<'a> HeaderValue<'a> {
         }
     }
 
-    fn put(&self, out: &mut Vec<u8>) {
+    fn encode_into(&self, out: &mut Vec<u8>) {
         out.push(self.kind().0);
-        self.with_data(|data| {
+        self.with_encoded_data(|data| {
             out.extend_from_slice(&wire_len(data.len()).to_le_bytes());
             out.extend_from_slice(data);
         });
@@ -239,7 +239,7 @@ impl<'a> UserHeader<'a> {
 
     /// The header's encoded length in bytes.
     pub fn encoded_len(&self) -> usize {
-        let len = |field: &HeaderValue<'_>| FIELD_HEADER_LEN + field.with_data(<[u8]>::len);
+        let len = |field: &HeaderValue<'_>| FIELD_HEADER_LEN + field.with_encoded_data(<[u8]>::len);
         len(&self.key) + len(&self.value)
     }
 }
@@ -247,8 +247,8 @@ impl<'a> UserHeader<'a> {
 /// Appends the headers' block to `out`. Checks nothing; see [`check`].
 pub fn encode_into(headers: &[UserHeader<'_>], out: &mut Vec<u8>) {
     for header in headers {
-        header.key.put(out);
-        header.value.put(out);
+        header.key.encode_into(out);
+        header.value.encode_into(out);
     }
 }
 
@@ -281,7 +281,7 @@ impl<'a> UserHeaderView<'a> {
 
 /// Iterates over a block of user headers, and ends after the first error.
 pub fn iter(block: &[u8]) -> UserHeaderIter<'_> {
-    UserHeaderIter { block, at: 0 }
+    UserHeaderIter { block, position: 0 }
 }
 
 /// The first header of a block whose key is the string `key`. A malformed block is searched up to
@@ -304,8 +304,8 @@ pub fn check(block: &[u8], limits: &BatchLimits) -> Result<(), HeadersError> {
         });
     }
     let mut headers = iter(block);
-    while headers.at < block.len() {
-        headers.pair(limits.max_header_field_bytes)?;
+    while headers.position < block.len() {
+        headers.read_key_value(limits.max_header_field_bytes)?;
     }
     Ok(())
 }
@@ -314,17 +314,17 @@ pub fn check(block: &[u8], limits: &BatchLimits) -> Result<(), HeadersError> {
 #[derive(Clone, Debug)]
 pub struct UserHeaderIter<'a> {
     block: &'a [u8],
-    at: usize,
+    position: usize,
 }
 
 impl<'a> UserHeaderIter<'a> {
-    fn pair(&mut self, field_limit: u32) -> Result<UserHeaderView<'a>, HeadersError> {
-        let key_at = self.at as u64;
-        let (key_kind, key) = self.field(field_limit)?;
-        if self.at == self.block.len() {
+    fn read_key_value(&mut self, field_limit: u32) -> Result<UserHeaderView<'a>, HeadersError> {
+        let key_at = self.position as u64;
+        let (key_kind, key) = self.read_field(field_limit)?;
+        if self.position == self.block.len() {
             return Err(HeadersError::KeyWithoutValue { at: key_at });
         }
-        let (value_kind, value) = self.field(field_limit)?;
+        let (value_kind, value) = self.read_field(field_limit)?;
         Ok(UserHeaderView {
             key_kind,
             key,
@@ -333,9 +333,9 @@ impl<'a> UserHeaderIter<'a> {
         })
     }
 
-    fn field(&mut self, limit: u32) -> Result<(HeaderKind, &'a [u8]), HeadersError> {
-        let at = self.at as u64;
-        let rest = &self.block[self.at..];
+    fn read_field(&mut self, limit: u32) -> Result<(HeaderKind, &'a [u8]), HeadersError> {
+        let at = self.position as u64;
+        let rest = &self.block[self.position..];
         let Some((head, data)) = rest.split_at_checked(FIELD_HEADER_LEN) else {
             let left = rest.len() as u64;
             return Err(HeadersError::FieldHeaderCut { at, left });
@@ -347,7 +347,7 @@ impl<'a> UserHeaderIter<'a> {
             let left = data.len() as u64;
             return Err(HeadersError::FieldCut { at, len, left });
         };
-        self.at += FIELD_HEADER_LEN + data.len();
+        self.position += FIELD_HEADER_LEN + data.len();
         Ok((kind, data))
     }
 }
@@ -373,13 +373,13 @@ impl<'a> Iterator for UserHeaderIter<'a> {
     type Item = Result<UserHeaderView<'a>, HeadersError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.at >= self.block.len() {
+        if self.position >= self.block.len() {
             return None;
         }
         // Readers accept fields of any length. Limits apply only at admission, and may have been different then.
-        let item = self.pair(u32::MAX);
+        let item = self.read_key_value(u32::MAX);
         if item.is_err() {
-            self.at = self.block.len();
+            self.position = self.block.len();
         }
         Some(item)
     }

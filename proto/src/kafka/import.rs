@@ -160,10 +160,10 @@ impl RecordBatch {
             if index == 0
                 && let Some(producer) = &self.producer
             {
-                out.header(PRODUCER_HEADER_KEY.as_bytes(), &envelope::encode(producer));
+                out.add_header(PRODUCER_HEADER_KEY.as_bytes(), &envelope::encode(producer));
             }
             check_fits(&out, 0, limit)?;
-            out.end();
+            out.end_frame();
         }
         out.finish(options.partition_id, origin_us)
             .map_err(RecordError::Producer)
@@ -298,9 +298,9 @@ impl<'a> Record<'a> {
         };
         let (key, value) = (self.key.unwrap_or_default(), self.value.unwrap_or_default());
         check_fits(out, key.len() + value.len() + self.headers.0.len(), limit)?;
-        out.begin(delta, value);
+        out.begin_frame(delta, value);
         if !key.is_empty() {
-            out.header(KEY_HEADER.as_bytes(), key);
+            out.add_header(KEY_HEADER.as_bytes(), key);
         }
         let displaced = self.write_headers(out, limit)?;
         let (null_value, empty_key) = (self.value.is_none(), self.key.is_some() && key.is_empty());
@@ -317,7 +317,7 @@ impl<'a> Record<'a> {
                 timestamp_ms,
                 headers: displaced.into(),
             };
-            out.header(EXTRA_HEADER.as_bytes(), &envelope::encode_checked(&extra));
+            out.add_header(EXTRA_HEADER.as_bytes(), &envelope::encode_checked(&extra));
         }
         Ok(())
     }
@@ -333,7 +333,7 @@ impl<'a> Record<'a> {
                 && !name.starts_with(RESERVED_PREFIX)
                 && str::from_utf8(name).is_ok();
             match value {
-                Some(value) if plain_name && !value.is_empty() => out.header(name, value),
+                Some(value) if plain_name && !value.is_empty() => out.add_header(name, value),
                 _ => {
                     put_varint(&mut displaced, position as i64);
                     put_nullable(&mut displaced, Some(name));

@@ -5,7 +5,7 @@
 //! follower holds no memory while it waits, and pays afterwards for what it really got. Several readers that wait for the same
 //! moment overdraw by one read each; the debt is worked off before the next.
 //!
-//! The limit is lifted for a Raft group whose quorum needs a lagging replica ([`QuorumWatch`]): its writes wait for that catch-up.
+//! The limit is lifted for a Raft group whose quorum needs a lagging replica ([`QuorumMonitor`]): its writes wait for that catch-up.
 //! Reads for the learners of a partition are charged to the move throttle instead.
 
 use std::sync::Arc;
@@ -25,9 +25,9 @@ use crate::journal::Journal;
 use crate::rpc::PeerTable;
 
 /// How often a throttled read checks whether the quorum needs it.
-const QUORUM_CHECK_EVERY: Duration = Duration::from_millis(100);
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// An entry that stays uncommitted for this long shows that the in-sync replicas are not enough.
-const STALLED_AFTER: Duration = Duration::from_secs(1);
+const COMMIT_STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A byte rate limit that the catch-up reads of a node share.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl CatchUpLimit {
     }
 
     /// Waits until the rate allows another read.
-    pub(crate) async fn ready(&self) {
+    pub(crate) async fn wait_until_allowed(&self) {
         loop {
             let paid_at = *self.next_read_at.lock();
             match paid_at {
@@ -59,7 +59,7 @@ impl CatchUpLimit {
 
     /// How much of `max_bytes` to read at once: about 8 ms of the rate, and at least 32 KiB. Other groups' appends queue after a
     /// request on the link and the disk, so small ones delay them less.
-    pub(crate) fn slice(&self, max_bytes: u64) -> u64 {
+    pub(crate) fn read_chunk_bytes(&self, max_bytes: u64) -> u64 {
         match self.bytes_per_second.load(Ordering::Relaxed) {
             0 => max_bytes,
             rate => (rate / 128).max(32 << 10).min(max_bytes),
@@ -98,16 +98,16 @@ impl Groups {
 }
 
 /// Tells a leader whether it can commit without its lagging replicas.
-pub(crate) struct QuorumWatch {
+pub(crate) struct QuorumMonitor {
     metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
     peers: Arc<PeerTable>,
     /// `None` for the controller, whose learners serve requests.
     move_throttle: Option<Arc<CatchUpLimit>>,
     /// The index of an uncommitted entry, and when it was first seen.
-    uncommitted: Mutex<Option<(u64, Instant)>>,
+    oldest_seen_uncommitted: Mutex<Option<(u64, Instant)>>,
 }
 
-impl QuorumWatch {
+impl QuorumMonitor {
     pub(crate) fn new(
         metrics: WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
         groups: &Groups,
@@ -117,7 +117,7 @@ impl QuorumWatch {
             metrics,
             peers: Arc::clone(&groups.peers),
             move_throttle: (group != 0).then(|| Arc::clone(&groups.move_throttle)),
-            uncommitted: Mutex::new(None),
+            oldest_seen_uncommitted: Mutex::new(None),
         }
     }
 
@@ -125,7 +125,7 @@ impl QuorumWatch {
     pub(crate) async fn throttle_learners(&self, index: u64) -> Option<&CatchUpLimit> {
         let throttle = self.move_throttle.as_deref()?;
         while self.only_learners_need(index) {
-            if tokio::time::timeout(QUORUM_CHECK_EVERY, throttle.ready())
+            if tokio::time::timeout(QUORUM_CHECK_INTERVAL, throttle.wait_until_allowed())
                 .await
                 .is_ok()
             {
@@ -153,13 +153,13 @@ impl QuorumWatch {
     }
 
     /// Completes when the quorum needs a lagging replica.
-    pub(crate) async fn needs_lagging_replica(&self, journal: &Journal) {
+    pub(crate) async fn wait_until_lagging_replica_needed(&self, journal: &Journal) {
         loop {
             let metrics = self.metrics.borrow_watched().clone();
-            if !self.has_quorum_in_sync(&metrics, journal) || self.is_stalled(&metrics) {
+            if !self.has_quorum_in_sync(&metrics, journal) || self.is_commit_stalled(&metrics) {
                 return;
             }
-            tokio::time::sleep(QUORUM_CHECK_EVERY).await;
+            tokio::time::sleep(QUORUM_CHECK_INTERVAL).await;
         }
     }
 
@@ -185,19 +185,19 @@ impl QuorumWatch {
         })
     }
 
-    /// Whether an entry has stayed uncommitted for [`STALLED_AFTER`]. A replica can be in sync on a live node and still
+    /// Whether an entry has stayed uncommitted for [`COMMIT_STALL_TIMEOUT`]. A replica can be in sync on a live node and still
     /// acknowledge nothing, because it is closed or its disk is full.
-    fn is_stalled(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+    fn is_commit_stalled(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let committed = metrics.local_committed.as_ref().map(|id| id.index);
         let is_pending = |(index, _): &(u64, Instant)| Some(*index) > committed;
         let last = metrics.last_log_index.map(|index| (index, Instant::now()));
-        let mut uncommitted = self.uncommitted.lock();
+        let mut uncommitted = self.oldest_seen_uncommitted.lock();
         *uncommitted = uncommitted.filter(is_pending).or(last.filter(is_pending));
-        uncommitted.is_some_and(|(_, since)| since.elapsed() >= STALLED_AFTER)
+        uncommitted.is_some_and(|(_, since)| since.elapsed() >= COMMIT_STALL_TIMEOUT)
     }
 }
 
-impl std::fmt::Debug for QuorumWatch {
+impl std::fmt::Debug for QuorumMonitor {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("QuorumWatch").finish_non_exhaustive()
     }
@@ -210,10 +210,10 @@ mod tests {
     async fn time_of(limit: &CatchUpLimit, reads: u64, bytes: u64) -> Duration {
         let begin = Instant::now();
         for _ in 0..reads {
-            limit.ready().await;
+            limit.wait_until_allowed().await;
             limit.charge(bytes);
         }
-        limit.ready().await;
+        limit.wait_until_allowed().await;
         begin.elapsed()
     }
 

@@ -196,7 +196,7 @@ pub(crate) enum CodecError {
     #[error("found entry {index}, expected entry {expected}")]
     UnexpectedIndex { index: u64, expected: u64 },
     #[error("index {0} is the highest possible, so no entry can follow it")]
-    LastIndex(u64),
+    IndexOverflow(u64),
     #[error("entry {index} has kind {kind}, which this version doesn't know")]
     UnknownEntryKind { index: u64, kind: u8 },
     #[error("entry {index} holds a batch that fails validation: {source}")]
@@ -215,7 +215,7 @@ pub(crate) enum CodecError {
     #[error("append reply with result {0} lacks its field")]
     MissingField(u8),
     #[error("an unstamped batch at index {0} was about to leave the leader")]
-    Unstamped(u64),
+    UnstampedBatch(u64),
 }
 
 impl From<&Vote> for VoteWire {
@@ -258,18 +258,18 @@ impl LogIdWire {
     }
 }
 
-pub(crate) fn wire_opt(id: Option<&LogId>) -> Option<LogIdWire> {
+pub(crate) fn optional_log_id_to_wire(id: Option<&LogId>) -> Option<LogIdWire> {
     id.map(LogIdWire::from)
 }
 
-pub(crate) fn log_id_opt(wire: Option<LogIdWire>) -> Option<LogId> {
+pub(crate) fn optional_log_id_from_wire(wire: Option<LogIdWire>) -> Option<LogId> {
     wire.map(|w| w.log_id())
 }
 
 /// Length of an envelope header without checksum, bytes.
-const ENVELOPE_HEADER: usize = 6;
+const ENVELOPE_HEADER_LEN: usize = 6;
 /// Length of an entry up to its body: envelope header, term, index, kind, body length. Bytes.
-const ENTRY_PREFIX: usize = ENVELOPE_HEADER + 8 + 8 + 1 + 4;
+const ENTRY_PREFIX_LEN: usize = ENVELOPE_HEADER_LEN + 8 + 8 + 1 + 4;
 
 /// Encodes AppendEntries into parts that share the batches' memory.
 pub(crate) fn encode_append(
@@ -281,8 +281,8 @@ pub(crate) fn encode_append(
         group,
         replica,
         vote: VoteWire::from(&request.vote),
-        prev: wire_opt(request.prev_log_id.as_ref()),
-        commit: wire_opt(request.leader_commit.as_ref()),
+        prev: optional_log_id_to_wire(request.prev_log_id.as_ref()),
+        commit: optional_log_id_to_wire(request.leader_commit.as_ref()),
         entries: Vec::new(),
     };
     let head = envelope::encode(&head);
@@ -291,14 +291,14 @@ pub(crate) fn encode_append(
         .iter()
         .map(entry_body)
         .collect::<Result<Vec<_>, _>>()?;
-    let entries_len: usize = bodies.iter().map(|b| ENTRY_PREFIX + b.len()).sum();
+    let entries_len: usize = bodies.iter().map(|b| ENTRY_PREFIX_LEN + b.len()).sum();
 
     // `head` ends with a four-byte entry count of zero. Rewrite that count and the envelope's size.
-    let mut parts = PartsWriter::new(head.len() + ENTRY_PREFIX);
-    let body_len = head.len() - ENVELOPE_HEADER + entries_len;
+    let mut parts = PartsWriter::new(head.len() + ENTRY_PREFIX_LEN);
+    let body_len = head.len() - ENVELOPE_HEADER_LEN + entries_len;
     parts.put(&head[..2]);
     parts.put(&(body_len as u32).to_le_bytes());
-    parts.put(&head[ENVELOPE_HEADER..head.len() - 4]);
+    parts.put(&head[ENVELOPE_HEADER_LEN..head.len() - 4]);
     parts.put(&(bodies.len() as u32).to_le_bytes());
     for (entry, body) in request.entries.iter().zip(bodies) {
         parts.put_entry(entry, body);
@@ -312,7 +312,7 @@ struct EntryBody {
 }
 
 impl EntryBody {
-    fn one(kind: u8, body: Bytes) -> Self {
+    fn single_part(kind: u8, body: Bytes) -> Self {
         EntryBody {
             kind,
             parts: [body, Bytes::new()],
@@ -326,8 +326,10 @@ impl EntryBody {
 
 fn entry_body(entry: &Entry) -> Result<EntryBody, CodecError> {
     Ok(match &entry.payload {
-        EntryPayload::Blank => EntryBody::one(entry_kind::BLANK, Bytes::new()),
-        EntryPayload::Membership(m) => EntryBody::one(entry_kind::MEMBERSHIP, encode_membership(m)),
+        EntryPayload::Blank => EntryBody::single_part(entry_kind::BLANK, Bytes::new()),
+        EntryPayload::Membership(m) => {
+            EntryBody::single_part(entry_kind::MEMBERSHIP, encode_membership(m))
+        }
         EntryPayload::Normal(AppRecord::Stamped(batch)) => {
             let (header, blob) = batch.parts();
             EntryBody {
@@ -336,20 +338,20 @@ fn entry_body(entry: &Entry) -> Result<EntryBody, CodecError> {
             }
         }
         EntryPayload::Normal(AppRecord::Damaged) => {
-            EntryBody::one(entry_kind::DAMAGED, Bytes::new())
+            EntryBody::single_part(entry_kind::DAMAGED, Bytes::new())
         }
         EntryPayload::Normal(AppRecord::Void(outcome)) => {
-            EntryBody::one(entry_kind::VOID, outcome.clone())
+            EntryBody::single_part(entry_kind::VOID, outcome.clone())
         }
-        EntryPayload::Normal(AppRecord::Trim { upto }) => EntryBody::one(
+        EntryPayload::Normal(AppRecord::Trim { upto }) => EntryBody::single_part(
             entry_kind::TRIM,
             Bytes::copy_from_slice(&upto.to_le_bytes()),
         ),
         EntryPayload::Normal(AppRecord::Settings(settings)) => {
-            EntryBody::one(entry_kind::SETTINGS, settings.encode())
+            EntryBody::single_part(entry_kind::SETTINGS, settings.encode())
         }
         EntryPayload::Normal(AppRecord::Admitted { .. }) => {
-            return Err(CodecError::Unstamped(entry.log_id.index));
+            return Err(CodecError::UnstampedBatch(entry.log_id.index));
         }
     })
 }
@@ -357,26 +359,26 @@ fn entry_body(entry: &Entry) -> Result<EntryBody, CodecError> {
 /// Collects small writes into one buffer and shares large ones.
 struct PartsWriter {
     parts: Vec<Bytes>,
-    small: BytesMut,
+    copy_buffer: BytesMut,
 }
 
 /// Below this, copying costs less than one more part in a vectored write. Bytes.
-const SHARE_FROM_BYTES: usize = 1024;
+const MIN_ZERO_COPY_BYTES: usize = 1024;
 
 impl PartsWriter {
     fn new(capacity: usize) -> Self {
         PartsWriter {
             parts: Vec::new(),
-            small: BytesMut::with_capacity(capacity),
+            copy_buffer: BytesMut::with_capacity(capacity),
         }
     }
 
     fn put(&mut self, bytes: &[u8]) {
-        self.small.put_slice(bytes);
+        self.copy_buffer.put_slice(bytes);
     }
 
     fn put_entry(&mut self, entry: &Entry, body: EntryBody) {
-        let size = (ENTRY_PREFIX - ENVELOPE_HEADER + body.len()) as u32;
+        let size = (ENTRY_PREFIX_LEN - ENVELOPE_HEADER_LEN + body.len()) as u32;
         self.put(&[0, 0]);
         self.put(&size.to_le_bytes());
         self.put(&entry.log_id.leader_id.term.to_le_bytes());
@@ -389,28 +391,28 @@ impl PartsWriter {
     }
 
     fn put_shared(&mut self, bytes: Bytes) {
-        if bytes.len() < SHARE_FROM_BYTES {
+        if bytes.len() < MIN_ZERO_COPY_BYTES {
             self.put(&bytes);
         } else {
-            self.flush_small();
+            self.flush_copy_buffer();
             self.parts.push(bytes);
         }
     }
 
-    fn flush_small(&mut self) {
-        if !self.small.is_empty() {
-            self.parts.push(self.small.split().freeze());
+    fn flush_copy_buffer(&mut self) {
+        if !self.copy_buffer.is_empty() {
+            self.parts.push(self.copy_buffer.split().freeze());
         }
     }
 
     fn finish(mut self) -> Vec<Bytes> {
-        self.flush_small();
+        self.flush_copy_buffer();
         self.parts
     }
 }
 
 /// Converts a received message to openraft's request, validating the entry indexes and every batch.
-pub(crate) fn append_request(
+pub(crate) fn append_request_from_wire(
     message: AppendMessage,
 ) -> Result<AppendEntriesRequest<TypeConfig>, CodecError> {
     let group = message.group;
@@ -422,15 +424,15 @@ pub(crate) fn append_request(
         .collect::<Result<Vec<_>, _>>()?;
     Ok(AppendEntriesRequest {
         vote: message.vote.vote(),
-        prev_log_id: log_id_opt(message.prev),
-        leader_commit: log_id_opt(message.commit),
+        prev_log_id: optional_log_id_from_wire(message.prev),
+        leader_commit: optional_log_id_from_wire(message.commit),
         entries,
     })
 }
 
 /// Checks that the entry indexes are consecutive and start right after `prev`. openraft and the journal rely on that.
 fn check_indexes(prev: Option<&LogIdWire>, entries: &[EntryWire]) -> Result<(), CodecError> {
-    let after = |index: u64| index.checked_add(1).ok_or(CodecError::LastIndex(index));
+    let after = |index: u64| index.checked_add(1).ok_or(CodecError::IndexOverflow(index));
     let mut expected = prev.map_or(Ok(0), |prev| after(prev.index))?;
     for entry in entries {
         if entry.index != expected {
@@ -484,7 +486,7 @@ pub(crate) type StreamResult = Result<Option<LogId>, StreamAppendError<TypeConfi
 
 pub(crate) fn encode_append_reply(result: &StreamResult, has_no_readers: bool) -> Bytes {
     let (result, log_id, vote) = match result {
-        Ok(matched) => (0, wire_opt(matched.as_ref()), None),
+        Ok(matched) => (0, optional_log_id_to_wire(matched.as_ref()), None),
         Err(StreamAppendError::Conflict(id)) => (1, Some(LogIdWire::from(id)), None),
         Err(StreamAppendError::HigherVote(vote)) => (2, None, Some(VoteWire::from(vote))),
     };
@@ -500,7 +502,7 @@ pub(crate) fn encode_append_reply(result: &StreamResult, has_no_readers: bool) -
 pub(crate) fn decode_append_reply(bytes: Bytes) -> Result<(StreamResult, bool), CodecError> {
     let reply: AppendReply = envelope::decode(bytes)?;
     let result = match reply.result {
-        0 => Ok(log_id_opt(reply.log_id)),
+        0 => Ok(optional_log_id_from_wire(reply.log_id)),
         1 => {
             let id = reply.log_id.ok_or(CodecError::MissingField(1))?;
             Err(StreamAppendError::Conflict(id.log_id()))
@@ -523,16 +525,16 @@ pub(crate) fn vote_message(
         group,
         replica,
         vote: VoteWire::from(&request.vote),
-        last: wire_opt(request.last_log_id.as_ref()),
+        last: optional_log_id_to_wire(request.last_log_id.as_ref()),
         leadership_transfer: request.leadership_transfer,
     }
 }
 
 impl VoteMessage {
-    pub(crate) fn request(self) -> VoteRequest<TypeConfig> {
+    pub(crate) fn into_request(self) -> VoteRequest<TypeConfig> {
         VoteRequest {
             vote: self.vote.vote(),
-            last_log_id: log_id_opt(self.last),
+            last_log_id: optional_log_id_from_wire(self.last),
             leadership_transfer: self.leadership_transfer,
         }
     }
@@ -542,7 +544,7 @@ pub(crate) fn encode_vote_reply(response: &VoteResponse<TypeConfig>) -> Bytes {
     envelope::encode(&VoteReply {
         vote: VoteWire::from(&response.vote),
         granted: response.vote_granted,
-        last: wire_opt(response.last_log_id.as_ref()),
+        last: optional_log_id_to_wire(response.last_log_id.as_ref()),
     })
 }
 
@@ -551,6 +553,6 @@ pub(crate) fn decode_vote_reply(bytes: Bytes) -> Result<VoteResponse<TypeConfig>
     Ok(VoteResponse {
         vote: reply.vote.vote(),
         vote_granted: reply.granted,
-        last_log_id: log_id_opt(reply.last),
+        last_log_id: optional_log_id_from_wire(reply.last),
     })
 }

@@ -16,14 +16,14 @@ use parking_lot::Mutex;
 
 use super::codec::{
     AppendMessage, GroupStateMessage, GroupStateReply, QuiesceMessage, SnapshotMessage,
-    TransferMessage, VoteMessage, VoteReply, VoteWire, append_request, encode_vote_reply,
-    log_id_opt,
+    TransferMessage, VoteMessage, VoteReply, VoteWire, append_request_from_wire, encode_vote_reply,
+    optional_log_id_from_wire,
 };
 use super::group::Group;
 use super::groups::Groups;
 use super::inbound::{AppendQueue, answer_heartbeat, is_heartbeat};
 use super::repair;
-use super::snapshot::Snap;
+use super::snapshot::DecodedSnapshot;
 use super::types::{AppRecord, Entry, StoredMembership, decode_membership};
 use crate::rpc::{ConnInfo, Replier, methods, status};
 
@@ -38,15 +38,16 @@ pub struct RaftDispatcher {
 
 /// The append queues, by connection id and Raft group id. Closed queues are swept out whenever the map has doubled in size.
 struct AppendQueues {
-    open: BTreeMap<(u64, u64), AppendQueue>,
-    sweep_at: usize,
+    by_connection_and_group: BTreeMap<(u64, u64), AppendQueue>,
+    sweep_at_len: usize,
 }
 
 impl AppendQueues {
-    fn sweep(&mut self) {
-        if self.open.len() >= self.sweep_at {
-            self.open.retain(|_, lane| !lane.is_closed());
-            self.sweep_at = (self.open.len() * 2).max(QUEUES_BEFORE_SWEEP);
+    fn remove_closed(&mut self) {
+        if self.by_connection_and_group.len() >= self.sweep_at_len {
+            self.by_connection_and_group
+                .retain(|_, lane| !lane.is_closed());
+            self.sweep_at_len = (self.by_connection_and_group.len() * 2).max(QUEUES_BEFORE_SWEEP);
         }
     }
 }
@@ -56,8 +57,8 @@ impl RaftDispatcher {
         RaftDispatcher {
             groups,
             append_queues: Mutex::new(AppendQueues {
-                open: BTreeMap::new(),
-                sweep_at: QUEUES_BEFORE_SWEEP,
+                by_connection_and_group: BTreeMap::new(),
+                sweep_at_len: QUEUES_BEFORE_SWEEP,
             }),
         }
     }
@@ -72,32 +73,40 @@ impl RaftDispatcher {
         reply: Replier,
     ) -> Result<(), (Bytes, Replier)> {
         match method {
-            methods::APPEND_ENTRIES => self.append(conn, payload, reply),
-            methods::VOTE => self.vote(payload, reply, false),
-            methods::PRE_VOTE => self.vote(payload, reply, true),
-            methods::SNAPSHOT => self.snapshot(conn, payload, reply),
-            methods::TRANSFER_LEADER => self.transfer(payload, reply),
-            methods::QUIESCE => self.quiesce(payload, reply),
-            methods::GROUP_STATE => self.group_state(payload, reply),
+            methods::APPEND_ENTRIES => self.handle_append(conn, payload, reply),
+            methods::VOTE => self.handle_vote(payload, reply, false),
+            methods::PRE_VOTE => self.handle_vote(payload, reply, true),
+            methods::SNAPSHOT => self.handle_snapshot(conn, payload, reply),
+            methods::TRANSFER_LEADER => self.handle_transfer(payload, reply),
+            methods::QUIESCE => self.handle_quiesce(payload, reply),
+            methods::GROUP_STATE => self.handle_group_state(payload, reply),
             methods::READ_LOG => {
-                tokio::spawn(repair::read_log(Arc::clone(&self.groups), payload, reply));
+                tokio::spawn(repair::serve_read_log(
+                    Arc::clone(&self.groups),
+                    payload,
+                    reply,
+                ));
             }
             methods::SEGMENT_DIGESTS => {
-                tokio::spawn(repair::segment_digests(
+                tokio::spawn(repair::serve_segment_digests(
                     Arc::clone(&self.groups),
                     payload,
                     reply,
                 ));
             }
             methods::READ_CUT => {
-                tokio::spawn(repair::read_cut(Arc::clone(&self.groups), payload, reply));
+                tokio::spawn(repair::serve_snapshot_point(
+                    Arc::clone(&self.groups),
+                    payload,
+                    reply,
+                ));
             }
             _ => return Err((payload, reply)),
         }
         Ok(())
     }
 
-    fn replica(&self, group: u64, replica: u64) -> Result<Arc<Group>, String> {
+    fn find_replica(&self, group: u64, replica: u64) -> Result<Arc<Group>, String> {
         match self.groups.get(group) {
             Some(found) if found.replica_id() == replica => Ok(found),
             Some(found) => Err(format!(
@@ -108,50 +117,51 @@ impl RaftDispatcher {
         }
     }
 
-    fn append(&self, conn: &ConnInfo, payload: Bytes, reply: Replier) {
+    fn handle_append(&self, conn: &ConnInfo, payload: Bytes, reply: Replier) {
         let message: AppendMessage = match envelope::decode(payload) {
             Ok(message) => message,
             Err(e) => return reply.unreadable(&e),
         };
-        let group = match self.replica(message.group, message.replica) {
+        let group = match self.find_replica(message.group, message.replica) {
             Ok(group) => group,
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
-        let request = match append_request(message) {
+        let request = match append_request_from_wire(message) {
             Ok(request) => request,
             Err(e) => {
                 tracing::warn!(group = group.id(), peer = %conn.peer, error = %e, "refused AppendEntries");
                 return reply.error(status::HANDLER_FAILED, &e.to_string());
             }
         };
-        group.note_leader_commit(&request);
+        group.record_leader_commit(&request);
         group.wake_for_append(&request);
         if is_heartbeat(&group, &request) {
             return answer_heartbeat(group, request, reply);
         }
-        if let Some(reason) = group.space_refusal(&request) {
+        if let Some(reason) = group.disk_space_rejection(&request) {
             return reply.error(status::NOT_READY, reason);
         }
-        let lacks = |entry: &&Entry| is_damaged(entry) && !group.holds(&entry.log_id);
+        let lacks =
+            |entry: &&Entry| is_damage_placeholder(entry) && !group.log_contains(&entry.log_id);
         if let Some(entry) = request.entries.iter().find(lacks) {
             let reason = format!(
                 "entry {} is damaged at the leader, and missing here",
                 entry.log_id
             );
             reply.error(status::NOT_READY, &reason);
-            *group.blocked_reason.lock() = format!(
+            *group.replication_blocked_reason.lock() = format!(
                 "{reason}: replication resumes at offset {} once a replica has it again, or once its whole segment is trimmed",
                 group.journal().next_offset()
             );
             return;
         }
         if !request.entries.is_empty() {
-            group.blocked_reason.lock().clear();
+            group.replication_blocked_reason.lock().clear();
         }
-        self.push(conn.conn_id, group, request, reply);
+        self.enqueue_append(conn.conn_id, group, request, reply);
     }
 
-    fn push(
+    fn enqueue_append(
         &self,
         conn_id: u64,
         group: Arc<Group>,
@@ -159,15 +169,15 @@ impl RaftDispatcher {
         reply: Replier,
     ) {
         let mut lanes = self.append_queues.lock();
-        lanes.sweep();
+        lanes.remove_closed();
         let key = (conn_id, group.id());
-        if let Some(old) = lanes.open.get(&key)
+        if let Some(old) = lanes.by_connection_and_group.get(&key)
             && !old.feeds_replica(&group)
         {
-            lanes.open.remove(&key);
+            lanes.by_connection_and_group.remove(&key);
         }
         let lane = lanes
-            .open
+            .by_connection_and_group
             .entry(key)
             .or_insert_with(|| AppendQueue::open(Arc::clone(&group)));
         if let Err(refused) = lane.push(request, reply) {
@@ -178,27 +188,27 @@ impl RaftDispatcher {
                     .1
                     .error(status::NOT_READY, "the replication stream ended; retry");
             }
-            lanes.open.insert(key, fresh);
+            lanes.by_connection_and_group.insert(key, fresh);
         }
     }
 
-    fn vote(&self, payload: Bytes, reply: Replier, pre_vote: bool) {
+    fn handle_vote(&self, payload: Bytes, reply: Replier, pre_vote: bool) {
         let message: VoteMessage = match envelope::decode(payload) {
             Ok(message) => message,
             Err(e) => return reply.unreadable(&e),
         };
-        let group = match self.replica(message.group, message.replica) {
+        let group = match self.find_replica(message.group, message.replica) {
             Ok(group) => group,
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
-        if group.may_not_vote() {
+        if group.must_refuse_votes() {
             let reason = "this replica may have lost acknowledged entries and does not vote";
             return reply.error(status::NOT_READY, reason);
         }
         group.wake_for_vote();
-        let request = message.request();
+        let request = message.into_request();
         if pre_vote
-            && let Some(leader) = group.healthy_leader_vote(request.vote.leader_id.voted_for)
+            && let Some(leader) = group.vote_if_leader_healthy(request.vote.leader_id.voted_for)
         {
             return reply.ok(vec![encode_vote_reply(&VoteResponse::new(
                 leader, None, false,
@@ -221,12 +231,12 @@ impl RaftDispatcher {
         });
     }
 
-    fn snapshot(&self, conn: &ConnInfo, payload: Bytes, reply: Replier) {
+    fn handle_snapshot(&self, conn: &ConnInfo, payload: Bytes, reply: Replier) {
         let message: SnapshotMessage = match envelope::decode(payload) {
             Ok(message) => message,
             Err(e) => return reply.unreadable(&e),
         };
-        let group = match self.replica(message.group, message.replica) {
+        let group = match self.find_replica(message.group, message.replica) {
             Ok(group) => group,
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
@@ -235,21 +245,24 @@ impl RaftDispatcher {
             Err(e) => return reply.error(status::HANDLER_FAILED, &e.to_string()),
         };
         let meta = SnapshotMeta {
-            last_log_id: log_id_opt(message.last),
-            last_membership: StoredMembership::new(log_id_opt(message.membership_at), membership),
+            last_log_id: optional_log_id_from_wire(message.last),
+            last_membership: StoredMembership::new(
+                optional_log_id_from_wire(message.membership_at),
+                membership,
+            ),
         };
         let snapshot = Snapshot {
             meta,
             snapshot: message.body,
         };
-        if let Err(e) = Snap::received(&snapshot.meta, snapshot.snapshot.clone()) {
+        if let Err(e) = DecodedSnapshot::from_openraft(&snapshot.meta, snapshot.snapshot.clone()) {
             tracing::warn!(group = group.id(), peer = %conn.peer, error = %e, "refused a snapshot");
             return reply.error(status::HANDLER_FAILED, &e.to_string());
         }
         let vote = message.vote.vote();
         tokio::spawn(async move {
             group.wake();
-            let _under_way = group.installing.begin();
+            let _under_way = group.snapshot_installs.begin();
             match group.raft().install_full_snapshot(vote, snapshot).await {
                 Ok(response) => {
                     let response = VoteReply {
@@ -264,21 +277,21 @@ impl RaftDispatcher {
         });
     }
 
-    fn transfer(&self, payload: Bytes, reply: Replier) {
+    fn handle_transfer(&self, payload: Bytes, reply: Replier) {
         let message: TransferMessage = match envelope::decode(payload) {
             Ok(message) => message,
             Err(e) => return reply.unreadable(&e),
         };
-        let group = match self.replica(message.group, message.replica) {
+        let group = match self.find_replica(message.group, message.replica) {
             Ok(group) => group,
             Err(reason) => return reply.error(status::NOT_READY, &reason),
         };
         group.wake();
-        if message.to == message.replica && !group.completes_transfer() {
+        if message.to == message.replica && !group.accepts_started_transfer() {
             let reason = "this replica's log has to be repaired before it may lead";
             return reply.error(status::NOT_READY, reason);
         }
-        let last = log_id_opt(message.last);
+        let last = optional_log_id_from_wire(message.last);
         let request = TransferLeaderRequest::new(message.from.vote(), message.to, last);
         tokio::spawn(async move {
             match group.raft().handle_transfer_leader(request).await {
@@ -289,7 +302,7 @@ impl RaftDispatcher {
         });
     }
 
-    fn quiesce(&self, payload: Bytes, reply: Replier) {
+    fn handle_quiesce(&self, payload: Bytes, reply: Replier) {
         match envelope::decode::<QuiesceMessage>(payload) {
             Ok(message) => {
                 let answer = self.groups.on_quiesce(message);
@@ -299,7 +312,7 @@ impl RaftDispatcher {
         }
     }
 
-    fn group_state(&self, payload: Bytes, reply: Replier) {
+    fn handle_group_state(&self, payload: Bytes, reply: Replier) {
         match envelope::decode::<GroupStateMessage>(payload) {
             Ok(message) => {
                 let (groups, ids) = (&self.groups, message.groups.iter());
@@ -308,11 +321,18 @@ impl RaftDispatcher {
                 asked.for_each(|group| group.wake_if_leader());
                 let answer = GroupStateReply {
                     open: ids.clone().map(|id| groups.get(*id).is_some()).collect(),
-                    suspect: ids.clone().map(|id| groups.suspects.has(*id)).collect(),
+                    suspect: ids
+                        .clone()
+                        .map(|id| groups.suspect_replicas.is_suspect(*id))
+                        .collect(),
                     voted_terms: ids.clone().map(|id| groups.voted_term(*id)).collect(),
                     unfit: ids
                         .copied()
-                        .filter(|id| groups.get(*id).is_none_or(|group| !group.should_lead()))
+                        .filter(|id| {
+                            groups
+                                .get(*id)
+                                .is_none_or(|group| !group.is_good_transfer_target())
+                        })
                         .collect(),
                 };
                 reply.ok(vec![envelope::encode(&answer)]);
@@ -322,6 +342,6 @@ impl RaftDispatcher {
     }
 }
 
-fn is_damaged(entry: &Entry) -> bool {
+fn is_damage_placeholder(entry: &Entry) -> bool {
     matches!(entry.payload, EntryPayload::Normal(AppRecord::Damaged))
 }

@@ -34,40 +34,43 @@ pub(crate) struct Freshness(Mutex<FreshnessState>);
 #[derive(Debug, Default)]
 struct FreshnessState {
     /// The last time at which this replica was known to be up to date.
-    up_to_date: Option<Instant>,
+    up_to_date_at: Option<Instant>,
     /// A commit index (plus one) from the leader that is not applied yet, and when it arrived. Newer ones do not replace it,
     /// or a follower under load would never reach it.
-    awaited: Option<(u64, Instant)>,
+    unapplied_leader_commit: Option<(u64, Instant)>,
     /// When a reader last asked for the high watermark.
-    read: Option<Instant>,
+    last_read_at: Option<Instant>,
 }
 
 impl Freshness {
-    fn note(&self, committed: u64, applied: u64, now: Instant) {
+    fn record_leader_commit(&self, committed: u64, applied: u64, now: Instant) {
         let mut state = self.0.lock();
-        state.note_applied(applied);
+        state.record_applied(applied);
         // Already known to lag. A delayed append with an older commit index does not change that.
-        if state.awaited.is_some() {
+        if state.unapplied_leader_commit.is_some() {
             return;
         }
         if applied >= committed {
-            state.up_to_date = Some(now);
+            state.up_to_date_at = Some(now);
         } else {
-            state.awaited = Some((committed, now));
+            state.unapplied_leader_commit = Some((committed, now));
         }
     }
 
-    fn up_to_date(&self, applied: u64) -> Option<Instant> {
+    fn up_to_date_at(&self, applied: u64) -> Option<Instant> {
         let mut state = self.0.lock();
-        state.note_applied(applied);
-        state.up_to_date
+        state.record_applied(applied);
+        state.up_to_date_at
     }
 }
 
 impl FreshnessState {
-    fn note_applied(&mut self, applied: u64) {
-        if let Some((_, when)) = self.awaited.take_if(|(index, _)| applied >= *index) {
-            self.up_to_date = self.up_to_date.max(Some(when));
+    fn record_applied(&mut self, applied: u64) {
+        if let Some((_, when)) = self
+            .unapplied_leader_commit
+            .take_if(|(index, _)| applied >= *index)
+        {
+            self.up_to_date_at = self.up_to_date_at.max(Some(when));
         }
     }
 }
@@ -84,19 +87,19 @@ fn is_of_term(id: Option<&super::types::LogId>, term: u64) -> bool {
 }
 
 impl Group {
-    pub(super) fn note_reader(&self) {
-        self.freshness_tracker.0.lock().read = Some(Instant::now());
+    pub(super) fn record_read(&self) {
+        self.freshness_tracker.0.lock().last_read_at = Some(Instant::now());
     }
 
     /// Whether a state machine or a consumer on this node waits for commits.
     pub(super) fn has_readers(&self) -> bool {
-        let read = self.freshness_tracker.0.lock().read;
-        self.keeps_state || read.is_some_and(|read| read.elapsed() < READER_TIMEOUT)
+        let read = self.freshness_tracker.0.lock().last_read_at;
+        self.has_state_machine || read.is_some_and(|read| read.elapsed() < READER_TIMEOUT)
     }
 
     /// Records the commit index of an AppendEntries request, if it comes from the current leader and names an entry of the
     /// current term.
-    pub(crate) fn note_leader_commit(&self, request: &AppendEntriesRequest<TypeConfig>) {
+    pub(crate) fn record_leader_commit(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let applied = {
             let metrics = self.raft().metrics();
             let metrics = metrics.borrow_watched();
@@ -109,13 +112,13 @@ impl Group {
         };
         let committed = next_index(request.leader_commit.as_ref());
         self.freshness_tracker
-            .note(committed, applied, Instant::now());
+            .record_leader_commit(committed, applied, Instant::now());
     }
 
     /// Whether this replica has caught up with a leader's commit index at least once since it was opened.
     pub(super) fn has_been_up_to_date(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
         let applied = next_index(metrics.last_applied.as_ref());
-        self.freshness_tracker.up_to_date(applied).is_some()
+        self.freshness_tracker.up_to_date_at(applied).is_some()
     }
 
     /// How long ago this replica last knew that it was up to date. Zero only on a leader that reaches a quorum. `None` if
@@ -132,7 +135,7 @@ impl Group {
             return Some(Duration::ZERO);
         }
         let leader = metrics.current_leader?;
-        let majority = majority_answered_at(&metrics, peers, now)?;
+        let majority = last_quorum_contact(&metrics, peers, now)?;
         let heard = match (leads, asleep) {
             (true, true) => majority,
             (true, false) => now.checked_sub(metrics.last_quorum_acked?.elapsed())?,
@@ -142,14 +145,14 @@ impl Group {
             }
             (false, false) => self
                 .freshness_tracker
-                .up_to_date(next_index(metrics.last_applied.as_ref()))?,
+                .up_to_date_at(next_index(metrics.last_applied.as_ref()))?,
         };
         Some(age(heard.min(majority)).max(Duration::from_millis(1)))
     }
 }
 
 /// The latest time since which a majority of each voter set, counting this replica, has answered a ping.
-fn majority_answered_at(
+fn last_quorum_contact(
     metrics: &RaftMetrics<TypeConfig>,
     peers: &PeerTable,
     now: Instant,
@@ -176,18 +179,18 @@ mod tests {
         let heard = Freshness::default();
         let begin = Instant::now();
         let at = |ms| begin + Duration::from_millis(ms);
-        assert_eq!(heard.up_to_date(9), None, "nothing was heard yet");
-        heard.note(5, 5, at(1));
-        assert_eq!(heard.up_to_date(5), Some(at(1)));
+        assert_eq!(heard.up_to_date_at(9), None, "nothing was heard yet");
+        heard.record_leader_commit(5, 5, at(1));
+        assert_eq!(heard.up_to_date_at(5), Some(at(1)));
         // More is always committed than applied, and yet it keeps up.
-        heard.note(7, 6, at(2));
-        heard.note(9, 6, at(3));
-        assert_eq!(heard.up_to_date(6), Some(at(1)));
-        assert_eq!(heard.up_to_date(8), Some(at(2)));
-        heard.note(12, 8, at(4));
-        heard.note(14, 12, at(5));
-        assert_eq!(heard.up_to_date(12), Some(at(4)));
-        heard.note(11, 12, at(6));
-        assert_eq!(heard.up_to_date(12), Some(at(4)), "14 is still missing");
+        heard.record_leader_commit(7, 6, at(2));
+        heard.record_leader_commit(9, 6, at(3));
+        assert_eq!(heard.up_to_date_at(6), Some(at(1)));
+        assert_eq!(heard.up_to_date_at(8), Some(at(2)));
+        heard.record_leader_commit(12, 8, at(4));
+        heard.record_leader_commit(14, 12, at(5));
+        assert_eq!(heard.up_to_date_at(12), Some(at(4)));
+        heard.record_leader_commit(11, 12, at(6));
+        assert_eq!(heard.up_to_date_at(12), Some(at(4)), "14 is still missing");
     }
 }

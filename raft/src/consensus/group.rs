@@ -20,14 +20,14 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::freshness::Freshness;
-use super::integrity::fitness::Fitness;
-use super::integrity::prove::Disputes;
-use super::keeper::SnapshotTaskHandle;
-use super::leadership::Sleep;
+use super::integrity::compare::DisputedSegments;
+use super::integrity::eligibility::LeaderEligibility;
+use super::leadership::Quiescence;
 use super::machine::GroupMachine;
-use super::membership::assigned::Assigned;
+use super::membership::assignments::ReplicaAssignments;
 use super::snapshot::SnapshotFiles;
-use super::store::{Installing, OnDamage};
+use super::snapshot_task::SnapshotTaskHandle;
+use super::store::{DamagedReadPolicy, SnapshotInstalls};
 use super::types::{AppRecord, Applied, LogId, TypeConfig, log_pos};
 use crate::disk::offloaded;
 use crate::journal::{
@@ -101,30 +101,30 @@ pub struct Group {
     pub(crate) replica: u64,
     pub(crate) raft: GroupRaft,
     pub(crate) journal: Arc<Journal>,
-    pub(crate) commit: watch::Receiver<u64>,
-    pub(crate) sleep: Sleep,
+    pub(crate) high_watermark: watch::Receiver<u64>,
+    pub(crate) quiescence: Quiescence,
     pub(super) peers: Arc<PeerTable>,
     /// Bounds the heartbeats that were answered but that openraft has not finished.
-    pub(super) heartbeats: Arc<Semaphore>,
+    pub(super) heartbeat_permits: Arc<Semaphore>,
     pub(super) freshness_tracker: Freshness,
-    pub(super) installing: Installing,
+    pub(super) snapshot_installs: SnapshotInstalls,
     /// True if the group has a state machine, so that snapshots compact its log instead of trims.
-    pub(super) keeps_state: bool,
-    pub(super) files: Arc<SnapshotFiles>,
+    pub(super) has_state_machine: bool,
+    pub(super) snapshot_files: Arc<SnapshotFiles>,
     pub(super) snapshot_task: SnapshotTaskHandle,
-    pub(super) assigned: Arc<Assigned>,
+    pub(super) assignments: Arc<ReplicaAssignments>,
     /// The reasons, if any, why this replica must not lead.
-    pub(crate) fitness: Fitness,
+    pub(crate) leader_eligibility: LeaderEligibility,
     /// Set when a leader's log contradicts an entry that is committed here.
-    pub(crate) forked: AtomicBool,
+    pub(crate) has_diverged: AtomicBool,
     /// Why the last repair attempt failed; empty if none did.
     pub(crate) repair_error: parking_lot::Mutex<String>,
     /// Why replication is blocked on an entry that is damaged at the leader; empty if it is not.
-    pub(super) blocked_reason: parking_lot::Mutex<String>,
+    pub(super) replication_blocked_reason: parking_lot::Mutex<String>,
     /// Segments whose bytes differ between replicas, with no majority.
-    pub(super) disputes: parking_lot::Mutex<Disputes>,
+    pub(super) disputed_segments: parking_lot::Mutex<DisputedSegments>,
     /// Whether a log read that hits damage fails or waits for the repair.
-    pub(crate) on_damage: watch::Sender<OnDamage>,
+    pub(crate) damaged_read_policy: watch::Sender<DamagedReadPolicy>,
     /// The spec for reopening this replica. Taken by the task that closes it for a repair.
     pub(crate) reopen_spec: parking_lot::Mutex<Option<super::groups::GroupSpec>>,
 }
@@ -167,7 +167,7 @@ impl Group {
     pub fn unrepaired(&self) -> String {
         let unrepaired = self.repair_error.lock().clone();
         match unrepaired.is_empty() {
-            true => self.blocked_reason.lock().clone(),
+            true => self.replication_blocked_reason.lock().clone(),
             false => unrepaired,
         }
     }
@@ -177,7 +177,7 @@ impl Group {
     }
 
     /// Whether the local log contains this entry or has been purged past it.
-    pub(crate) fn holds(&self, id: &LogId) -> bool {
+    pub(crate) fn log_contains(&self, id: &LogId) -> bool {
         let pos = log_pos(id);
         let purged = self.journal.purged();
         purged >= Some(pos) || self.journal.term_at(pos.index) == Some(pos.term)
@@ -199,7 +199,9 @@ impl Group {
             // A replica that is catching up may not have reached the entry that added the leader.
             .or_else(|| {
                 let has_log = metrics.membership_config.log_id().is_some();
-                self.assigned.node_of(self.id, leader).filter(|_| has_log)
+                self.assignments
+                    .node_of(self.id, leader)
+                    .filter(|_| has_log)
             })
     }
 
@@ -227,18 +229,18 @@ impl Group {
 
     /// True when the group is quiesced on this node.
     pub fn is_asleep(&self) -> bool {
-        self.sleep.is_asleep()
+        self.quiescence.is_asleep()
     }
 
     /// The high watermark: the first offset that this replica does not know to be committed.
     pub fn commit_offset(&self) -> u64 {
-        *self.commit.borrow()
+        *self.high_watermark.borrow()
     }
 
     /// Subscribes to the high watermark. Also counts as a reader, so that the leader sends commit notices without delay.
     pub fn watch_commit(&self) -> watch::Receiver<u64> {
-        self.note_reader();
-        self.commit.clone()
+        self.record_read();
+        self.high_watermark.clone()
     }
 
     /// Waits until the high watermark is above `offset`. False if the deadline passes or the replica closes first.
@@ -272,10 +274,10 @@ impl Group {
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
         let messages = batch.message_count();
-        if let Some(known) = self.known_outcome(&batch) {
+        if let Some(known) = self.outcome_from_producer_state(&batch) {
             return known;
         }
-        if self.is_out_of_space() && !self.may_use_reserve(batch.marker(), batch.frames()) {
+        if self.is_out_of_space() && !self.may_use_reserved_space(batch.marker(), batch.frames()) {
             return Err(ProposeError::NoRoom);
         }
         let record = || AppRecord::Admitted {
@@ -283,12 +285,12 @@ impl Group {
             expected_offset,
             turn: None,
         };
-        let (epoch, applied) = self.write(record, deadline).await?;
-        proposed(epoch, messages, applied)
+        let (epoch, applied) = self.propose_and_wait(record, deadline).await?;
+        to_propose_result(epoch, messages, applied)
     }
 
     /// The outcome, if committed producer state already decides it. This keeps retries from adding entries to the log.
-    pub(super) fn known_outcome(
+    pub(super) fn outcome_from_producer_state(
         &self,
         batch: &AdmittedBatch,
     ) -> Option<Result<Proposed, ProposeError>> {
@@ -310,7 +312,7 @@ impl Group {
     ///
     /// If the deadline passes, the trim may still happen.
     pub async fn trim(&self, upto: u64, deadline: Instant) -> Result<u64, ProposeError> {
-        if self.keeps_state {
+        if self.has_state_machine {
             let reason = "this log is compacted by snapshots and cannot be trimmed".into();
             return Err(ProposeError::Refused(reason));
         }
@@ -331,7 +333,10 @@ impl Group {
                 "can't trim before offset {upto}: a transaction is open from offset {stable}"
             )));
         }
-        match self.write(|| AppRecord::Trim { upto }, deadline).await? {
+        match self
+            .propose_and_wait(|| AppRecord::Trim { upto }, deadline)
+            .await?
+        {
             (_, Applied::Trimmed { start_offset }) => Ok(start_offset),
             (_, other) => Err(unexpected_result(&other)),
         }
@@ -343,7 +348,7 @@ impl Group {
         settings: RollSettings,
         deadline: Instant,
     ) -> Result<(), ProposeError> {
-        self.write(|| AppRecord::Settings(settings), deadline)
+        self.propose_and_wait(|| AppRecord::Settings(settings), deadline)
             .await
             .map(drop)
     }
@@ -356,7 +361,7 @@ impl Group {
         deadline: Instant,
     ) -> Result<(), ProposeError> {
         if let Some(entry) = self.journal.producer_limit_entry(max) {
-            self.write(|| AppRecord::Void(entry.clone()), deadline)
+            self.propose_and_wait(|| AppRecord::Void(entry.clone()), deadline)
                 .await?;
         }
         Ok(())
@@ -368,7 +373,7 @@ impl Group {
     }
 
     /// Proposes a record and waits until it is applied here. Returns the entry's term and the result of applying it.
-    async fn write(
+    async fn propose_and_wait(
         &self,
         record: impl Fn() -> AppRecord,
         deadline: Instant,
@@ -396,7 +401,7 @@ impl Group {
     /// acknowledged before the call is visible here.
     pub async fn linearize(&self, deadline: Instant) -> Result<(), LinearizeError> {
         self.wake();
-        if self.is_cut_off() {
+        if self.is_isolated_leader() {
             return Err(LinearizeError::Failed("no majority answered".into()));
         }
         let read = self.raft.ensure_linearizable(ReadPolicy::ReadIndex);
@@ -414,13 +419,14 @@ impl Group {
 
     /// Stops the Raft tasks. Log reads that are waiting for a repair fail.
     pub(crate) async fn stop(&self) {
-        self.on_damage.send_replace(OnDamage::Stop);
+        self.damaged_read_policy
+            .send_replace(DamagedReadPolicy::ReplicaStopping);
         // A write that waits for disk space would block the shutdown of openraft's core.
         self.journal.stop_waiting();
         // A core that panicked has stopped too.
         let _ = self.raft.shutdown().await;
         // A blocking thread may still be writing a snapshot for a cancelled task. Wait for it.
-        let files = Arc::clone(&self.files);
+        let files = Arc::clone(&self.snapshot_files);
         let _ = offloaded(self.journal.io(), move || files.close()).await;
     }
 }
@@ -437,7 +443,7 @@ fn duplicate_result(epoch: u64, messages: u32, stored: StoredBefore) -> Proposed
     }
 }
 
-pub(super) fn proposed(
+pub(super) fn to_propose_result(
     epoch: u64,
     messages: u32,
     applied: Applied,
@@ -464,7 +470,7 @@ pub(super) fn proposed(
             Ok(VoidOutcome::OffsetMismatch { expected, next }) => {
                 ProposeError::OffsetMismatch { expected, next }
             }
-            Ok(VoidOutcome::TOO_OLD_TO_TELL) => ProposeError::Unknown(
+            Ok(VoidOutcome::SEQUENCE_TOO_OLD) => ProposeError::Unknown(
                 "the batch is older than all that the partition remembers of its producer".into(),
             ),
             Ok(VoidOutcome::Other { kind }) => {

@@ -18,27 +18,27 @@ use openraft::{Config, Raft};
 use parking_lot::RwLock;
 use tokio::sync::{Semaphore, watch};
 
-use super::catchup::{CatchUpLimit, QuorumWatch};
+use super::catchup::{CatchUpLimit, QuorumMonitor};
 use super::freshness::Freshness;
 use super::group::Group;
-use super::inbound::PENDING_HEARTBEATS;
-use super::integrity::fitness::Fitness;
+use super::inbound::MAX_PENDING_HEARTBEATS;
+use super::integrity::eligibility::LeaderEligibility;
 use super::integrity::reopen::ReopenRetries;
-use super::integrity::suspect::Suspects;
-use super::keeper;
-use super::leadership::{PRE_VOTES_IN_FLIGHT, Sleep};
-use super::machine::{GroupMachine, Machine, ResumeError, SnapshotEvery};
-use super::membership::assigned::Assigned;
+use super::integrity::suspect::SuspectReplicas;
+use super::leadership::{MAX_PRE_VOTES_IN_FLIGHT, Quiescence};
+use super::machine::{GroupMachine, Machine, ResumeError, SnapshotThreshold};
+use super::membership::assignments::ReplicaAssignments;
 use super::membership::bootstrap::{Bootstrap, BootstrapLimit};
-use super::membership::renewal::VolumeReplacement;
+use super::membership::volume_replacement::VolumeReplacement;
 use super::network::GroupNetwork;
 use super::repair::{
     DamagedLog, DownGroup, MAX_CONCURRENT_REPAIR_READS, OfflineReplica, RepairCounts, RepairStats,
 };
+use super::replica_locks::ReplicaLocks;
 use super::settings::{GroupsConfig, raft_config};
-use super::snapshot::{Owner, producer_tables};
-use super::store::{Installing, LogStore, OnDamage};
-use super::turns::ReplicaLocks;
+use super::snapshot::{SnapshotOwner, producer_tables};
+use super::snapshot_task;
+use super::store::{DamagedReadPolicy, LogStore, SnapshotInstalls};
 use crate::causes::with_causes;
 use crate::disk::Io;
 use crate::disk::offloaded;
@@ -47,7 +47,7 @@ use crate::rpc::PeerTable;
 use crate::statelog::{Record, StateLog};
 
 /// Reads of a deleted replica that are in flight get this long to finish.
-const CLOSE_DROPPED_AFTER: Duration = Duration::from_secs(2);
+const DELETED_REPLICA_READ_GRACE: Duration = Duration::from_secs(2);
 
 /// Why [`Groups::new`] failed.
 #[derive(Debug, thiserror::Error)]
@@ -125,7 +125,7 @@ pub enum OpenGroupError {
 
 impl OpenGroupError {
     /// Whether the registry keeps the spec and opens the replica later without another call.
-    pub(super) fn opens_by_itself(&self) -> bool {
+    pub(super) fn is_retried_automatically(&self) -> bool {
         matches!(self, Self::Damaged { .. } | Self::Renewing { .. })
     }
 
@@ -146,28 +146,28 @@ pub struct Groups {
     pub(crate) peers: Arc<PeerTable>,
     pub(crate) io: Io,
     pub(super) data_dir: PathBuf,
-    pub(crate) state: Arc<StateLog>,
-    pub(crate) suspects: Arc<Suspects>,
-    pub(super) renewal: Arc<VolumeReplacement>,
+    pub(crate) state_log: Arc<StateLog>,
+    pub(crate) suspect_replicas: Arc<SuspectReplicas>,
+    pub(super) volume_replacement: Arc<VolumeReplacement>,
     raft_config: Arc<Config>,
-    catch_up: Arc<CatchUpLimit>,
+    catch_up_limit: Arc<CatchUpLimit>,
     bootstrap_limit: BootstrapLimit,
-    pre_votes: Arc<Semaphore>,
+    pre_vote_permits: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,
-    pub(super) assigned: Arc<Assigned>,
-    pub(super) open: RwLock<BTreeMap<u64, Arc<Group>>>,
+    pub(super) assignments: Arc<ReplicaAssignments>,
+    pub(super) open_replicas: RwLock<BTreeMap<u64, Arc<Group>>>,
     /// Replicas that are too damaged to open and await repair.
-    down: RwLock<BTreeMap<u64, Arc<OfflineReplica>>>,
+    offline_replicas: RwLock<BTreeMap<u64, Arc<OfflineReplica>>>,
     /// The last error of each replica that failed to open for a reason other than damage. Retrying is up to the caller.
     open_errors: RwLock<BTreeMap<u64, String>>,
     pub(super) reopen_retries: ReopenRetries,
     /// See [`Groups::set_first_offset`].
     first_offsets: RwLock<BTreeMap<u64, u64>>,
     /// Incremented whenever a replica opens, to wake [`Groups::wait_open`].
-    opened: watch::Sender<u64>,
+    open_counter: watch::Sender<u64>,
     /// Limits how many repair requests from other nodes are served at once.
     pub(crate) repair_permits: Semaphore,
-    pub(crate) repairs: RepairStats,
+    pub(crate) repair_stats: RepairStats,
     /// Serializes opening, reopening and dropping a replica, each of which takes several steps.
     pub(super) replica_locks: ReplicaLocks,
 }
@@ -176,7 +176,7 @@ impl std::fmt::Debug for Groups {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Groups")
             .field("node_id", &self.node_id)
-            .field("open", &self.open.read().len())
+            .field("open", &self.open_replicas.read().len())
             .finish_non_exhaustive()
     }
 }
@@ -194,7 +194,7 @@ impl Groups {
         let raft_config = raft_config(&config)
             .validate()
             .map_err(|e| NewGroupsError::Timing(e.to_string()))?;
-        let suspects = Suspects::load(&io, &data_dir, || state.groups());
+        let suspects = SuspectReplicas::load(&io, &data_dir, || state.groups());
         let renewal =
             VolumeReplacement::load(&io, &data_dir).map_err(|source| NewGroupsError::Marker {
                 path: VolumeReplacement::path(&data_dir),
@@ -202,28 +202,28 @@ impl Groups {
             })?;
         let catch_up = CatchUpLimit::new(config.catch_up_bytes_per_second);
         let groups = Arc::new(Groups {
-            catch_up,
+            catch_up_limit: catch_up,
             bootstrap_limit: BootstrapLimit::new(),
-            pre_votes: Arc::new(Semaphore::new(PRE_VOTES_IN_FLIGHT)),
+            pre_vote_permits: Arc::new(Semaphore::new(MAX_PRE_VOTES_IN_FLIGHT)),
             move_throttle: CatchUpLimit::new(0),
-            assigned: Arc::default(),
+            assignments: Arc::default(),
             node_id,
             config,
             peers,
             io,
             data_dir,
-            state,
-            suspects: Arc::new(suspects),
-            renewal: Arc::new(renewal),
+            state_log: state,
+            suspect_replicas: Arc::new(suspects),
+            volume_replacement: Arc::new(renewal),
             raft_config: Arc::new(raft_config),
-            open: RwLock::new(BTreeMap::new()),
-            down: RwLock::new(BTreeMap::new()),
+            open_replicas: RwLock::new(BTreeMap::new()),
+            offline_replicas: RwLock::new(BTreeMap::new()),
             open_errors: RwLock::new(BTreeMap::new()),
             reopen_retries: ReopenRetries::default(),
             first_offsets: RwLock::default(),
-            opened: watch::Sender::new(0),
+            open_counter: watch::Sender::new(0),
             repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIR_READS),
-            repairs: RepairStats::default(),
+            repair_stats: RepairStats::default(),
             replica_locks: ReplicaLocks::default(),
         });
         let weak = Arc::downgrade(&groups);
@@ -237,12 +237,12 @@ impl Groups {
 
     /// The replica of a group on this node, if it is open.
     pub fn get(&self, group_id: u64) -> Option<Arc<Group>> {
-        self.open.read().get(&group_id).cloned()
+        self.open_replicas.read().get(&group_id).cloned()
     }
 
     /// Waits until a replica is open.
     pub async fn wait_open(&self, group_id: u64) -> Arc<Group> {
-        let mut opened = self.opened.subscribe();
+        let mut opened = self.open_counter.subscribe();
         loop {
             if let Some(group) = self.get(group_id) {
                 return group;
@@ -256,7 +256,7 @@ impl Groups {
 
     /// All open replicas, by group id.
     pub fn all(&self) -> Vec<Arc<Group>> {
-        self.open.read().values().cloned().collect()
+        self.open_replicas.read().values().cloned().collect()
     }
 
     pub(crate) fn io(&self) -> &Io {
@@ -265,30 +265,30 @@ impl Groups {
 
     /// Repair and scrub counters since the node started.
     pub fn repair_counts(&self) -> RepairCounts {
-        let mut counts = self.repairs.counts();
+        let mut counts = self.repair_stats.counts();
         let rewritten = &self.io().watch.rewritten_segments;
         counts.segments_repaired += rewritten.load(std::sync::atomic::Ordering::Relaxed);
         counts
     }
 
     /// The replica of `group_id`, if it is too damaged to open.
-    pub(crate) fn down(&self, group_id: u64) -> Option<Arc<OfflineReplica>> {
-        self.down.read().get(&group_id).cloned()
+    pub(crate) fn offline_replica(&self, group_id: u64) -> Option<Arc<OfflineReplica>> {
+        self.offline_replicas.read().get(&group_id).cloned()
     }
 
     pub(crate) fn all_offline(&self) -> Vec<Arc<OfflineReplica>> {
-        self.down.read().values().cloned().collect()
+        self.offline_replicas.read().values().cloned().collect()
     }
 
     pub(crate) fn remove_offline(&self, group_id: u64) {
-        self.down.write().remove(&group_id);
+        self.offline_replicas.write().remove(&group_id);
     }
 
     /// The replicas that are out of service: awaiting repair, recovering from a volume replacement, or unable to open.
     pub fn down_groups(&self) -> Vec<DownGroup> {
         let damaged = self.all_offline();
         let damaged = damaged.iter().map(|down| down.describe());
-        let renewing = self.renewal.describe().into_iter();
+        let renewing = self.volume_replacement.waiting_statuses().into_iter();
         let renewing = renewing.map(|(group, state)| DownGroup {
             group,
             ranges: Vec::new(),
@@ -298,7 +298,7 @@ impl Groups {
         let brought_on = brought_on.map(|group| DownGroup {
             group: group.id,
             ranges: Vec::new(),
-            state: group.renewal_state(),
+            state: group.replacement_status(),
         });
         let refused = self.open_errors.read();
         let refused = refused.iter().map(|(group, reason)| DownGroup {
@@ -326,7 +326,7 @@ impl Groups {
     /// [`OpenGroupError::Renewing`] it is opened once the other voters have answered.
     pub async fn open_group(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
         let _turn = self.replica_locks.lock_replica(spec.group_id).await;
-        self.assigned.insert(&spec);
+        self.assignments.insert(&spec);
         self.open_locked(spec).await
     }
 
@@ -334,16 +334,16 @@ impl Groups {
         if let Some(group) = self.get(spec.group_id) {
             return Ok(group);
         }
-        if let Some(down) = self.down(spec.group_id) {
+        if let Some(down) = self.offline_replica(spec.group_id) {
             let DownGroup { group, state, .. } = down.describe();
             return Err(OpenGroupError::Damaged {
                 group,
                 reason: state,
             });
         }
-        let spec = self.hold_back(spec)?;
+        let spec = self.defer_open_until_terms_known(spec)?;
         let id = spec.group_id;
-        let started = self.start(spec).await;
+        let started = self.start_replica(spec).await;
         match &started {
             Err(error) if !matches!(error, OpenGroupError::Damaged { .. }) => {
                 self.open_errors.write().insert(id, with_causes(error));
@@ -351,12 +351,14 @@ impl Groups {
             _ => drop(self.open_errors.write().remove(&id)),
         }
         let group = started?;
-        self.open.write().insert(group.id, Arc::clone(&group));
-        self.opened.send_modify(|count| *count += 1);
+        self.open_replicas
+            .write()
+            .insert(group.id, Arc::clone(&group));
+        self.open_counter.send_modify(|count| *count += 1);
         Ok(group)
     }
 
-    async fn start(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
+    async fn start_replica(&self, spec: GroupSpec) -> Result<Arc<Group>, OpenGroupError> {
         let id = spec.group_id;
         let again = spec.for_reopen();
         self.check_replica_id(id, spec.replica_id).await?;
@@ -370,27 +372,30 @@ impl Groups {
         let taken = self.save_fencing_vote(&journal).await;
         taken.map_err(|source| OpenGroupError::Io { group: id, source })?;
         let (commit_tx, commit) = watch::channel(0);
-        let machine = match self.resume(&journal, spec.machine, commit_tx).await {
+        let machine = match self
+            .restore_state_machine(&journal, spec.machine, commit_tx)
+            .await
+        {
             // The position at which the state machine resumes lies in a damaged range.
             Err(OpenGroupError::Io { source, .. }) if journal.is_damaged() => {
                 let reason = source.to_string();
-                return Err(self.register_offline(again, DamagedLog::Journal(journal), reason));
+                return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
             }
             resumed => resumed?,
         };
         if journal.lacks_producers() {
             let reason = "its producer state depends on a damaged range of its log".to_owned();
-            return Err(self.register_offline(again, DamagedLog::Journal(journal), reason));
+            return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
         }
-        let (keeps_state, files) = (machine.keeps_state(), machine.files());
+        let (keeps_state, files) = (machine.has_state_machine(), machine.snapshot_files());
         let network = GroupNetwork {
-            pre_votes: Arc::clone(&self.pre_votes),
+            pre_vote_permits: Arc::clone(&self.pre_vote_permits),
             group: id,
             peers: Arc::clone(&self.peers),
         };
-        let on_damage = watch::Sender::new(OnDamage::Fail);
-        let installing = Installing::none();
-        let limit = Arc::clone(&self.catch_up);
+        let on_damage = watch::Sender::new(DamagedReadPolicy::Fail);
+        let installing = SnapshotInstalls::new();
+        let limit = Arc::clone(&self.catch_up_limit);
         let mut store = LogStore::new(
             Arc::clone(&journal),
             on_damage.subscribe(),
@@ -400,7 +405,7 @@ impl Groups {
         if !keeps_state {
             store = store.without_replay();
         }
-        let config = self.config_of(id);
+        let config = self.raft_config_for(id);
         let raft = Raft::new(
             spec.replica_id,
             config,
@@ -414,7 +419,7 @@ impl Groups {
             // An entry that openraft reads at start-up lies in a damaged range.
             Err(error) if journal.is_damaged() => {
                 let reason = error.to_string();
-                return Err(self.register_offline(again, DamagedLog::Journal(journal), reason));
+                return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
             }
             Err(error) => {
                 return Err(OpenGroupError::Raft {
@@ -423,34 +428,34 @@ impl Groups {
                 });
             }
         };
-        store.set_open();
-        store.watch_quorum(QuorumWatch::new(raft.metrics(), self, id));
-        on_damage.send_replace(OnDamage::Wait);
+        store.finish_startup();
+        store.set_quorum_monitor(QuorumMonitor::new(raft.metrics(), self, id));
+        on_damage.send_replace(DamagedReadPolicy::WaitForRepair);
         // Until the core first publishes its metrics the membership looks empty, so a caller that queries all members would
         // query none. A core that has already stopped also ends this wait.
         let _ = raft.metrics().changed().await;
-        let keeper = keeper::spawn(raft.clone(), machine);
+        let keeper = snapshot_task::spawn(raft.clone(), machine);
         let group = Arc::new(Group {
             id,
             replica: spec.replica_id,
             raft,
             journal,
-            commit,
-            sleep: Sleep::new(),
+            high_watermark: commit,
+            quiescence: Quiescence::new(),
             peers: Arc::clone(&self.peers),
-            heartbeats: Arc::new(Semaphore::new(PENDING_HEARTBEATS)),
+            heartbeat_permits: Arc::new(Semaphore::new(MAX_PENDING_HEARTBEATS)),
             freshness_tracker: Freshness::default(),
-            installing,
-            keeps_state,
-            files,
-            assigned: Arc::clone(&self.assigned),
+            snapshot_installs: installing,
+            has_state_machine: keeps_state,
+            snapshot_files: files,
+            assignments: Arc::clone(&self.assignments),
             snapshot_task: keeper,
-            fitness: Fitness::default(),
-            forked: AtomicBool::new(false),
+            leader_eligibility: LeaderEligibility::default(),
+            has_diverged: AtomicBool::new(false),
             repair_error: parking_lot::Mutex::default(),
-            blocked_reason: parking_lot::Mutex::default(),
-            disputes: parking_lot::Mutex::default(),
-            on_damage,
+            replication_blocked_reason: parking_lot::Mutex::default(),
+            disputed_segments: parking_lot::Mutex::default(),
+            damaged_read_policy: on_damage,
             reopen_spec: parking_lot::Mutex::new(Some(again)),
         });
         self.restrict_if_suspect(&group);
@@ -458,7 +463,7 @@ impl Groups {
         // A replica on a replaced volume never bootstraps its Raft group; the other members do, if that is still needed.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());
         if let Some(delay) = founds {
-            self.bootstrap_limit.admit(&group).await;
+            self.bootstrap_limit.wait_for_slot(&group).await;
             let bootstrap = Bootstrap {
                 group: Arc::clone(&group),
                 members: spec.members,
@@ -471,8 +476,10 @@ impl Groups {
     }
 
     /// The openraft configuration for `group`. Elections start disabled for a replica that is suspect or on a replaced volume.
-    fn config_of(&self, group: u64) -> Arc<Config> {
-        if !self.suspects.has(group) && !self.renewal.is_pending_for(group) {
+    fn raft_config_for(&self, group: u64) -> Arc<Config> {
+        if !self.suspect_replicas.is_suspect(group)
+            && !self.volume_replacement.is_pending_for(group)
+        {
             return Arc::clone(&self.raft_config);
         }
         Arc::new(Config {
@@ -485,12 +492,12 @@ impl Groups {
     async fn take_offline(&self, spec: GroupSpec, bad: BadRange) -> OpenGroupError {
         let group = spec.group_id;
         let reason = OpenError::Corrupt(bad).to_string();
-        let (io, state) = (self.io.clone(), Arc::clone(&self.state));
+        let (io, state) = (self.io.clone(), Arc::clone(&self.state_log));
         let dir = self.group_dir(group);
         let rescue = offloaded(&self.io, move || Rescue::open(io, dir, state, group)).await;
         match rescue {
             Ok(Ok(rescue)) => {
-                self.register_offline(spec, DamagedLog::Rescue(Arc::new(rescue)), reason)
+                self.register_offline(spec, DamagedLog::Unopened(Arc::new(rescue)), reason)
             }
             Ok(Err(source)) => OpenGroupError::Journal { group, source },
             Err(source) => OpenGroupError::Io { group, source },
@@ -506,7 +513,7 @@ impl Groups {
         let group = spec.group_id;
         tracing::error!(group, %reason, "a damaged group stays down until it is repaired");
         let down = OfflineReplica::new(spec, patient);
-        self.down.write().insert(group, down);
+        self.offline_replicas.write().insert(group, down);
         OpenGroupError::Damaged { group, reason }
     }
 
@@ -514,14 +521,14 @@ impl Groups {
         crate::journal::group_dir(&self.data_dir, group)
     }
 
-    async fn resume(
+    async fn restore_state_machine(
         &self,
         journal: &Arc<Journal>,
         machine: Box<dyn Machine>,
         commit: watch::Sender<u64>,
     ) -> Result<GroupMachine, OpenGroupError> {
         let group = journal.group();
-        let every = SnapshotEvery {
+        let every = SnapshotThreshold {
             bytes: self.config.snapshot_after_bytes,
             entries: self.config.snapshot_after_entries,
         };
@@ -537,7 +544,7 @@ impl Groups {
 
     /// Checks that the stored replica id is `replica`. For a new replica, stores the id and the first offset.
     async fn check_replica_id(&self, group: u64, replica: u64) -> Result<(), OpenGroupError> {
-        match self.state.replica_marker(group) {
+        match self.state_log.replica_marker(group) {
             Some(found) if found != replica => Err(OpenGroupError::ForeignReplica {
                 group,
                 found,
@@ -555,7 +562,7 @@ impl Groups {
                 }));
                 // The marker comes last, so a crash cannot leave a replica without its first offset.
                 records.push(Record::Replica { group, replica });
-                let written = self.state.append_synced(records).await;
+                let written = self.state_log.append_synced(records).await;
                 written.map_err(|source| OpenGroupError::Io { group, source })
             }
         }
@@ -571,10 +578,11 @@ impl Groups {
         };
         let dir = self.group_dir(group);
         let io = self.io.clone();
-        let state = Arc::clone(&self.state);
+        let state = Arc::clone(&self.state_log);
         offloaded(&self.io, move || {
             let cluster = io.cluster();
-            let tables = || producer_tables(io.disk.as_ref(), &dir, Owner { group, cluster });
+            let tables =
+                || producer_tables(io.disk.as_ref(), &dir, SnapshotOwner { group, cluster });
             let open = || {
                 let (io, state) = (io.clone(), Arc::clone(&state));
                 Journal::open_with(io, dir.clone(), state, group, config, &tables)
@@ -595,19 +603,19 @@ impl Groups {
         let _turn = self.replica_locks.lock_replica(group_id).await;
         self.remove_offline(group_id);
         self.open_errors.write().remove(&group_id);
-        self.renewal.forget(group_id);
+        self.volume_replacement.forget(group_id);
         self.reopen_retries.forget(group_id);
         self.first_offsets.write().remove(&group_id);
-        self.assigned.remove(group_id);
-        let Some(group) = self.open.write().remove(&group_id) else {
-            return self.drop_closed(group_id).await;
+        self.assignments.remove(group_id);
+        let Some(group) = self.open_replicas.write().remove(&group_id) else {
+            return self.delete_closed_replica(group_id).await;
         };
         group.stop().await;
         let dropped = group.journal.drop_group().await;
         // An idle stream may hold the replica for any time, and a deleted file keeps its disk space while it is open.
         let journal = Arc::downgrade(&group.journal);
         tokio::spawn(async move {
-            tokio::time::sleep(CLOSE_DROPPED_AFTER).await;
+            tokio::time::sleep(DELETED_REPLICA_READ_GRACE).await;
             if let Some(journal) = journal.upgrade() {
                 let io = journal.io().clone();
                 let _ = offloaded(&io, move || journal.close_files()).await;
@@ -621,10 +629,12 @@ impl Groups {
 
     /// Deletes a replica that is not open. The drop is recorded in the state log first, so that a partly deleted replica never
     /// votes.
-    async fn drop_closed(&self, group: u64) -> Result<(), OpenGroupError> {
+    async fn delete_closed_replica(&self, group: u64) -> Result<(), OpenGroupError> {
         let wrap = |source| OpenGroupError::Io { group, source };
-        if self.state.group(group).is_some() {
-            let dropped = self.state.append_synced(vec![Record::Dropped { group }]);
+        if self.state_log.group(group).is_some() {
+            let dropped = self
+                .state_log
+                .append_synced(vec![Record::Dropped { group }]);
             dropped.await.map_err(wrap)?;
         }
         let (disk, dir) = (Arc::clone(&self.io.disk), self.group_dir(group));
@@ -640,14 +650,14 @@ impl Groups {
         .map_err(wrap)
     }
 
-    pub(crate) fn flush_marks(&self) {
-        self.state.flush_lazy();
+    pub(crate) fn flush_checkpoints(&self) {
+        self.state_log.flush_lazy();
     }
 
     /// Stops every replica; their files stay.
     pub async fn shutdown(&self) {
         let _turn = self.replica_locks.lock_all().await;
-        let groups = std::mem::take(&mut *self.open.write());
+        let groups = std::mem::take(&mut *self.open_replicas.write());
         let stops = groups.values().map(|group| async {
             group.stop().await;
             group.journal.close().await

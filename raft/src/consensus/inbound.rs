@@ -30,7 +30,7 @@ use crate::rpc::{Replier, status};
 const QUEUE_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Heartbeats that a replica accepts while its disk is stuck: 25 s of them by default. It refuses further ones.
-pub(super) const PENDING_HEARTBEATS: usize = 256;
+pub(super) const MAX_PENDING_HEARTBEATS: usize = 256;
 
 type Request = AppendEntriesRequest<TypeConfig>;
 
@@ -38,7 +38,7 @@ type Request = AppendEntriesRequest<TypeConfig>;
 #[derive(Clone)]
 pub(crate) struct AppendQueue {
     queue: mpsc::UnboundedSender<(Request, Replier)>,
-    into: Weak<Group>,
+    replica: Weak<Group>,
 }
 
 impl AppendQueue {
@@ -47,12 +47,15 @@ impl AppendQueue {
         let (queue, requests) = mpsc::unbounded_channel();
         let into = Arc::downgrade(&group);
         tokio::spawn(run(group, requests));
-        AppendQueue { queue, into }
+        AppendQueue {
+            queue,
+            replica: into,
+        }
     }
 
     /// Whether the queue feeds this instance of the replica. Reopening a replica after a repair creates a new instance.
     pub(crate) fn feeds_replica(&self, group: &Arc<Group>) -> bool {
-        std::ptr::eq(self.into.as_ptr(), Arc::as_ptr(group))
+        std::ptr::eq(self.replica.as_ptr(), Arc::as_ptr(group))
     }
 
     /// Queues a request, or returns it if the queue's task has ended.
@@ -71,7 +74,8 @@ impl AppendQueue {
 
 /// Whether a request carries no entries and follows an entry that is synced here, so that it depends on no earlier request.
 pub(super) fn is_heartbeat(group: &Group, request: &Request) -> bool {
-    let is_synced = |prev| group.holds(&prev) && group.journal.synced() >= Some(log_pos(&prev));
+    let is_synced =
+        |prev| group.log_contains(&prev) && group.journal.synced() >= Some(log_pos(&prev));
     request.entries.is_empty() && request.prev_log_id.is_none_or(is_synced)
 }
 
@@ -81,12 +85,12 @@ pub(super) fn is_heartbeat(group: &Group, request: &Request) -> bool {
 /// Why is it safe to acknowledge the leader that the saved vote names? A later vote is saved before it is granted, so this replica
 /// has not helped to elect anybody else.
 pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Replier) {
-    const BUSY: &str = "this replica is waiting for its disk";
+    const DISK_BUSY_MESSAGE: &str = "this replica is waiting for its disk";
     let Some((request, reply)) = reject_if_diverged(&group, (request, reply)) else {
         return;
     };
-    let Ok(pending) = Arc::clone(&group.heartbeats).try_acquire_owned() else {
-        return reply.error(status::NOT_READY, BUSY);
+    let Ok(pending) = Arc::clone(&group.heartbeat_permits).try_acquire_owned() else {
+        return reply.error(status::NOT_READY, DISK_BUSY_MESSAGE);
     };
     let leader = request.vote.leader_id;
     let follows = group.journal.vote().is_some_and(|saved| {
@@ -94,7 +98,7 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
     });
     let mut reply = Some(reply);
     if follows && !group.has_stopped() {
-        answer(&group, Some(Ok(Ok(request.prev_log_id))), reply.take());
+        send_append_reply(&group, Some(Ok(Ok(request.prev_log_id))), reply.take());
     }
     tokio::spawn(async move {
         let _pending = pending;
@@ -105,10 +109,10 @@ pub(super) fn answer_heartbeat(group: Arc<Group>, request: Request, reply: Repli
         if let Some(reply) = reply {
             let patience = Duration::from_millis(group.raft().config().election_timeout_min);
             if let Ok(result) = tokio::time::timeout(patience, results.next()).await {
-                answer(&group, result, Some(reply));
+                send_append_reply(&group, result, Some(reply));
                 return;
             }
-            reply.error(status::NOT_READY, BUSY);
+            reply.error(status::NOT_READY, DISK_BUSY_MESSAGE);
         }
         results.next().await;
     });
@@ -126,7 +130,7 @@ async fn run(group: Arc<Group>, mut requests: mpsc::UnboundedReceiver<(Request, 
     }
 }
 
-/// Passes the request through, unless it contradicts an entry committed here ([`Group::check_fork`]). Then replies with an
+/// Passes the request through, unless it contradicts an entry committed here ([`Group::check_divergence`]). Then replies with an
 /// error.
 fn reject_if_diverged(
     group: &Group,
@@ -135,7 +139,7 @@ fn reject_if_diverged(
     let term = request.vote.leader_id.term;
     let places = request.prev_log_id.iter().map(log_pos);
     let places = places.chain(request.entries.iter().map(|entry| log_pos(&entry.log_id())));
-    if !group.check_fork(term, places) {
+    if !group.check_divergence(term, places) {
         return Some((request, reply));
     }
     reply.error(
@@ -166,7 +170,7 @@ async fn run_stream(
             biased;
             result = results.next(), if !idle => {
                 let reply = waiting.pop_front();
-                if !answer(group, result, reply) {
+                if !send_append_reply(group, result, reply) {
                     break;
                 }
             }
@@ -183,11 +187,11 @@ async fn run_stream(
             },
         }
     }
-    drain_after_end(waiting);
+    reject_queued_requests(waiting);
 }
 
 /// Replies to one request. Returns false if the stream has ended.
-fn answer(
+fn send_append_reply(
     group: &Group,
     result: Option<Result<StreamResult, openraft::errors::Fatal<TypeConfig>>>,
     reply: Option<Replier>,
@@ -213,7 +217,7 @@ fn answer(
 }
 
 /// Rejects the requests queued after the one that ended the stream. The leader resends their entries.
-fn drain_after_end(mut waiting: VecDeque<Replier>) {
+fn reject_queued_requests(mut waiting: VecDeque<Replier>) {
     for reply in waiting.drain(..) {
         reply.error(
             status::NOT_READY,

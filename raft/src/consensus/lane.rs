@@ -19,7 +19,7 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
-use super::group::{Group, ProposeError, Proposed, propose_error, proposed};
+use super::group::{Group, ProposeError, Proposed, propose_error, to_propose_result};
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
 use crate::journal::Row;
 
@@ -51,11 +51,11 @@ pub enum Submitted {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum LeaderStatus {
     /// It leads and holds the lease.
-    Leads,
+    Leader,
     /// It leads, but must renew its lease before proposing: the group was quiesced, or a voter was slow.
     NeedsLeaseRenewal,
     /// It no longer leads in that term.
-    Over { leader: Option<NodeId> },
+    NoLongerLeader { leader: Option<NodeId> },
 }
 
 impl Group {
@@ -86,14 +86,14 @@ impl Group {
             let metrics = metrics.borrow_watched();
             if metrics.state == ServerState::Leader && metrics.current_term == term {
                 return match self.has_lease(&metrics) {
-                    true => LeaderStatus::Leads,
+                    true => LeaderStatus::Leader,
                     false => LeaderStatus::NeedsLeaseRenewal,
                 };
             }
         }
         // If this replica leads again in a later term, do not name it as the leader to retry at.
         let leader = self.leader().filter(|_| !self.is_leader());
-        LeaderStatus::Over { leader }
+        LeaderStatus::NoLongerLeader { leader }
     }
 }
 
@@ -102,7 +102,7 @@ impl Lane {
     pub fn is_open(&self) -> bool {
         !matches!(
             self.group.leader_status(self.term),
-            LeaderStatus::Over { .. }
+            LeaderStatus::NoLongerLeader { .. }
         )
     }
 
@@ -117,7 +117,7 @@ impl Lane {
         deadline: Instant,
     ) -> Result<Submitted, ProposeError> {
         let messages = batch.message_count();
-        let known = self.group.known_outcome(&batch);
+        let known = self.group.outcome_from_producer_state(&batch);
         if let Some(Ok(stored)) = known {
             // A committed duplicate takes no position in the pipeline, so later batches may follow.
             return Ok(Submitted::Known(stored));
@@ -130,7 +130,7 @@ impl Lane {
         if self.group.is_out_of_space() {
             return Err(ProposeError::NoRoom);
         }
-        self.renew(deadline).await?;
+        self.renew_lease(deadline).await?;
         let record = AppRecord::Admitted {
             batch,
             expected_offset,
@@ -148,7 +148,7 @@ impl Lane {
         })
     }
 
-    async fn renew(&self, deadline: Instant) -> Result<(), ProposeError> {
+    async fn renew_lease(&self, deadline: Instant) -> Result<(), ProposeError> {
         self.group.wake();
         let mut standing = self.group.leader_status(self.term);
         if standing == LeaderStatus::NeedsLeaseRenewal {
@@ -156,8 +156,8 @@ impl Lane {
             standing = self.group.leader_status(self.term);
         }
         match standing {
-            LeaderStatus::Leads => Ok(()),
-            LeaderStatus::Over { leader } => Err(ProposeError::NotLeader { leader }),
+            LeaderStatus::Leader => Ok(()),
+            LeaderStatus::NoLongerLeader { leader } => Err(ProposeError::NotLeader { leader }),
             LeaderStatus::NeedsLeaseRenewal => Err(ProposeError::NotLeader { leader: None }),
         }
     }
@@ -180,7 +180,7 @@ impl Submitted {
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(Ok(response))) => {
                 let epoch = response.log_id.leader_id.term;
-                proposed(epoch, messages, response.data)
+                to_propose_result(epoch, messages, response.data)
             }
             Ok(Ok(Err(error))) => Err(propose_error(RaftError::APIError(error))),
             Ok(Err(_)) => Err(ProposeError::Stopped(

@@ -26,7 +26,8 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
 use super::snapshot::{
-    FoundSnapshots, Owner, Snap, SnapshotFiles, SnapshotMetaOf, SnapshotOf, SnapshotPosition,
+    DecodedSnapshot, FoundSnapshots, SnapshotFiles, SnapshotMetaOf, SnapshotOf, SnapshotOwner,
+    SnapshotPosition,
 };
 use super::types::{
     AppRecord, Applied, Entry, LogId, StoredMembership, TypeConfig, decode_membership, log_id,
@@ -84,7 +85,7 @@ impl Machine for NoMachine {
 
 /// A state machine is snapshotted once the log has grown by either amount since the last snapshot.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct SnapshotEvery {
+pub(crate) struct SnapshotThreshold {
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
 }
@@ -102,19 +103,19 @@ pub(crate) enum ResumeError {
 
 /// The state machine of one group; clones share it.
 #[derive(Clone)]
-pub(crate) struct GroupMachine(Arc<Core>);
+pub(crate) struct GroupMachine(Arc<MachineCore>);
 
-struct Core {
+struct MachineCore {
     journal: Arc<Journal>,
     state: Mutex<MachineState>,
-    commit: watch::Sender<u64>,
-    files: Arc<SnapshotFiles>,
+    high_watermark: watch::Sender<u64>,
+    snapshot_files: Arc<SnapshotFiles>,
     /// The last entry that the newest snapshot covers.
-    built: watch::Sender<Option<LogPos>>,
+    newest_snapshot: watch::Sender<Option<LogPos>>,
     /// Wakes the snapshot task.
-    due: Notify,
-    keeps_state: bool,
-    every: SnapshotEvery,
+    snapshot_due: Notify,
+    has_state_machine: bool,
+    snapshot_threshold: SnapshotThreshold,
 }
 
 struct MachineState {
@@ -122,10 +123,10 @@ struct MachineState {
     applied: Option<LogId>,
     membership: StoredMembership,
     next_offset: u64,
-    last_stamp_us: u64,
+    last_timestamp_us: u64,
     since_snapshot: LogGrowth,
     /// A roll entry was applied after the last batch.
-    rolled: bool,
+    roll_applied_since_last_batch: bool,
 }
 
 /// The bytes and entries applied since the last snapshot.
@@ -141,55 +142,58 @@ impl GroupMachine {
     pub(crate) async fn open(
         journal: &Arc<Journal>,
         machine: Box<dyn Machine>,
-        every: SnapshotEvery,
+        every: SnapshotThreshold,
         commit: watch::Sender<u64>,
     ) -> Result<Self, ResumeError> {
         let disk = Arc::clone(&journal.io().disk);
-        let owner = Owner {
+        let owner = SnapshotOwner {
             group: journal.group(),
             cluster: journal.io().cluster(),
         };
         let files = SnapshotFiles::new(disk, journal.dir(), owner);
         let files = Arc::new(files);
         let finder = Arc::clone(&files);
-        let found = offloaded(journal.io(), move || finder.find()).await??;
+        let found = offloaded(journal.io(), move || finder.read_both()).await??;
         let keeps_state = machine.keeps_state();
         let state = MachineState {
             machine,
             applied: None,
             membership: StoredMembership::default(),
             next_offset: journal.start_offset(),
-            last_stamp_us: 0,
+            last_timestamp_us: 0,
             since_snapshot: LogGrowth::default(),
-            rolled: false,
+            roll_applied_since_last_batch: false,
         };
         let newest = files.newest().map(|place| place.pos);
-        let machine = GroupMachine(Arc::new(Core {
+        let machine = GroupMachine(Arc::new(MachineCore {
             journal: Arc::clone(journal),
             state: Mutex::new(state),
-            commit,
-            files,
-            built: watch::Sender::new(newest),
-            due: Notify::new(),
-            keeps_state,
-            every,
+            high_watermark: commit,
+            snapshot_files: files,
+            newest_snapshot: watch::Sender::new(newest),
+            snapshot_due: Notify::new(),
+            has_state_machine: keeps_state,
+            snapshot_threshold: every,
         }));
         if keeps_state {
-            machine.resume_state(found).await?;
+            machine.resume_state_machine(found).await?;
         } else {
-            machine.resume_data(found).await?;
+            machine.resume_data_partition(found).await?;
         }
-        journal.io().clock.observe_stamp(journal.last_stamp());
+        journal
+            .io()
+            .clock
+            .observe_stamp(journal.last_timestamp_us());
         Ok(machine)
     }
 
     /// Resumes a data partition at its saved commit position, with the membership as of that entry.
-    async fn resume_data(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
+    async fn resume_data_partition(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
-        if let Some((_, snap)) = found.good.first() {
+        if let Some((_, snap)) = found.valid.first() {
             self.finish_install(snap).await?;
             // Retention may have deleted every batch, so the last timestamp must come from the snapshot.
-            journal.note_stamp(snap.last_stamp_us);
+            journal.note_stamp(snap.last_timestamp_us);
         }
         let committed = journal.committed().max(journal.purged());
         let reader = Arc::clone(journal);
@@ -208,13 +212,13 @@ impl GroupMachine {
             let membership = decode_membership(bytes).map_err(io::Error::other)?;
             state.membership = StoredMembership::new(Some(log_id(pos)), membership);
         }
-        self.0.commit.send_replace(offset);
+        self.0.high_watermark.send_replace(offset);
         Ok(())
     }
 
     /// Restores the newest usable snapshot that the log continues from. Without one, replay starts at the beginning of the
     /// log, which is an error if the log has been purged.
-    async fn resume_state(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
+    async fn resume_state_machine(&self, found: FoundSnapshots) -> Result<(), ResumeError> {
         let journal = &self.0.journal;
         let purged = journal.purged();
         let mut why = found
@@ -225,18 +229,23 @@ impl GroupMachine {
                 path: damaged.path,
                 reason: damaged.reason.to_string(),
             });
-        for (path, snap) in found.good {
+        for (path, snap) in found.valid {
             if purged.is_some_and(|purged| log_pos(&snap.last) < purged) {
                 continue;
             }
-            let restored = self.0.state.lock().machine.restore(snap.machine.clone());
+            let restored = self
+                .0
+                .state
+                .lock()
+                .machine
+                .restore(snap.machine_state.clone());
             if let Err(reason) = restored {
                 tracing::error!(path = %path.display(), reason, "the state in a snapshot was refused");
                 why.get_or_insert(ResumeError::Unusable { path, reason });
                 continue;
             }
             self.finish_install(&snap).await?;
-            self.adopt(&snap);
+            self.restore_from_snapshot(&snap);
             return Ok(());
         }
         match (purged, why) {
@@ -246,12 +255,12 @@ impl GroupMachine {
             }
             (Some(_), why) => return Err(why.unwrap_or(ResumeError::Missing)),
         }
-        self.0.commit.send_replace(journal.start_offset());
+        self.0.high_watermark.send_replace(journal.start_offset());
         Ok(())
     }
 
     /// Completes a snapshot installation that a crash interrupted. Harmless if the installation had finished.
-    async fn finish_install(&self, snap: &Snap) -> io::Result<()> {
+    async fn finish_install(&self, snap: &DecodedSnapshot) -> io::Result<()> {
         let journal = &self.0.journal;
         let at = log_pos(&snap.last);
         let ends_there = journal.last() == Some(at) && journal.purged() == Some(at);
@@ -261,43 +270,43 @@ impl GroupMachine {
         if !ends_there {
             tracing::warn!(group = journal.group(), cut = %snap.last, "completing an interrupted snapshot installation");
         }
-        journal.install_cut(snap.cut()).await?;
-        journal.note_stamp(snap.last_stamp_us);
+        journal.install_cut(snap.to_snapshot_point()).await?;
+        journal.note_stamp(snap.last_timestamp_us);
         journal.note_committed(at);
-        if self.0.keeps_state {
-            self.write_previous(snap.clone()).await?;
+        if self.0.has_state_machine {
+            self.write_previous_snapshot(snap.clone()).await?;
         }
         Ok(())
     }
 
-    fn adopt(&self, snap: &Snap) {
+    fn restore_from_snapshot(&self, snap: &DecodedSnapshot) {
         let mut state = self.0.state.lock();
         state.applied = Some(snap.last);
         state.membership = snap.membership.clone();
         state.next_offset = snap.next_offset;
-        state.last_stamp_us = snap.last_stamp_us;
+        state.last_timestamp_us = snap.last_timestamp_us;
         state.since_snapshot = LogGrowth::default();
-        self.raise_commit(snap.next_offset);
+        self.raise_high_watermark(snap.next_offset);
     }
 
-    fn raise_commit(&self, offset: u64) {
-        self.0.commit.send_if_modified(|commit| {
+    fn raise_high_watermark(&self, offset: u64) {
+        self.0.high_watermark.send_if_modified(|commit| {
             let rises = offset > *commit;
             *commit = offset.max(*commit);
             rises
         });
     }
 
-    async fn write(&self, snap: Snap) -> io::Result<()> {
-        let files = Arc::clone(&self.0.files);
+    async fn write_snapshot(&self, snap: DecodedSnapshot) -> io::Result<()> {
+        let files = Arc::clone(&self.0.snapshot_files);
         self.write_retrying(move || files.write(&snap)).await?;
-        let newest = self.0.files.newest().map(|place| place.pos);
-        self.0.built.send_replace(newest);
+        let newest = self.0.snapshot_files.newest().map(|place| place.pos);
+        self.0.newest_snapshot.send_replace(newest);
         Ok(())
     }
 
-    async fn write_previous(&self, snap: Snap) -> io::Result<()> {
-        let files = Arc::clone(&self.0.files);
+    async fn write_previous_snapshot(&self, snap: DecodedSnapshot) -> io::Result<()> {
+        let files = Arc::clone(&self.0.snapshot_files);
         self.write_retrying(move || files.write_previous(&snap))
             .await
     }
@@ -308,7 +317,7 @@ impl GroupMachine {
         write: impl Fn() -> io::Result<()> + Send + Sync + 'static,
     ) -> io::Result<()> {
         let journal = &self.0.journal;
-        let ends = || journal.stops_waiting();
+        let ends = || journal.fails_on_full_disk();
         journal.io().patiently(journal.group(), write, ends).await
     }
 
@@ -319,7 +328,7 @@ impl GroupMachine {
         let mut state = self.0.state.lock();
         state.applied = Some(id);
         state.since_snapshot.entries += 1;
-        self.0.due.notify_one();
+        self.0.snapshot_due.notify_one();
         Ok(Applied::Trimmed {
             start_offset: self.0.journal.start_offset(),
         })
@@ -337,13 +346,13 @@ impl GroupMachine {
             EntryPayload::Normal(AppRecord::Stamped(batch)) => {
                 let reply = state.machine.apply(batch);
                 state.next_offset = batch.next_offset();
-                state.last_stamp_us = batch.base_timestamp();
+                state.last_timestamp_us = batch.base_timestamp();
                 state.since_snapshot.bytes += batch.len();
                 // The old segment still exists if this batch was appended before the snapshot task saw the roll entry.
-                if std::mem::take(&mut state.rolled) {
-                    self.note_due();
+                if std::mem::take(&mut state.roll_applied_since_last_batch) {
+                    self.wake_snapshot_task();
                 }
-                self.raise_commit(batch.next_offset());
+                self.raise_high_watermark(batch.next_offset());
                 Applied::Batch {
                     base_offset: batch.base_offset(),
                     next_offset: batch.next_offset(),
@@ -352,68 +361,68 @@ impl GroupMachine {
                 }
             }
             EntryPayload::Normal(AppRecord::Settings(settings)) if settings.is_roll_entry() => {
-                state.rolled = true;
-                self.note_due();
+                state.roll_applied_since_last_batch = true;
+                self.wake_snapshot_task();
                 Applied::None
             }
             EntryPayload::Normal(AppRecord::Void(outcome)) => Applied::Voided(outcome.clone()),
             // Only trimmed entries arrive as `Damaged`; the log reader waits for the repair of all others.
             EntryPayload::Normal(AppRecord::Damaged) => {
-                self.raise_commit(self.0.journal.start_offset());
+                self.raise_high_watermark(self.0.journal.start_offset());
                 Applied::None
             }
             _ => Applied::None,
         };
-        if self.0.keeps_state && self.0.every.is_reached(&state.since_snapshot) {
-            self.0.due.notify_one();
+        if self.0.has_state_machine && self.0.snapshot_threshold.is_reached(&state.since_snapshot) {
+            self.0.snapshot_due.notify_one();
         }
         applied
     }
 
     /// A snapshot of the state machine at its last applied entry. `None` if nothing is applied.
-    pub(super) fn snap_of_state(&self) -> Option<Snap> {
+    pub(super) fn snapshot_state_machine(&self) -> Option<DecodedSnapshot> {
         let state = self.0.state.lock();
         let last = state.applied?;
-        Some(Snap {
+        Some(DecodedSnapshot {
             last,
             membership: state.membership.clone(),
             next_offset: state.next_offset,
-            last_stamp_us: state.last_stamp_us,
+            last_timestamp_us: state.last_timestamp_us,
             settings: self.0.journal.last_settings(last.index),
-            machine: state.machine.snapshot(),
-            producers: self.0.journal.producer_table(log_pos(&last)),
+            machine_state: state.machine.snapshot(),
+            producer_table: self.0.journal.producer_table(log_pos(&last)),
         })
     }
 
     /// Builds a snapshot: of the state machine if there is one, or else of the point where the retained log starts.
-    async fn snap(&self) -> io::Result<Option<Snap>> {
-        if self.0.keeps_state {
-            return Ok(self.snap_of_state());
+    async fn create_snapshot(&self) -> io::Result<Option<DecodedSnapshot>> {
+        if self.0.has_state_machine {
+            return Ok(self.snapshot_state_machine());
         }
         let applied = self.0.state.lock().applied.as_ref().map(log_pos);
         let journal = Arc::clone(&self.0.journal);
         let cut = offloaded(self.0.journal.io(), move || journal.cut(applied)).await??;
-        cut.map(|cut| Snap::from_snapshot_point(cut).map_err(io::Error::other))
+        cut.map(|cut| DecodedSnapshot::from_snapshot_point(cut).map_err(io::Error::other))
             .transpose()
     }
 
     /// Waits until the snapshot task is woken.
-    pub(super) async fn wait_due(&self) {
-        self.0.due.notified().await;
+    pub(super) async fn wait_for_snapshot_wake(&self) {
+        self.0.snapshot_due.notified().await;
     }
 
     /// Wakes the snapshot task.
-    pub(super) fn note_due(&self) {
-        self.0.due.notify_one();
+    pub(super) fn wake_snapshot_task(&self) {
+        self.0.snapshot_due.notify_one();
     }
 
     /// Whether a snapshot is due: the log has grown enough, or a data partition's snapshot point has advanced.
     pub(super) fn wants_snapshot(&self) -> bool {
-        let newest = self.0.files.newest().map(|place| place.pos);
+        let newest = self.0.snapshot_files.newest().map(|place| place.pos);
         let state = self.0.state.lock();
-        if self.0.keeps_state {
+        if self.0.has_state_machine {
             let at = state.applied.as_ref().map(log_pos);
-            return self.0.every.is_reached(&state.since_snapshot) && at > newest;
+            return self.0.snapshot_threshold.is_reached(&state.since_snapshot) && at > newest;
         }
         let applied = state.applied.as_ref().map(log_pos);
         self.0.journal.cut_pos(applied) > newest
@@ -421,25 +430,25 @@ impl GroupMachine {
 
     /// How far the log may be purged. A state machine keeps the log after its older snapshot, in case the newest is damaged.
     pub(super) fn purge_target(&self) -> Option<SnapshotPosition> {
-        if self.0.keeps_state {
-            self.0.files.before()
+        if self.0.has_state_machine {
+            self.0.snapshot_files.previous()
         } else {
-            self.0.files.newest()
+            self.0.snapshot_files.newest()
         }
     }
 
     /// Subscribes to the position of the newest snapshot file.
-    pub(super) fn watch_built(&self) -> watch::Receiver<Option<LogPos>> {
-        self.0.built.subscribe()
+    pub(super) fn watch_newest_snapshot(&self) -> watch::Receiver<Option<LogPos>> {
+        self.0.newest_snapshot.subscribe()
     }
 
     /// The snapshot files, which the caller must close when the replica stops.
-    pub(super) fn files(&self) -> Arc<SnapshotFiles> {
-        Arc::clone(&self.0.files)
+    pub(super) fn snapshot_files(&self) -> Arc<SnapshotFiles> {
+        Arc::clone(&self.0.snapshot_files)
     }
 
-    pub(super) fn keeps_state(&self) -> bool {
-        self.0.keeps_state
+    pub(super) fn has_state_machine(&self) -> bool {
+        self.0.has_state_machine
     }
 
     pub(super) fn journal(&self) -> &Arc<Journal> {
@@ -447,7 +456,7 @@ impl GroupMachine {
     }
 }
 
-impl SnapshotEvery {
+impl SnapshotThreshold {
     fn is_reached(&self, grown: &LogGrowth) -> bool {
         grown.bytes >= self.bytes || grown.entries >= self.entries
     }
@@ -495,32 +504,32 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         meta: &SnapshotMetaOf,
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
-        let snap = Snap::received(meta, snapshot).map_err(io::Error::other)?;
+        let snap = DecodedSnapshot::from_openraft(meta, snapshot).map_err(io::Error::other)?;
         {
             let mut state = self.0.state.lock();
             if state.applied >= Some(snap.last) {
                 return Ok(());
             }
-            let restored = state.machine.restore(snap.machine.clone());
+            let restored = state.machine.restore(snap.machine_state.clone());
             restored.map_err(io::Error::other)?;
         }
-        self.write(snap.clone()).await?;
-        self.0.journal.install_cut(snap.cut()).await?;
+        self.write_snapshot(snap.clone()).await?;
+        self.0.journal.install_cut(snap.to_snapshot_point()).await?;
         self.0.journal.note_committed(log_pos(&snap.last));
-        if self.0.keeps_state {
-            self.write_previous(snap.clone()).await?;
+        if self.0.has_state_machine {
+            self.write_previous_snapshot(snap.clone()).await?;
         }
-        self.adopt(&snap);
+        self.restore_from_snapshot(&snap);
         Ok(())
     }
 
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
         let journal = &self.0.journal;
-        let files = Arc::clone(&self.0.files);
-        let found = offloaded(journal.io(), move || files.find()).await??;
+        let files = Arc::clone(&self.0.snapshot_files);
+        let found = offloaded(journal.io(), move || files.read_both()).await??;
         let lost = !found.damaged.is_empty();
         let purged = journal.purged();
-        let mut good = found.good.into_iter().map(|(_, snap)| snap);
+        let mut good = found.valid.into_iter().map(|(_, snap)| snap);
         if let Some(snap) = good.find(|snap| Some(log_pos(&snap.last)) >= purged) {
             return Ok(Some(snap.into_openraft()));
         }
@@ -528,7 +537,10 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         if purged.is_none() && !lost {
             return Ok(None);
         }
-        Ok(self.snap().await?.map(Snap::into_openraft))
+        Ok(self
+            .create_snapshot()
+            .await?
+            .map(DecodedSnapshot::into_openraft))
     }
 }
 
@@ -536,7 +548,7 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupMachine {
     type SnapshotData = Bytes;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf, io::Error> {
-        let Some(snap) = self.snap().await? else {
+        let Some(snap) = self.create_snapshot().await? else {
             let meta = SnapshotMeta {
                 last_log_id: None,
                 last_membership: StoredMembership::default(),
@@ -548,9 +560,9 @@ impl RaftSnapshotBuilder<TypeConfig> for GroupMachine {
         };
         // Sync the log first, so that a power cut cannot leave the snapshot ahead of it.
         self.0.journal.drain().await?;
-        self.write(snap.clone()).await?;
+        self.write_snapshot(snap.clone()).await?;
         self.0.state.lock().since_snapshot = LogGrowth::default();
-        self.0.due.notify_one();
+        self.0.snapshot_due.notify_one();
         Ok(snap.into_openraft())
     }
 }

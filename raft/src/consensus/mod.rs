@@ -16,7 +16,6 @@
 //!
 //! This module must not know gRPC, topics, or how a segment looks on disk.
 
-mod asking;
 mod catchup;
 pub(crate) mod codec;
 mod dispatch;
@@ -25,28 +24,29 @@ mod group;
 mod groups;
 mod inbound;
 mod integrity;
-mod keeper;
 mod lane;
 mod leadership;
 mod machine;
 mod membership;
 mod network;
 mod outbound;
+mod peer_query;
 mod quiesce;
 pub(crate) mod repair;
+mod replica_locks;
 mod runtime;
 mod settings;
 pub(crate) mod snapshot;
+mod snapshot_task;
 mod space;
 mod store;
-mod turns;
 pub(crate) mod types;
 
 #[cfg(test)]
 mod tests;
 
 pub(crate) use integrity::suspect;
-pub(crate) use membership::renewal;
+pub(crate) use membership::volume_replacement;
 
 pub use dispatch::RaftDispatcher;
 pub use group::{Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
@@ -56,8 +56,8 @@ pub use lane::{Lane, Submitted};
 pub use leadership::ReplicationProgress;
 pub use machine::{Machine, NoMachine};
 pub use membership::change::{Goal, ReconfigureError, Reconfigured};
-pub use membership::renewal::RenewError;
 pub use membership::survivor::Survivor;
+pub use membership::volume_replacement::RenewError;
 pub use repair::{DownGroup, RepairCounts};
 pub use runtime::seed_this_thread;
 pub use settings::GroupsConfig;

@@ -30,9 +30,9 @@ use tokio::time::Instant;
 
 use super::codec::{
     self, SnapshotMessage, TransferMessage, VoteReply, VoteWire, decode_append_reply,
-    encode_append, wire_opt,
+    encode_append, optional_log_id_to_wire,
 };
-use super::outbound::{Feedback, Paced};
+use super::outbound::{CoalescingStream, FollowerFeedback};
 use super::types::{ReplicaNode, TypeConfig, Vote, encode_membership};
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
@@ -40,18 +40,18 @@ type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type SnapshotOf = openraft::alias::SnapshotOf<TypeConfig, Bytes>;
 
 /// The most AppendEntries requests in flight to one follower. Each carries up to 1 MiB, or one larger batch.
-const APPENDS_IN_FLIGHT: usize = 8;
+const MAX_APPENDS_IN_FLIGHT: usize = 8;
 
 /// How long a follower may take to process an append or a snapshot, in addition to the transfer time.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that replication timeouts allow for: 1 Mbit/s. The transport detects a dead link much sooner.
-const SLOWEST_BYTES_PER_MS: usize = 125;
+const MIN_LINK_BYTES_PER_MS: usize = 125;
 
 /// Creates the RPC clients through which one replica reaches the other members of its Raft group.
 pub(crate) struct GroupNetwork {
     pub(crate) group: u64,
     /// Limits the pre-votes in flight across all Raft groups of the node.
-    pub(crate) pre_votes: Arc<Semaphore>,
+    pub(crate) pre_vote_permits: Arc<Semaphore>,
     pub(crate) peers: Arc<PeerTable>,
 }
 
@@ -64,14 +64,14 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             replica: target,
             node: NodeId(node.node_id),
             peers: Arc::clone(&self.peers),
-            pre_votes: Arc::clone(&self.pre_votes),
-            class: Class::Bulk,
+            pre_vote_permits: Arc::clone(&self.pre_vote_permits),
+            connection_class: Class::Bulk,
         }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &ReplicaNode) -> ReplicaNetwork {
         ReplicaNetwork {
-            class: Class::Urgent,
+            connection_class: Class::Urgent,
             ..self.new_client(target, node).await
         }
     }
@@ -84,15 +84,15 @@ pub(crate) struct ReplicaNetwork {
     replica: u64,
     node: NodeId,
     peers: Arc<PeerTable>,
-    pre_votes: Arc<Semaphore>,
+    pre_vote_permits: Arc<Semaphore>,
     /// The connection for appends: urgent for heartbeats, bulk otherwise.
-    class: Class,
+    connection_class: Class,
 }
 
 impl ReplicaNetwork {
     /// Starts the call at once; the returned future only waits for the reply. Calls therefore go out in the order in which
     /// they are made, however their futures are polled.
-    fn start(
+    fn start_call(
         &self,
         method: u32,
         parts: Vec<Bytes>,
@@ -120,7 +120,7 @@ impl ReplicaNetwork {
 
     /// Waits until the peer's bulk connection admits the request, then sends it with a timeout that grows with the bytes
     /// queued. The returned future yields the reply.
-    async fn replicate(
+    async fn send_bulk_request(
         &self,
         method: u32,
         parts: Vec<Bytes>,
@@ -128,28 +128,33 @@ impl ReplicaNetwork {
         let mut bytes = parts.iter().map(Bytes::len).sum();
         if let Some(peer) = self.peers.get(self.node) {
             peer.bulk_turn(bytes).await;
-            bytes += peer.reserved_bytes(self.class);
+            bytes += peer.reserved_bytes(self.connection_class);
         }
-        let sending = Duration::from_millis((bytes / SLOWEST_BYTES_PER_MS) as u64);
-        self.start(method, parts, self.class, REPLICATION_TIMEOUT + sending)
+        let sending = Duration::from_millis((bytes / MIN_LINK_BYTES_PER_MS) as u64);
+        self.start_call(
+            method,
+            parts,
+            self.connection_class,
+            REPLICATION_TIMEOUT + sending,
+        )
     }
 
-    /// Sends AppendEntries through [`Self::replicate`], and reports the reply's latency to `feedback`.
+    /// Sends AppendEntries through [`Self::send_bulk_request`], and reports the reply's latency to `feedback`.
     async fn start_append(
         self,
         request: AppendEntriesRequest<TypeConfig>,
-        feedback: Feedback,
+        feedback: FollowerFeedback,
     ) -> impl Future<Output = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 'static + use<>
     {
         let call = match encode_append(self.group, self.replica, &request) {
-            Ok(parts) => Ok(self.replicate(methods::APPEND_ENTRIES, parts).await),
+            Ok(parts) => Ok(self.send_bulk_request(methods::APPEND_ENTRIES, parts).await),
             Err(error) => Err(error),
         };
         let sent = Instant::now();
         async move {
             let reply = call.map_err(codec_error)?.await?;
             let (result, has_no_readers) = decode_append_reply(reply).map_err(codec_error)?;
-            feedback.replied(sent.elapsed(), has_no_readers);
+            feedback.record_reply(sent.elapsed(), has_no_readers);
             Ok(result)
         }
     }
@@ -163,7 +168,7 @@ impl ReplicaNetwork {
         let message = codec::vote_message(self.group, self.replica, &request);
         let parts = vec![envelope::encode(&message)];
         let reply = self
-            .start(method, parts, Class::Urgent, option.hard_ttl())
+            .start_call(method, parts, Class::Urgent, option.hard_ttl())
             .await?;
         codec::decode_vote_reply(reply).map_err(codec_error)
     }
@@ -197,7 +202,9 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             .last()
             .map(|e| e.log_id)
             .or(request.prev_log_id);
-        let call = self.clone().start_append(request, Feedback::default());
+        let call = self
+            .clone()
+            .start_append(request, FollowerFeedback::default());
         let result = call.flatten().await?;
         Ok(match result {
             Ok(matched) if matched == last => AppendEntriesResponse::Success,
@@ -216,10 +223,10 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let network = self.clone();
-        let feedback = Feedback::default();
-        let replies = Paced::new(input, feedback.clone())
+        let feedback = FollowerFeedback::default();
+        let replies = CoalescingStream::new(input, feedback.clone())
             .then(move |request| network.clone().start_append(request, feedback.clone()))
-            .buffered(APPENDS_IN_FLIGHT);
+            .buffered(MAX_APPENDS_IN_FLIGHT);
         let stream: BoxStream<'s, _> = Box::pin(replies);
         Box::pin(async move { Ok(stream) })
     }
@@ -239,7 +246,7 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         // Calls to a dead node take no permit, because they would only tie permits up. The controller's never wait for one.
         let _permit = if self.group != 0 && self.peers.is_alive(self.node) {
-            let turn = tokio::time::timeout(option.hard_ttl() / 4, self.pre_votes.acquire());
+            let turn = tokio::time::timeout(option.hard_ttl() / 4, self.pre_vote_permits.acquire());
             Some(
                 turn.await
                     .map_err(|_| unreachable_error("too many elections are in progress".into()))?,
@@ -262,13 +269,13 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             group: self.group,
             replica: self.replica,
             vote: VoteWire::from(&vote),
-            last: wire_opt(meta.last_log_id.as_ref()),
-            membership_at: wire_opt(meta.last_membership.log_id().as_ref()),
+            last: optional_log_id_to_wire(meta.last_log_id.as_ref()),
+            membership_at: optional_log_id_to_wire(meta.last_membership.log_id().as_ref()),
             membership: encode_membership(meta.last_membership.membership()),
             body: snapshot.snapshot,
         };
         let parts = vec![envelope::encode(&message)];
-        let call = self.replicate(methods::SNAPSHOT, parts).flatten();
+        let call = self.send_bulk_request(methods::SNAPSHOT, parts).flatten();
         futures_util::pin_mut!(cancel);
         let reply = futures_util::select_biased! {
             closed = cancel.fuse() => return Err(closed.into()),
@@ -289,10 +296,10 @@ impl RaftNetworkV2<TypeConfig> for ReplicaNetwork {
             replica: self.replica,
             from: VoteWire::from(request.from_leader()),
             to: *request.to_node_id(),
-            last: wire_opt(request.last_log_id()),
+            last: optional_log_id_to_wire(request.last_log_id()),
         };
         let parts = vec![envelope::encode(&message)];
-        self.start(
+        self.start_call(
             methods::TRANSFER_LEADER,
             parts,
             Class::Urgent,

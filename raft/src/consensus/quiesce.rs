@@ -14,7 +14,7 @@
 //! | no leader heard since it opened, and it may not campaign | any | asks the members for the group's state |
 //! | asked for the group's state | leader | wakes and sends a heartbeat |
 //!
-//! A node that leads many Raft groups that are awake ([`Groups::is_crowded`]) puts them to sleep sooner, and does not wait for
+//! A node that leads many Raft groups that are awake ([`Groups::leads_many_awake_groups`]) puts them to sleep sooner, and does not wait for
 //! followers on dead nodes.
 //!
 //! A replica may be closed or lost just after it agreed to sleep. Its successor campaigns or, if it may not, asks;
@@ -31,18 +31,18 @@ use imprint_proto::ids::NodeId;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 
-use super::asking::ask_group_states;
 use super::codec::{LogIdWire, QuiesceItem, QuiesceMessage, QuiesceReply, VoteWire};
 use super::group::Group;
 use super::groups::Groups;
+use super::peer_query::ask_group_states;
 use crate::rpc::{CallOptions, Class, PeerEvent, methods};
 
 /// The interval of the periodic sweep, which quiesces idle groups among other upkeep.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The idle time before sleep on a crowded node.
-const CROWDED_QUIESCE_AFTER: Duration = Duration::from_millis(300);
+const QUIESCE_AFTER_WITH_MANY_LEADERS: Duration = Duration::from_millis(300);
 /// How often changed synced offsets and commit positions are flushed to the state log.
-const MARKS_INTERVAL: Duration = Duration::from_millis(100);
+const CHECKPOINT_FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// The most Raft groups that one sweep quiesces.
 const GROUPS_PER_MESSAGE: usize = 512;
 
@@ -54,7 +54,7 @@ impl Groups {
         let mut asking = tokio::task::JoinSet::new();
         let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
         sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut marks = tokio::time::interval(MARKS_INTERVAL);
+        let mut marks = tokio::time::interval(CHECKPOINT_FLUSH_INTERVAL);
         marks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut heartbeats =
             tokio::time::interval(self.config.heartbeat_interval.max(Duration::from_millis(1)));
@@ -75,8 +75,8 @@ impl Groups {
                     self.rotate_election_timers(round);
                 }
                 _ = marks.tick() => {
-                    self.flush_marks();
-                    self.share_tail_caches();
+                    self.flush_checkpoints();
+                    self.enforce_tail_cache_budget();
                 }
                 _ = sweep.tick() => {
                     // The sweep waits for other nodes, so it runs in its own task, one at a time.
@@ -85,10 +85,10 @@ impl Groups {
                         let groups = Arc::clone(&self);
                         asking.spawn(async move {
                             groups.retry_failed_opens().await;
-                            groups.wake_missing_leaders().await;
-                            groups.check_suspects().await;
+                            groups.wake_needed_leaders().await;
+                            groups.review_suspect_replicas().await;
                             groups.advance_replacement().await;
-                            groups.put_idle_to_sleep().await;
+                            groups.quiesce_idle_groups().await;
                         });
                     }
                 }
@@ -98,8 +98,8 @@ impl Groups {
 
     /// When the node's tail cache budget is nearly used up, evicts from quiesced replicas first, then from those above an
     /// equal share.
-    fn share_tail_caches(&self) {
-        let Some(target) = self.io.tails.eviction_target() else {
+    fn enforce_tail_cache_budget(&self) {
+        let Some(target) = self.io.tail_cache_budget.eviction_target() else {
             return;
         };
         let (asleep, awake): (Vec<_>, Vec<_>) =
@@ -107,7 +107,7 @@ impl Groups {
         let share = target / awake.len().max(1) as u64;
         let shares = asleep.iter().map(|group| (group, 0));
         for (group, bytes) in shares.chain(awake.iter().map(|group| (group, share))) {
-            if self.io.tails.eviction_target().is_some() {
+            if self.io.tail_cache_budget.eviction_target().is_some() {
                 group.journal.evict_tail(bytes);
             }
         }
@@ -147,45 +147,55 @@ impl Groups {
 
     /// Wakes the quiesced leaders that local replicas are waiting for and cannot wake by campaigning. Querying the group's
     /// state makes its leader send a heartbeat.
-    async fn wake_missing_leaders(&self) {
-        let missing = self.all().into_iter().filter(|group| group.misses_leader());
+    async fn wake_needed_leaders(&self) {
+        let missing = self
+            .all()
+            .into_iter()
+            .filter(|group| group.needs_leader_contact());
         let questions: BTreeMap<u64, Vec<NodeId>> = missing
-            .map(|group| (group.id, self.assigned.others(group.id)))
+            .map(|group| (group.id, self.assignments.other_nodes(group.id)))
             .collect();
         ask_group_states(&self.peers, &questions).await;
     }
 
-    async fn put_idle_to_sleep(&self) {
-        let crowded = self.is_crowded();
+    async fn quiesce_idle_groups(&self) {
+        let crowded = self.leads_many_awake_groups();
         let after = match crowded {
-            true => self.config.quiesce_after.min(CROWDED_QUIESCE_AFTER),
+            true => self
+                .config
+                .quiesce_after
+                .min(QUIESCE_AFTER_WITH_MANY_LEADERS),
             false => self.config.quiesce_after,
         };
         let idle: Vec<(Arc<Group>, QuiesceItem)> = self
             .all()
             .into_iter()
             .filter(|group| !group.is_asleep())
-            .filter(|group| group.sleep.idle_for() >= after)
+            .filter(|group| group.quiescence.idle_for() >= after)
             .filter_map(|group| group.quiesce_request(crowded).map(|item| (group, item)))
             .take(GROUPS_PER_MESSAGE)
             .collect();
         if idle.is_empty() {
             return;
         }
-        let refused = self.ask_followers(&idle, crowded).await;
+        let refused = self.ask_followers_to_quiesce(&idle, crowded).await;
         for (group, item) in &idle {
             // Check again: a write may have arrived while the followers were being asked.
             let unchanged = group
                 .quiesce_request(crowded)
                 .is_some_and(|now| now.last == item.last);
             if !refused.contains(&group.id) && unchanged {
-                group.fall_asleep(after);
+                group.quiesce_if_idle(after);
             }
         }
     }
 
     /// Asks the followers to quiesce. Returns the Raft groups in which a follower refused or did not answer.
-    async fn ask_followers(&self, idle: &[(Arc<Group>, QuiesceItem)], skip_dead: bool) -> Vec<u64> {
+    async fn ask_followers_to_quiesce(
+        &self,
+        idle: &[(Arc<Group>, QuiesceItem)],
+        skip_dead: bool,
+    ) -> Vec<u64> {
         let mut by_node: BTreeMap<NodeId, Vec<QuiesceItem>> = BTreeMap::new();
         for (group, item) in idle {
             for (replica, node, _) in group.members() {
@@ -200,11 +210,11 @@ impl Groups {
         }
         let asks = by_node
             .into_iter()
-            .map(|(node, items)| self.ask_node(node, items));
+            .map(|(node, items)| self.ask_node_to_quiesce(node, items));
         futures_util::future::join_all(asks).await.concat()
     }
 
-    async fn ask_node(&self, node: NodeId, items: Vec<QuiesceItem>) -> Vec<u64> {
+    async fn ask_node_to_quiesce(&self, node: NodeId, items: Vec<QuiesceItem>) -> Vec<u64> {
         let ids: Vec<u64> = items.iter().map(|item| item.group).collect();
         let Some(peer) = self.peers.get(node) else {
             return ids;
@@ -235,7 +245,7 @@ impl Groups {
             .iter()
             .map(|item| {
                 self.get(item.group)
-                    .is_some_and(|group| group.sleep_at(item))
+                    .is_some_and(|group| group.quiesce_if_log_matches(item))
             })
             .collect();
         QuiesceReply { asleep }
@@ -245,7 +255,7 @@ impl Groups {
 impl Group {
     /// Whether this replica needs a leader to contact it: it may not campaign, and has not caught up since it opened. A quiesced
     /// leader sends nothing.
-    fn misses_leader(&self) -> bool {
+    fn needs_leader_contact(&self) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         !self.may_lead()
@@ -268,7 +278,7 @@ impl Group {
         let m = metrics.borrow_watched();
         let applied = m.last_applied?;
         let replication = m.replication.as_ref()?;
-        let is_skipped = |id| skip_dead && !self.reaches(&m, id) && self.reaches_quorum(&m);
+        let is_skipped = |id| skip_dead && !self.is_reachable(&m, id) && self.reaches_quorum(&m);
         let whole = m.state == ServerState::Leader
             && m.last_log_index == Some(applied.index)
             && m.cluster_committed == Some(applied)
@@ -283,7 +293,7 @@ impl Group {
         })
     }
 
-    fn sleep_at(&self, item: &QuiesceItem) -> bool {
+    fn quiesce_if_log_matches(&self, item: &QuiesceItem) -> bool {
         let metrics = self.raft().metrics();
         let same = {
             let m = metrics.borrow_watched();
@@ -295,7 +305,7 @@ impl Group {
         // Sleep only if the leader's node is alive now. Otherwise no `Down` event would come to wake this replica.
         let watched = self.leader().is_some_and(|node| self.peers.is_alive(node));
         if same && watched && item.replica == self.replica {
-            self.fall_asleep(Duration::ZERO);
+            self.quiesce_if_idle(Duration::ZERO);
         }
         same && watched
     }

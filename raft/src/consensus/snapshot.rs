@@ -22,7 +22,7 @@ use imprint_proto::envelope;
 use openraft::storage::{Snapshot, SnapshotMeta};
 use parking_lot::Mutex;
 
-use super::codec::{LogIdWire, log_id_opt, wire_opt};
+use super::codec::{LogIdWire, optional_log_id_from_wire, optional_log_id_to_wire};
 use super::types::{
     LogId, StoredMembership, TypeConfig, decode_membership, encode_membership, log_pos,
 };
@@ -54,13 +54,13 @@ imprint_proto::envelope! {
 
 /// The Raft group and cluster that a snapshot file belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Owner {
+pub(crate) struct SnapshotOwner {
     pub(crate) group: u64,
     pub(crate) cluster: ClusterMark,
 }
 
-impl Owner {
-    pub(crate) const NOBODY: Self = Self {
+impl SnapshotOwner {
+    pub(crate) const ANY: Self = Self {
         group: u64::MAX,
         cluster: ClusterMark(0),
     };
@@ -72,8 +72,8 @@ impl Owner {
         }
     }
 
-    fn agrees(self, other: Self) -> bool {
-        let nobody = Self::NOBODY.group;
+    fn matches(self, other: Self) -> bool {
+        let nobody = Self::ANY.group;
         let same = self.group == other.group || self.group == nobody || other.group == nobody;
         same && self.cluster.agrees(other.cluster)
     }
@@ -107,63 +107,66 @@ pub(crate) enum SnapshotError {
     #[error("the snapshot's producer table is invalid: {0}")]
     Producers(#[from] producers::record::TableError),
     #[error("the snapshot belongs to another Raft group or cluster")]
-    Foreign,
+    WrongOwner,
     #[error("the snapshot holds state machine data, so the log can't be reset to it")]
-    HasState,
+    UnexpectedMachineState,
     #[error("{0}")]
     Unreadable(#[from] io::Error),
 }
 
 /// A decoded snapshot. The state machine's bytes stay opaque.
 #[derive(Debug, Clone)]
-pub(crate) struct Snap {
+pub(crate) struct DecodedSnapshot {
     pub(crate) last: LogId,
     pub(crate) membership: StoredMembership,
     pub(crate) next_offset: u64,
-    pub(crate) last_stamp_us: u64,
+    pub(crate) last_timestamp_us: u64,
     pub(crate) settings: Option<(LogPos, RollSettings)>,
-    pub(crate) machine: Bytes,
+    pub(crate) machine_state: Bytes,
     /// See [`crate::journal::Journal::producer_table`].
-    pub(crate) producers: Bytes,
+    pub(crate) producer_table: Bytes,
 }
 
-impl Snap {
+impl DecodedSnapshot {
     /// Decodes and validates a snapshot from openraft's metadata and data.
-    pub(crate) fn received(meta: &SnapshotMetaOf, body: Bytes) -> Result<Self, SnapshotError> {
+    pub(crate) fn from_openraft(meta: &SnapshotMetaOf, body: Bytes) -> Result<Self, SnapshotError> {
         let body: SnapshotBody = envelope::decode(body)?;
-        producers::record::check(&body.producers)?;
+        producers::record::validate(&body.producers)?;
         let settings = match body.settings_at {
             Some(at) => Some((log_pos(&at.log_id()), RollSettings::decode(body.settings)?)),
             None => None,
         };
         // The log continues after the snapshot, so index `u64::MAX` is invalid too.
         let last = meta.last_log_id.filter(|last| last.index < u64::MAX);
-        Ok(Snap {
+        Ok(DecodedSnapshot {
             last: last.ok_or(SnapshotError::NoLastIndex)?,
             membership: meta.last_membership.clone(),
             next_offset: body.next_offset,
-            last_stamp_us: body.last_stamp_us,
+            last_timestamp_us: body.last_stamp_us,
             settings,
-            machine: body.machine,
-            producers: body.producers,
+            machine_state: body.machine,
+            producer_table: body.producers,
         })
     }
 
-    pub(crate) fn from_file(bytes: Bytes, owner: Owner) -> Result<Self, SnapshotError> {
+    pub(crate) fn from_file(bytes: Bytes, owner: SnapshotOwner) -> Result<Self, SnapshotError> {
         let record: SnapshotRecord = envelope::decode_checked(bytes)?;
-        match owner.agrees(Owner::of(&record)) {
+        match owner.matches(SnapshotOwner::of(&record)) {
             true => Self::from_record(record),
-            false => Err(SnapshotError::Foreign),
+            false => Err(SnapshotError::WrongOwner),
         }
     }
 
     fn from_record(record: SnapshotRecord) -> Result<Self, SnapshotError> {
         let membership = decode_membership(record.membership)?;
         let meta = SnapshotMeta {
-            last_log_id: log_id_opt(record.last),
-            last_membership: StoredMembership::new(log_id_opt(record.membership_at), membership),
+            last_log_id: optional_log_id_from_wire(record.last),
+            last_membership: StoredMembership::new(
+                optional_log_id_from_wire(record.membership_at),
+                membership,
+            ),
         };
-        Self::received(&meta, record.state)
+        Self::from_openraft(&meta, record.state)
     }
 
     /// Builds a data partition's snapshot from its journal's snapshot point.
@@ -174,14 +177,14 @@ impl Snap {
             }
             None => StoredMembership::default(),
         };
-        Ok(Snap {
+        Ok(DecodedSnapshot {
             last: super::types::log_id(cut.upto),
             membership,
             next_offset: cut.next_offset,
-            last_stamp_us: cut.last_stamp_us,
+            last_timestamp_us: cut.last_stamp_us,
             settings: cut.settings,
-            machine: Bytes::new(),
-            producers: match crate::planted::Bug::SnapshotWithoutProducers.is_planted() {
+            machine_state: Bytes::new(),
+            producer_table: match crate::planted::Bug::SnapshotWithoutProducers.is_planted() {
                 true => Bytes::new(),
                 false => cut.producers,
             },
@@ -189,7 +192,7 @@ impl Snap {
     }
 
     /// The snapshot point that the journal installs to start its log after this snapshot.
-    pub(crate) fn cut(&self) -> Cut {
+    pub(crate) fn to_snapshot_point(&self) -> Cut {
         let membership = self.membership.log_id().as_ref().map(|at| {
             let bytes = encode_membership(self.membership.membership());
             (log_pos(at), bytes)
@@ -197,10 +200,10 @@ impl Snap {
         Cut {
             upto: log_pos(&self.last),
             next_offset: self.next_offset,
-            last_stamp_us: self.last_stamp_us,
+            last_stamp_us: self.last_timestamp_us,
             membership,
             settings: self.settings,
-            producers: self.producers.clone(),
+            producers: self.producer_table.clone(),
         }
     }
 
@@ -211,29 +214,29 @@ impl Snap {
         }
     }
 
-    fn body(&self) -> Bytes {
+    fn encode_body(&self) -> Bytes {
         let settings_at = self.settings.map(|(at, _)| LogIdWire {
             term: at.term,
             index: at.index,
         });
         envelope::encode(&SnapshotBody {
             next_offset: self.next_offset,
-            last_stamp_us: self.last_stamp_us,
+            last_stamp_us: self.last_timestamp_us,
             settings_at,
             settings: self
                 .settings
                 .map_or_else(Bytes::new, |(_, settings)| settings.encode()),
-            machine: self.machine.clone(),
-            producers: self.producers.clone(),
+            machine: self.machine_state.clone(),
+            producers: self.producer_table.clone(),
         })
     }
 
-    pub(crate) fn file_bytes(&self, owner: Owner) -> Bytes {
+    pub(crate) fn encode_file(&self, owner: SnapshotOwner) -> Bytes {
         envelope::encode_checked(&SnapshotRecord {
             last: Some(LogIdWire::from(&self.last)),
-            membership_at: wire_opt(self.membership.log_id().as_ref()),
+            membership_at: optional_log_id_to_wire(self.membership.log_id().as_ref()),
             membership: encode_membership(self.membership.membership()),
-            state: self.body(),
+            state: self.encode_body(),
             group: owner.group,
             cluster: owner.cluster.0,
         })
@@ -241,7 +244,7 @@ impl Snap {
 
     pub(crate) fn into_openraft(self) -> SnapshotOf {
         Snapshot {
-            snapshot: self.body(),
+            snapshot: self.encode_body(),
             meta: SnapshotMeta {
                 last_log_id: Some(self.last),
                 last_membership: self.membership,
@@ -254,27 +257,29 @@ impl Snap {
 pub(crate) fn encode_snapshot(snapshot: &SnapshotOf) -> Bytes {
     let meta = &snapshot.meta;
     envelope::encode_checked(&SnapshotRecord {
-        last: wire_opt(meta.last_log_id.as_ref()),
-        membership_at: wire_opt(meta.last_membership.log_id().as_ref()),
+        last: optional_log_id_to_wire(meta.last_log_id.as_ref()),
+        membership_at: optional_log_id_to_wire(meta.last_membership.log_id().as_ref()),
         membership: encode_membership(meta.last_membership.membership()),
         state: snapshot.snapshot.clone(),
-        group: Owner::NOBODY.group,
-        cluster: Owner::NOBODY.cluster.0,
+        group: SnapshotOwner::ANY.group,
+        cluster: SnapshotOwner::ANY.cluster.0,
     })
 }
 
 /// The non-empty producer tables in a replica's readable snapshot files, newest first. Blocks.
-pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: Owner) -> Vec<Bytes> {
+pub(crate) fn producer_tables(disk: &dyn Disk, dir: &Path, owner: SnapshotOwner) -> Vec<Bytes> {
     let read = |name: &&str| read_file(disk, &dir.join(name)).ok();
-    let files = [NEWEST, PREVIOUS].iter().filter_map(read);
-    let snaps = files.filter_map(|bytes| Snap::from_file(bytes.into(), owner).ok());
-    let tables = snaps.map(|snap| snap.producers);
+    let files = [NEWEST_FILE_NAME, PREVIOUS_FILE_NAME]
+        .iter()
+        .filter_map(read);
+    let snaps = files.filter_map(|bytes| DecodedSnapshot::from_file(bytes.into(), owner).ok());
+    let tables = snaps.map(|snap| snap.producer_table);
     tables.filter(|table| !table.is_empty()).collect()
 }
 
 /// Rewrites a replica's valid snapshot files without their producer tables. Blocks.
-pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-    for name in [NEWEST, PREVIOUS] {
+pub(crate) fn strip_producer_tables(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    for name in [NEWEST_FILE_NAME, PREVIOUS_FILE_NAME] {
         let path = dir.join(name);
         let Some(bytes) = read_if_there(disk, &path)? else {
             continue;
@@ -282,12 +287,12 @@ pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let Ok(record) = envelope::decode_checked(bytes) else {
             continue;
         };
-        let owner = Owner::of(&record);
-        if let Ok(snap) = Snap::from_record(record).map(|snap| Snap {
-            producers: Bytes::new(),
+        let owner = SnapshotOwner::of(&record);
+        if let Ok(snap) = DecodedSnapshot::from_record(record).map(|snap| DecodedSnapshot {
+            producer_table: Bytes::new(),
             ..snap
         }) {
-            replace_file(disk, &path, &[&snap.file_bytes(owner)])?;
+            replace_file(disk, &path, &[&snap.encode_file(owner)])?;
         }
     }
     Ok(())
@@ -295,12 +300,12 @@ pub(crate) fn forget_producers(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 
 /// Decodes a leader's snapshot into the point to which a data partition's log can be reset. Fails if the snapshot has state
 /// machine data.
-pub(crate) fn start_cut(snapshot: Bytes) -> Result<StartCut, SnapshotError> {
-    let snap = Snap::from_file(snapshot, Owner::NOBODY)?;
-    if !snap.machine.is_empty() {
-        return Err(SnapshotError::HasState);
+pub(crate) fn decode_log_reset_point(snapshot: Bytes) -> Result<StartCut, SnapshotError> {
+    let snap = DecodedSnapshot::from_file(snapshot, SnapshotOwner::ANY)?;
+    if !snap.machine_state.is_empty() {
+        return Err(SnapshotError::UnexpectedMachineState);
     }
-    let cut = snap.cut();
+    let cut = snap.to_snapshot_point();
     Ok(StartCut {
         upto: cut.upto,
         next_offset: cut.next_offset,
@@ -318,7 +323,7 @@ pub(crate) struct SnapshotPosition {
 
 /// A snapshot file that is unreadable, invalid or foreign.
 #[derive(Debug)]
-pub(crate) struct Damaged {
+pub(crate) struct DamagedSnapshot {
     pub(crate) path: PathBuf,
     pub(crate) reason: SnapshotError,
 }
@@ -326,29 +331,29 @@ pub(crate) struct Damaged {
 /// A replica's snapshot files: the valid ones, newest first, and the unusable ones.
 #[derive(Debug, Default)]
 pub(crate) struct FoundSnapshots {
-    pub(crate) good: Vec<(PathBuf, Snap)>,
-    pub(crate) damaged: Vec<Damaged>,
+    pub(crate) valid: Vec<(PathBuf, DecodedSnapshot)>,
+    pub(crate) damaged: Vec<DamagedSnapshot>,
 }
 
 /// The file name of a replica's newest snapshot.
-pub(crate) const NEWEST: &str = "snapshot";
-const PREVIOUS: &str = "snapshot.before";
+pub(crate) const NEWEST_FILE_NAME: &str = "snapshot";
+const PREVIOUS_FILE_NAME: &str = "snapshot.before";
 
-/// A replica's newest and previous snapshot files. All methods but [`SnapshotFiles::newest`] and [`SnapshotFiles::before`] do
+/// A replica's newest and previous snapshot files. All methods but [`SnapshotFiles::newest`] and [`SnapshotFiles::previous`] do
 /// blocking I/O or wait for it.
 #[derive(Debug)]
 pub(crate) struct SnapshotFiles {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
-    owner: Owner,
-    kept: Mutex<ValidSnapshots>,
+    owner: SnapshotOwner,
+    valid: Mutex<ValidSnapshots>,
 }
 
 /// The positions of the snapshot files that are known to be valid.
 #[derive(Debug, Default)]
 struct ValidSnapshots {
     newest: Option<SnapshotPosition>,
-    before: Option<SnapshotPosition>,
+    previous: Option<SnapshotPosition>,
     /// The replica has stopped, and a reopened one may own the files now.
     closed: bool,
 }
@@ -363,100 +368,103 @@ impl ValidSnapshots {
 }
 
 impl SnapshotFiles {
-    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, owner: Owner) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, owner: SnapshotOwner) -> Self {
         SnapshotFiles {
             disk,
             dir: dir.to_owned(),
             owner,
-            kept: Mutex::default(),
+            valid: Mutex::default(),
         }
     }
 
     /// The position of the newest snapshot, if its file is valid.
     pub(crate) fn newest(&self) -> Option<SnapshotPosition> {
-        self.kept.lock().newest
+        self.valid.lock().newest
     }
 
     /// The position of the previous snapshot, if its file is valid.
-    pub(crate) fn before(&self) -> Option<SnapshotPosition> {
-        self.kept.lock().before
+    pub(crate) fn previous(&self) -> Option<SnapshotPosition> {
+        self.valid.lock().previous
     }
 
     /// Reads both files and remembers which are good.
-    pub(crate) fn find(&self) -> io::Result<FoundSnapshots> {
-        let mut kept = self.kept.lock();
+    pub(crate) fn read_both(&self) -> io::Result<FoundSnapshots> {
+        let mut kept = self.valid.lock();
         let mut found = FoundSnapshots::default();
-        for (name, place) in [(NEWEST, 0), (PREVIOUS, 1)] {
+        for (name, place) in [(NEWEST_FILE_NAME, 0), (PREVIOUS_FILE_NAME, 1)] {
             let path = self.dir.join(name);
             let good = match self.read(&path)? {
                 None => None,
                 Some(Ok(snap)) => {
                     let at = snap.snapshot_position();
-                    found.good.push((path, snap));
+                    found.valid.push((path, snap));
                     Some(at)
                 }
                 Some(Err(reason)) => {
                     let file = path.display();
                     tracing::error!(group = self.owner.group, %file, %reason, "a snapshot can't be used");
-                    found.damaged.push(Damaged { path, reason });
+                    found.damaged.push(DamagedSnapshot { path, reason });
                     None
                 }
             };
             match place {
                 0 => kept.newest = good,
-                _ => kept.before = good,
+                _ => kept.previous = good,
             }
         }
         Ok(found)
     }
 
     /// `None` if there is no such file.
-    fn read(&self, path: &Path) -> io::Result<Option<Result<Snap, SnapshotError>>> {
+    fn read(&self, path: &Path) -> io::Result<Option<Result<DecodedSnapshot, SnapshotError>>> {
         Ok(match read_if_there(&*self.disk, path) {
-            Ok(bytes) => bytes.map(|bytes| Snap::from_file(bytes, self.owner)),
+            Ok(bytes) => bytes.map(|bytes| DecodedSnapshot::from_file(bytes, self.owner)),
             Err(error) => Some(Err(error.into())),
         })
     }
 
     /// Writes `snap` as the newest snapshot, and keeps the former newest as the previous one. Does nothing unless `snap` is
     /// newer.
-    pub(crate) fn write(&self, snap: &Snap) -> io::Result<()> {
-        let mut kept = self.kept.lock();
+    pub(crate) fn write(&self, snap: &DecodedSnapshot) -> io::Result<()> {
+        let mut kept = self.valid.lock();
         kept.check_open()?;
         let at = snap.snapshot_position();
         if kept.newest.is_some_and(|newest| newest.pos >= at.pos) {
             return Ok(());
         }
-        let (newest, before) = (self.dir.join(NEWEST), self.dir.join(PREVIOUS));
+        let (newest, before) = (
+            self.dir.join(NEWEST_FILE_NAME),
+            self.dir.join(PREVIOUS_FILE_NAME),
+        );
         if kept.newest.is_some() {
-            if kept.before.is_none() {
-                self.quarantine_file(&before, PREVIOUS)?;
+            if kept.previous.is_none() {
+                self.quarantine_file(&before, PREVIOUS_FILE_NAME)?;
             }
             self.disk.rename(&newest, &before)?;
-            kept.before = kept.newest.take();
+            kept.previous = kept.newest.take();
         } else {
-            self.quarantine_file(&newest, NEWEST)?;
+            self.quarantine_file(&newest, NEWEST_FILE_NAME)?;
         }
-        replace_file(&*self.disk, &newest, &[&snap.file_bytes(self.owner)])?;
+        replace_file(&*self.disk, &newest, &[&snap.encode_file(self.owner)])?;
         kept.newest = Some(at);
         Ok(())
     }
 
     /// Waits for a write in flight, and makes later writes fail.
     pub(crate) fn close(&self) {
-        self.kept.lock().closed = true;
+        self.valid.lock().closed = true;
     }
 
     /// Writes `snap` as the previous snapshot too. An older one is useless once the log starts at `snap`.
-    pub(crate) fn write_previous(&self, snap: &Snap) -> io::Result<()> {
-        let mut kept = self.kept.lock();
+    pub(crate) fn write_previous(&self, snap: &DecodedSnapshot) -> io::Result<()> {
+        let mut kept = self.valid.lock();
         kept.check_open()?;
-        let before = self.dir.join(PREVIOUS);
-        if kept.before.is_none() {
-            self.quarantine_file(&before, PREVIOUS)?;
+        let before = self.dir.join(PREVIOUS_FILE_NAME);
+        if kept.previous.is_none() {
+            self.quarantine_file(&before, PREVIOUS_FILE_NAME)?;
         }
-        replace_file(&*self.disk, &before, &[&snap.file_bytes(self.owner)])?;
-        kept.before = Some(snap.snapshot_position());
+        replace_file(&*self.disk, &before, &[&snap.encode_file(self.owner)])?;
+        kept.previous = Some(snap.snapshot_position());
         Ok(())
     }
 

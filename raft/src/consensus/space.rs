@@ -26,7 +26,7 @@ impl Group {
     /// Whether this replica refuses ordinary batches for lack of disk space.
     pub(crate) fn is_out_of_space(&self) -> bool {
         let gate = &self.journal.io().space;
-        match self.keeps_state {
+        match self.has_state_machine {
             _ if self.id == 0 => false,
             true => gate.is_exhausted(),
             false => gate.is_full(),
@@ -35,17 +35,18 @@ impl Group {
 
     /// Whether a batch is accepted even on a full disk. Batches that end a transaction are, because a trim cannot pass an open
     /// one.
-    pub(super) fn may_use_reserve(
+    pub(super) fn may_use_reserved_space(
         &self,
         marker: Option<Marker>,
         mut frames: FrameIter<'_>,
     ) -> bool {
-        marker.is_some() || self.keeps_state && frames.all(|frame| frame.id == RESERVE_COMMAND_ID)
+        marker.is_some()
+            || self.has_state_machine && frames.all(|frame| frame.id == RESERVE_COMMAND_ID)
     }
 
     /// Why this follower rejects an append for lack of disk space, if it does. The leader treats the follower as unreachable,
     /// and retries.
-    pub(super) fn space_refusal(
+    pub(super) fn disk_space_rejection(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
     ) -> Option<&'static str> {
@@ -54,7 +55,7 @@ impl Group {
             return None;
         }
         // Ignore batches that are already in the log: a new leader resends them to find the match index.
-        let is_new = |entry: &&Entry| self.needs_space(entry) && !self.holds(&entry.log_id);
+        let is_new = |entry: &&Entry| self.needs_space(entry) && !self.log_contains(&entry.log_id);
         let first = request.entries.iter().find(is_new)?.log_id.index;
         let is_committed = request.leader_commit.is_some_and(|id| first <= id.index);
         if self.is_out_of_space() {
@@ -64,7 +65,7 @@ impl Group {
         // Never pause on a membership entry: it may promote this learner to a voter.
         let is_membership = |entry: &Entry| matches!(entry.payload, EntryPayload::Membership(_));
         let pauses = is_committed
-            && !self.keeps_state
+            && !self.has_state_machine
             && !request.entries.iter().any(is_membership)
             && self.voters().all(|(id, _)| id != self.replica);
         pauses.then_some("the disk is low on space")
@@ -73,7 +74,7 @@ impl Group {
     fn needs_space(&self, entry: &Entry) -> bool {
         match &entry.payload {
             EntryPayload::Normal(AppRecord::Stamped(batch)) => {
-                !self.may_use_reserve(batch.marker(), batch.frames())
+                !self.may_use_reserved_space(batch.marker(), batch.frames())
             }
             _ => false,
         }
@@ -88,7 +89,7 @@ impl Group {
     fn quorum_lacks_space(&self) -> bool {
         let gate = &self.journal.io().space;
         let (with_space, without): (Vec<_>, Vec<_>) = self.voters().partition(|(id, node)| {
-            *id != self.replica && self.peers.is_alive(*node) && !gate.is_short(*node)
+            *id != self.replica && self.peers.is_alive(*node) && !gate.is_node_low_on_space(*node)
         });
         !without.is_empty() && with_space.len() <= without.len()
     }

@@ -24,7 +24,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, impls};
 use tokio::sync::watch;
 
-use super::catchup::{CatchUpLimit, QuorumWatch};
+use super::catchup::{CatchUpLimit, QuorumMonitor};
 use super::types::{
     AppRecord, Entry, LogId, TypeConfig, Vote, from_journal, log_id, log_pos, to_journal,
 };
@@ -36,80 +36,84 @@ pub(crate) const APPEND_ENTRIES_MAX_BYTES: u64 = 1 << 20;
 
 /// How a log read handles a damaged range. openraft stops the replica on any read error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OnDamage {
+pub(crate) enum DamagedReadPolicy {
     /// Fail. Used during start-up, so that the replica is repaired before it opens.
     Fail,
     /// Waits for the repair.
-    Wait,
+    WaitForRepair,
     /// Fail, because the replica is stopping.
-    Stop,
+    ReplicaStopping,
 }
 
 /// The most bytes read at once for applying, unless a single batch is larger.
 const APPLY_READ_MAX_BYTES: u64 = 1 << 20;
 
 /// The most trimmed entries that one read skips.
-const SKIPPED_PER_READ: u64 = 1024;
+const MAX_TRIMMED_SKIPPED_PER_READ: u64 = 1024;
 
 /// Log storage and log reader of one group; clones share the journal.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     journal: Arc<Journal>,
-    on_damage: watch::Receiver<OnDamage>,
-    limit: Arc<CatchUpLimit>,
+    damaged_read_policy: watch::Receiver<DamagedReadPolicy>,
+    catch_up_limit: Arc<CatchUpLimit>,
     /// Set once Raft runs on this store.
-    quorum: Arc<OnceLock<QuorumWatch>>,
-    installing: Installing,
-    /// While true, single-entry reads of batches return a [`LogStore::placeholder`]. Cleared once openraft has loaded the
+    quorum_monitor: Arc<OnceLock<QuorumMonitor>>,
+    snapshot_installs: SnapshotInstalls,
+    /// While true, single-entry reads of batches return a [`LogStore::term_only_entry`]. Cleared once openraft has loaded the
     /// terms.
-    opening: Arc<AtomicBool>,
+    is_starting: Arc<AtomicBool>,
 }
 
 impl LogStore {
     pub(crate) fn new(
         journal: Arc<Journal>,
-        on_damage: watch::Receiver<OnDamage>,
-        limit: Arc<CatchUpLimit>,
-        installing: Installing,
+        damaged_read_policy: watch::Receiver<DamagedReadPolicy>,
+        catch_up_limit: Arc<CatchUpLimit>,
+        snapshot_installs: SnapshotInstalls,
     ) -> Self {
         LogStore {
             journal,
-            on_damage,
-            limit,
-            quorum: Arc::default(),
-            installing,
-            opening: Arc::default(),
+            damaged_read_policy,
+            catch_up_limit,
+            quorum_monitor: Arc::default(),
+            snapshot_installs,
+            is_starting: Arc::default(),
         }
     }
 
     /// Avoids reading batches while openraft starts. For data partitions, which replay nothing: openraft then needs only the
     /// terms and memberships.
     pub(crate) fn without_replay(self) -> Self {
-        self.opening.store(true, Ordering::Release);
+        self.is_starting.store(true, Ordering::Release);
         self
     }
 
     /// Ends the mode set by [`LogStore::without_replay`].
-    pub(crate) fn set_open(&self) {
-        self.opening.store(false, Ordering::Release);
+    pub(crate) fn finish_startup(&self) {
+        self.is_starting.store(false, Ordering::Release);
     }
 
     /// Lets reads bypass the catch-up limit whenever the quorum needs a lagging replica.
-    pub(crate) fn watch_quorum(&self, quorum: QuorumWatch) {
-        self.quorum.get_or_init(|| quorum);
+    pub(crate) fn set_quorum_monitor(&self, quorum: QuorumMonitor) {
+        self.quorum_monitor.get_or_init(|| quorum);
     }
 
     async fn quorum_needs_lagging_replica(&self) {
-        match self.quorum.get() {
-            Some(quorum) => quorum.needs_lagging_replica(&self.journal).await,
+        match self.quorum_monitor.get() {
+            Some(quorum) => {
+                quorum
+                    .wait_until_lagging_replica_needed(&self.journal)
+                    .await
+            }
             None => std::future::pending().await,
         }
     }
 
-    /// Reads `from..to`, or a prefix of it. On damage, waits for a repair or a trim if [`OnDamage`] says so.
+    /// Reads `from..to`, or a prefix of it. On damage, waits for a repair or a trim if [`DamagedReadPolicy`] says so.
     async fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<Entry>> {
         let mut damage = self.journal.watch_damage();
-        let mut on_damage = self.on_damage.clone();
+        let mut on_damage = self.damaged_read_policy.clone();
         loop {
             damage.borrow_and_update();
             match read_entries(&self.journal, from, to, max_bytes).await {
@@ -117,7 +121,7 @@ impl LogStore {
                     return self.skip_trimmed(from, to).await;
                 }
                 Err(_)
-                    if *on_damage.borrow_and_update() == OnDamage::Wait
+                    if *on_damage.borrow_and_update() == DamagedReadPolicy::WaitForRepair
                         && self.journal.is_damaged() =>
                 {
                     tokio::select! {
@@ -134,12 +138,12 @@ impl LogStore {
     /// and are not needed.
     async fn skip_trimmed(&self, from: u64, to: u64) -> io::Result<Vec<Entry>> {
         let to = to
-            .min(self.journal.first_index_kept())
-            .min(from.saturating_add(SKIPPED_PER_READ));
+            .min(self.journal.first_retained_index())
+            .min(from.saturating_add(MAX_TRIMMED_SKIPPED_PER_READ));
         let mut passed = Vec::new();
         for index in from..to {
             match self.journal.data_pos(index) {
-                Some(pos) => passed.push(damaged(pos)),
+                Some(pos) => passed.push(damage_placeholder(pos)),
                 None => {
                     let control = read_entries(&self.journal, index, index + 1, u64::MAX).await?;
                     passed.extend(to_entries(control)?);
@@ -155,11 +159,11 @@ impl LogStore {
         if let Some(entries) = self.journal.read_cached(from, to, max_bytes) {
             return to_entries(entries);
         }
-        if let Some(quorum) = self.quorum.get()
+        if let Some(quorum) = self.quorum_monitor.get()
             && let Some(throttle) = quorum.throttle_learners(from).await
         {
             let entries = self
-                .read_or_placeholder(from, to, throttle.slice(max_bytes))
+                .read_or_placeholder(from, to, throttle.read_chunk_bytes(max_bytes))
                 .await?;
             throttle.charge(entries.iter().map(data_bytes).sum());
             return Ok(entries);
@@ -170,10 +174,11 @@ impl LogStore {
         tokio::select! {
             biased;
             () = self.quorum_needs_lagging_replica() => return self.read_or_placeholder(from, to, max_bytes).await,
-            () = self.limit.ready() => {}
+            () = self.catch_up_limit.wait_until_allowed() => {}
         }
         let entries = self.read_or_placeholder(from, to, max_bytes).await?;
-        self.limit.charge(entries.iter().map(data_bytes).sum());
+        self.catch_up_limit
+            .charge(entries.iter().map(data_bytes).sum());
         Ok(entries)
     }
 
@@ -186,9 +191,9 @@ impl LogStore {
         to: u64,
         max_bytes: u64,
     ) -> io::Result<Vec<Entry>> {
-        let proved = self.journal.verified_upto(from);
+        let proved = self.journal.first_unverified_index(from);
         if let Some(pos) = self.journal.data_pos(from).filter(|_| proved <= from) {
-            return Ok(vec![damaged(pos)]);
+            return Ok(vec![damage_placeholder(pos)]);
         }
         let to = to.min(proved.max(from.saturating_add(1)));
         let mut read = read_entries(&self.journal, from, to, max_bytes).await;
@@ -198,16 +203,16 @@ impl LogStore {
         }
         match (read, self.journal.data_pos(from)) {
             (Ok(entries), _) => to_entries(entries),
-            (Err(_), Some(pos)) if self.journal.is_damaged() => Ok(vec![damaged(pos)]),
+            (Err(_), Some(pos)) if self.journal.is_damaged() => Ok(vec![damage_placeholder(pos)]),
             (Err(error), _) => Err(error),
         }
     }
 
     /// While openraft starts, it reads single entries only to learn their terms. A blank entry with the same log id answers
     /// that without reading a segment, which may be damaged.
-    fn placeholder(&self, from: u64, to: u64) -> Option<Entry> {
+    fn term_only_entry(&self, from: u64, to: u64) -> Option<Entry> {
         let one = from.checked_add(1) == Some(to);
-        if !one || !self.opening.load(Ordering::Acquire) {
+        if !one || !self.is_starting.load(Ordering::Acquire) {
             return None;
         }
         let pos = self.journal.data_pos(from)?;
@@ -215,7 +220,7 @@ impl LogStore {
     }
 }
 
-fn damaged(pos: LogPos) -> Entry {
+fn damage_placeholder(pos: LogPos) -> Entry {
     Entry::new(log_id(pos), EntryPayload::Normal(AppRecord::Damaged))
 }
 
@@ -235,29 +240,29 @@ pub(super) fn data_bytes(entry: &Entry) -> u64 {
 
 /// Counts a replica's snapshot installations in progress. Clones share the count.
 #[derive(Clone, Debug)]
-pub(crate) struct Installing(Arc<watch::Sender<usize>>);
+pub(crate) struct SnapshotInstalls(Arc<watch::Sender<usize>>);
 
-impl Installing {
-    pub(crate) fn none() -> Self {
-        Installing(Arc::new(watch::Sender::new(0)))
+impl SnapshotInstalls {
+    pub(crate) fn new() -> Self {
+        SnapshotInstalls(Arc::new(watch::Sender::new(0)))
     }
 
     /// Counts one installation until the guard is dropped.
-    pub(crate) fn begin(&self) -> InstallingGuard {
+    pub(crate) fn begin(&self) -> SnapshotInstallGuard {
         self.0.send_modify(|count| *count += 1);
-        InstallingGuard(self.clone())
+        SnapshotInstallGuard(self.clone())
     }
 
-    async fn wait_for_none(&self) {
+    async fn wait_until_idle(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.0.subscribe().wait_for(|count| *count == 0).await;
     }
 }
 
 /// Counts as one snapshot installation in progress until dropped.
-pub(crate) struct InstallingGuard(Installing);
+pub(crate) struct SnapshotInstallGuard(SnapshotInstalls);
 
-impl Drop for InstallingGuard {
+impl Drop for SnapshotInstallGuard {
     fn drop(&mut self) {
         self.0
             .0
@@ -285,7 +290,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         range: RB,
     ) -> Result<Vec<Entry>, io::Error> {
         let (from, to) = bounds(&range);
-        if let Some(entry) = self.placeholder(from, to) {
+        if let Some(entry) = self.term_only_entry(from, to) {
             return Ok(vec![entry]);
         }
         let mut entries = self.read(from, to, u64::MAX).await?;
@@ -357,7 +362,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RangeInclusive<LogId>,
     ) -> Result<Vec<LogId>, io::Error> {
-        self.set_open();
+        self.finish_startup();
         let (from, to) = (log_pos(range.start()), log_pos(range.end()));
         let ends = self.journal.term_ends(from, to);
         Ok(ends.into_iter().map(log_id).collect())
@@ -436,7 +441,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             .first()
             .is_some_and(|first| first.pos().index != end)
         {
-            self.installing.wait_for_none().await;
+            self.snapshot_installs.wait_until_idle().await;
         }
         self.journal
             .append(

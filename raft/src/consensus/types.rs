@@ -214,14 +214,16 @@ pub(crate) fn decode_membership(bytes: Bytes) -> Result<GroupMembership, Members
 /// An attempt to append an [`AppRecord::Damaged`] placeholder.
 #[derive(Debug, thiserror::Error)]
 #[error("entry {0} came without its batch, which is damaged at the leader")]
-pub(crate) struct NoContents(LogPos);
+pub(crate) struct PlaceholderAppendError(LogPos);
 
 /// Converts an openraft entry to the journal's form for appending.
-pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, NoContents> {
+pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, PlaceholderAppendError> {
     let pos = log_pos(&entry.log_id());
     Ok(match entry.payload {
-        EntryPayload::Blank => control(pos, ControlKind::Blank),
-        EntryPayload::Membership(m) => control(pos, ControlKind::Membership(encode_membership(&m))),
+        EntryPayload::Blank => control_entry(pos, ControlKind::Blank),
+        EntryPayload::Membership(m) => {
+            control_entry(pos, ControlKind::Membership(encode_membership(&m)))
+        }
         EntryPayload::Normal(AppRecord::Admitted {
             batch,
             expected_offset,
@@ -233,16 +235,20 @@ pub(crate) fn to_journal(entry: Entry) -> Result<NewEntry, NoContents> {
             turn,
         },
         EntryPayload::Normal(AppRecord::Stamped(batch)) => NewEntry::Data { pos, batch },
-        EntryPayload::Normal(AppRecord::Damaged) => return Err(NoContents(pos)),
-        EntryPayload::Normal(AppRecord::Void(outcome)) => control(pos, ControlKind::Void(outcome)),
-        EntryPayload::Normal(AppRecord::Trim { upto }) => control(pos, ControlKind::Trim { upto }),
+        EntryPayload::Normal(AppRecord::Damaged) => return Err(PlaceholderAppendError(pos)),
+        EntryPayload::Normal(AppRecord::Void(outcome)) => {
+            control_entry(pos, ControlKind::Void(outcome))
+        }
+        EntryPayload::Normal(AppRecord::Trim { upto }) => {
+            control_entry(pos, ControlKind::Trim { upto })
+        }
         EntryPayload::Normal(AppRecord::Settings(settings)) => {
-            control(pos, ControlKind::Settings(settings))
+            control_entry(pos, ControlKind::Settings(settings))
         }
     })
 }
 
-fn control(pos: LogPos, kind: ControlKind) -> NewEntry {
+fn control_entry(pos: LogPos, kind: ControlKind) -> NewEntry {
     NewEntry::Control { pos, kind }
 }
 

@@ -11,15 +11,15 @@
 //! Nothing here knows what the files hold.
 
 mod cluster_mark;
-mod end;
+mod failure;
 mod offload;
+mod read_ahead;
 mod real;
 pub mod sim;
 mod space;
-mod tails;
+mod tail_budget;
 mod warm;
 mod watched;
-mod window;
 
 use std::fmt;
 use std::io;
@@ -29,16 +29,18 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 pub use cluster_mark::ClusterMark;
 pub use offload::{InlineOffload, Offload, RealOffload, offloaded};
+pub(crate) use read_ahead::{
+    ReadAheadBuffer, SCAN_CHUNK_BYTES, ignore_media_error, is_media_error, scan_len,
+};
 pub use real::RealDisk;
 pub use sim::SimDisk;
 pub use space::{LEFT_BYTES, Space, SpaceGate, SpaceLevel, is_no_space};
-pub(crate) use tails::TailBudget;
+pub(crate) use tail_budget::TailBudget;
 pub use warm::{Cooling, DEFAULT_WARM_BYTES, DEFAULT_WARM_FILES, WarmFiles};
 pub use watched::{DiskCounts, DiskWatch, PendingChange, WatchedDisk};
-pub(crate) use window::{SCAN_BYTES, Window, ignore_media_error, is_media_error, scan_len};
 
 use crate::seams::Clock;
-use end::FailureState;
+use failure::FailureState;
 use watched::DataDirIdentity;
 
 /// How [`Disk::open`] opens a file. All modes but `Read` allow writes.
@@ -58,7 +60,7 @@ pub enum OpenMode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileId {
     device: u64,
-    node: u64,
+    inode: u64,
 }
 
 /// The file system operations that storage uses, so that tests can replace them.
@@ -146,13 +148,13 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
 /// The portable way to allocate disk space.
 pub(crate) fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io::Result<()> {
-    static PIECE: [u8; 64 << 10] = [0; 64 << 10];
+    static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     let mut at = file.len()?;
     while at < len {
-        let piece = PIECE
+        let piece = ZEROS
             .len()
-            .min(usize::try_from(len - at).unwrap_or(PIECE.len()));
-        file.write_all_at(&[&PIECE[..piece]], at)?;
+            .min(usize::try_from(len - at).unwrap_or(ZEROS.len()));
+        file.write_all_at(&[&ZEROS[..piece]], at)?;
         at += piece as u64;
     }
     Ok(())
@@ -185,13 +187,13 @@ pub struct Io {
     /// The cache of open segments; one for all logs of a node.
     pub warm: Arc<WarmFiles>,
     /// The memory budget of all tail caches.
-    pub(crate) tails: Arc<TailBudget>,
+    pub(crate) tail_cache_budget: Arc<TailBudget>,
     /// Disk counters and the operations in flight.
     pub watch: Arc<DiskWatch>,
     /// The free space level, and the writes that wait for disk space.
     pub space: Arc<SpaceGate>,
     /// The data directory, once [`Io::has_home`] has set it.
-    home: Arc<OnceLock<DataDirIdentity>>,
+    data_dir: Arc<OnceLock<DataDirIdentity>>,
     /// Set once the node has joined a cluster.
     cluster: Arc<OnceLock<ClusterMark>>,
     /// Whether a write or sync has failed, and the callback that records the failure.
@@ -203,17 +205,17 @@ impl Io {
     /// that does.
     pub fn new(disk: Arc<dyn Disk>, offload: Arc<dyn Offload>, clock: Arc<dyn Clock>) -> Self {
         let disk = WatchedDisk::over(disk, Arc::clone(&clock));
-        let (watch, home) = (Arc::clone(disk.watch()), Arc::clone(disk.home()));
+        let (watch, home) = (Arc::clone(disk.watch()), Arc::clone(disk.data_dir()));
         Self {
             disk: Arc::new(disk),
             offload,
             clock,
             on_fatal: Arc::new(|_| {}),
             warm: Arc::default(),
-            tails: Arc::new(TailBudget::new(u64::MAX)),
+            tail_cache_budget: Arc::new(TailBudget::new(u64::MAX)),
             watch,
             space: Arc::default(),
-            home,
+            data_dir: home,
             cluster: Arc::default(),
             failure_state: Arc::default(),
         }
@@ -224,7 +226,7 @@ impl Io {
     /// The directory is never recreated afterwards, and if another takes its path, nothing is created, renamed or removed in
     /// that one. A directory that was moved away is consistent, and would lack anything written at its old path.
     pub fn has_home(&self, data: &Path) {
-        let _ = self.home.set(DataDirIdentity {
+        let _ = self.data_dir.set(DataDirIdentity {
             path: data.to_owned(),
             id: self.disk.file_id(data).ok().flatten(),
         });
@@ -232,7 +234,7 @@ impl Io {
 
     /// Whether the data directory was removed, moved or replaced since [`Io::has_home`]. Blocks briefly.
     pub fn has_lost_home(&self) -> bool {
-        let home = self.home.get();
+        let home = self.data_dir.get();
         home.is_some_and(|home| home.is_lost(self.disk.as_ref()))
     }
 
@@ -256,7 +258,7 @@ impl Io {
     /// Bounds the bytes in the tail caches of all journals together.
     #[must_use]
     pub fn with_tail_budget(mut self, bytes: u64) -> Self {
-        self.tails = Arc::new(TailBudget::new(bytes));
+        self.tail_cache_budget = Arc::new(TailBudget::new(bytes));
         self
     }
 
@@ -371,20 +373,20 @@ pub fn read_exact_at(file: &dyn DiskFile, buf: &mut [u8], pos: u64) -> io::Resul
     Err(io::Error::new(io::ErrorKind::UnexpectedEof, what))
 }
 
-/// Bytes that [`in_parts`] reads at a time.
-const PART_BYTES: usize = 1 << 20;
+/// Bytes that [`read_in_chunks`] reads at a time.
+const READ_CHUNK_BYTES: usize = 1 << 20;
 
 /// Reads `range` in chunks and calls `each` with every chunk and its position. Stops at the first error from either.
-pub(crate) fn in_parts(
+pub(crate) fn read_in_chunks(
     file: &dyn DiskFile,
     range: std::ops::Range<u64>,
     mut each: impl FnMut(&[u8], u64) -> io::Result<()>,
 ) -> io::Result<()> {
-    let mut buf = vec![0; PART_BYTES];
+    let mut buf = vec![0; READ_CHUNK_BYTES];
     let mut at = range.start;
     while at < range.end {
-        let left = usize::try_from(range.end - at).unwrap_or(PART_BYTES);
-        let part = &mut buf[..left.min(PART_BYTES)];
+        let left = usize::try_from(range.end - at).unwrap_or(READ_CHUNK_BYTES);
+        let part = &mut buf[..left.min(READ_CHUNK_BYTES)];
         read_exact_at(file, part, at)?;
         each(part, at)?;
         at += part.len() as u64;

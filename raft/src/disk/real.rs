@@ -45,7 +45,7 @@ fn reject_special_file(file: File) -> io::Result<File> {
 
 /// Locks a file and its directory, so that deleting the lock file does not let a second process in. Where directories cannot
 /// be locked, locks only the file.
-fn exclusive(path: &Path, file: File) -> io::Result<Box<dyn DirLock>> {
+fn lock_exclusively(path: &Path, file: File) -> io::Result<Box<dyn DirLock>> {
     let taken = || {
         let what = format!("{}: another process holds it", path.display());
         io::Error::new(io::ErrorKind::WouldBlock, what)
@@ -64,7 +64,7 @@ fn exclusive(path: &Path, file: File) -> io::Result<Box<dyn DirLock>> {
 fn id_of(found: &fs::Metadata) -> FileId {
     FileId {
         device: found.dev(),
-        node: found.ino(),
+        inode: found.ino(),
     }
 }
 
@@ -177,7 +177,7 @@ impl Disk for RealDisk {
                 .truncate(false)
                 .open(path),
         )?;
-        let lock = exclusive(path, file.try_clone()?)?;
+        let lock = lock_exclusively(path, file.try_clone()?)?;
         // The process id is only for diagnostics, so errors are ignored.
         let _ = file
             .set_len(0)
@@ -189,7 +189,7 @@ impl Disk for RealDisk {
         let mut options = OpenOptions::new();
         // Opening must not block if a pipe has taken the file's place.
         options.custom_flags(rustix::fs::OFlags::NONBLOCK.bits().cast_signed());
-        exclusive(path, with_path(path, options.read(true).open(path))?)
+        lock_exclusively(path, with_path(path, options.read(true).open(path))?)
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
@@ -202,10 +202,10 @@ impl Disk for RealDisk {
 }
 
 /// The most buffers passed to one `pwritev` call.
-const PARTS_PER_CALL: usize = 512;
+const MAX_BUFFERS_PER_WRITE: usize = 512;
 
 /// Writes `parts` with as few calls as the system allows; returns the position after them.
-fn write_parts(file: &File, parts: &[&[u8]], pos: u64) -> io::Result<u64> {
+fn write_vectored_all(file: &File, parts: &[&[u8]], pos: u64) -> io::Result<u64> {
     if let [single] = parts {
         file.write_all_at(single, pos)?;
         return Ok(pos + single.len() as u64);
@@ -269,8 +269,8 @@ impl DiskFile for RealFile {
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
         let mut pos = pos;
-        for some in parts.chunks(PARTS_PER_CALL) {
-            pos = write_parts(&self.0, some, pos)?;
+        for some in parts.chunks(MAX_BUFFERS_PER_WRITE) {
+            pos = write_vectored_all(&self.0, some, pos)?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
-use changes::{Change, NameChange, SplitMix, apply_change, survivors};
+use changes::{ContentChange, NameChange, SplitMix, apply_change, surviving_changes};
 use file::SimFile;
 
 /// How a power cut treats unsynced changes.
@@ -67,7 +67,7 @@ pub enum Call {
 }
 
 impl Call {
-    fn is_change(self) -> bool {
+    fn is_mutating(self) -> bool {
         !matches!(self, Self::Open | Self::Stat | Self::Read)
     }
 }
@@ -89,54 +89,57 @@ impl fmt::Debug for SimDisk {
 
 #[derive(Default)]
 struct State {
-    nodes: BTreeMap<u64, Node>,
-    next_node: u64,
-    names: BTreeMap<PathBuf, u64>,
-    durable_names: BTreeMap<PathBuf, u64>,
-    pending_names: Vec<NameChange>,
+    inodes: BTreeMap<u64, Inode>,
+    next_inode: u64,
+    inode_by_path: BTreeMap<PathBuf, u64>,
+    durable_inode_by_path: BTreeMap<PathBuf, u64>,
+    unsynced_name_changes: Vec<NameChange>,
     dirs: BTreeSet<PathBuf>,
     locks: BTreeSet<PathBuf>,
-    boots: u64,
-    changes: u64,
-    power_off_at: Option<u64>,
-    syncs: BTreeMap<PathBuf, u64>,
-    fault: Option<FaultHook>,
+    boot_count: u64,
+    mutation_count: u64,
+    power_off_at_mutation: Option<u64>,
+    sync_counts: BTreeMap<PathBuf, u64>,
+    fault_hook: Option<FaultHook>,
     ignores_syncs: bool,
     open_files: usize,
     space: Option<Space>,
 }
 
 #[derive(Default)]
-struct Node {
+struct Inode {
     path: PathBuf,
-    now: Vec<u8>,
-    durable: Vec<u8>,
-    pending: Vec<Change>,
+    contents: Vec<u8>,
+    durable_contents: Vec<u8>,
+    unsynced_changes: Vec<ContentChange>,
     /// The length set by `allocate`, which stores no bytes.
-    allocated: u64,
+    allocated_len: u64,
 }
 
 impl State {
-    fn enter(&mut self, call: Call, path: &Path) -> io::Result<()> {
-        if call.is_change() {
-            self.changes += 1;
-            if self.power_off_at.is_some_and(|at| self.changes >= at) {
+    fn begin_call(&mut self, call: Call, path: &Path) -> io::Result<()> {
+        if call.is_mutating() {
+            self.mutation_count += 1;
+            if self
+                .power_off_at_mutation
+                .is_some_and(|at| self.mutation_count >= at)
+            {
                 return Err(io::Error::other("the power is off"));
             }
         }
-        match self.fault.as_mut().and_then(|hook| hook(call, path)) {
+        match self.fault_hook.as_mut().and_then(|hook| hook(call, path)) {
             Some(error) => Err(error),
             None => Ok(()),
         }
     }
 
     fn change_name(&mut self, change: NameChange) {
-        change.apply(&mut self.names);
-        self.pending_names.push(change);
+        change.apply(&mut self.inode_by_path);
+        self.unsynced_name_changes.push(change);
     }
 
-    fn node(&mut self, id: u64) -> io::Result<&mut Node> {
-        self.nodes
+    fn inode_mut(&mut self, id: u64) -> io::Result<&mut Inode> {
+        self.inodes
             .get_mut(&id)
             .ok_or_else(|| io::Error::other("the file is gone"))
     }
@@ -144,30 +147,30 @@ impl State {
     fn cut_power(&mut self, loss: Loss, draw: &mut SplitMix) {
         let kept = match loss {
             Loss::DropAll => 0,
-            Loss::KeepAll => self.pending_names.len(),
-            Loss::KeepSome | Loss::Tear => draw.below(self.pending_names.len() + 1),
+            Loss::KeepAll => self.unsynced_name_changes.len(),
+            Loss::KeepSome | Loss::Tear => draw.below(self.unsynced_name_changes.len() + 1),
         };
-        let pending = std::mem::take(&mut self.pending_names);
+        let pending = std::mem::take(&mut self.unsynced_name_changes);
         for change in &pending[..kept] {
-            change.apply(&mut self.durable_names);
+            change.apply(&mut self.durable_inode_by_path);
         }
-        self.names = self.durable_names.clone();
-        for path in self.names.keys() {
+        self.inode_by_path = self.durable_inode_by_path.clone();
+        for path in self.inode_by_path.keys() {
             self.dirs
                 .extend(path.ancestors().skip(1).map(Path::to_owned));
         }
-        for node in self.nodes.values_mut() {
-            for change in survivors(&node.pending, loss, draw) {
-                apply_change(&mut node.durable, &change);
+        for node in self.inodes.values_mut() {
+            for change in surviving_changes(&node.unsynced_changes, loss, draw) {
+                apply_change(&mut node.durable_contents, &change);
             }
-            node.pending.clear();
-            node.now = node.durable.clone();
+            node.unsynced_changes.clear();
+            node.contents = node.durable_contents.clone();
         }
-        let reachable: BTreeSet<u64> = self.names.values().copied().collect();
-        self.nodes.retain(|id, _| reachable.contains(id));
+        let reachable: BTreeSet<u64> = self.inode_by_path.values().copied().collect();
+        self.inodes.retain(|id, _| reachable.contains(id));
         self.locks.clear();
-        self.power_off_at = None;
-        self.boots += 1;
+        self.power_off_at_mutation = None;
+        self.boot_count += 1;
     }
 }
 
@@ -193,40 +196,45 @@ impl SimDisk {
     pub fn kill_process(&self) {
         let mut state = self.state.lock();
         state.locks.clear();
-        state.boots += 1;
+        state.boot_count += 1;
     }
 
     /// Shows `visit` the name and the synced bytes of each durable file in `dir`, in name order, without copying them.
     /// `visit` must not use the disk.
     pub fn visit_durable(&self, dir: &Path, mut visit: impl FnMut(&str, &[u8])) {
         let state = self.state.lock();
-        let from_dir = state.durable_names.range(dir.to_owned()..);
+        let from_dir = state.durable_inode_by_path.range(dir.to_owned()..);
         for (path, id) in from_dir.take_while(|(path, _)| path.starts_with(dir)) {
             let name = path.file_name().and_then(|name| name.to_str());
-            if let (Some(name), Some(node)) = (name, state.nodes.get(id)) {
-                visit(name, &node.durable);
+            if let (Some(name), Some(node)) = (name, state.inodes.get(id)) {
+                visit(name, &node.durable_contents);
             }
         }
     }
 
     /// The number of changes attempted so far: creates, writes, truncations, syncs, renames and removals.
     pub fn changes(&self) -> u64 {
-        self.state.lock().changes
+        self.state.lock().mutation_count
     }
 
     /// From the `n`-th change on, counted as by [`SimDisk::changes`], every change fails until [`SimDisk::crash`].
     pub fn power_off_at(&self, n: u64) {
-        self.state.lock().power_off_at = Some(n);
+        self.state.lock().power_off_at_mutation = Some(n);
     }
 
     /// Lets `hook` decide on each call whether it fails.
     pub fn set_fault(&self, hook: Option<FaultHook>) {
-        self.state.lock().fault = hook;
+        self.state.lock().fault_hook = hook;
     }
 
     /// How often this file or directory was synced.
     pub fn syncs(&self, path: &Path) -> u64 {
-        self.state.lock().syncs.get(path).copied().unwrap_or(0)
+        self.state
+            .lock()
+            .sync_counts
+            .get(path)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// How many files are held open.
@@ -248,10 +256,10 @@ impl SimDisk {
     pub fn durable_contents(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut state = self.state.lock();
         let id = *state
-            .durable_names
+            .durable_inode_by_path
             .get(path)
             .ok_or_else(|| not_found(path))?;
-        Ok(state.node(id)?.durable.clone())
+        Ok(state.inode_mut(id)?.durable_contents.clone())
     }
 
     /// Inverts the byte at `pos` in both the durable and the cached contents. Fails if `pos` is past the end.
@@ -272,23 +280,29 @@ impl SimDisk {
     /// Applies `change` to both the durable and the cached contents of a file, bypassing fault hooks and counters.
     pub fn rewrite(&self, path: &Path, change: impl Fn(&mut Vec<u8>)) -> io::Result<()> {
         let mut state = self.state.lock();
-        let id = *state.names.get(path).ok_or_else(|| not_found(path))?;
-        let node = state.node(id)?;
-        change(&mut node.now);
-        change(&mut node.durable);
+        let id = *state
+            .inode_by_path
+            .get(path)
+            .ok_or_else(|| not_found(path))?;
+        let node = state.inode_mut(id)?;
+        change(&mut node.contents);
+        change(&mut node.durable_contents);
         Ok(())
     }
 
     /// The contents as the running system sees them.
     pub fn contents(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut state = self.state.lock();
-        let id = *state.names.get(path).ok_or_else(|| not_found(path))?;
-        Ok(state.node(id)?.now.clone())
+        let id = *state
+            .inode_by_path
+            .get(path)
+            .ok_or_else(|| not_found(path))?;
+        Ok(state.inode_mut(id)?.contents.clone())
     }
 
     /// The paths of all files, sorted.
     pub fn files(&self) -> Vec<PathBuf> {
-        self.state.lock().names.keys().cloned().collect()
+        self.state.lock().inode_by_path.keys().cloned().collect()
     }
 }
 
@@ -296,15 +310,15 @@ impl Disk for SimDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = self.state.lock();
         let makes = matches!(mode, OpenMode::CreateNew | OpenMode::Truncate);
-        state.enter(if makes { Call::Create } else { Call::Open }, path)?;
-        let there = state.names.get(path).copied();
+        state.begin_call(if makes { Call::Create } else { Call::Open }, path)?;
+        let there = state.inode_by_path.get(path).copied();
         let node = match (there, mode) {
             (Some(_), OpenMode::CreateNew) => return Err(io::ErrorKind::AlreadyExists.into()),
             (None, OpenMode::Read | OpenMode::Write) => return Err(not_found(path)),
             (Some(node), OpenMode::Truncate) => {
-                let file = state.node(node)?;
-                file.now.clear();
-                file.pending.push(Change::SetLen(0));
+                let file = state.inode_mut(node)?;
+                file.contents.clear();
+                file.unsynced_changes.push(ContentChange::SetLen(0));
                 node
             }
             (Some(node), _) => node,
@@ -312,24 +326,24 @@ impl Disk for SimDisk {
                 if !path.parent().is_some_and(|dir| state.dirs.contains(dir)) {
                     return Err(not_found(path));
                 }
-                let node = state.next_node;
-                state.next_node += 1;
-                state.nodes.insert(
+                let node = state.next_inode;
+                state.next_inode += 1;
+                state.inodes.insert(
                     node,
-                    Node {
+                    Inode {
                         path: path.to_owned(),
-                        ..Node::default()
+                        ..Inode::default()
                     },
                 );
-                state.change_name(NameChange::Set(path.to_owned(), node));
+                state.change_name(NameChange::Link(path.to_owned(), node));
                 node
             }
         };
         state.open_files += 1;
         Ok(Arc::new(SimFile {
             disk: self.clone(),
-            node,
-            boot: state.boots,
+            inode: node,
+            opened_in_boot: state.boot_count,
         }))
     }
 
@@ -355,12 +369,12 @@ impl Disk for SimDisk {
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut state = self.state.lock();
-        state.enter(Call::Open, path)?;
+        state.begin_call(Call::Open, path)?;
         if !state.dirs.contains(path) {
             return Err(not_found(path));
         }
         let all = state
-            .names
+            .inode_by_path
             .keys()
             .chain(state.dirs.iter())
             .filter(|p| p.parent() == Some(path));
@@ -373,10 +387,10 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.enter(Call::Rename, from)?;
-        if let Some(node) = state.names.get(from).copied() {
+        state.begin_call(Call::Rename, from)?;
+        if let Some(node) = state.inode_by_path.get(from).copied() {
             state.change_name(NameChange::Rename(from.to_owned(), to.to_owned()));
-            state.node(node)?.path = to.to_owned();
+            state.inode_mut(node)?.path = to.to_owned();
             return Ok(());
         }
         if !state.dirs.remove(from) {
@@ -389,8 +403,8 @@ impl Disk for SimDisk {
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.enter(Call::Remove, path)?;
-        if !state.names.contains_key(path) {
+        state.begin_call(Call::Remove, path)?;
+        if !state.inode_by_path.contains_key(path) {
             return Err(not_found(path));
         }
         state.change_name(NameChange::Remove(path.to_owned()));
@@ -399,7 +413,7 @@ impl Disk for SimDisk {
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.enter(Call::Remove, path)?;
+        state.begin_call(Call::Remove, path)?;
         state.change_name(NameChange::RemoveTree(path.to_owned()));
         state.dirs.retain(|dir| !dir.starts_with(path));
         Ok(())
@@ -407,39 +421,45 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut state = self.state.lock();
-        state.enter(Call::SyncDir, path)?;
-        *state.syncs.entry(path.to_owned()).or_default() += 1;
+        state.begin_call(Call::SyncDir, path)?;
+        *state.sync_counts.entry(path.to_owned()).or_default() += 1;
         if state.ignores_syncs {
             return Ok(());
         }
-        let pending = std::mem::take(&mut state.pending_names);
+        let pending = std::mem::take(&mut state.unsynced_name_changes);
         let (done, left): (Vec<_>, Vec<_>) =
             pending.into_iter().partition(|change| change.touches(path));
         for change in &done {
-            change.apply(&mut state.durable_names);
+            change.apply(&mut state.durable_inode_by_path);
         }
-        state.pending_names = left;
+        state.unsynced_name_changes = left;
         Ok(())
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let mut state = self.state.lock();
-        state.enter(Call::Open, path)?;
-        Ok(state.names.contains_key(path) || state.dirs.contains(path))
+        state.begin_call(Call::Open, path)?;
+        Ok(state.inode_by_path.contains_key(path) || state.dirs.contains(path))
     }
 
     fn file_id(&self, path: &Path) -> io::Result<Option<FileId>> {
         let mut state = self.state.lock();
-        state.enter(Call::Stat, path)?;
-        let node = state.names.get(path).copied();
-        Ok(node.map(|node| FileId { device: 0, node }))
+        state.begin_call(Call::Stat, path)?;
+        let node = state.inode_by_path.get(path).copied();
+        Ok(node.map(|node| FileId {
+            device: 0,
+            inode: node,
+        }))
     }
 
     fn file_len(&self, path: &Path) -> io::Result<u64> {
         let mut state = self.state.lock();
-        state.enter(Call::Stat, path)?;
-        let id = *state.names.get(path).ok_or_else(|| not_found(path))?;
-        Ok(state.node(id)?.now.len() as u64)
+        state.begin_call(Call::Stat, path)?;
+        let id = *state
+            .inode_by_path
+            .get(path)
+            .ok_or_else(|| not_found(path))?;
+        Ok(state.inode_mut(id)?.contents.len() as u64)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
@@ -450,13 +470,13 @@ impl Disk for SimDisk {
         Ok(Box::new(SimLock {
             disk: self.clone(),
             path: path.to_owned(),
-            boot: state.boots,
+            opened_in_boot: state.boot_count,
         }))
     }
 
     fn space(&self, path: &Path) -> io::Result<Space> {
         let mut state = self.state.lock();
-        state.enter(Call::Open, path)?;
+        state.begin_call(Call::Open, path)?;
         Ok(state.space.unwrap_or(Space {
             free_bytes: 1 << 40,
             total_bytes: 1 << 40,
@@ -468,7 +488,7 @@ impl Disk for SimDisk {
 struct SimLock {
     disk: SimDisk,
     path: PathBuf,
-    boot: u64,
+    opened_in_boot: u64,
 }
 
 impl DirLock for SimLock {}
@@ -476,7 +496,7 @@ impl DirLock for SimLock {}
 impl Drop for SimLock {
     fn drop(&mut self) {
         let mut state = self.disk.state.lock();
-        if state.boots == self.boot {
+        if state.boot_count == self.opened_in_boot {
             state.locks.remove(&self.path);
         }
     }

@@ -76,7 +76,7 @@ pub fn is_no_space(error: &io::Error) -> bool {
 /// Without them nothing could be deleted.
 pub const LEFT_BYTES: u64 = 2 << 20;
 
-type Waiter = Box<dyn FnOnce() + Send>;
+type SpaceCallback = Box<dyn FnOnce() + Send>;
 
 /// Tracks a node's free space level, and parks the writes that wait for disk space.
 #[derive(Default)]
@@ -87,7 +87,7 @@ pub struct SpaceGate {
     bytes_until_wake: AtomicU64,
     has_monitor: AtomicBool,
     closed: AtomicBool,
-    hits: AtomicU64,
+    disk_full_count: AtomicU64,
     inner: Mutex<Inner>,
     monitor_wake: Notify,
 }
@@ -95,9 +95,9 @@ pub struct SpaceGate {
 #[derive(Default)]
 struct Inner {
     /// The path of the reserve file, until a full disk frees it.
-    reserve: Option<PathBuf>,
-    waiting: Vec<(u64, Waiter)>,
-    short_nodes: BTreeSet<NodeId>,
+    reserve_file: Option<PathBuf>,
+    waiters: Vec<(u64, SpaceCallback)>,
+    nodes_low_on_space: BTreeSet<NodeId>,
 }
 
 impl SpaceGate {
@@ -127,11 +127,11 @@ impl SpaceGate {
 
     /// Called by the disk monitor with the nodes that report `Low` or `Full`.
     pub fn set_short_nodes(&self, nodes: BTreeSet<NodeId>) {
-        self.inner.lock().short_nodes = nodes;
+        self.inner.lock().nodes_low_on_space = nodes;
     }
 
-    pub(crate) fn is_short(&self, node: NodeId) -> bool {
-        self.inner.lock().short_nodes.contains(&node)
+    pub(crate) fn is_node_low_on_space(&self, node: NodeId) -> bool {
+        self.inner.lock().nodes_low_on_space.contains(&node)
     }
 
     /// Completes [`SpaceGate::news`] after `bytes` more bytes of data are written. 0 disables this.
@@ -156,30 +156,30 @@ impl SpaceGate {
 
     /// Registers an existing reserve file, which is deleted to free space when a write finds the disk full.
     pub fn set_reserve(&self, path: PathBuf) {
-        self.inner.lock().reserve = Some(path);
+        self.inner.lock().reserve_file = Some(path);
     }
 
     /// Whether a reserve file is registered and has not been freed.
     pub fn has_reserve(&self) -> bool {
-        self.inner.lock().reserve.is_some()
+        self.inner.lock().reserve_file.is_some()
     }
 
     /// How many writes have failed for lack of space.
     pub fn hits(&self) -> u64 {
-        self.hits.load(Ordering::Relaxed)
+        self.disk_full_count.load(Ordering::Relaxed)
     }
 
     /// Records that a write failed for lack of space: sets the level to `Full` if a monitor is running, and deletes the
     /// reserve file. True if that freed space, so that a retry may succeed.
     pub fn hit(&self, disk: &dyn Disk) -> bool {
-        self.hits.fetch_add(1, Ordering::Relaxed);
+        self.disk_full_count.fetch_add(1, Ordering::Relaxed);
         self.set_exhausted(true);
         if self.has_monitor.load(Ordering::Acquire) && !self.is_full() {
             self.set_level(SpaceLevel::Full);
             // Wake the monitor only on the change to `Full`. Otherwise waiting writers would retry in a busy loop.
             self.monitor_wake.notify_one();
         }
-        let reserve = self.inner.lock().reserve.take();
+        let reserve = self.inner.lock().reserve_file.take();
         let Some(path) = reserve else { return false };
         match disk.remove_file(&path) {
             Ok(()) => {
@@ -233,40 +233,40 @@ impl SpaceGate {
     /// Parks `waiter` until there may be disk space. If the gate is closed, `waiter` runs at once and must give up. `key` is
     /// for [`SpaceGate::retry_one`].
     pub fn wait(&self, key: u64, waiter: impl FnOnce() + Send + 'static) {
-        let waiter: Waiter = Box::new(waiter);
+        let waiter: SpaceCallback = Box::new(waiter);
         let mut inner = self.inner.lock();
         if self.closed.load(Ordering::Acquire) {
             drop(inner);
             return waiter();
         }
-        inner.waiting.push((key, waiter));
+        inner.waiters.push((key, waiter));
     }
 
     /// The number of parked writes.
     pub fn waiting(&self) -> usize {
-        self.inner.lock().waiting.len()
+        self.inner.lock().waiters.len()
     }
 
     /// Whether work with this key waits for disk space.
     pub fn is_waiting(&self, key: u64) -> bool {
-        self.inner.lock().waiting.iter().any(|(of, _)| *of == key)
+        self.inner.lock().waiters.iter().any(|(of, _)| *of == key)
     }
 
     /// Wakes all parked writes. They park again if the disk is still full.
     pub fn retry(&self) {
-        let waiting = std::mem::take(&mut self.inner.lock().waiting);
+        let waiting = std::mem::take(&mut self.inner.lock().waiters);
         waiting.into_iter().for_each(|(_, waiter)| waiter());
     }
 
     /// Wakes the writes parked under `key`.
     pub fn retry_one(&self, key: u64) {
         let mut inner = self.inner.lock();
-        let (these, others) = std::mem::take(&mut inner.waiting)
+        let (these, others) = std::mem::take(&mut inner.waiters)
             .into_iter()
             .partition(|(of, _)| *of == key);
-        inner.waiting = others;
+        inner.waiters = others;
         drop(inner);
-        let these: Vec<(u64, Waiter)> = these;
+        let these: Vec<(u64, SpaceCallback)> = these;
         these.into_iter().for_each(|(_, waiter)| waiter());
     }
 

@@ -33,18 +33,18 @@ pub trait Cooling: Send + Sync {
 pub struct WarmFiles {
     max_files: usize,
     max_bytes: u64,
-    list: Mutex<List>,
+    lru: Mutex<LruList>,
 }
 
 #[derive(Default)]
-struct List {
+struct LruList {
     /// By LRU position; the highest was used last.
-    warm: BTreeMap<u64, Entry>,
+    entries: BTreeMap<u64, CachedFile>,
     last_position: u64,
     bytes: u64,
 }
 
-struct Entry {
+struct CachedFile {
     cached: Weak<dyn Cooling>,
     bytes: u64,
 }
@@ -55,16 +55,16 @@ impl Default for WarmFiles {
     }
 }
 
-impl List {
-    fn remove(&mut self, place: u64) -> Option<Entry> {
-        let entry = self.warm.remove(&place)?;
+impl LruList {
+    fn remove(&mut self, place: u64) -> Option<CachedFile> {
+        let entry = self.entries.remove(&place)?;
         self.bytes -= entry.bytes;
         Some(entry)
     }
 
-    fn drop_dead(&mut self) {
+    fn remove_dropped(&mut self) {
         let bytes = &mut self.bytes;
-        self.warm.retain(|_, entry| {
+        self.entries.retain(|_, entry| {
             let alive = entry.cached.strong_count() > 0;
             *bytes -= if alive { 0 } else { entry.bytes };
             alive
@@ -78,7 +78,7 @@ impl WarmFiles {
         Self {
             max_files,
             max_bytes,
-            list: Mutex::default(),
+            lru: Mutex::default(),
         }
     }
 
@@ -88,18 +88,19 @@ impl WarmFiles {
 
     /// The number of cached entries, and the bytes of memory that they hold.
     pub fn usage(&self) -> (usize, u64) {
-        let mut list = self.list.lock();
-        list.drop_dead();
-        (list.warm.len(), list.bytes)
+        let mut list = self.lru.lock();
+        list.remove_dropped();
+        (list.entries.len(), list.bytes)
     }
 
     /// Marks `thing` as most recently used and holding `bytes` of memory, then evicts the oldest entries while over a limit.
     pub fn touch(&self, thing: &Arc<impl Cooling + 'static>, bytes: u64) {
         let cold = {
-            let mut list = self.list.lock();
+            let mut list = self.lru.lock();
             let place = thing.place().load(Ordering::Relaxed);
-            let same = |entry: &Entry| std::ptr::addr_eq(entry.cached.as_ptr(), Arc::as_ptr(thing));
-            let mine = list.warm.get(&place).filter(|entry| same(entry));
+            let same =
+                |entry: &CachedFile| std::ptr::addr_eq(entry.cached.as_ptr(), Arc::as_ptr(thing));
+            let mine = list.entries.get(&place).filter(|entry| same(entry));
             if mine.is_some_and(|entry| place == list.last_position && entry.bytes == bytes) {
                 return;
             }
@@ -111,9 +112,9 @@ impl WarmFiles {
             thing.place().store(place, Ordering::Relaxed);
             let weak = Arc::downgrade(thing);
             list.bytes += bytes;
-            list.warm.insert(
+            list.entries.insert(
                 place,
-                Entry {
+                CachedFile {
                     cached: weak,
                     bytes,
                 },
@@ -123,17 +124,18 @@ impl WarmFiles {
         cold.iter().for_each(|thing| thing.cool_down());
     }
 
-    fn is_over(&self, list: &List) -> bool {
-        list.warm.len() > 1 && (list.warm.len() > self.max_files || list.bytes > self.max_bytes)
+    fn is_over_limit(&self, list: &LruList) -> bool {
+        list.entries.len() > 1
+            && (list.entries.len() > self.max_files || list.bytes > self.max_bytes)
     }
 
-    fn evict_excess(&self, list: &mut List) -> Vec<Arc<dyn Cooling>> {
-        if self.is_over(list) {
-            list.drop_dead();
+    fn evict_excess(&self, list: &mut LruList) -> Vec<Arc<dyn Cooling>> {
+        if self.is_over_limit(list) {
+            list.remove_dropped();
         }
         let mut cold = Vec::new();
-        while self.is_over(list) {
-            let Some((oldest, _)) = list.warm.first_key_value() else {
+        while self.is_over_limit(list) {
+            let Some((oldest, _)) = list.entries.first_key_value() else {
                 break;
             };
             let oldest = *oldest;
@@ -145,9 +147,9 @@ impl WarmFiles {
 
 impl fmt::Debug for WarmFiles {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = self.list.lock();
+        let list = self.lru.lock();
         f.debug_struct("WarmFiles")
-            .field("files", &list.warm.len())
+            .field("files", &list.entries.len())
             .field("bytes", &list.bytes)
             .finish_non_exhaustive()
     }

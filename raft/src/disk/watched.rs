@@ -48,7 +48,7 @@ type SyncObserver = Box<dyn Fn(Duration) + Send + Sync>;
 pub struct DiskWatch {
     clock: Arc<dyn Clock>,
     /// Operations in flight by sequence number, so oldest first: start time in microseconds, operation and path.
-    pending: Mutex<Pending>,
+    in_flight: Mutex<InFlightOps>,
     syncs: AtomicU64,
     failures: AtomicU64,
     written_bytes: AtomicU64,
@@ -59,17 +59,17 @@ pub struct DiskWatch {
 }
 
 #[derive(Default)]
-struct Pending {
-    next: u64,
+struct InFlightOps {
+    next_sequence: u64,
     /// Bounded by the number of threads that do disk I/O at once.
-    changes: BTreeMap<u64, (u64, &'static str, Arc<Path>)>,
+    by_sequence: BTreeMap<u64, (u64, &'static str, Arc<Path>)>,
 }
 
 impl DiskWatch {
     fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
-            pending: Mutex::default(),
+            in_flight: Mutex::default(),
             syncs: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             written_bytes: AtomicU64::new(0),
@@ -81,7 +81,7 @@ impl DiskWatch {
 
     /// The change that has been in flight for the longest time.
     pub fn oldest(&self) -> Option<PendingChange> {
-        let (begun, what, path) = self.pending.lock().changes.values().next().cloned()?;
+        let (begun, what, path) = self.in_flight.lock().by_sequence.values().next().cloned()?;
         let micros = self.clock.steady_micros().saturating_sub(begun);
         Some(PendingChange {
             path: path.to_path_buf(),
@@ -107,7 +107,7 @@ impl DiskWatch {
     }
 
     /// Runs a modifying operation, tracking it while in flight and counting a failure.
-    fn change<T>(
+    fn track_mutation<T>(
         &self,
         path: &Arc<Path>,
         what: &'static str,
@@ -115,23 +115,25 @@ impl DiskWatch {
     ) -> io::Result<T> {
         let begun = self.clock.steady_micros();
         let id = {
-            let mut pending = self.pending.lock();
-            let id = pending.next;
-            pending.next += 1;
-            pending.changes.insert(id, (begun, what, Arc::clone(path)));
+            let mut pending = self.in_flight.lock();
+            let id = pending.next_sequence;
+            pending.next_sequence += 1;
+            pending
+                .by_sequence
+                .insert(id, (begun, what, Arc::clone(path)));
             id
         };
         let result = act();
-        self.pending.lock().changes.remove(&id);
+        self.in_flight.lock().by_sequence.remove(&id);
         if result.is_err() {
             self.failures.fetch_add(1, Ordering::Relaxed);
         }
         result
     }
 
-    fn sync(&self, path: &Arc<Path>, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    fn track_sync(&self, path: &Arc<Path>, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let begun = self.clock.steady_micros();
-        let result = self.change(path, "sync", act);
+        let result = self.track_mutation(path, "sync", act);
         let took = self.clock.steady_micros().saturating_sub(begun);
         self.syncs.fetch_add(1, Ordering::Relaxed);
         if let Some(observer) = self.on_sync.get() {
@@ -160,7 +162,7 @@ impl fmt::Debug for DiskWatch {
 pub struct WatchedDisk {
     inner: Arc<dyn Disk>,
     watch: Arc<DiskWatch>,
-    home: Arc<OnceLock<DataDirIdentity>>,
+    data_dir: Arc<OnceLock<DataDirIdentity>>,
 }
 
 /// The data directory.
@@ -184,25 +186,28 @@ impl WatchedDisk {
         Self {
             inner,
             watch: Arc::new(DiskWatch::new(clock)),
-            home: Arc::default(),
+            data_dir: Arc::default(),
         }
     }
 
     /// The data directory, which must not be recreated or replaced once [`super::Io::has_home`] has set it.
-    pub(super) fn home(&self) -> &Arc<OnceLock<DataDirIdentity>> {
-        &self.home
+    pub(super) fn data_dir(&self) -> &Arc<OnceLock<DataDirIdentity>> {
+        &self.data_dir
     }
 
     /// Fails if `path` is under the data directory and that directory was removed, moved or replaced.
     fn check_data_dir(&self, path: &Path) -> io::Result<()> {
-        let home = self.home.get().filter(|home| path.starts_with(&home.path));
+        let home = self
+            .data_dir
+            .get()
+            .filter(|home| path.starts_with(&home.path));
         match home.filter(|home| home.is_lost(self.inner.as_ref())) {
             Some(lost) => Err(io::Error::other(super::moved_away(&lost.path))),
             None => Ok(()),
         }
     }
 
-    fn create_below(&self, home: &Path, path: &Path) -> io::Result<()> {
+    fn create_dirs_under(&self, home: &Path, path: &Path) -> io::Result<()> {
         let mut missing: Vec<&Path> = path.ancestors().take_while(|dir| *dir != home).collect();
         while let Some(dir) = missing.pop() {
             self.inner.create_dir(dir).map_err(|error| {
@@ -218,13 +223,13 @@ impl WatchedDisk {
         &self.watch
     }
 
-    fn change<T>(
+    fn track_mutation<T>(
         &self,
         path: &Path,
         what: &'static str,
         act: impl FnOnce() -> io::Result<T>,
     ) -> io::Result<T> {
-        self.watch.change(&path.into(), what, || {
+        self.watch.track_mutation(&path.into(), what, || {
             self.check_data_dir(path)?;
             act()
         })
@@ -236,7 +241,9 @@ impl Disk for WatchedDisk {
         let open = || self.inner.open(path, mode);
         let inner = match mode {
             OpenMode::Read | OpenMode::Write => open()?,
-            OpenMode::CreateNew | OpenMode::Truncate => self.change(path, "create", open)?,
+            OpenMode::CreateNew | OpenMode::Truncate => {
+                self.track_mutation(path, "create", open)?
+            }
         };
         Ok(Arc::new(WatchedFile {
             inner,
@@ -247,14 +254,14 @@ impl Disk for WatchedDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.change(path, "create", || match self.home.get() {
-            Some(home) if path.starts_with(&home.path) => self.create_below(&home.path, path),
+        self.track_mutation(path, "create", || match self.data_dir.get() {
+            Some(home) if path.starts_with(&home.path) => self.create_dirs_under(&home.path, path),
             _ => self.inner.create_dir_all(path),
         })
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        self.change(path, "create", || self.inner.create_dir(path))
+        self.track_mutation(path, "create", || self.inner.create_dir(path))
     }
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
@@ -262,19 +269,20 @@ impl Disk for WatchedDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.change(from, "rename", || self.inner.rename(from, to))
+        self.track_mutation(from, "rename", || self.inner.rename(from, to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.change(path, "remove", || self.inner.remove_file(path))
+        self.track_mutation(path, "remove", || self.inner.remove_file(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.change(path, "remove", || self.inner.remove_dir_all(path))
+        self.track_mutation(path, "remove", || self.inner.remove_dir_all(path))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.watch.sync(&path.into(), || self.inner.sync_dir(path))
+        self.watch
+            .track_sync(&path.into(), || self.inner.sync_dir(path))
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
@@ -313,25 +321,29 @@ struct WatchedFile {
 }
 
 impl WatchedFile {
-    fn named<T>(&self, what: &str, result: io::Result<T>) -> io::Result<T> {
+    fn with_error_context<T>(&self, what: &str, result: io::Result<T>) -> io::Result<T> {
         result.map_err(|error| {
             let text = format!("{}: {what}: {error}", self.path.display());
             io::Error::new(error.kind(), text)
         })
     }
 
-    fn change(&self, what: &'static str, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        self.named(what, self.watch.change(&self.path, what, act))
+    fn track_mutation(
+        &self,
+        what: &'static str,
+        act: impl FnOnce() -> io::Result<()>,
+    ) -> io::Result<()> {
+        self.with_error_context(what, self.watch.track_mutation(&self.path, what, act))
     }
 
-    fn sync(&self, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    fn track_sync(&self, act: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut failed = self.sync_failed.lock();
         let synced = match *failed {
             true => Err(io::Error::other("an earlier sync failed")),
-            false => self.watch.sync(&self.path, act),
+            false => self.watch.track_sync(&self.path, act),
         };
         *failed = synced.is_err();
-        self.named("sync", synced)
+        self.with_error_context("sync", synced)
     }
 }
 
@@ -361,26 +373,26 @@ impl DiskFile for WatchedFile {
     }
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
-        self.change("write", || self.inner.write_all_at(parts, pos))?;
+        self.track_mutation("write", || self.inner.write_all_at(parts, pos))?;
         let bytes: u64 = parts.iter().map(|part| part.len() as u64).sum();
         self.watch.written_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.sync(|| self.inner.sync_data())
+        self.track_sync(|| self.inner.sync_data())
     }
 
     fn sync_all(&self) -> io::Result<()> {
-        self.sync(|| self.inner.sync_all())
+        self.track_sync(|| self.inner.sync_all())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change("set the length", || self.inner.set_len(len))
+        self.track_mutation("set the length", || self.inner.set_len(len))
     }
 
     fn keep_room(&self, pos: u64, bytes: u64) -> io::Result<()> {
-        self.change("keep room", || self.inner.keep_room(pos, bytes))
+        self.track_mutation("keep room", || self.inner.keep_room(pos, bytes))
     }
 
     fn id(&self) -> io::Result<FileId> {
@@ -392,7 +404,7 @@ impl DiskFile for WatchedFile {
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.change("allocate", || self.inner.allocate(len))
+        self.track_mutation("allocate", || self.inner.allocate(len))
     }
 
     fn drop_cached(&self) -> io::Result<()> {
@@ -432,7 +444,7 @@ mod tests {
             path: home.into(),
             id: None,
         };
-        disk.home().set(known).expect("the first");
+        disk.data_dir().set(known).expect("the first");
         disk.create_dir_all(inside).expect("made");
         disk.remove_dir_all(&home.join("groups")).expect("removed");
         disk.create_dir_all(inside)
@@ -451,7 +463,7 @@ mod tests {
         disk.create_dir_all(&home).expect("made");
         let id = disk.file_id(&home).expect("known");
         let path = home.clone();
-        disk.home()
+        disk.data_dir()
             .set(DataDirIdentity { path, id })
             .expect("the first");
         let file = home.join("file");

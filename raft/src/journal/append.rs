@@ -1,6 +1,6 @@
 //! Append: assigns offsets and timestamps in order, or refuses all the entries.
 //!
-//! [`stage`] decides from the log's shape and the producer table, without changing the log. It updates the producer table as it
+//! [`stage_entries`] decides from the log's shape and the producer table, without changing the log. It updates the producer table as it
 //! goes, because each batch is checked against those before it, and rolls that back on a refusal.
 
 use std::sync::Arc;
@@ -11,32 +11,32 @@ use imprint_proto::ids::Offset;
 use super::log_metadata::LogMetadata;
 use super::producers::ProducerTable;
 use super::segment::{IndexEntry, Segment, SegmentName};
-use super::writer::{Finished, Work};
+use super::writer::{Completion, Work};
 use super::{
-    AppendError, ControlKind, Done, Inner, Journal, LogPos, NewEntry, StoredEntry, Turn,
+    AppendError, ControlKind, Done, Journal, JournalState, LogPos, NewEntry, StoredEntry, Turn,
     VoidOutcome, journal_failed_error,
 };
 use crate::statelog::{Control, Record};
 
 /// A validated entry, ready to be added to the log.
-enum Staged {
+enum StagedEntry {
     Control { pos: LogPos, kind: ControlKind },
     Data { pos: LogPos, batch: StampedBatch },
 }
 
 /// The batch with its offset and timestamp assigned, or the reason for rejecting it.
-type StampOutcome = Result<StampedBatch, VoidOutcome>;
+type StampedOrRejected = Result<StampedBatch, VoidOutcome>;
 
 /// The end of the log as it will be after the entries staged so far.
-struct Cursor<'a> {
+struct StagingCursor<'a> {
     last: Option<LogPos>,
     term: u64,
     next_offset: u64,
-    stamp: u64,
+    last_timestamp_us: u64,
     producers: &'a mut ProducerTable,
 }
 
-impl Cursor<'_> {
+impl StagingCursor<'_> {
     fn check_position(&self, found: LogPos) -> Result<(), AppendError> {
         let follows = match self.last {
             None => true,
@@ -52,20 +52,20 @@ impl Cursor<'_> {
         }
     }
 
-    fn take(&mut self, entry: NewEntry, now_us: u64) -> Result<Staged, AppendError> {
+    fn stage_entry(&mut self, entry: NewEntry, now_us: u64) -> Result<StagedEntry, AppendError> {
         let pos = entry.pos();
         self.check_position(pos)?;
         let staged = match entry {
-            NewEntry::Control { kind, .. } => Staged::Control { pos, kind },
-            NewEntry::Data { batch, .. } => self.take_stamped(pos, batch)?,
+            NewEntry::Control { kind, .. } => StagedEntry::Control { pos, kind },
+            NewEntry::Data { batch, .. } => self.stage_replicated_batch(pos, batch)?,
             NewEntry::Admit {
                 batch,
                 expected_offset,
                 turn,
                 ..
-            } => match self.place(pos, batch, expected_offset, turn, now_us)? {
-                Ok(batch) => Staged::Data { pos, batch },
-                Err(why) => Staged::Control {
+            } => match self.stage_proposed_batch(pos, batch, expected_offset, turn, now_us)? {
+                Ok(batch) => StagedEntry::Data { pos, batch },
+                Err(why) => StagedEntry::Control {
                     pos,
                     kind: ControlKind::Void(why.encode()),
                 },
@@ -73,13 +73,13 @@ impl Cursor<'_> {
         };
         self.last = Some(pos);
         match &staged {
-            Staged::Control { kind, .. } => {
+            StagedEntry::Control { kind, .. } => {
                 self.term = pos.term;
                 self.producers.record_control(pos.index, kind);
             }
-            Staged::Data { batch, .. } => {
+            StagedEntry::Data { batch, .. } => {
                 self.next_offset = batch.next_offset();
-                self.stamp = batch.base_timestamp();
+                self.last_timestamp_us = batch.base_timestamp();
                 self.producers.record(pos.index, batch);
             }
         }
@@ -97,32 +97,36 @@ impl Cursor<'_> {
         }
     }
 
-    fn take_stamped(&self, pos: LogPos, batch: StampedBatch) -> Result<Staged, AppendError> {
+    fn stage_replicated_batch(
+        &self,
+        pos: LogPos,
+        batch: StampedBatch,
+    ) -> Result<StagedEntry, AppendError> {
         self.check_term(pos)?;
-        let chained = batch.verify_chain(self.next_offset, self.stamp);
+        let chained = batch.verify_chain(self.next_offset, self.last_timestamp_us);
         chained.map_err(|source| AppendError::Batch { pos, source })?;
-        Ok(Staged::Data { pos, batch })
+        Ok(StagedEntry::Data { pos, batch })
     }
 
     /// Assigns a proposed batch its offset and timestamp, or rejects it. In a pipeline, one rejection rejects all later
     /// batches.
-    fn place(
+    fn stage_proposed_batch(
         &self,
         pos: LogPos,
         batch: AdmittedBatch,
         expected_offset: Option<u64>,
         turn: Option<Turn>,
         now_us: u64,
-    ) -> Result<StampOutcome, AppendError> {
+    ) -> Result<StampedOrRejected, AppendError> {
         if turn.as_ref().is_some_and(|turn| !turn.is_next_in_order()) {
             return Ok(Err(VoidOutcome::OutOfTurn));
         }
-        let placed = self.stamp(pos, batch, expected_offset, now_us)?;
+        let placed = self.assign_offset_and_timestamp(pos, batch, expected_offset, now_us)?;
         let is_stored = placed
             .as_ref()
             .map_or_else(VoidOutcome::is_stored, |_| true);
         if let Some(turn) = turn.filter(|_| is_stored) {
-            turn.take();
+            turn.mark_appended();
         }
         Ok(placed)
     }
@@ -139,20 +143,20 @@ impl Cursor<'_> {
         if let Some(marker) = batch.marker() {
             return self
                 .producers
-                .place_marker(marker, &batch, term, self.next_offset);
+                .build_marker_batch(marker, &batch, term, self.next_offset);
         }
         self.producers.check_sequence(stamp, &batch)?;
         self.producers.check_transaction(stamp, &batch, term)?;
         Ok(batch)
     }
 
-    fn stamp(
+    fn assign_offset_and_timestamp(
         &self,
         pos: LogPos,
         batch: AdmittedBatch,
         expected_offset: Option<u64>,
         now_us: u64,
-    ) -> Result<StampOutcome, AppendError> {
+    ) -> Result<StampedOrRejected, AppendError> {
         // This check comes first, so that a retry gets its original offsets even though `expected_offset` is stale by now.
         let batch = match self.check_producer(batch, pos.term) {
             Ok(batch) => batch,
@@ -164,7 +168,7 @@ impl Cursor<'_> {
         }
         self.check_term(pos)?;
         let time_us = batch.restored_timestamp().unwrap_or(now_us);
-        let stamped = batch.stamp(next, self.stamp.max(time_us));
+        let stamped = batch.stamp(next, self.last_timestamp_us.max(time_us));
         Ok(stamped.map_err(|(_, batch)| VoidOutcome::OffsetOverflow {
             next,
             message_count: batch.message_count(),
@@ -172,22 +176,22 @@ impl Cursor<'_> {
     }
 }
 
-fn stage(
+fn stage_entries(
     shape: &LogMetadata,
     producers: &mut ProducerTable,
     entries: Vec<NewEntry>,
     now_us: u64,
-) -> Result<Vec<Staged>, AppendError> {
-    let mut cursor = Cursor {
+) -> Result<Vec<StagedEntry>, AppendError> {
+    let mut cursor = StagingCursor {
         last: shape.pointers.last(),
         term: shape.last_term(),
         next_offset: shape.next_offset(),
-        stamp: shape.last_stamp,
+        last_timestamp_us: shape.last_timestamp_us,
         producers,
     };
-    let staged: Result<Vec<Staged>, AppendError> = entries
+    let staged: Result<Vec<StagedEntry>, AppendError> = entries
         .into_iter()
-        .map(|entry| cursor.take(entry, now_us))
+        .map(|entry| cursor.stage_entry(entry, now_us))
         .collect();
     if staged.is_err() {
         producers.truncate(shape.end_index());
@@ -207,7 +211,7 @@ impl Journal {
         let now_us = self.io.clock.now_micros();
         let refused = {
             let mut inner = self.inner.lock();
-            if let Some(reason) = inner.failed.clone() {
+            if let Some(reason) = inner.failure_reason.clone() {
                 Some((
                     AppendError::Failed(reason.to_string()),
                     journal_failed_error(&reason),
@@ -222,15 +226,15 @@ impl Journal {
                 {
                     return Err(AppendError::ProducersUnknown);
                 }
-                let staged = stage(&inner.shape, &mut inner.producers, entries, now_us)?;
+                let staged = stage_entries(&inner.metadata, &mut inner.producers, entries, now_us)?;
                 for entry in staged {
-                    self.install(inner, entry);
+                    self.append_staged(inner, entry);
                 }
-                let upto = inner.shape.pointers.last();
-                let offset = inner.shape.next_offset();
+                let upto = inner.metadata.pointers.last();
+                let offset = inner.metadata.next_offset();
                 inner
-                    .queue
-                    .push(Work::Finish(Finished::Synced { upto, offset, done }));
+                    .write_queue
+                    .push(Work::Complete(Completion::Synced { upto, offset, done }));
                 None
             }
         };
@@ -238,33 +242,33 @@ impl Journal {
             done(Err(told));
             return Err(error);
         }
-        self.start();
+        self.start_writer();
         Ok(())
     }
 
-    fn install(&self, inner: &mut Inner, entry: Staged) {
+    fn append_staged(&self, inner: &mut JournalState, entry: StagedEntry) {
         match entry {
-            Staged::Control { pos, kind } => self.install_control(inner, pos, kind),
-            Staged::Data { pos, batch } => self.install_data(inner, pos, batch),
+            StagedEntry::Control { pos, kind } => self.append_control(inner, pos, kind),
+            StagedEntry::Data { pos, batch } => self.append_batch(inner, pos, batch),
         }
     }
 
     /// Schedules a save of the producer table for when `pos` is committed. Must run before a segment is sealed: recovery looks
     /// for producers in sealed segments only if the state log records that there are any.
-    fn checkpoint_producers(&self, inner: &mut Inner, pos: LogPos) {
-        for work in self.note_producers(inner) {
-            inner.queue.push(work);
+    fn schedule_producer_save(&self, inner: &mut JournalState, pos: LogPos) {
+        for work in self.plan_record_has_producers(inner) {
+            inner.write_queue.push(work);
         }
-        inner.producer_persistence.save_at(pos.index);
+        inner.producer_persistence.schedule_save_at(pos.index);
     }
 
-    fn install_control(&self, inner: &mut Inner, pos: LogPos, kind: ControlKind) {
+    fn append_control(&self, inner: &mut JournalState, pos: LogPos, kind: ControlKind) {
         if kind.is_roll() {
-            self.checkpoint_producers(inner, pos);
+            self.schedule_producer_save(inner, pos);
         }
-        let offset = inner.shape.next_offset();
-        inner.shape.push_control(pos, kind.clone());
-        inner.tail.push(
+        let offset = inner.metadata.next_offset();
+        inner.metadata.push_control(pos, kind.clone());
+        inner.tail_cache.push(
             offset,
             StoredEntry::Control {
                 pos,
@@ -281,15 +285,15 @@ impl Journal {
             index: pos.index,
             control,
         };
-        inner.queue.push(Work::State(vec![record]));
+        inner.write_queue.push(Work::AppendToStateLog(vec![record]));
     }
 
-    fn install_data(&self, inner: &mut Inner, pos: LogPos, batch: StampedBatch) {
-        let rolls = inner.shape.rolls(&batch);
+    fn append_batch(&self, inner: &mut JournalState, pos: LogPos, batch: StampedBatch) {
+        let rolls = inner.metadata.starts_new_segment(&batch);
         if inner.producer_persistence.count_appended(batch.len()) || rolls {
-            self.checkpoint_producers(inner, pos);
+            self.schedule_producer_save(inner, pos);
         }
-        let shape = &mut inner.shape;
+        let shape = &mut inner.metadata;
         if rolls {
             let name = SegmentName {
                 base_offset: batch.base_offset(),
@@ -300,7 +304,7 @@ impl Journal {
             segment.with(|body| body.index = Some(Vec::new()));
             let seal = shape.segments.back().cloned();
             shape.segments.push_back(Arc::clone(&segment));
-            inner.queue.push(Work::Roll {
+            inner.write_queue.push(Work::Roll {
                 seal,
                 create: segment,
             });
@@ -313,20 +317,20 @@ impl Journal {
             index: pos.index,
             offset: batch.base_offset(),
             pos: file_pos,
-            stamp: batch.base_timestamp(),
+            timestamp_us: batch.base_timestamp(),
         };
         active.with(|body| body.push(spot, batch.len()));
-        shape.note_term(pos, batch.base_offset());
+        shape.record_term_start(pos, batch.base_offset());
         shape.pointers.append(pos, Offset(batch.next_offset()));
-        shape.last_stamp = batch.base_timestamp();
-        inner.tail.push(
+        shape.last_timestamp_us = batch.base_timestamp();
+        inner.tail_cache.push(
             batch.base_offset(),
             StoredEntry::Data {
                 pos,
                 batch: batch.clone(),
             },
         );
-        inner.queue.push(Work::Write {
+        inner.write_queue.push(Work::Write {
             segment: active,
             pos: file_pos,
             batch,

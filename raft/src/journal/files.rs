@@ -5,36 +5,36 @@ use std::sync::Arc;
 
 use super::config::ReadError;
 use super::integrity::damage::BadRange;
-use super::scan::walk::{Check, walk_segment};
+use super::scan::valid_prefix::{ScanDepth, walk_segment};
 use super::segment::Segment;
-use super::{Inner, Journal};
+use super::{Journal, JournalState};
 use crate::disk::{DiskFile, OpenMode};
 
-/// The offset up to which a segment can be read from disk. `cuts` reveals a truncation since this was computed.
+/// The offset up to which a segment can be read from disk. `truncation_count` reveals a truncation since this was computed.
 struct ReadableEnd {
     offset: u64,
     sealed: bool,
-    cuts: u64,
+    truncation_count: u64,
 }
 
-impl Inner {
+impl JournalState {
     fn readable_end(&self, segment: &Segment) -> ReadableEnd {
         let sealed = segment.with(|body| body.sealed);
         let offset = match sealed {
-            true => self.shape.end_of(segment),
-            false => self.disk_end(segment),
+            true => self.metadata.end_offset_of(segment),
+            false => self.end_offset_on_disk(segment),
         };
         ReadableEnd {
             offset,
             sealed,
-            cuts: self.shape.truncation_count,
+            truncation_count: self.metadata.truncation_count,
         }
     }
 
     /// The first index at or after `from` that is not a control entry's, which is the next batch's index.
-    fn index_of(&self, from: u64) -> u64 {
+    fn next_batch_index(&self, from: u64) -> u64 {
         let mut index = from;
-        while self.shape.controls.contains_key(&index) {
+        while self.metadata.controls.contains_key(&index) {
             index += 1;
         }
         index
@@ -73,29 +73,29 @@ impl Journal {
 
     /// Closes the files of a log that was dropped. Blocks, since the last close of a deleted file frees its blocks.
     pub(crate) fn close_files(&self) {
-        let segments = self.inner.lock().shape.segments.clone();
+        let segments = self.inner.lock().metadata.segments.clone();
         for segment in segments {
             drop(segment.with(|body| body.file.take()));
         }
     }
 
     /// Builds a segment's sparse index by scanning its batch headers.
-    pub(super) fn load(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
+    pub(super) fn load_sparse_index(&self, segment: &Arc<Segment>) -> Result<(), ReadError> {
         let file = self.open_for_read(segment)?;
-        let index_of = |from, _: &_| Ok(self.inner.lock().index_of(from));
+        let index_of = |from, _: &_| Ok(self.inner.lock().next_batch_index(from));
         let mut end = self.inner.lock().readable_end(segment);
         if end.sealed {
-            end.offset = self.sealed_end(segment);
+            end.offset = self.sealed_end_offset(segment);
         }
         let mut walked = walk_segment(
             file.as_ref(),
             self.group,
             segment.name,
-            Check::Headers,
+            ScanDepth::Headers,
             index_of,
         )?;
         let ends_well = match end.sealed {
-            true => walked.bad.is_none() && walked.next_offset == end.offset,
+            true => walked.invalid_reason.is_none() && walked.next_offset == end.offset,
             // Past this offset the writer may be appending, so invalid bytes there are no damage.
             false => walked.next_offset >= end.offset,
         };
@@ -111,11 +111,11 @@ impl Journal {
         walked.index.retain(|spot| spot.offset < end.offset);
         walked.index.shrink_to_fit();
         let inner = self.inner.lock();
-        if inner.shape.truncation_count == end.cuts {
+        if inner.metadata.truncation_count == end.truncation_count {
             segment.with(|body| {
                 // Keep an index that was set meanwhile: it may include later appends.
                 body.index.get_or_insert(walked.index);
-                body.first_stamp = body.first_stamp.or(walked.first_stamp);
+                body.first_timestamp_us = body.first_timestamp_us.or(walked.first_timestamp_us);
             });
         }
         drop(inner);

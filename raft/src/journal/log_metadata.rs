@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use imprint_proto::ids::Offset;
 
-use super::pointers::Pointers;
+use super::pointers::LogPointers;
 use super::segment::Segment;
 use crate::statelog::{Control, ControlKind, LogPos, RollSettings};
 
@@ -28,9 +28,9 @@ pub struct TermStart {
 #[derive(Debug, Clone)]
 pub struct LogMetadata {
     /// The roll settings that apply before the first settings entry.
-    pub initial_roll: RollSettings,
+    pub initial_roll_settings: RollSettings,
     /// The roll settings that apply to the next batch.
-    pub roll: RollSettings,
+    pub roll_settings: RollSettings,
     /// Control entries by index.
     pub controls: BTreeMap<u64, Control>,
     /// In ascending order of term, index and offset.
@@ -38,11 +38,11 @@ pub struct LogMetadata {
     /// In offset order.
     pub segments: VecDeque<Arc<Segment>>,
     /// Where the log starts and ends, and how much of it is synced and committed.
-    pub pointers: Pointers,
+    pub pointers: LogPointers,
     /// Timestamp of the last batch, in microseconds.
-    pub last_stamp: u64,
-    /// Timestamp of a committed batch that is no longer stored. No truncation lowers `last_stamp` below it.
-    pub purged_stamp: u64,
+    pub last_timestamp_us: u64,
+    /// Timestamp of a committed batch that is no longer stored. No truncation lowers `last_timestamp_us` below it.
+    pub purged_timestamp_us: u64,
 
     /// The index to which a purge moved the end of the log, skipping entries. The next batch must open a new segment if the
     /// active one begins at or before it, because a segment's indexes have no gaps.
@@ -54,27 +54,27 @@ pub struct LogMetadata {
 
 impl LogMetadata {
     /// A log without entries.
-    pub fn new(initial_roll: RollSettings) -> Self {
+    pub fn new(initial_roll_settings: RollSettings) -> Self {
         Self {
-            initial_roll,
-            roll: initial_roll,
+            initial_roll_settings,
+            roll_settings: initial_roll_settings,
             controls: BTreeMap::new(),
             terms: Vec::new(),
             segments: VecDeque::new(),
-            pointers: Pointers::default(),
-            last_stamp: 0,
-            purged_stamp: 0,
+            pointers: LogPointers::default(),
+            last_timestamp_us: 0,
+            purged_timestamp_us: 0,
 
             purged_past_end: None,
             truncation_count: 0,
         }
     }
 
-    /// Recomputes `roll`. Call this after changing `controls` other than by an append.
+    /// Recomputes `roll_settings`. Call this after changing `controls` other than by an append.
     pub fn refresh_roll_settings(&mut self) {
-        self.roll = self
+        self.roll_settings = self
             .last_settings(u64::MAX)
-            .map_or(self.initial_roll, |(_, settings)| settings);
+            .map_or(self.initial_roll_settings, |(_, settings)| settings);
     }
 
     /// Index of the first entry that Raft may read. A log that was never purged may begin at 0 or later.
@@ -134,7 +134,7 @@ impl LogMetadata {
     }
 
     /// Records a term change if the entry at `pos` is the first of its term.
-    pub fn note_term(&mut self, pos: LogPos, offset: u64) {
+    pub fn record_term_start(&mut self, pos: LogPos, offset: u64) {
         if self.terms.last().is_none_or(|last| last.term < pos.term) {
             self.terms.push(TermStart {
                 term: pos.term,
@@ -147,9 +147,9 @@ impl LogMetadata {
     /// Adds a control entry at the end.
     pub fn push_control(&mut self, pos: LogPos, kind: ControlKind) {
         let offset = self.next_offset();
-        self.note_term(pos, offset);
+        self.record_term_start(pos, offset);
         if let ControlKind::Settings(settings) = &kind {
-            self.roll = *settings;
+            self.roll_settings = *settings;
         }
         self.controls.insert(
             pos.index,
@@ -218,7 +218,7 @@ impl LogMetadata {
     }
 
     /// Where a segment ends: the next one's base, or the log's end.
-    pub fn end_of(&self, segment: &Segment) -> u64 {
+    pub fn end_offset_of(&self, segment: &Segment) -> u64 {
         let behind = self
             .segments
             .partition_point(|other| other.name.base_offset <= segment.name.base_offset);
@@ -255,8 +255,11 @@ impl LogMetadata {
     }
 
     /// How many segments at the front are both trimmed and purged. The last segment counts only after a roll entry.
-    pub fn expired(&self) -> usize {
-        if self.emptied_at(self.pointers.purged()).is_some() {
+    pub fn deletable_segment_count(&self) -> usize {
+        if self
+            .roll_entry_if_fully_trimmed(self.pointers.purged())
+            .is_some()
+        {
             return self.segments.len();
         }
         let first_kept_index = self.first_index();
@@ -281,7 +284,7 @@ impl LogMetadata {
         let passes_end = self.pointers.purge(upto);
         if passes_end {
             self.purged_past_end = Some(upto.index);
-            self.note_term(upto, self.next_offset());
+            self.record_term_start(upto, self.next_offset());
         }
         passes_end
     }
@@ -304,7 +307,7 @@ impl LogMetadata {
         let gone = self.segments.split_off(kept).into();
         self.truncation_count += 1;
         self.pointers.truncate(keep, Offset(end));
-        self.last_stamp = stamp.max(self.purged_stamp);
+        self.last_timestamp_us = stamp.max(self.purged_timestamp_us);
         gone
     }
 }

@@ -13,7 +13,7 @@ use super::integrity::check::CheckError;
 use super::integrity::damage::{BadRange, DamageKind};
 use super::segment::{IndexEntry, Seek, Segment};
 use super::{Journal, StoredEntry};
-use crate::disk::Window;
+use crate::disk::ReadAheadBuffer;
 
 /// XXH3-64 over one segment's bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -39,7 +39,7 @@ pub struct GroupDigest {
 }
 
 /// A batch found in a file.
-pub(super) struct Located {
+pub(super) struct LocatedBatch {
     /// Byte position in the segment file.
     pub pos: u64,
     pub header: BatchHeader,
@@ -51,7 +51,7 @@ impl Journal {
     pub fn offset_after(&self, index: u64) -> io::Result<Option<u64>> {
         let (segment, cuts) = {
             let inner = self.inner.lock();
-            let shape = &inner.shape;
+            let shape = &inner.metadata;
             let behind = index.saturating_add(1);
             if behind == shape.end_index() {
                 return Ok(Some(shape.next_offset()));
@@ -62,7 +62,7 @@ impl Journal {
             if let Some(control) = shape.controls.get(&behind) {
                 return Ok(Some(control.offset));
             }
-            if let Some(StoredEntry::Data { batch, .. }) = inner.tail.get(behind) {
+            if let Some(StoredEntry::Data { batch, .. }) = inner.tail_cache.get(behind) {
                 return Ok(Some(batch.base_offset()));
             }
             (shape.segment_by_index(behind), shape.truncation_count)
@@ -71,20 +71,20 @@ impl Journal {
             return Ok(None);
         };
         let located = self.locate_index(&segment, index + 1);
-        let located = self.mark_on_error(&segment, cuts, located)?;
+        let located = self.mark_damage_on_error(&segment, cuts, located)?;
         Ok(Some(located.header.base_offset))
     }
 
     /// The largest leader epoch (term) at or below `epoch` (0 if none is known), and its end offset: the start of the next
     /// epoch, or the log end offset.
     pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
-        self.inner.lock().shape.end_of_epoch(epoch)
+        self.inner.lock().metadata.end_of_epoch(epoch)
     }
 
     /// The size of the batch that holds `offset`, from its header on disk. `None` on any error, which a normal read will
     /// report. Blocks.
     pub fn stored_batch_length(&self, offset: u64) -> Option<u64> {
-        let segment = self.inner.lock().shape.segment_by_offset(offset)?;
+        let segment = self.inner.lock().metadata.segment_by_offset(offset)?;
         let located = self.locate_offset(&segment, offset).ok()?;
         Some(located.header.batch_length)
     }
@@ -94,15 +94,15 @@ impl Journal {
     pub fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
         let (start, segments, cuts) = {
             let inner = self.inner.lock();
-            if let Some(found) = inner.tail.offset_for_time(stamp_us) {
-                let found = found.unwrap_or(inner.shape.next_offset());
+            if let Some(found) = inner.tail_cache.offset_for_time(stamp_us) {
+                let found = found.unwrap_or(inner.metadata.next_offset());
                 // The tail cache may still hold trimmed batches.
-                return Ok(found.max(inner.shape.start_offset()));
+                return Ok(found.max(inner.metadata.start_offset()));
             }
             (
-                inner.shape.start_offset(),
-                inner.shape.segments.iter().cloned().collect::<Vec<_>>(),
-                inner.shape.truncation_count,
+                inner.metadata.start_offset(),
+                inner.metadata.segments.iter().cloned().collect::<Vec<_>>(),
+                inner.metadata.truncation_count,
             )
         };
         let (mut low, mut high) = (0, segments.len());
@@ -110,7 +110,9 @@ impl Journal {
             let middle = low.midpoint(high);
             let before = segments
                 .get(middle)
-                .map(|segment| self.mark_on_error(segment, cuts, self.first_stamp(segment)))
+                .map(|segment| {
+                    self.mark_damage_on_error(segment, cuts, self.first_timestamp(segment))
+                })
                 .transpose()?;
             if before.is_some_and(|first| first < stamp_us) {
                 low = middle + 1
@@ -121,30 +123,34 @@ impl Journal {
         let Some(segment) = low.checked_sub(1).and_then(|n| segments.get(n)) else {
             return Ok(start);
         };
-        let found = self.search_stamp(segment, stamp_us);
-        Ok(self.mark_on_error(segment, cuts, found)?.max(start))
+        let found = self.offset_for_timestamp_in(segment, stamp_us);
+        Ok(self.mark_damage_on_error(segment, cuts, found)?.max(start))
     }
 
-    fn first_stamp(&self, segment: &Arc<Segment>) -> Result<u64, ReadError> {
-        if let Some(stamp) = segment.with(|body| body.first_stamp) {
+    fn first_timestamp(&self, segment: &Arc<Segment>) -> Result<u64, ReadError> {
+        if let Some(stamp) = segment.with(|body| body.first_timestamp_us) {
             return Ok(stamp);
         }
         let file = self.open_for_read(segment)?;
         let header = header_at(
             segment,
-            &mut Window::new(file.as_ref()),
+            &mut ReadAheadBuffer::new(file.as_ref()),
             0,
             segment.name.base_offset,
         )?;
-        segment.with(|body| body.first_stamp = Some(header.base_timestamp));
+        segment.with(|body| body.first_timestamp_us = Some(header.base_timestamp));
         Ok(header.base_timestamp)
     }
 
-    fn search_stamp(&self, segment: &Arc<Segment>, stamp_us: u64) -> Result<u64, ReadError> {
-        let end = self.inner.lock().disk_end(segment);
-        let spot = self.spot_before(segment, Seek::Stamp(stamp_us))?;
+    fn offset_for_timestamp_in(
+        &self,
+        segment: &Arc<Segment>,
+        stamp_us: u64,
+    ) -> Result<u64, ReadError> {
+        let end = self.inner.lock().end_offset_on_disk(segment);
+        let spot = self.index_entry_before(segment, Seek::Timestamp(stamp_us))?;
         let file = self.open_for_read(segment)?;
-        let mut window = Window::new(file.as_ref());
+        let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         while offset < end {
             let header = header_at(segment, &mut window, pos, offset)?;
@@ -160,7 +166,7 @@ impl Journal {
     /// Hashes the retained segments up to `upto_offset`, which must be synced. Blocks; reads all of them.
     pub fn digest(self: &Arc<Self>, upto_offset: u64) -> Result<GroupDigest, ReadError> {
         loop {
-            let begin = self.first_index_kept();
+            let begin = self.first_retained_index();
             match self.digest_from(begin, upto_offset) {
                 // Trimmed while it was read.
                 Err(_) if self.is_trimmed_index(begin) => {}
@@ -178,20 +184,20 @@ impl Journal {
     ) -> Result<GroupDigest, ReadError> {
         let (segments, base_offset, cuts) = {
             let inner = self.inner.lock();
-            if upto_offset > inner.shape.pointers.synced_offset().get() {
+            if upto_offset > inner.metadata.pointers.synced_offset().get() {
                 let what = format!("offset {upto_offset} is not synced yet");
                 return Err(io::Error::new(io::ErrorKind::InvalidInput, what).into());
             }
-            let wanted = inner.shape.segments.iter().filter(|segment| {
+            let wanted = inner.metadata.segments.iter().filter(|segment| {
                 segment.name.first_index >= first_index && segment.name.base_offset < upto_offset
             });
             let segments: Vec<_> = wanted
-                .map(|s| (Arc::clone(s), inner.shape.end_of(s)))
+                .map(|s| (Arc::clone(s), inner.metadata.end_offset_of(s)))
                 .collect();
             let base = segments
                 .first()
                 .map_or(upto_offset, |(segment, _)| segment.name.base_offset);
-            (segments, base, inner.shape.truncation_count)
+            (segments, base, inner.metadata.truncation_count)
         };
         let mut whole = Xxh3::new();
         let mut digests = Vec::with_capacity(segments.len());
@@ -200,19 +206,19 @@ impl Journal {
             let end_offset = end.min(upto_offset);
             let sealed = segment.with(|body| body.sealed);
             if !sealed {
-                self.check_written(&segment, cuts)?;
+                self.verify_active_segment(&segment, cuts)?;
             }
             let whole_segment = end_offset == end && sealed;
             let len = if whole_segment {
                 segment.len()
             } else {
                 let last = self.locate_offset(&segment, end_offset - 1);
-                let last = self.mark_on_error(&segment, cuts, last)?;
+                let last = self.mark_damage_on_error(&segment, cuts, last)?;
                 last.pos + last.header.batch_length
             };
             let mut own = Xxh3::new();
-            let hashed = self.hash(&segment, len, &mut [&mut whole, &mut own]);
-            self.mark_on_error(&segment, cuts, hashed.map_err(ReadError::Io))?;
+            let hashed = self.hash_segment(&segment, len, &mut [&mut whole, &mut own]);
+            self.mark_damage_on_error(&segment, cuts, hashed.map_err(ReadError::Io))?;
             let found = SegmentDigest {
                 base_offset: segment.name.base_offset,
                 end_offset,
@@ -250,7 +256,12 @@ impl Journal {
         }
     }
 
-    fn hash(&self, segment: &Arc<Segment>, len: u64, into: &mut [&mut Xxh3]) -> io::Result<()> {
+    fn hash_segment(
+        &self,
+        segment: &Arc<Segment>,
+        len: u64,
+        into: &mut [&mut Xxh3],
+    ) -> io::Result<()> {
         let file = self.open_for_read(segment)?;
         let mut buf = vec![0; 256 << 10];
         let mut pos = 0;
@@ -265,7 +276,7 @@ impl Journal {
         Ok(())
     }
 
-    pub(super) fn spot_before(
+    pub(super) fn index_entry_before(
         &self,
         segment: &Arc<Segment>,
         at: Seek,
@@ -274,13 +285,13 @@ impl Journal {
             index: segment.name.first_index,
             offset: segment.name.base_offset,
             pos: 0,
-            stamp: 0,
+            timestamp_us: 0,
         };
         // The LRU may evict the index between loading and using it, so retry.
         for _ in 0..16 {
             match segment.index_entry_before(at) {
                 Ok(spot) => return Ok(spot.unwrap_or(start)),
-                Err(_) => self.load(segment)?,
+                Err(_) => self.load_sparse_index(segment)?,
             }
         }
         Ok(start)
@@ -290,15 +301,15 @@ impl Journal {
         &self,
         segment: &Arc<Segment>,
         index: u64,
-    ) -> Result<Located, ReadError> {
-        let spot = self.spot_before(segment, Seek::Index(index))?;
+    ) -> Result<LocatedBatch, ReadError> {
+        let spot = self.index_entry_before(segment, Seek::Index(index))?;
         let mut skip = self.inner.lock().batches_between(spot, index);
         let mut enough = |_: &BatchHeader| {
             let here = skip == 0;
             skip = skip.saturating_sub(1);
             here
         };
-        self.step_to(segment, spot, &mut enough)
+        self.scan_headers_until(segment, spot, &mut enough)
     }
 
     /// The batch that holds an offset.
@@ -306,14 +317,16 @@ impl Journal {
         &self,
         segment: &Arc<Segment>,
         offset: u64,
-    ) -> Result<Located, ReadError> {
-        let mut spot = self.spot_before(segment, Seek::Offset(offset))?;
-        if let Some((from, pos)) = self.damage.resume_before(segment.name.base_offset, offset)
+    ) -> Result<LocatedBatch, ReadError> {
+        let mut spot = self.index_entry_before(segment, Seek::Offset(offset))?;
+        if let Some((from, pos)) = self
+            .damage
+            .last_resume_point_before(segment.name.base_offset, offset)
             && pos > spot.pos
         {
             (spot.offset, spot.pos) = (from, pos);
         }
-        self.step_to(segment, spot, &mut |header| {
+        self.scan_headers_until(segment, spot, &mut |header| {
             header.next_offset().is_none_or(|next| next > offset)
         })
     }
@@ -331,19 +344,19 @@ impl Journal {
         ))
     }
 
-    fn step_to(
+    fn scan_headers_until(
         &self,
         segment: &Arc<Segment>,
         spot: IndexEntry,
         enough: &mut dyn FnMut(&BatchHeader) -> bool,
-    ) -> Result<Located, ReadError> {
+    ) -> Result<LocatedBatch, ReadError> {
         let file = self.open_for_read(segment)?;
-        let mut window = Window::new(file.as_ref());
+        let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         loop {
             let header = header_at(segment, &mut window, pos, offset)?;
             if enough(&header) {
-                return Ok(Located { pos, header });
+                return Ok(LocatedBatch { pos, header });
             }
             pos += header.batch_length;
             offset = header.next_offset().unwrap_or(u64::MAX);
@@ -352,7 +365,7 @@ impl Journal {
 }
 
 /// The error for a corrupt batch at this byte and offset.
-pub(super) fn corrupt(
+pub(super) fn corruption_error(
     segment: &Segment,
     from_byte: u64,
     from_offset: u64,
@@ -372,19 +385,19 @@ pub(super) fn corrupt(
 }
 
 /// Bytes read ahead when headers are walked.
-const HEADERS_AHEAD: usize = 16 << 10;
+const HEADER_READ_AHEAD_BYTES: usize = 16 << 10;
 
 pub(super) fn header_at(
     segment: &Segment,
-    window: &mut Window<'_>,
+    window: &mut ReadAheadBuffer<'_>,
     pos: u64,
     offset: u64,
 ) -> Result<BatchHeader, ReadError> {
-    let bytes = window.get(pos, HEADER_LEN, HEADERS_AHEAD)?;
+    let bytes = window.get(pos, HEADER_LEN, HEADER_READ_AHEAD_BYTES)?;
     let header = BatchHeader::decode_checked(bytes)
-        .map_err(|e| corrupt(segment, pos, offset, e.to_string()))?;
+        .map_err(|e| corruption_error(segment, pos, offset, e.to_string()))?;
     header
         .verify_chain(offset, 0)
-        .map_err(|e| corrupt(segment, pos, offset, e.to_string()))?;
+        .map_err(|e| corruption_error(segment, pos, offset, e.to_string()))?;
     Ok(header)
 }

@@ -22,12 +22,10 @@
 
 mod append;
 mod config;
-mod cut;
 mod files;
 pub(crate) mod integrity;
 mod log_metadata;
 mod lookup;
-mod names;
 mod page_cache;
 mod pointers;
 pub(crate) mod position_resolver;
@@ -40,10 +38,12 @@ mod roll;
 pub(crate) mod scan;
 pub(crate) mod segment;
 mod snapshot;
-mod tail;
+mod tail_cache;
 pub(crate) mod transactions;
+mod truncate_and_trim;
 mod turn;
-mod unknown;
+mod unknown_groups;
+mod unlinked_files;
 pub(crate) mod void;
 mod writer;
 
@@ -65,7 +65,7 @@ pub use lookup::{GroupDigest, SegmentDigest};
 pub use producers::transactions::{ProducerState, TransactionRefusal};
 pub use producers::{Judgement, ProducerRefusal, SpareTables, StoredBefore};
 pub use read::{ReadBatches, StampedRead};
-pub(crate) use recovery::foreign::{Belongs, misnamed, names_in_order};
+pub(crate) use recovery::foreign::{FileOrigin, misnamed_segments, names_in_order};
 pub use recovery::{Rescue, RescueError, StartCut};
 pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
@@ -73,18 +73,18 @@ pub use segment::SegmentName;
 pub use snapshot::Cut;
 pub use transactions::AbortedRange;
 pub use turn::{Row, Turn};
-pub use unknown::{group_dir, set_aside_unknown_groups};
+pub use unknown_groups::{group_dir, set_aside_unknown_groups};
 pub use void::VoidOutcome;
 
 pub use crate::statelog::{ControlKind, Done, LogPos, RollSettings, StateLog, VoteRecord};
 
 use crate::disk::Io;
 use integrity::damage::DamageMap;
-use integrity::proof::Unverified;
+use integrity::unverified::UnverifiedSegments;
 use log_metadata::LogMetadata;
 use producers::{PersistState, ProducerTable};
-use tail::TailCache;
-use writer::Queue;
+use tail_cache::TailCache;
+use writer::WriteQueue;
 
 /// An entry to append.
 #[derive(Debug, Clone)]
@@ -159,28 +159,28 @@ pub struct Journal {
     dir: Arc<Path>,
     group: u64,
     cfg: JournalConfig,
-    state: Arc<StateLog>,
-    inner: Mutex<Inner>,
+    state_log: Arc<StateLog>,
+    inner: Mutex<JournalState>,
     damage: DamageMap,
-    unproved: Unverified,
-    aborted: transactions::AbortedIndexes,
-    unsynced_drained: Notify,
+    unverified_segments: UnverifiedSegments,
+    aborted_index_cache: transactions::AbortedIndexCache,
+    unsynced_bytes_freed: Notify,
 }
 
-struct Inner {
-    shape: LogMetadata,
+struct JournalState {
+    metadata: LogMetadata,
     producers: ProducerTable,
     producer_persistence: PersistState,
-    tail: TailCache,
-    queue: Queue,
+    tail_cache: TailCache,
+    write_queue: WriteQueue,
     vote: Option<VoteRecord>,
 
-    failed: Option<Arc<str>>,
+    failure_reason: Option<Arc<str>>,
     closed: bool,
     /// The replica is being deleted, so a failed read is not marked as damage.
-    dropped: bool,
+    is_being_deleted: bool,
     /// On a full disk, writes fail instead of waiting for space.
-    stop_waiting: bool,
+    fails_on_full_disk: bool,
     /// Offsets in the active segment whose checksums recovery did not verify, because the shutdown was clean.
     unverified_range: Option<Range<u64>>,
 }
@@ -192,17 +192,17 @@ fn journal_failed_error(reason: &str) -> io::Error {
 impl Journal {
     /// The last entry, or the purged position if there is none.
     pub fn last(&self) -> Option<LogPos> {
-        self.inner.lock().shape.pointers.last()
+        self.inner.lock().metadata.pointers.last()
     }
 
     /// The last entry that Raft has purged.
     pub fn purged(&self) -> Option<LogPos> {
-        self.inner.lock().shape.pointers.purged()
+        self.inner.lock().metadata.pointers.purged()
     }
 
     /// The last entry that is durable on this node, along with all entries before it.
     pub fn synced(&self) -> Option<LogPos> {
-        self.inner.lock().shape.pointers.synced()
+        self.inner.lock().metadata.pointers.synced()
     }
 
     /// The last vote that was saved.
@@ -212,72 +212,72 @@ impl Journal {
 
     /// The highest position known to be committed. After a start never above the log's end.
     pub fn committed(&self) -> Option<LogPos> {
-        self.inner.lock().shape.pointers.committed()
+        self.inner.lock().metadata.pointers.committed()
     }
 
     /// Advances the commit position. It is saved in the background, with a later sync of the state log.
     pub fn note_committed(self: &Arc<Self>, pos: LogPos) {
         let save = {
             let mut inner = self.inner.lock();
-            if !inner.shape.pointers.commit(pos) {
+            if !inner.metadata.pointers.commit(pos) {
                 return;
             }
             inner.commit_producers(pos)
         };
-        self.state.note_committed(self.group, pos);
+        self.state_log.note_committed(self.group, pos);
         if save {
-            self.save_producers();
+            self.queue_producer_save();
         }
     }
 
     /// The last membership entry at or before index `upto`, even if it is purged.
     pub fn last_membership(&self, upto: u64) -> Option<(LogPos, Bytes)> {
-        self.inner.lock().shape.last_membership(upto)
+        self.inner.lock().metadata.last_membership(upto)
     }
 
     /// The segment size and age limits that apply to the next batch.
     pub fn roll_settings(&self) -> RollSettings {
-        self.inner.lock().shape.roll
+        self.inner.lock().metadata.roll_settings
     }
 
     /// The last settings entry at or before index `upto`, even if it is purged. `None` while the initial settings apply.
     pub fn last_settings(&self, upto: u64) -> Option<(LogPos, RollSettings)> {
-        self.inner.lock().shape.last_settings(upto)
+        self.inner.lock().metadata.last_settings(upto)
     }
 
     /// The term of the entry at `index`. `None` after the last entry and before the purged position.
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        self.inner.lock().shape.term_at(index)
+        self.inner.lock().metadata.term_at(index)
     }
 
     /// The log end offset.
     pub fn next_offset(&self) -> u64 {
-        self.inner.lock().shape.next_offset()
+        self.inner.lock().metadata.next_offset()
     }
 
     /// Log start offset.
     pub fn start_offset(&self) -> u64 {
-        self.inner.lock().shape.start_offset()
+        self.inner.lock().metadata.start_offset()
     }
 
     /// All messages below this offset are durable on this node.
     pub fn synced_offset(&self) -> u64 {
-        self.inner.lock().shape.pointers.synced_offset().get()
+        self.inner.lock().metadata.pointers.synced_offset().get()
     }
 
     /// Bytes of batches that are appended but not yet synced.
     pub fn unsynced_bytes(&self) -> u64 {
-        self.inner.lock().queue.unsynced_bytes
+        self.inner.lock().write_queue.unsynced_bytes
     }
 
     /// Backpressure for appends: waits until fewer than `max_unsynced_bytes` are unsynced, or the journal has failed.
     pub async fn wait_for_room(&self) {
         loop {
-            let freed = self.unsynced_drained.notified();
+            let freed = self.unsynced_bytes_freed.notified();
             {
                 let inner = self.inner.lock();
-                if inner.failed.is_some()
-                    || inner.queue.unsynced_bytes < self.cfg.max_unsynced_bytes
+                if inner.failure_reason.is_some()
+                    || inner.write_queue.unsynced_bytes < self.cfg.max_unsynced_bytes
                 {
                     return;
                 }
@@ -298,10 +298,10 @@ impl Journal {
         places: impl Iterator<Item = LogPos>,
     ) -> Option<LogPos> {
         let inner = self.inner.lock();
-        let committed = inner.shape.pointers.committed()?;
+        let committed = inner.metadata.pointers.committed()?;
         let mut known = places.take_while(|pos| pos.index <= committed.index);
         known.find(|pos| {
-            let term = inner.shape.term_at(pos.index);
+            let term = inner.metadata.term_at(pos.index);
             term.is_some_and(|term| term != pos.term)
         })
     }
@@ -309,10 +309,10 @@ impl Journal {
     /// All segments, in order.
     pub fn segments(&self) -> Vec<SegmentInfo> {
         let inner = self.inner.lock();
-        let shape = &inner.shape;
+        let shape = &inner.metadata;
         let info = |segment: &Arc<segment::Segment>| SegmentInfo {
             base_offset: segment.name.base_offset,
-            end_offset: shape.end_of(segment),
+            end_offset: shape.end_offset_of(segment),
             bytes: segment.len(),
             sealed: segment.with(|body| body.sealed),
             path: segment.path(),
@@ -323,7 +323,7 @@ impl Journal {
     /// First offset of the active segment, once there is one.
     pub fn active_segment(&self) -> Option<u64> {
         let inner = self.inner.lock();
-        let active = inner.shape.segments.back();
+        let active = inner.metadata.segments.back();
         active.map(|segment| segment.name.base_offset)
     }
 
@@ -331,7 +331,7 @@ impl Journal {
     pub fn total_bytes(&self) -> u64 {
         self.inner
             .lock()
-            .shape
+            .metadata
             .segments
             .iter()
             .map(|segment| segment.len())

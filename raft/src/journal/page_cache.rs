@@ -3,20 +3,20 @@
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 
 use super::Journal;
-use super::lookup::Located;
-use super::read::{Budget, Run};
+use super::lookup::LocatedBatch;
+use super::read::{ReadBudget, SegmentRead};
 use super::segment::{INDEX_STEP, Seek};
 
 /// The largest non-blocking read. Copying and verifying more would hold up other tasks for over a millisecond.
-pub(super) const MAX_BYTES: u64 = 4 << 20;
+pub(super) const MAX_NONBLOCKING_READ_BYTES: u64 = 4 << 20;
 
 impl Journal {
     /// As [`Journal::read_offsets`], if the segment is open and indexed, and its bytes are cached and valid.
-    pub(super) fn read_resident(
+    pub(super) fn read_from_page_cache(
         &self,
-        run: &Run,
+        run: &SegmentRead,
         offset: u64,
-        budget: &Budget,
+        budget: &ReadBudget,
     ) -> Option<Vec<StampedBatch>> {
         if self.is_damaged() {
             return None;
@@ -44,18 +44,20 @@ impl Journal {
             }
             skipped = skipped.checked_add(usize::try_from(header.batch_length).ok()?)?;
         };
-        let first = Located {
+        let first = LocatedBatch {
             pos: spot.pos + skipped as u64,
             header,
         };
-        let Some(run) = run.within(&first, budget) else {
+        let Some(run) = run.limited_to_budget(&first, budget) else {
             return Some(Vec::new());
         };
-        let wanted = Some(run.bytes_from(&first)).filter(|bytes| *bytes <= MAX_BYTES)?;
+        let wanted = Some(run.bytes_to_read_from(&first))
+            .filter(|bytes| *bytes <= MAX_NONBLOCKING_READ_BYTES)?;
         let bytes = file.read_cached(wanted as usize, first.pos)?;
         if sealed {
             self.touch_lru(&run.segment);
         }
-        self.verify_run(&run, run.below, &first, bytes).ok()
+        self.split_and_verify(&run, run.end_offset, &first, bytes)
+            .ok()
     }
 }

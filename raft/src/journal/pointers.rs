@@ -16,7 +16,7 @@ use crate::statelog::{GroupState, LogPos};
 
 /// Where the log starts and ends, and how much of it is synced and committed.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Pointers {
+pub(crate) struct LogPointers {
     purged: Option<LogPos>,
     committed: Option<LogPos>,
     synced: Option<LogPos>,
@@ -30,7 +30,7 @@ fn index(pos: Option<LogPos>) -> Option<LogIndex> {
     pos.map(|pos| LogIndex(pos.index))
 }
 
-impl Pointers {
+impl LogPointers {
     /// The pointers after recovery: everything in the log is synced, and nothing after it counts as committed.
     pub fn recovered(kept: &GroupState, last: Option<LogPos>, offsets: Range<Offset>) -> Self {
         let pointers = Self {
@@ -166,7 +166,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "synced after the end")]
     fn a_sync_of_truncated_data_is_caught() {
-        let mut pointers = Pointers::default();
+        let mut pointers = LogPointers::default();
         pointers.append(FIRST, Offset(5));
         pointers.truncate(None, Offset(0));
         pointers.sync(None, Offset(5));
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     #[should_panic(expected = "purged after the end")]
     fn a_truncation_of_purged_entries_is_caught() {
-        let mut pointers = Pointers::default();
+        let mut pointers = LogPointers::default();
         pointers.purge(FIRST);
         pointers.truncate(None, Offset(0));
     }

@@ -48,9 +48,9 @@ impl PositionResolver {
         Self { controls, terms }
     }
 
-    /// The term and index of the batch at `offset`, whose index is at least `from`. See [`index_of`].
-    pub fn of(&self, from: u64, offset: u64) -> Result<LogPos, String> {
-        let index = index_of(&self.controls, from, offset)?;
+    /// The term and index of the batch at `offset`, whose index is at least `from`. See [`batch_index_at`].
+    pub fn position_of(&self, from: u64, offset: u64) -> Result<LogPos, String> {
+        let index = batch_index_at(&self.controls, from, offset)?;
         Ok(LogPos {
             term: self.term_of(index),
             index,
@@ -74,7 +74,7 @@ impl PositionResolver {
 
 /// The index of the batch at `offset`: `from`, plus the control entries that directly precede the batch. The error describes a
 /// control entry whose offset contradicts that.
-pub(crate) fn index_of(
+pub(crate) fn batch_index_at(
     controls: &BTreeMap<u64, Control>,
     from: u64,
     offset: u64,

@@ -6,11 +6,11 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::disk::{self, Disk, DiskFile, OpenMode, Window};
+use crate::disk::{self, Disk, DiskFile, OpenMode, ReadAheadBuffer};
 
 /// Why bytes were quarantined. It becomes part of the file name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum QuarantineReason {
     /// An unfinished write at the end of the log, which was never acknowledged.
     TornTail,
     /// Corrupt bytes that a repair replaced.
@@ -22,12 +22,12 @@ pub(crate) enum Reason {
     /// A tail that was truncated on the leader's authority.
     TruncatedByLeader,
     /// Segments dropped for a snapshot, because all peers have trimmed the missing range.
-    BelowStart,
+    BelowLogStart,
     /// Data that an operator gave up, because no replica has an intact copy.
-    GivenUp,
+    AbandonedByOperator,
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for QuarantineReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::TornTail => "torn-tail",
@@ -35,8 +35,8 @@ impl fmt::Display for Reason {
             Self::Foreign => "foreign",
             Self::InterruptedTruncation => "cut-begun",
             Self::TruncatedByLeader => "cut-by-leader",
-            Self::BelowStart => "below-start",
-            Self::GivenUp => "given-up",
+            Self::BelowLogStart => "below-start",
+            Self::AbandonedByOperator => "given-up",
         })
     }
 }
@@ -59,7 +59,12 @@ impl<'a> Quarantine<'a> {
     }
 
     /// An unused path, numbered after the highest existing one.
-    fn next_path(&self, reason: Reason, segment: &Path, from: u64) -> io::Result<PathBuf> {
+    fn next_path(
+        &self,
+        reason: QuarantineReason,
+        segment: &Path,
+        from: u64,
+    ) -> io::Result<PathBuf> {
         self.disk.create_dir_all(&self.dir)?;
         let taken = self.disk.list(&self.dir)?;
         let numbers = taken.iter().filter_map(|name| name.split('-').next());
@@ -73,16 +78,16 @@ impl<'a> Quarantine<'a> {
     }
 
     /// Copies a byte range of a segment. Unreadable parts are skipped, and leave holes in the copy.
-    pub fn copy(
+    pub fn copy_range(
         &self,
-        reason: Reason,
+        reason: QuarantineReason,
         segment: &Path,
         file: &dyn DiskFile,
         range: std::ops::Range<u64>,
     ) -> io::Result<()> {
         let path = self.next_path(reason, segment, range.start)?;
         let aside = self.disk.open(&path, OpenMode::CreateNew)?;
-        let mut window = Window::new(file);
+        let mut window = ReadAheadBuffer::new(file);
         let mut at = range.start;
         while at < range.end {
             let len = usize::try_from((range.end - at).min(COPY_CHUNK_BYTES as u64))
@@ -100,7 +105,7 @@ impl<'a> Quarantine<'a> {
     }
 
     /// Moves a whole file into the quarantine. The caller syncs the directory that it came from.
-    pub fn take(&self, reason: Reason, segment: &Path) -> io::Result<()> {
+    pub fn move_file(&self, reason: QuarantineReason, segment: &Path) -> io::Result<()> {
         let path = self.next_path(reason, segment, 0)?;
         self.disk.rename(segment, &path)?;
         self.disk.sync_dir(&self.dir)

@@ -11,9 +11,9 @@ use imprint_proto::batch::{BatchError, HEADER_LEN, StampedBatch, peek_length};
 
 use super::config::ReadError;
 use super::log_metadata::LogMetadata;
-use super::lookup::{Located, corrupt};
+use super::lookup::{LocatedBatch, corruption_error};
 use super::segment::{IndexEntry, Segment};
-use super::{Inner, Journal, LogPos, StoredEntry};
+use super::{Journal, JournalState, LogPos, StoredEntry};
 
 /// The result of a client's read: whole batches that share memory with the log.
 #[derive(Debug, Clone, Default)]
@@ -50,20 +50,20 @@ pub struct ReadBatches {
 }
 
 /// Batches to read from one segment.
-pub(super) struct Run {
+pub(super) struct SegmentRead {
     pub segment: Arc<Segment>,
     /// Batches that begin at or after this offset are not read.
-    pub below: u64,
-    pub max_count: u64,
+    pub end_offset: u64,
+    pub max_batches: u64,
     pub max_bytes: u64,
 }
 
-impl Run {
+impl SegmentRead {
     /// Shrinks the run to avoid reading a partial batch that would be discarded. `None` if `first` does not fit in `budget`.
-    pub fn within(&self, first: &Located, budget: &Budget) -> Option<Self> {
+    pub fn limited_to_budget(&self, first: &LocatedBatch, budget: &ReadBudget) -> Option<Self> {
         let length = first.header.batch_length;
         // Neighbouring batches tend to be the same size, so read a multiple of the first one's.
-        let max_bytes = self.max_bytes.min(READ_BYTES);
+        let max_bytes = self.max_bytes.min(READ_CHUNK_BYTES);
         budget.allows(length).then(|| Self {
             segment: Arc::clone(&self.segment),
             max_bytes: max_bytes - max_bytes % length.max(1),
@@ -72,10 +72,10 @@ impl Run {
     }
 
     /// The number of bytes to read, starting at `first`. Covers at least that batch, but never passes the segment's end.
-    pub fn bytes_from(&self, first: &Located) -> u64 {
+    pub fn bytes_to_read_from(&self, first: &LocatedBatch) -> u64 {
         let there = self.segment.len().saturating_sub(first.pos);
         self.max_bytes
-            .min(READ_BYTES)
+            .min(READ_CHUNK_BYTES)
             .max(first.header.batch_length)
             .min(there)
     }
@@ -83,92 +83,92 @@ impl Run {
 
 /// Where a read may get a segment's bytes.
 #[derive(Clone, Copy)]
-enum Source {
+enum ReadSource {
     Disk,
     PageCache,
 }
 
 /// A read's byte limit. The first entry always fits, however large.
-pub(super) struct Budget {
-    pub left: u64,
-    used: bool,
+pub(super) struct ReadBudget {
+    pub remaining_bytes: u64,
+    has_taken_entry: bool,
 }
 
-impl Budget {
+impl ReadBudget {
     pub fn new(bytes: u64) -> Self {
         Self {
-            left: bytes,
-            used: false,
+            remaining_bytes: bytes,
+            has_taken_entry: false,
         }
     }
 
     /// A limit that holds for the first entry too.
     fn strict(bytes: u64) -> Self {
         Self {
-            left: bytes,
-            used: true,
+            remaining_bytes: bytes,
+            has_taken_entry: true,
         }
     }
 
     fn allows(&self, bytes: u64) -> bool {
-        !self.used || bytes <= self.left
+        !self.has_taken_entry || bytes <= self.remaining_bytes
     }
 
     pub fn take(&mut self, bytes: u64) -> bool {
         if !self.allows(bytes) {
             return false;
         }
-        self.left = self.left.saturating_sub(bytes);
-        self.used = true;
+        self.remaining_bytes = self.remaining_bytes.saturating_sub(bytes);
+        self.has_taken_entry = true;
         true
     }
 }
 
 /// The bytes that a control entry counts for in a read's budget, whatever its content.
-const CONTROL_COST: u64 = 64;
+const CONTROL_ENTRY_BYTES: u64 = 64;
 
-fn cost(entry: &StoredEntry) -> u64 {
+fn budget_bytes(entry: &StoredEntry) -> u64 {
     match entry {
-        StoredEntry::Control { .. } => CONTROL_COST,
+        StoredEntry::Control { .. } => CONTROL_ENTRY_BYTES,
         StoredEntry::Data { batch, .. } => batch.len(),
     }
 }
 
 /// The next step of a read by Raft index.
-enum Next {
+enum NextRead {
     Finished,
-    Disk { run: Run, first: LogPos },
+    Disk { run: SegmentRead, first: LogPos },
 }
 
-impl Inner {
+impl JournalState {
     /// Adds entries that are in memory to `out` and advances `at`. Returns the next run to read from disk, if any.
-    fn plan_entries(
+    fn read_cached_entries(
         &self,
         at: &mut u64,
         to: u64,
         out: &mut Vec<StoredEntry>,
-        budget: &mut Budget,
-    ) -> io::Result<Next> {
-        let shape = &self.shape;
+        budget: &mut ReadBudget,
+    ) -> io::Result<NextRead> {
+        let shape = &self.metadata;
         let end = to.min(shape.end_index());
         *at = (*at).max(shape.first_index());
-        let tail_first = self.tail.first_index().unwrap_or(u64::MAX);
+        let tail_first = self.tail_cache.first_index().unwrap_or(u64::MAX);
         while *at < end {
             if *at >= tail_first {
                 let rest = self
-                    .tail
+                    .tail_cache
                     .entries_from(*at)
                     .take_while(|entry| entry.pos().index < end);
                 for entry in rest {
-                    if !budget.take(cost(entry)) {
+                    if !budget.take(budget_bytes(entry)) {
                         break;
                     }
                     out.push(entry.clone());
                 }
-                return Ok(Next::Finished);
+                return Ok(NextRead::Finished);
             }
             let Some(control) = shape.controls.get(at) else {
-                return self.plan_run(*at, end.min(tail_first), budget);
+                return self.plan_disk_read(*at, end.min(tail_first), budget);
             };
             let pos = LogPos {
                 term: control.term,
@@ -178,17 +178,17 @@ impl Inner {
                 pos,
                 kind: control.kind.clone(),
             };
-            if !budget.take(cost(&entry)) {
-                return Ok(Next::Finished);
+            if !budget.take(budget_bytes(&entry)) {
+                return Ok(NextRead::Finished);
             }
             out.push(entry);
             *at += 1;
         }
-        Ok(Next::Finished)
+        Ok(NextRead::Finished)
     }
 
-    fn plan_run(&self, at: u64, end: u64, budget: &Budget) -> io::Result<Next> {
-        let shape = &self.shape;
+    fn plan_disk_read(&self, at: u64, end: u64, budget: &ReadBudget) -> io::Result<NextRead> {
+        let shape = &self.metadata;
         let missing = || {
             io::Error::new(
                 io::ErrorKind::InvalidData,
@@ -202,40 +202,40 @@ impl Inner {
             .next()
             .map_or(u64::MAX, |(index, _)| *index);
         let max_count = end.min(next_control) - at;
-        let below = self.disk_end(&segment);
+        let below = self.end_offset_on_disk(&segment);
         let first = LogPos {
             term: shape.term_of(at),
             index: at,
         };
-        Ok(Next::Disk {
-            run: Run {
+        Ok(NextRead::Disk {
+            run: SegmentRead {
                 segment,
-                below,
-                max_count,
-                max_bytes: budget.left,
+                end_offset: below,
+                max_batches: max_count,
+                max_bytes: budget.remaining_bytes,
             },
             first,
         })
     }
 
     /// The offset up to which a segment can be read from the disk.
-    pub(super) fn disk_end(&self, segment: &Segment) -> u64 {
-        let unwritten = self.tail.first_offset().unwrap_or(u64::MAX);
-        self.shape.end_of(segment).min(unwritten)
+    pub(super) fn end_offset_on_disk(&self, segment: &Segment) -> u64 {
+        let unwritten = self.tail_cache.first_offset().unwrap_or(u64::MAX);
+        self.metadata.end_offset_of(segment).min(unwritten)
     }
 
     /// The number of batches from `spot` up to, but not including, the Raft index `index`.
     pub(super) fn batches_between(&self, spot: IndexEntry, index: u64) -> u64 {
         let controls = self
-            .shape
+            .metadata
             .controls
             .range(spot.index..index.max(spot.index))
             .count() as u64;
         index.saturating_sub(spot.index).saturating_sub(controls)
     }
 
-    fn check_range(&self, offset: u64) -> Result<(), ReadError> {
-        let (start, end) = (self.shape.start_offset(), self.shape.next_offset());
+    fn check_offset_in_range(&self, offset: u64) -> Result<(), ReadError> {
+        let (start, end) = (self.metadata.start_offset(), self.metadata.next_offset());
         if offset < start {
             return Err(ReadError::BelowStart { offset, start, end });
         }
@@ -245,14 +245,14 @@ impl Inner {
         Ok(())
     }
 
-    fn take_from_tail(
+    fn read_from_tail_cache(
         &self,
         offset: u64,
         below: u64,
-        budget: &mut Budget,
+        budget: &mut ReadBudget,
     ) -> Option<Vec<StampedBatch>> {
         let mut out = Vec::new();
-        for entry in self.tail.batches_from(offset)? {
+        for entry in self.tail_cache.batches_from(offset)? {
             let StoredEntry::Data { batch, .. } = entry else {
                 continue;
             };
@@ -270,22 +270,22 @@ impl Journal {
     /// skipped, so the first one may be after `from`. Blocks if they are not in memory.
     pub fn read(&self, from: u64, to: u64, max_bytes: u64) -> io::Result<Vec<StoredEntry>> {
         let mut out = Vec::new();
-        let mut budget = Budget::new(max_bytes);
+        let mut budget = ReadBudget::new(max_bytes);
         let mut at = from;
         loop {
             let (next, cuts) = {
                 let inner = self.inner.lock();
                 (
-                    inner.plan_entries(&mut at, to, &mut out, &mut budget)?,
-                    inner.shape.truncation_count,
+                    inner.read_cached_entries(&mut at, to, &mut out, &mut budget)?,
+                    inner.metadata.truncation_count,
                 )
             };
-            let Next::Disk { run, first } = next else {
+            let NextRead::Disk { run, first } = next else {
                 return Ok(out);
             };
             let batches = match self.read_entries(&run, first, &budget) {
-                Err(_) if self.inner.lock().shape.truncation_count != cuts => continue,
-                result => self.mark_on_error(&run.segment, cuts, result)?,
+                Err(_) if self.inner.lock().metadata.truncation_count != cuts => continue,
+                result => self.mark_damage_on_error(&run.segment, cuts, result)?,
             };
             if batches.is_empty() {
                 return Ok(out);
@@ -314,37 +314,37 @@ impl Journal {
         max_bytes: u64,
     ) -> Option<StampedRead> {
         let inner = self.inner.lock();
-        inner.check_range(offset).ok()?;
-        let batches = inner.take_from_tail(offset, below, &mut Budget::new(max_bytes))?;
-        Some(StampedRead::of(&inner.shape, offset, batches))
+        inner.check_offset_in_range(offset).ok()?;
+        let batches = inner.read_from_tail_cache(offset, below, &mut ReadBudget::new(max_bytes))?;
+        Some(StampedRead::of(&inner.metadata, offset, batches))
     }
 
     /// As [`Journal::read`], but only if nothing has to come from the disk. Never blocks.
     pub fn read_cached(&self, from: u64, to: u64, max_bytes: u64) -> Option<Vec<StoredEntry>> {
         let mut out = Vec::new();
         let mut at = from;
-        let mut budget = Budget::new(max_bytes);
+        let mut budget = ReadBudget::new(max_bytes);
         let next = self
             .inner
             .lock()
-            .plan_entries(&mut at, to, &mut out, &mut budget);
-        matches!(next, Ok(Next::Finished)).then_some(out)
+            .read_cached_entries(&mut at, to, &mut out, &mut budget);
+        matches!(next, Ok(NextRead::Finished)).then_some(out)
     }
 
     /// Whether the entry was appended so recently that it is probably still in the page cache.
     pub fn is_near_end(&self, index: u64) -> bool {
-        self.inner.lock().tail.is_near(index)
+        self.inner.lock().tail_cache.is_near(index)
     }
 
     fn read_entries(
         &self,
-        run: &Run,
+        run: &SegmentRead,
         first: LogPos,
-        budget: &Budget,
+        budget: &ReadBudget,
     ) -> Result<Vec<StampedBatch>, ReadError> {
         let located = self.locate_index(&run.segment, first.index)?;
-        let below = self.undamaged_from(located.header.base_offset)?;
-        self.read_within(run, below, &located, budget)
+        let below = self.next_damaged_offset(located.header.base_offset)?;
+        self.read_within_budget(run, below, &located, budget)
     }
 
     /// Reads whole batches, from the one that holds `offset` to the last that ends at or before `below`: up to `max_bytes`, but
@@ -359,7 +359,7 @@ impl Journal {
         below: u64,
         max_bytes: u64,
     ) -> Result<StampedRead, ReadError> {
-        self.read_from(Source::Disk, offset, below, Budget::new(max_bytes))
+        self.read_from(ReadSource::Disk, offset, below, ReadBudget::new(max_bytes))
     }
 
     /// As [`Journal::read_stamped`], unless the first batch is larger than `max_bytes`: then the inner error is its size, and it is
@@ -373,7 +373,12 @@ impl Journal {
         below: u64,
         max_bytes: u64,
     ) -> Result<Result<StampedRead, u64>, ReadError> {
-        let read = self.read_from(Source::Disk, offset, below, Budget::strict(max_bytes))?;
+        let read = self.read_from(
+            ReadSource::Disk,
+            offset,
+            below,
+            ReadBudget::strict(max_bytes),
+        )?;
         if !read.batches.is_empty() {
             return Ok(Ok(read));
         }
@@ -390,9 +395,14 @@ impl Journal {
 
     /// As [`Journal::read_stamped_cached`], but a read of moderate size may also come from the page cache. Never blocks.
     pub fn try_read_stamped(&self, offset: u64, below: u64, max_bytes: u64) -> Option<StampedRead> {
-        match max_bytes <= super::page_cache::MAX_BYTES {
+        match max_bytes <= super::page_cache::MAX_NONBLOCKING_READ_BYTES {
             true => self
-                .read_from(Source::PageCache, offset, below, Budget::new(max_bytes))
+                .read_from(
+                    ReadSource::PageCache,
+                    offset,
+                    below,
+                    ReadBudget::new(max_bytes),
+                )
                 .ok(),
             false => self.read_stamped_cached(offset, below, max_bytes),
         }
@@ -400,21 +410,21 @@ impl Journal {
 
     fn read_from(
         &self,
-        source: Source,
+        source: ReadSource,
         offset: u64,
         below: u64,
-        mut budget: Budget,
+        mut budget: ReadBudget,
     ) -> Result<StampedRead, ReadError> {
         let mut batches: Vec<StampedBatch> = Vec::new();
         let (mut at, mut tries) = (offset, 0);
         loop {
             let (run, cuts) = {
                 let inner = self.inner.lock();
-                inner.check_range(at)?;
-                if at >= below || at >= inner.shape.next_offset() {
+                inner.check_offset_in_range(at)?;
+                if at >= below || at >= inner.metadata.next_offset() {
                     break;
                 }
-                if let Some(more) = inner.take_from_tail(at, below, &mut budget) {
+                if let Some(more) = inner.read_from_tail_cache(at, below, &mut budget) {
                     batches.extend(more);
                     break;
                 }
@@ -424,27 +434,27 @@ impl Journal {
                         format!("no segment holds offset {at}"),
                     )
                 };
-                let segment = inner.shape.segment_by_offset(at).ok_or_else(missing)?;
-                let disk_end = inner.disk_end(&segment).min(below);
+                let segment = inner.metadata.segment_by_offset(at).ok_or_else(missing)?;
+                let disk_end = inner.end_offset_on_disk(&segment).min(below);
                 (
-                    Run {
+                    SegmentRead {
                         segment,
-                        below: disk_end,
-                        max_count: u64::MAX,
-                        max_bytes: budget.left,
+                        end_offset: disk_end,
+                        max_batches: u64::MAX,
+                        max_bytes: budget.remaining_bytes,
                     },
-                    inner.shape.truncation_count,
+                    inner.metadata.truncation_count,
                 )
             };
             let read = match source {
-                Source::Disk => self.read_offsets(&run, at, &budget),
-                Source::PageCache => Ok(self
-                    .read_resident(&run, at, &budget)
+                ReadSource::Disk => self.read_offsets(&run, at, &budget),
+                ReadSource::PageCache => Ok(self
+                    .read_from_page_cache(&run, at, &budget)
                     .ok_or(io::Error::from(io::ErrorKind::WouldBlock))?),
             };
             let more = match read {
-                Err(_) if self.inner.lock().shape.truncation_count != cuts => continue,
-                result => match self.mark_on_error(&run.segment, cuts, result) {
+                Err(_) if self.inner.lock().metadata.truncation_count != cuts => continue,
+                result => match self.mark_damage_on_error(&run.segment, cuts, result) {
                     // Return the valid batches before the damage. The next read gets the error.
                     Err(ReadError::Corrupt(_)) if !batches.is_empty() => break,
                     Err(ReadError::Corrupt(range)) if !range.holds(at) && tries < 3 => {
@@ -467,37 +477,43 @@ impl Journal {
                 break;
             }
         }
-        Ok(StampedRead::of(&self.inner.lock().shape, offset, batches))
+        Ok(StampedRead::of(
+            &self.inner.lock().metadata,
+            offset,
+            batches,
+        ))
     }
 
     fn read_offsets(
         &self,
-        run: &Run,
+        run: &SegmentRead,
         offset: u64,
-        budget: &Budget,
+        budget: &ReadBudget,
     ) -> Result<Vec<StampedBatch>, ReadError> {
-        let below = self.undamaged_from(offset)?;
+        let below = self.next_damaged_offset(offset)?;
         let located = self.locate_offset(&run.segment, offset)?;
-        self.read_within(run, below, &located, budget)
+        self.read_within_budget(run, below, &located, budget)
     }
 
-    /// As [`Journal::read_run`], but avoids reading what `budget` would discard; empty if that is the first batch.
-    fn read_within(
+    /// As [`Journal::read_batches_from`], but avoids reading what `budget` would discard; empty if that is the first batch.
+    fn read_within_budget(
         &self,
-        run: &Run,
+        run: &SegmentRead,
         below: u64,
-        first: &Located,
-        budget: &Budget,
+        first: &LocatedBatch,
+        budget: &ReadBudget,
     ) -> Result<Vec<StampedBatch>, ReadError> {
-        run.within(first, budget)
-            .map_or(Ok(Vec::new()), |run| self.read_run(&run, below, first))
+        run.limited_to_budget(first, budget)
+            .map_or(Ok(Vec::new()), |run| {
+                self.read_batches_from(&run, below, first)
+            })
     }
 
     /// The start of the next damaged range after `offset`, or `u64::MAX`. An error if `offset` is inside one.
-    pub(super) fn undamaged_from(&self, offset: u64) -> Result<u64, ReadError> {
-        match self.damage.at(offset) {
+    pub(super) fn next_damaged_offset(&self, offset: u64) -> Result<u64, ReadError> {
+        match self.damage.range_at(offset) {
             Some(range) => Err(ReadError::Corrupt(range)),
-            None => Ok(self.damage.next_from(offset)),
+            None => Ok(self.damage.next_damaged_offset(offset)),
         }
     }
 
@@ -523,25 +539,25 @@ impl Journal {
     }
 
     /// Reads and verifies whole batches, starting at `first`.
-    pub(super) fn read_run(
+    pub(super) fn read_batches_from(
         &self,
-        run: &Run,
+        run: &SegmentRead,
         below: u64,
-        first: &Located,
+        first: &LocatedBatch,
     ) -> Result<Vec<StampedBatch>, ReadError> {
-        let wanted = usize::try_from(run.bytes_from(first)).map_err(io::Error::other)?;
+        let wanted = usize::try_from(run.bytes_to_read_from(first)).map_err(io::Error::other)?;
         let bytes = self
             .open_for_read(&run.segment)?
             .read_to_vec(wanted, first.pos)?;
-        self.verify_run(run, below.min(run.below), first, bytes)
+        self.split_and_verify(run, below.min(run.end_offset), first, bytes)
     }
 
     /// Splits `bytes`, which were read starting at `first`, into whole batches and verifies them.
-    pub(super) fn verify_run(
+    pub(super) fn split_and_verify(
         &self,
-        run: &Run,
+        run: &SegmentRead,
         below: u64,
-        first: &Located,
+        first: &LocatedBatch,
         bytes: Vec<u8>,
     ) -> Result<Vec<StampedBatch>, ReadError> {
         let mut whole = whole_batches(bytes);
@@ -549,19 +565,24 @@ impl Journal {
         let mut batches = Vec::new();
         let (mut pos, mut offset, mut stamp) = (first.pos, first.header.base_offset, 0);
         while offset < below
-            && (batches.len() as u64) < run.max_count
+            && (batches.len() as u64) < run.max_batches
             && let Some(bytes) = whole.next()
         {
             let batch = bytes
                 .and_then(|bytes| verify_batch(bytes, self.group, offset, stamp))
-                .map_err(|error| corrupt(segment, pos, offset, error.to_string()))?;
+                .map_err(|error| corruption_error(segment, pos, offset, error.to_string()))?;
             pos += batch.len();
             offset = batch.next_offset();
             stamp = batch.base_timestamp();
             batches.push(batch);
         }
         if batches.is_empty() {
-            return Err(corrupt(segment, pos, offset, "the file ends".to_owned()));
+            return Err(corruption_error(
+                segment,
+                pos,
+                offset,
+                "the file ends".to_owned(),
+            ));
         }
         Ok(batches)
     }
@@ -602,4 +623,4 @@ fn verify_batch(
 }
 
 /// Bytes read from a segment at a time, unless one batch is larger.
-const READ_BYTES: u64 = 4 << 20;
+const READ_CHUNK_BYTES: u64 = 4 << 20;

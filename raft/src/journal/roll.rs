@@ -30,16 +30,20 @@ impl ControlKind {
 
 impl LogMetadata {
     /// Whether appending this batch opens a segment.
-    pub(super) fn rolls(&self, batch: &StampedBatch) -> bool {
+    pub(super) fn starts_new_segment(&self, batch: &StampedBatch) -> bool {
         let Some(active) = self.segments.back() else {
             return true;
         };
-        let (len, first_stamp) = active.with(|body| (body.len, body.first_stamp));
-        let too_long = len > 0 && len.saturating_add(batch.len()) > self.roll.segment_bytes;
+        let (len, first_stamp) = active.with(|body| (body.len, body.first_timestamp_us));
+        let too_long =
+            len > 0 && len.saturating_add(batch.len()) > self.roll_settings.segment_bytes;
         let age = batch
             .base_timestamp()
             .saturating_sub(first_stamp.unwrap_or(u64::MAX));
-        let too_old = self.roll.segment_span_us.is_some_and(|span| age >= span);
+        let too_old = self
+            .roll_settings
+            .segment_span_us
+            .is_some_and(|span| age >= span);
         let jumped = self
             .purged_past_end
             .is_some_and(|jump| active.name.first_index <= jump);
@@ -59,7 +63,7 @@ impl LogMetadata {
     }
 
     /// The newest roll entry at or before `upto` that closes the last segment, if every message is trimmed.
-    pub(super) fn emptied_at(&self, upto: Option<LogPos>) -> Option<LogPos> {
+    pub(super) fn roll_entry_if_fully_trimmed(&self, upto: Option<LogPos>) -> Option<LogPos> {
         if self.segments.is_empty() || self.start_offset() < self.next_offset() {
             return None;
         }
@@ -79,7 +83,7 @@ impl Journal {
     ) -> Vec<Work> {
         assert_eq!(shape.start_offset(), shape.next_offset(), "all is trimmed");
         shape.truncation_count += 1;
-        shape.purged_stamp = shape.last_stamp;
+        shape.purged_timestamp_us = shape.last_timestamp_us;
         let group = self.group;
         let begin = Record::Base {
             group,
@@ -93,11 +97,11 @@ impl Journal {
         };
         let below = shape.first_needed_control();
         vec![
-            Work::State(vec![begin, Record::ControlsDropped { group, below }]),
-            Work::Disk(Box::new(move |journal| {
+            Work::AppendToStateLog(vec![begin, Record::ControlsDropped { group, below }]),
+            Work::FileOp(Box::new(move |journal| {
                 journal.truncate_files(&gone, None, 0)
             })),
-            Work::State(vec![Record::CutDone { group }]),
+            Work::AppendToStateLog(vec![Record::CutDone { group }]),
         ]
     }
 }

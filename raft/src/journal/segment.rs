@@ -76,7 +76,7 @@ pub struct IndexEntry {
     /// Byte position in the segment file.
     pub pos: u64,
     /// The batch's append timestamp, in microseconds.
-    pub stamp: u64,
+    pub timestamp_us: u64,
 }
 
 /// A segment file, shared by the writer and readers.
@@ -84,10 +84,10 @@ pub struct IndexEntry {
 pub struct Segment {
     pub name: SegmentName,
     dir: Arc<Path>,
-    body: Mutex<SegmentState>,
+    state: Mutex<SegmentState>,
     /// Keeps the preallocation job from writing zeros over appended batches.
-    pub(super) extent: Mutex<Extent>,
-    place: AtomicU64,
+    pub(super) preallocation: Mutex<Preallocation>,
+    lru_position: AtomicU64,
     /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
     /// appends. Taken before any other lock.
     pub(super) sidecar_lock: Mutex<u32>,
@@ -99,7 +99,7 @@ pub struct SegmentState {
     /// Total size of the batches, including those still queued for writing.
     pub len: u64,
     /// Timestamp of the first batch, if known.
-    pub first_stamp: Option<u64>,
+    pub first_timestamp_us: Option<u64>,
 
     /// The sparse index; `None` while it is not loaded.
     pub index: Option<Vec<IndexEntry>>,
@@ -111,21 +111,21 @@ pub struct SegmentState {
 
 /// Divides the active segment's file between the writer and the job that preallocates zeros.
 #[derive(Debug, Default)]
-pub(super) struct Extent {
+pub(super) struct Preallocation {
     /// End of the bytes that the writer has claimed. Zeros are written only after it.
     pub claimed_end: u64,
     /// End of the synced zeros.
     pub zeroed_end: u64,
     /// A preallocation job is queued or running.
-    pub zeroing: bool,
+    pub job_running: bool,
     /// Preallocation has stopped: the segment was sealed, deleted or replaced, or writing zeros failed.
-    pub closed: bool,
+    pub stopped: bool,
 }
 
-impl Extent {
+impl Preallocation {
     /// Ends the current preallocation job and prevents further ones.
-    pub fn stop_zeros(&mut self) {
-        (self.zeroing, self.closed) = (false, true);
+    pub fn stop(&mut self) {
+        (self.job_running, self.stopped) = (false, true);
     }
 }
 
@@ -135,9 +135,9 @@ impl Segment {
         Self {
             name,
             dir: Arc::clone(dir),
-            body: Mutex::new(SegmentState::default()),
-            extent: Mutex::new(Extent::default()),
-            place: AtomicU64::new(0),
+            state: Mutex::new(SegmentState::default()),
+            preallocation: Mutex::new(Preallocation::default()),
+            lru_position: AtomicU64::new(0),
             sidecar_lock: Mutex::default(),
         }
     }
@@ -148,24 +148,24 @@ impl Segment {
 
     /// Runs `act` under the segment's lock. `act` must be short and take no other lock.
     pub fn with<T>(&self, act: impl FnOnce(&mut SegmentState) -> T) -> T {
-        act(&mut self.body.lock())
+        act(&mut self.state.lock())
     }
 
     /// Total size of the batches, including those still queued for writing.
     pub fn len(&self) -> u64 {
-        self.body.lock().len
+        self.state.lock().len
     }
 
     /// The index entry from which to scan for `at`: the last one at or before an index or offset, or the last one before a
     /// time.
     pub fn index_entry_before(&self, at: Seek) -> Result<Option<IndexEntry>, NotLoaded> {
-        let body = self.body.lock();
+        let body = self.state.lock();
         let index = body.index.as_ref().ok_or(NotLoaded)?;
         let behind = match at {
             Seek::Index(wanted) => index.partition_point(|spot| spot.index <= wanted),
             Seek::Offset(wanted) => index.partition_point(|spot| spot.offset <= wanted),
             // Strictly before: batches can share a timestamp, so the first match may precede an entry with that timestamp.
-            Seek::Stamp(wanted) => index.partition_point(|spot| spot.stamp < wanted),
+            Seek::Timestamp(wanted) => index.partition_point(|spot| spot.timestamp_us < wanted),
         };
         Ok(behind.checked_sub(1).and_then(|at| index.get(at)).copied())
     }
@@ -174,7 +174,7 @@ impl Segment {
 /// Eviction from the LRU closes only a sealed segment. The active one stays open for the writer.
 impl Cooling for Segment {
     fn place(&self) -> &AtomicU64 {
-        &self.place
+        &self.lru_position
     }
 
     fn cool_down(&self) {
@@ -194,7 +194,7 @@ pub enum Seek {
     Index(u64),
     Offset(u64),
     /// Append timestamp in microseconds.
-    Stamp(u64),
+    Timestamp(u64),
 }
 
 /// The segment's index has to be loaded first.
@@ -211,7 +211,7 @@ impl SegmentState {
     /// Adds a batch at the end.
     pub fn push(&mut self, spot: IndexEntry, batch_len: u64) {
         if self.len == 0 {
-            self.first_stamp = Some(spot.stamp);
+            self.first_timestamp_us = Some(spot.timestamp_us);
         }
         self.len = spot.pos + batch_len;
         if let Some(index) = self.index.as_mut() {
@@ -220,7 +220,7 @@ impl SegmentState {
     }
 
     /// Drops the batches at and after byte `len` from the length and the index.
-    pub fn cut(&mut self, len: u64) {
+    pub fn truncate(&mut self, len: u64) {
         self.len = len;
         if let Some(index) = self.index.as_mut() {
             index.truncate(index.partition_point(|spot| spot.pos < len));

@@ -37,7 +37,7 @@ pub struct Cut {
 
 impl Cut {
     /// The membership and settings entries, which must outlive the purge, with their indexes.
-    fn controls(&self) -> impl Iterator<Item = (u64, Control)> + '_ {
+    fn retained_control_entries(&self) -> impl Iterator<Item = (u64, Control)> + '_ {
         let membership = self.membership.clone();
         let membership = membership.map(|(pos, bytes)| (pos, ControlKind::Membership(bytes)));
         let settings = self.settings;
@@ -52,8 +52,8 @@ impl Cut {
         })
     }
 
-    fn records(&self, group: u64) -> Vec<Record> {
-        self.controls()
+    fn state_log_records(&self, group: u64) -> Vec<Record> {
+        self.retained_control_entries()
             .map(|(index, control)| Record::Control {
                 group,
                 index,
@@ -65,11 +65,11 @@ impl Cut {
 
 /// The part of a snapshot point that is known without reading a file.
 pub(super) struct SnapshotBoundary {
-    upto: LogPos,
-    /// The first offset after `upto`; `None` if it has to be looked up.
+    last_included: LogPos,
+    /// The first offset after `last_included`; `None` if it has to be looked up.
     next_offset: Option<u64>,
     /// The segment that ends at the snapshot point.
-    before: Option<Arc<Segment>>,
+    preceding_segment: Option<Arc<Segment>>,
 }
 
 impl LogMetadata {
@@ -82,19 +82,21 @@ impl LogMetadata {
             name.base_offset <= self.start_offset() && is_applied
         };
         let first = self.segments.partition_point(may_go).checked_sub(1);
-        let at_end = self.emptied_at(applied).map(|upto| SnapshotBoundary {
-            upto,
-            next_offset: Some(self.next_offset()),
-            before: self.segments.back().cloned(),
-        });
+        let at_end = self
+            .roll_entry_if_fully_trimmed(applied)
+            .map(|upto| SnapshotBoundary {
+                last_included: upto,
+                next_offset: Some(self.next_offset()),
+                preceding_segment: self.segments.back().cloned(),
+            });
         at_end
             .or_else(|| self.boundary_before(first?))
-            .filter(|place| Some(place.upto) > self.pointers.purged())
+            .filter(|place| Some(place.last_included) > self.pointers.purged())
             .or_else(|| {
                 self.pointers.purged().map(|upto| SnapshotBoundary {
-                    upto,
+                    last_included: upto,
                     next_offset: None,
-                    before: None,
+                    preceding_segment: None,
                 })
             })
     }
@@ -104,14 +106,14 @@ impl LogMetadata {
         let index = name.first_index.checked_sub(1)?;
         let term = self.term_at(index)?;
         Some(SnapshotBoundary {
-            upto: LogPos { term, index },
+            last_included: LogPos { term, index },
             next_offset: Some(name.base_offset),
-            before: n.checked_sub(1).and_then(|n| self.segments.get(n)).cloned(),
+            preceding_segment: n.checked_sub(1).and_then(|n| self.segments.get(n)).cloned(),
         })
     }
 
     /// The log start offset that the trim entries up to `committed` ask for, capped at the log end offset.
-    fn trimmed_upto(&self, committed: Option<LogPos>) -> u64 {
+    fn committed_trim_offset(&self, committed: Option<LogPos>) -> u64 {
         let Some(committed) = committed else {
             return 0;
         };
@@ -124,8 +126,8 @@ impl LogMetadata {
     }
 
     /// Raises the log start offset to that of the trim entries up to `committed`. Returns whether it rose.
-    pub(super) fn follow_trims(&mut self, committed: Option<LogPos>) -> bool {
-        let upto = self.trimmed_upto(committed);
+    pub(super) fn apply_committed_trims(&mut self, committed: Option<LogPos>) -> bool {
+        let upto = self.committed_trim_offset(committed);
         self.pointers.trim(Offset(upto))
     }
 
@@ -152,54 +154,56 @@ impl Journal {
     pub async fn follow_trims(self: &Arc<Self>) -> io::Result<()> {
         let upto = {
             let inner = self.inner.lock();
-            let upto = inner.shape.trimmed_upto(inner.shape.pointers.committed());
-            if upto <= inner.shape.start_offset() {
+            let upto = inner
+                .metadata
+                .committed_trim_offset(inner.metadata.pointers.committed());
+            if upto <= inner.metadata.start_offset() {
                 return Ok(());
             }
             upto
         };
         self.trim(upto).await?;
-        self.damage.note_change();
+        self.damage.notify_waiters();
         Ok(())
     }
 
     /// The last entry that a snapshot of a data partition would cover now. `applied` is the last entry whose effect is durable.
     pub fn cut_pos(&self, applied: Option<LogPos>) -> Option<LogPos> {
-        let place = self.inner.lock().shape.snapshot_boundary(applied);
-        place.map(|place| place.upto)
+        let place = self.inner.lock().metadata.snapshot_boundary(applied);
+        place.map(|place| place.last_included)
     }
 
     /// The full snapshot point at [`Journal::cut_pos`]. May block to read a segment.
     pub fn cut(&self, applied: Option<LogPos>) -> io::Result<Option<Cut>> {
-        let place = self.inner.lock().shape.snapshot_boundary(applied);
+        let place = self.inner.lock().metadata.snapshot_boundary(applied);
         let Some(place) = place else {
             return Ok(None);
         };
         let next_offset = match place.next_offset {
             Some(offset) => offset,
             None => self
-                .offset_after(place.upto.index)?
+                .offset_after(place.last_included.index)?
                 .unwrap_or_else(|| self.start_offset()),
         };
         // A read error is ignored: this segment is about to be deleted and may be damaged.
         let stamp = place
-            .before
+            .preceding_segment
             .and_then(|segment| self.end_of_batch(&segment, next_offset).ok())
             .map(|(_, stamp)| stamp);
         let stamp = stamp.unwrap_or_else(|| {
-            let shape = &self.inner.lock().shape;
+            let shape = &self.inner.lock().metadata;
             match next_offset == shape.next_offset() {
-                true => shape.last_stamp,
-                false => shape.purged_stamp,
+                true => shape.last_timestamp_us,
+                false => shape.purged_timestamp_us,
             }
         });
         Ok(Some(Cut {
-            upto: place.upto,
+            upto: place.last_included,
             next_offset,
             last_stamp_us: stamp,
-            membership: self.last_membership(place.upto.index),
-            settings: self.last_settings(place.upto.index),
-            producers: self.producer_table(place.upto),
+            membership: self.last_membership(place.last_included.index),
+            settings: self.last_settings(place.last_included.index),
+            producers: self.producer_table(place.last_included),
         }))
     }
 
@@ -207,22 +211,22 @@ impl Journal {
     pub fn holds(&self, pos: LogPos) -> bool {
         let inner = self.inner.lock();
         inner
-            .shape
+            .metadata
             .pointers
             .purged()
             .is_some_and(|purged| purged >= pos)
-            || inner.shape.term_at(pos.index) == Some(pos.term)
+            || inner.metadata.term_at(pos.index) == Some(pos.term)
     }
 
     /// The last entry of every term within `from..=to`, and `to` itself. Reads no file.
     pub fn term_ends(&self, from: LogPos, to: LogPos) -> Vec<LogPos> {
-        self.inner.lock().shape.term_ends(from, to)
+        self.inner.lock().metadata.term_ends(from, to)
     }
 
     /// The term and index of the entry at `index`, if it is a batch and is not purged. Reads no file.
     pub fn data_pos(&self, index: u64) -> Option<LogPos> {
         let inner = self.inner.lock();
-        let shape = &inner.shape;
+        let shape = &inner.metadata;
         if index < shape.first_index() || shape.controls.contains_key(&index) {
             return None;
         }
@@ -233,31 +237,35 @@ impl Journal {
     /// Sets a lower bound for future batch timestamps. Needed when the log starts from a snapshot and has no batch yet.
     pub fn note_stamp(&self, stamp_us: u64) {
         let mut inner = self.inner.lock();
-        inner.shape.last_stamp = inner.shape.last_stamp.max(stamp_us);
-        inner.shape.purged_stamp = inner.shape.purged_stamp.max(stamp_us);
+        inner.metadata.last_timestamp_us = inner.metadata.last_timestamp_us.max(stamp_us);
+        inner.metadata.purged_timestamp_us = inner.metadata.purged_timestamp_us.max(stamp_us);
     }
 
     /// Timestamp of the last batch in microseconds; 0 if there never was one.
-    pub(crate) fn last_stamp(&self) -> u64 {
-        self.inner.lock().shape.last_stamp
+    pub(crate) fn last_timestamp_us(&self) -> u64 {
+        self.inner.lock().metadata.last_timestamp_us
     }
 
     /// Installs a snapshot point. If the log has the entry `cut.upto`, it is purged up to there; otherwise it is emptied.
     /// Calling this again completes an interrupted installation.
     pub async fn install_cut(self: &Arc<Self>, cut: Cut) -> io::Result<()> {
-        self.perform(vec![Work::Plan(Box::new(move |journal| {
-            Ok(journal.plan_install(&cut))
+        self.enqueue_and_wait(vec![Work::Plan(Box::new(move |journal| {
+            Ok(journal.plan_snapshot_install(&cut))
         }))])
         .await
     }
 
-    fn plan_install(&self, cut: &Cut) -> Vec<Work> {
+    fn plan_snapshot_install(&self, cut: &Cut) -> Vec<Work> {
         if self.holds(cut.upto) {
             let mut work = self.plan_restore_controls(cut);
-            let noted = self.adopt_producers(&mut self.inner.lock(), cut);
-            work.extend(noted.map(|record| Work::State(vec![record])));
+            let noted = self.load_producers_from_snapshot(&mut self.inner.lock(), cut);
+            work.extend(noted.map(|record| Work::AppendToStateLog(vec![record])));
             // The snapshot may cover a trim that this replica has appended and will now never apply.
-            let trimmed = self.inner.lock().shape.trimmed_upto(Some(cut.upto));
+            let trimmed = self
+                .inner
+                .lock()
+                .metadata
+                .committed_trim_offset(Some(cut.upto));
             work.extend(self.plan_trim(trimmed));
             work.extend(self.plan_purge(cut.upto));
             return work;
@@ -265,24 +273,28 @@ impl Journal {
         let (gone, noted): (Vec<_>, _) = {
             let mut inner = self.inner.lock();
             inner.producers.truncate(0);
-            let noted = self.adopt_producers(&mut inner, cut);
-            inner.shape.purged_stamp = cut.last_stamp_us;
-            inner.shape.pointers.reset(Offset(cut.next_offset));
+            let noted = self.load_producers_from_snapshot(&mut inner, cut);
+            inner.metadata.purged_timestamp_us = cut.last_stamp_us;
+            inner.metadata.pointers.reset(Offset(cut.next_offset));
             let gone = inner
-                .shape
+                .metadata
                 .truncate_in_memory(None, cut.next_offset, cut.last_stamp_us);
-            let below = std::mem::take(&mut inner.shape.segments);
+            let below = std::mem::take(&mut inner.metadata.segments);
 
-            inner.shape.purge(cut.upto);
-            inner.shape.purged_past_end = None;
-            inner.shape.controls.extend(cut.controls());
-            inner.shape.refresh_roll_settings();
-            inner.tail.clear();
+            inner.metadata.purge(cut.upto);
+            inner.metadata.purged_past_end = None;
+            inner
+                .metadata
+                .controls
+                .extend(cut.retained_control_entries());
+            inner.metadata.refresh_roll_settings();
+            inner.tail_cache.clear();
 
             (below.into_iter().chain(gone).collect(), noted)
         };
-        self.damage.cut(0);
-        self.state.note_synced(self.group, cut.next_offset, None);
+        self.damage.truncate_to(0);
+        self.state_log
+            .note_synced(self.group, cut.next_offset, None);
         let whole = PendingCut {
             offset: cut.next_offset,
             whole: true,
@@ -294,13 +306,13 @@ impl Journal {
             cut: whole,
             purged: Some(cut.upto),
         };
-        let records = std::iter::once(begin).chain(cut.records(group));
+        let records = std::iter::once(begin).chain(cut.state_log_records(group));
         let records = records.chain(noted).collect();
         let files = move |journal: &Self| journal.truncate_files(&gone, None, 0);
         vec![
-            Work::State(records),
-            Work::Disk(Box::new(files)),
-            Work::State(vec![Record::CutDone { group }]),
+            Work::AppendToStateLog(records),
+            Work::FileOp(Box::new(files)),
+            Work::AppendToStateLog(vec![Record::CutDone { group }]),
         ]
     }
 
@@ -308,17 +320,17 @@ impl Journal {
     /// only while nothing has been appended since.
     fn plan_restore_controls(&self, cut: &Cut) -> Vec<Work> {
         let mut inner = self.inner.lock();
-        let shape = &mut inner.shape;
+        let shape = &mut inner.metadata;
         let empty_at_cut = shape.pointers.purged() == Some(cut.upto)
             && shape.pointers.last() == shape.pointers.purged();
         let complete = cut
-            .controls()
+            .retained_control_entries()
             .all(|(index, _)| shape.controls.contains_key(&index));
         if !empty_at_cut || complete {
             return Vec::new();
         }
-        shape.controls.extend(cut.controls());
+        shape.controls.extend(cut.retained_control_entries());
         shape.refresh_roll_settings();
-        vec![Work::State(cut.records(self.group))]
+        vec![Work::AppendToStateLog(cut.state_log_records(self.group))]
     }
 }

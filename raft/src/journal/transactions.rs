@@ -18,9 +18,9 @@ use super::{Journal, ProducerState, ReadError};
 use crate::disk::{ClusterMark, read_if_file, replace_file};
 
 /// How many segments' indexes of aborted transactions are cached in memory.
-const CACHED_SEGMENTS: usize = 4;
+const MAX_CACHED_INDEXES: usize = 4;
 /// Bytes read at a time to build an index.
-const SCAN_BYTES: u64 = 4 << 20;
+const SCAN_CHUNK_BYTES: u64 = 4 << 20;
 
 imprint_proto::envelope! {
     /// An aborted transaction: the producer's batches from `first_offset` up to the marker at `marker_offset`.
@@ -49,7 +49,7 @@ imprint_proto::envelope! {
 }
 
 /// An LRU cache of indexes, keyed by their segment's base offset. The most recently used is last.
-pub(super) type AbortedIndexes = Mutex<VecDeque<(u64, Arc<AbortedIndex>)>>;
+pub(super) type AbortedIndexCache = Mutex<VecDeque<(u64, Arc<AbortedIndex>)>>;
 
 impl AbortedIndex {
     fn push(&mut self, batch: &StampedBatch) {
@@ -82,7 +82,7 @@ impl Journal {
     pub fn ticket_for(&self, batch: &AdmittedBatch) -> Option<Ticket> {
         let stamp = batch.producer().filter(|_| batch.is_transactional())?;
         let inner = self.inner.lock();
-        let ticket = Ticket::new(inner.shape.last_term(), inner.shape.next_offset());
+        let ticket = Ticket::new(inner.metadata.last_term(), inner.metadata.next_offset());
         inner.producers.needs_ticket(stamp, batch).then_some(ticket)
     }
 
@@ -97,8 +97,8 @@ impl Journal {
         let (stable, needed) = {
             let producers = &self.inner.lock().producers;
             (
-                producers.stable_offset(commit),
-                producers.markers_beyond(commit),
+                producers.last_stable_offset(commit),
+                producers.last_applied_if_marker_from(commit),
             )
         };
         needed.is_none_or(|pos| self.holds(pos)).then_some(stable)
@@ -112,17 +112,20 @@ impl Journal {
     /// How many transactions are open, and how many may be.
     pub fn open_transactions(&self) -> (usize, usize) {
         let producers = &self.inner.lock().producers;
-        (producers.open_count(), producers.max_open())
+        (
+            producers.open_transaction_count(),
+            producers.max_open_transactions(),
+        )
     }
 
     /// The producers in the producer table, as of the committed entries.
     pub fn producer_states(&self) -> Vec<ProducerState> {
-        self.inner.lock().producers.states()
+        self.inner.lock().producers.producer_states()
     }
 
     /// As [`Journal::aborted`], but returns `None` if that would need a disk read. Never blocks.
     pub fn aborted_cached(&self, offsets: Range<u64>) -> Option<Vec<AbortedRange>> {
-        let end = self.inner.lock().producers.aborts_end();
+        let end = self.inner.lock().producers.last_abort_end_offset();
         if offsets.is_empty() || offsets.start >= end {
             return Some(Vec::new());
         }
@@ -144,7 +147,7 @@ impl Journal {
     /// # Errors
     /// The offsets were trimmed, or a marker may lie in a damaged range.
     pub fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedRange>, ReadError> {
-        let end = self.inner.lock().producers.aborts_end();
+        let end = self.inner.lock().producers.last_abort_end_offset();
         let (mut found, mut at) = (Vec::new(), offsets.start);
         while at < end {
             let index = self.aborted_index(at, end)?;
@@ -161,11 +164,11 @@ impl Journal {
     /// lower.
     fn aborted_index(&self, offset: u64, committed: u64) -> Result<Arc<AbortedIndex>, ReadError> {
         let (segment, segment_end) = {
-            let shape = &self.inner.lock().shape;
+            let shape = &self.inner.lock().metadata;
             let (start, end) = (shape.start_offset(), shape.next_offset());
             let segment = shape.segment_by_offset(offset).filter(|_| offset >= start);
             let segment = segment.ok_or(ReadError::BelowStart { offset, start, end })?;
-            let segment_end = shape.end_of(&segment);
+            let segment_end = shape.end_offset_of(&segment);
             if offset >= segment_end {
                 return Err(ReadError::AboveEnd { offset, start, end });
             }
@@ -173,14 +176,14 @@ impl Journal {
         };
         let (base, version) = (segment.name.base_offset, *segment.sidecar_lock.lock());
         let cached = self
-            .aborted
+            .aborted_index_cache
             .lock()
             .iter()
             .find(|(known, _)| *known == base)
             .cloned();
         let known = cached
             .map(|(_, index)| index)
-            .or_else(|| self.load_aborted(&segment, segment_end));
+            .or_else(|| self.load_aborted_index(&segment, segment_end));
         let mut index = known
             .filter(|index| index.from <= offset)
             .unwrap_or_else(|| {
@@ -194,27 +197,27 @@ impl Journal {
             });
         let upto = segment_end.min(committed);
         if index.upto < upto {
-            self.extend_aborted(Arc::make_mut(&mut index), offset..upto)?;
+            self.extend_aborted_index(Arc::make_mut(&mut index), offset..upto)?;
             if segment_end < committed {
-                self.save_aborted(&segment, version, &index);
+                self.save_aborted_index(&segment, version, &index);
             }
         }
-        let mut cache = self.aborted.lock();
+        let mut cache = self.aborted_index_cache.lock();
         cache.retain(|(known, _)| *known != base);
         cache.push_back((base, Arc::clone(&index)));
-        if cache.len() > CACHED_SEGMENTS {
+        if cache.len() > MAX_CACHED_INDEXES {
             cache.pop_front();
         }
         Ok(index)
     }
 
-    fn extend_aborted(
+    fn extend_aborted_index(
         &self,
         index: &mut AbortedIndex,
         needed: Range<u64>,
     ) -> Result<(), ReadError> {
         while index.upto < needed.end {
-            match self.read_stamped(index.upto, needed.end, SCAN_BYTES) {
+            match self.read_stamped(index.upto, needed.end, SCAN_CHUNK_BYTES) {
                 Ok(read) if read.batches.is_empty() => {
                     let text = format!(
                         "no batch ends between offsets {} and {}",
@@ -233,8 +236,8 @@ impl Journal {
         Ok(())
     }
 
-    fn load_aborted(&self, segment: &Segment, end: u64) -> Option<Arc<AbortedIndex>> {
-        let path = Sidecar::Aborted.path(&segment.path());
+    fn load_aborted_index(&self, segment: &Segment, end: u64) -> Option<Arc<AbortedIndex>> {
+        let path = Sidecar::AbortedIndex.path(&segment.path());
         let bytes = read_if_file(self.io.disk.as_ref(), &path).ok()??;
         let index: AbortedIndex = envelope::decode_checked(bytes).ok()?;
         let fits = (index.group, index.upto) == (self.group, end)
@@ -243,13 +246,13 @@ impl Journal {
     }
 
     /// Saves the index as a sidecar. A failure is only logged, since the index can be rebuilt.
-    fn save_aborted(&self, segment: &Segment, version: u32, index: &AbortedIndex) {
+    fn save_aborted_index(&self, segment: &Segment, version: u32, index: &AbortedIndex) {
         let current = segment.sidecar_lock.lock();
         let closed = self.inner.lock().closed;
         if *current != version || closed || self.io.space.is_full() {
             return;
         }
-        let path = Sidecar::Aborted.path(&segment.path());
+        let path = Sidecar::AbortedIndex.path(&segment.path());
         if let Err(error) = replace_file(
             self.io.disk.as_ref(),
             &path,

@@ -9,18 +9,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// A sequencer: numbers the proposals of one pipeline.
 #[derive(Debug, Default)]
 pub struct Row {
-    given: u64,
-    taken: Arc<AtomicU64>,
+    issued_count: u64,
+    appended_count: Arc<AtomicU64>,
 }
 
 impl Row {
     /// Assigns the next proposal its sequence number.
     pub fn next_turn(&mut self) -> Turn {
-        let number = self.given;
-        self.given += 1;
+        let number = self.issued_count;
+        self.issued_count += 1;
         Turn {
-            number,
-            taken: Arc::clone(&self.taken),
+            sequence: number,
+            appended_count: Arc::clone(&self.appended_count),
         }
     }
 }
@@ -28,19 +28,20 @@ impl Row {
 /// A proposal's sequence number in its pipeline, from a [`Row`].
 #[derive(Debug, Clone)]
 pub struct Turn {
-    number: u64,
-    taken: Arc<AtomicU64>,
+    sequence: u64,
+    appended_count: Arc<AtomicU64>,
 }
 
 impl Turn {
     /// Whether all earlier proposals of the pipeline are in the log.
     pub(super) fn is_next_in_order(&self) -> bool {
-        self.taken.load(Ordering::Relaxed) == self.number
+        self.appended_count.load(Ordering::Relaxed) == self.sequence
     }
 
     /// Records that the proposal is in the log, either just appended or as a duplicate of a stored batch.
-    pub(super) fn take(&self) {
-        self.taken.store(self.number + 1, Ordering::Relaxed);
+    pub(super) fn mark_appended(&self) {
+        self.appended_count
+            .store(self.sequence + 1, Ordering::Relaxed);
     }
 }
 
@@ -53,7 +54,7 @@ mod tests {
         let mut row = Row::default();
         let turns: Vec<Turn> = (0..4).map(|_| row.next_turn()).collect();
         assert!(turns[0].is_next_in_order() && !turns[1].is_next_in_order());
-        turns[0].take();
+        turns[0].mark_appended();
         assert!(turns[1].is_next_in_order());
         assert!(!turns[2].is_next_in_order(), "the second was never taken");
         assert!(!turns[3].is_next_in_order() && !row.next_turn().is_next_in_order());

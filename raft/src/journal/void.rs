@@ -53,7 +53,7 @@ pub(super) const PRODUCER_LIMIT_KIND: u32 = 33;
 
 impl VoidOutcome {
     /// The batch is older than all that the table remembers of its producer, and may or may not have been stored.
-    pub(crate) const TOO_OLD_TO_TELL: Self = Self::Other { kind: 32 };
+    pub(crate) const SEQUENCE_TOO_OLD: Self = Self::Other { kind: 32 };
 
     /// Whether the batch is a duplicate, so that its messages are already in the log.
     pub fn is_stored(&self) -> bool {

@@ -8,9 +8,9 @@ use imprint_proto::envelope::{self, EnvelopeError};
 
 use super::fields::{Field, Fields, hex};
 use crate::consensus::codec::LogIdWire;
-use crate::consensus::renewal::RenewedRecord;
 use crate::consensus::snapshot::{SnapshotBody, SnapshotRecord};
 use crate::consensus::suspect::SuspectRecord;
+use crate::consensus::volume_replacement::RenewedRecord;
 use crate::datadir::identity::Identity;
 use crate::datadir::version_mark;
 use crate::disk::{Disk, OpenMode, read_exact_at};

@@ -4,8 +4,8 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::record::{self, FRAME_OVERHEAD, MAGIC, Record};
-use crate::disk::{DiskFile, SCAN_BYTES, Window};
+use super::record::{self, FRAME_HEADER_LEN, MAGIC, Record};
+use crate::disk::{DiskFile, ReadAheadBuffer, SCAN_CHUNK_BYTES};
 
 /// A valid record, or a range of other bytes, in a state log file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub enum Frame {
 /// Reads frames in order, and continues after corrupt bytes.
 #[derive(Debug)]
 pub struct FrameReader<'a> {
-    window: Window<'a>,
+    window: ReadAheadBuffer<'a>,
     file_len: u64,
     pos: u64,
 }
@@ -49,7 +49,7 @@ impl<'a> FrameReader<'a> {
     /// A reader that starts at byte 0.
     pub fn new(file: &'a dyn DiskFile) -> io::Result<Self> {
         Ok(Self {
-            window: Window::new(file),
+            window: ReadAheadBuffer::new(file),
             file_len: file.len()?,
             pos: 0,
         })
@@ -58,7 +58,7 @@ impl<'a> FrameReader<'a> {
     /// A reader of a copy in memory. It returns no I/O errors.
     pub(super) fn in_memory(copy: &[u8]) -> Self {
         Self {
-            window: Window::in_memory(copy.to_vec()),
+            window: ReadAheadBuffer::in_memory(copy.to_vec()),
             file_len: copy.len() as u64,
             pos: 0,
         }
@@ -77,7 +77,7 @@ impl<'a> FrameReader<'a> {
         let from = self.pos;
         let found = match self.frame_at(from)? {
             Ok(payload) => {
-                let len = (FRAME_OVERHEAD + payload.len()) as u64;
+                let len = (FRAME_HEADER_LEN + payload.len()) as u64;
                 self.pos += len;
                 let record = record::decode(payload).map_err(|error| error.to_string());
                 return Ok(Some(Frame::Record {
@@ -93,7 +93,7 @@ impl<'a> FrameReader<'a> {
             let to = self.file_len;
             return Ok(Some(Frame::Zeros { from, to }));
         }
-        let to = self.next_good(from + 1)?;
+        let to = self.next_valid_frame(from + 1)?;
         self.pos = to;
         Ok(Some(Frame::Bad { from, to, found }))
     }
@@ -101,14 +101,17 @@ impl<'a> FrameReader<'a> {
     /// The payload of the frame at `pos`, or what is wrong with it.
     pub(super) fn frame_at(&mut self, pos: u64) -> io::Result<Result<Bytes, String>> {
         let left = self.file_len.saturating_sub(pos);
-        let front: Vec<u8> = self.window.get(pos, FRAME_OVERHEAD, SCAN_BYTES)?.to_vec();
-        if front.len() < FRAME_OVERHEAD {
+        let front: Vec<u8> = self
+            .window
+            .get(pos, FRAME_HEADER_LEN, SCAN_CHUNK_BYTES)?
+            .to_vec();
+        if front.len() < FRAME_HEADER_LEN {
             return Ok(Err(format!("{left} bytes are too few for a record header")));
         }
         let Some(len) = record::payload_len(&front) else {
             return Ok(Err("no record begins here".to_owned()));
         };
-        let behind = left.saturating_sub(FRAME_OVERHEAD as u64);
+        let behind = left.saturating_sub(FRAME_HEADER_LEN as u64);
         if len as u64 > behind {
             return Ok(Err(format!(
                 "a record of {len} bytes, the file ends after {behind} of them"
@@ -116,14 +119,14 @@ impl<'a> FrameReader<'a> {
         }
         let payload = self
             .window
-            .get(pos + FRAME_OVERHEAD as u64, len, SCAN_BYTES)?;
+            .get(pos + FRAME_HEADER_LEN as u64, len, SCAN_CHUNK_BYTES)?;
         if !record::is_intact(&front, payload) {
             return Ok(Err(format!("wrong checksum of a record of {len} bytes")));
         }
         Ok(Ok(Bytes::copy_from_slice(payload)))
     }
 
-    fn next_good(&mut self, from: u64) -> io::Result<u64> {
+    fn next_valid_frame(&mut self, from: u64) -> io::Result<u64> {
         let mut at = from;
         while let Some(pos) = self.window.find(at, MAGIC.len(), |bytes| bytes == MAGIC)? {
             if self.frame_at(pos)?.is_ok() {

@@ -54,7 +54,7 @@ use crate::seams::Entropy;
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A log below this size is not worth compacting.
-const COMPACT_FLOOR_BYTES: u64 = 1 << 20;
+const MIN_COMPACTION_BYTES: u64 = 1 << 20;
 
 /// Disk space reserved after the end of each copy. A trim or a topic's deletion must be recorded here before it can free any
 /// space.
@@ -68,31 +68,31 @@ pub struct StateLog {
     /// The state from all durable records. Only the flush job changes it.
     state: Mutex<NodeState>,
     /// The clean shutdown records of the previous run, by Raft group. Each is removed when it is read.
-    clean: Mutex<BTreeMap<u64, CleanStop>>,
+    clean_shutdowns: Mutex<BTreeMap<u64, CleanStop>>,
     pub(crate) wal: Arc<wal::Wal>,
 }
 
 struct Inner {
     queue: Vec<(Vec<Record>, Done)>,
     /// Each Raft group's latest checkpoint, whether durable or not.
-    marks: BTreeMap<u64, Marks>,
+    checkpoints: BTreeMap<u64, Marks>,
     /// Raft groups whose checkpoint has changed since the last flush.
-    unflushed: BTreeSet<u64>,
+    dirty_checkpoints: BTreeSet<u64>,
     /// Raft groups dropped in this run. A late checkpoint must not recreate their state.
-    dropped: BTreeSet<u64>,
+    dropped_groups: BTreeSet<u64>,
     peers: peers::PeerStarts,
     /// The next flush must write `peers`.
     peers_changed: bool,
     flush_requested: bool,
     /// Forces a compaction after the next flush, to recreate a copy that was removed or replaced.
-    rewrite_wanted: bool,
-    running: bool,
-    failed: Option<Arc<str>>,
-    files: Files,
+    force_compaction: bool,
+    flush_job_running: bool,
+    failure_reason: Option<Arc<str>>,
+    files: LogCopies,
 }
 
 #[derive(Clone)]
-struct Files {
+struct LogCopies {
     copies: [Arc<dyn DiskFile>; 2],
     generation: u64,
     len: u64,
@@ -111,35 +111,35 @@ struct GroupCommit {
 
 /// Joins the two parallel writes of a group commit. The one that finishes last completes it.
 struct Completion {
-    left: AtomicUsize,
+    writes_remaining: AtomicUsize,
     error: Mutex<Option<io::Error>>,
-    flight: Mutex<Option<GroupCommit>>,
+    group_commit: Mutex<Option<GroupCommit>>,
 }
 
 /// How one copy's write ended.
 enum CopyOutcome {
     /// The other copy's write is still in flight.
-    First,
+    OtherCopyPending,
     /// Both copies' writes have finished.
-    Last,
+    BothCopiesDone,
     /// The disk is full. The write will be retried when there may be space.
-    Waits,
+    WaitingForSpace,
 }
 
 /// The key under which the state log waits for disk space. Journals use their Raft group ids.
-const GATE_KEY: u64 = u64::MAX;
+const SPACE_WAITER_KEY: u64 = u64::MAX;
 
-fn failure(reason: &str) -> io::Error {
+fn failed_error(reason: &str) -> io::Error {
     io::Error::other(format!("the state log has failed: {reason}"))
 }
 
 impl Inner {
-    fn forget_dropped(&mut self, records: &[Record]) {
+    fn discard_dropped_checkpoints(&mut self, records: &[Record]) {
         for record in records {
             if let Record::Dropped { group } = record {
-                self.dropped.insert(*group);
-                self.marks.remove(group);
-                self.unflushed.remove(group);
+                self.dropped_groups.insert(*group);
+                self.checkpoints.remove(group);
+                self.dirty_checkpoints.remove(group);
             }
         }
     }
@@ -150,18 +150,18 @@ impl StateLog {
     pub fn append(self: &Arc<Self>, records: Vec<Record>, done: Done) {
         let refused = {
             let mut inner = self.inner.lock();
-            match inner.failed.clone() {
+            match inner.failure_reason.clone() {
                 Some(reason) => Some((reason, done)),
                 None => {
-                    inner.forget_dropped(&records);
+                    inner.discard_dropped_checkpoints(&records);
                     inner.queue.push((records, done));
                     None
                 }
             }
         };
         match refused {
-            Some((reason, done)) => done(Err(failure(&reason))),
-            None => self.start(),
+            Some((reason, done)) => done(Err(failed_error(&reason))),
+            None => self.start_flush_job(),
         }
     }
 
@@ -169,7 +169,7 @@ impl StateLog {
     pub async fn append_synced(self: &Arc<Self>, records: Vec<Record>) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
         self.append(records, Box::new(move |result| drop(tell.send(result))));
-        told.await.unwrap_or_else(|_| Err(failure("stopped")))
+        told.await.unwrap_or_else(|_| Err(failed_error("stopped")))
     }
 
     /// As [`StateLog::append`], but blocks until the records are durable.
@@ -177,41 +177,41 @@ impl StateLog {
         let (tell, told) = std::sync::mpsc::channel();
         self.append(records, Box::new(move |result| drop(tell.send(result))));
         self.io.offload.before_blocking();
-        told.recv().unwrap_or_else(|_| Err(failure("stopped")))
+        told.recv().unwrap_or_else(|_| Err(failed_error("stopped")))
     }
 
     /// Records a Raft group's synced offset, and the hash of the last synced batch's header if known. They become durable with
     /// the next sync.
     pub fn note_synced(&self, group: u64, synced_offset: u64, last_header: Option<u64>) {
-        self.note(group, |marks| {
+        self.update_checkpoint(group, |marks| {
             (marks.synced_offset, marks.last_header) = (synced_offset, last_header);
         });
     }
 
     /// Records a Raft group's commit position. It becomes durable with the next sync.
     pub fn note_committed(&self, group: u64, committed: LogPos) {
-        self.note(group, |marks| marks.committed = Some(committed));
+        self.update_checkpoint(group, |marks| marks.committed = Some(committed));
     }
 
-    fn note(&self, group: u64, change: impl Fn(&mut Marks)) {
+    fn update_checkpoint(&self, group: u64, change: impl Fn(&mut Marks)) {
         let mut inner = self.inner.lock();
-        if inner.dropped.contains(&group) {
+        if inner.dropped_groups.contains(&group) {
             return;
         }
-        change(inner.marks.entry(group).or_default());
-        inner.unflushed.insert(group);
+        change(inner.checkpoints.entry(group).or_default());
+        inner.dirty_checkpoints.insert(group);
     }
 
     /// Starts a flush if any checkpoint is not durable yet. The node calls this every 100 ms.
     pub fn flush_lazy(self: &Arc<Self>) {
         {
             let mut inner = self.inner.lock();
-            if inner.unflushed.is_empty() || inner.failed.is_some() {
+            if inner.dirty_checkpoints.is_empty() || inner.failure_reason.is_some() {
                 return;
             }
             inner.flush_requested = true;
         }
-        self.start();
+        self.start_flush_job();
     }
 
     /// Checks whether a copy was removed, moved or replaced, and if so schedules a rewrite of both. Blocks briefly.
@@ -223,22 +223,22 @@ impl StateLog {
             // If the check itself fails, assume that the file is in place.
             there.map_or(true, |there| file.id().map_or(true, |id| there == Some(id)))
         };
-        if open::COPIES.iter().zip(&files.copies).all(named) {
+        if open::COPY_FILE_NAMES.iter().zip(&files.copies).all(named) {
             return;
         }
         {
             let mut inner = self.inner.lock();
             // If a compaction finished meanwhile, the check compared the old files.
-            if inner.files.generation != files.generation || inner.failed.is_some() {
+            if inner.files.generation != files.generation || inner.failure_reason.is_some() {
                 return;
             }
-            (inner.rewrite_wanted, inner.flush_requested) = (true, true);
+            (inner.force_compaction, inner.flush_requested) = (true, true);
         }
         tracing::error!(
             dir = %self.dir.display(),
             "a copy of the state log was removed, moved or replaced: rewriting both; leave the files of a running node alone"
         );
-        self.start();
+        self.start_flush_job();
     }
 
     /// A Raft group's durable state. Checkpoints that are not flushed yet are not included.
@@ -268,7 +268,7 @@ impl StateLog {
 
     /// Where the Raft group's log ended, if the previous run closed it cleanly. Later calls return `None`.
     pub fn take_clean_stop(&self, group: u64) -> Option<CleanStop> {
-        self.clean.lock().remove(&group)
+        self.clean_shutdowns.lock().remove(&group)
     }
 
     /// Lets the journals share syncs through a write-ahead log of this size, which is created when it is first needed. Binaries
@@ -282,36 +282,36 @@ impl StateLog {
         self.inner.lock().files.len
     }
 
-    fn start(self: &Arc<Self>) {
+    fn start_flush_job(self: &Arc<Self>) {
         {
             let mut inner = self.inner.lock();
-            if inner.running {
+            if inner.flush_job_running {
                 return;
             }
-            inner.running = true;
+            inner.flush_job_running = true;
         }
         let log = Arc::clone(self);
-        self.io.offload.run(Box::new(move || log.work()));
+        self.io.offload.run(Box::new(move || log.run_flush_job()));
     }
 
-    /// Flushes until nothing is queued. Exactly one such job exists while `running` is set.
-    fn work(self: Arc<Self>) {
+    /// Flushes until nothing is queued. Exactly one such job exists while `flush_job_running` is set.
+    fn run_flush_job(self: Arc<Self>) {
         while let Some((flight, files)) = self.next_group_commit() {
             let landing = Arc::new(Completion {
-                left: AtomicUsize::new(2),
+                writes_remaining: AtomicUsize::new(2),
                 error: Mutex::new(None),
-                flight: Mutex::new(Some(flight)),
+                group_commit: Mutex::new(Some(flight)),
             });
             let (log, second) = (Arc::clone(&self), Arc::clone(&landing));
             let file = Arc::clone(&files.copies[1]);
             self.io.offload.run(Box::new(move || {
-                if let CopyOutcome::Last = log.write_copy(&second, &file) {
-                    log.work();
+                if let CopyOutcome::BothCopiesDone = log.write_copy(&second, &file) {
+                    log.run_flush_job();
                 }
             }));
             match self.write_copy(&landing, &files.copies[0]) {
-                CopyOutcome::Last => {}
-                CopyOutcome::First | CopyOutcome::Waits => return,
+                CopyOutcome::BothCopiesDone => {}
+                CopyOutcome::OtherCopyPending | CopyOutcome::WaitingForSpace => return,
             }
         }
     }
@@ -320,8 +320,8 @@ impl StateLog {
     fn retry_copy(self: Arc<Self>, landing: Arc<Completion>, file: Arc<dyn DiskFile>) {
         let offload = Arc::clone(&self.io.offload);
         offload.run(Box::new(move || {
-            if let CopyOutcome::Last = self.write_copy(&landing, &file) {
-                self.work();
+            if let CopyOutcome::BothCopiesDone = self.write_copy(&landing, &file) {
+                self.run_flush_job();
             }
         }));
     }
@@ -345,18 +345,18 @@ impl StateLog {
         }
     }
 
-    /// Encodes everything that is queued as the next group commit. If nothing is, clears `running` and returns `None`.
-    fn next_group_commit(&self) -> Option<(GroupCommit, Files)> {
+    /// Encodes everything that is queued as the next group commit. If nothing is, clears `flush_job_running` and returns `None`.
+    fn next_group_commit(&self) -> Option<(GroupCommit, LogCopies)> {
         let mut inner = self.inner.lock();
         if inner.queue.is_empty() && !inner.flush_requested {
-            inner.running = false;
+            inner.flush_job_running = false;
             return None;
         }
         inner.flush_requested = false;
-        let unflushed = std::mem::take(&mut inner.unflushed);
+        let unflushed = std::mem::take(&mut inner.dirty_checkpoints);
         let lazy: Vec<_> = unflushed
             .into_iter()
-            .filter_map(|g| inner.marks.get(&g).map(|marks| (g, *marks)))
+            .filter_map(|g| inner.checkpoints.get(&g).map(|marks| (g, *marks)))
             .collect();
         let queued = std::mem::take(&mut inner.queue);
         let files = inner.files.clone();
@@ -392,7 +392,7 @@ impl StateLog {
         file: &Arc<dyn DiskFile>,
     ) -> CopyOutcome {
         let flown = landing
-            .flight
+            .group_commit
             .lock()
             .as_ref()
             .map(|flight| (flight.bytes.clone(), flight.pos));
@@ -405,8 +405,8 @@ impl StateLog {
                     let (log, landing) = (Arc::clone(self), Arc::clone(landing));
                     let file = Arc::clone(file);
                     let again = move || log.retry_copy(landing, file);
-                    self.io.space.wait(GATE_KEY, again);
-                    return CopyOutcome::Waits;
+                    self.io.space.wait(SPACE_WAITER_KEY, again);
+                    return CopyOutcome::WaitingForSpace;
                 }
                 written => {
                     if let Err(error) = written.and_then(|()| file.sync_data()) {
@@ -415,21 +415,21 @@ impl StateLog {
                 }
             }
         }
-        if landing.left.fetch_sub(1, Ordering::AcqRel) > 1 {
-            return CopyOutcome::First;
+        if landing.writes_remaining.fetch_sub(1, Ordering::AcqRel) > 1 {
+            return CopyOutcome::OtherCopyPending;
         }
-        let flight = landing.flight.lock().take();
+        let flight = landing.group_commit.lock().take();
         let error = landing.error.lock().take();
         match (flight, error) {
             // Another log's sync failed meanwhile. The node is stopping, and must acknowledge no more votes.
             (Some(flight), None) if self.io.has_failed() => {
-                self.end("the disk has failed", flight.callbacks);
+                self.fail_pending_appends("the disk has failed", flight.callbacks);
             }
             (Some(flight), None) => self.complete_commit(flight),
-            (Some(flight), Some(error)) => self.failed_with(&error, flight.callbacks),
+            (Some(flight), Some(error)) => self.fail_after_write_error(&error, flight.callbacks),
             (None, _) => {}
         }
-        CopyOutcome::Last
+        CopyOutcome::BothCopiesDone
     }
 
     fn complete_commit(&self, flight: GroupCommit) {
@@ -443,18 +443,18 @@ impl StateLog {
             inner.files.len = len;
             (
                 inner.files.compacted_len,
-                std::mem::take(&mut inner.rewrite_wanted),
+                std::mem::take(&mut inner.force_compaction),
             )
         };
         flight.callbacks.into_iter().for_each(|done| done(Ok(())));
-        let worth_it = wanted || len > COMPACT_FLOOR_BYTES.max(compacted_len.saturating_mul(2));
+        let worth_it = wanted || len > MIN_COMPACTION_BYTES.max(compacted_len.saturating_mul(2));
         if worth_it && let Err(error) = self.compact() {
             if is_no_space(&error) {
                 tracing::warn!(%error, "no disk space to compact the state log");
                 self.inner.lock().files.compacted_len = len;
                 return;
             }
-            self.fail(&format!("compacting the state log: {error}"), Vec::new());
+            self.fail_fatally(&format!("compacting the state log: {error}"), Vec::new());
             return;
         }
         self.reserve_space();
@@ -472,29 +472,29 @@ impl StateLog {
 
     /// Fails the state log after a write error. Only a full disk, which is no longer waited for at shutdown, is not fatal to
     /// the process.
-    fn failed_with(&self, error: &io::Error, dones: Vec<Done>) {
+    fn fail_after_write_error(&self, error: &io::Error, dones: Vec<Done>) {
         let reason = format!("state log: {error}");
         if self.io.space.may_pass(error) {
-            self.end(&reason, dones);
+            self.fail_pending_appends(&reason, dones);
         } else {
-            self.fail(&reason, dones);
+            self.fail_fatally(&reason, dones);
         }
     }
 
-    fn fail(&self, reason: &str, dones: Vec<Done>) {
+    fn fail_fatally(&self, reason: &str, dones: Vec<Done>) {
         self.inner
             .lock()
-            .failed
+            .failure_reason
             .get_or_insert_with(|| reason.into());
         self.io.fatal(None, reason);
-        self.end(reason, dones);
+        self.fail_pending_appends(reason, dones);
     }
 
     /// Marks the state log as failed, and passes the error to `dones` and to every queued append.
-    fn end(&self, reason: &str, dones: Vec<Done>) {
+    fn fail_pending_appends(&self, reason: &str, dones: Vec<Done>) {
         let queued = {
             let mut inner = self.inner.lock();
-            inner.failed.get_or_insert_with(|| reason.into());
+            inner.failure_reason.get_or_insert_with(|| reason.into());
             inner.flush_requested = false;
             std::mem::take(&mut inner.queue)
         };
@@ -502,7 +502,7 @@ impl StateLog {
             .into_iter()
             .chain(queued.into_iter().map(|(_, done)| done))
         {
-            done(Err(failure(reason)));
+            done(Err(failed_error(reason)));
         }
     }
 }

@@ -13,11 +13,11 @@ use super::record::{self, Record};
 use super::scan::{self, Scan, ScanError};
 use super::state::NodeState;
 use super::wal::{Wal, replay::replay};
-use super::{Files, Inner, StateLog};
+use super::{Inner, LogCopies, StateLog};
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::{self, Disk, Io, OpenMode};
 
-pub(crate) const COPIES: [&str; 2] = ["a.log", "b.log"];
+pub(crate) const COPY_FILE_NAMES: [&str; 2] = ["a.log", "b.log"];
 
 /// Why a state log can't be opened.
 #[derive(Debug, thiserror::Error)]
@@ -93,25 +93,27 @@ impl StateLog {
             }
             let (state, peers) = (NodeState::default(), PeerStarts::new());
             let files = write_copies(disk.as_ref(), dir, 1, &state, &peers).map_err(wrap)?;
-            return Ok(Self::assemble(io, dir, files, state, peers));
+            return Ok(Self::from_parts(io, dir, files, state, peers));
         }
-        let scan = scan::scan(&same_generation(&copies)).map_err(|e| refused(dir, e))?;
+        let scan =
+            scan::scan(&newest_generation_copies(&copies)).map_err(|e| scan_error(dir, e))?;
         let state = scan.state();
         let data = disk::parent(dir).map_err(wrap)?;
         let quarantine = Quarantine::new(disk.as_ref(), data, io.clock.now_micros());
-        let files = mend(disk.as_ref(), &quarantine, dir, &copies, &scan).map_err(wrap)?;
+        let files = rewrite_differing_copies(disk.as_ref(), &quarantine, dir, &copies, &scan)
+            .map_err(wrap)?;
         replay(&io, dir).map_err(wrap)?;
-        let log = Self::assemble(io, dir, files, state, scan.peers.unwrap_or_default());
-        if !log.clean.lock().is_empty() {
+        let log = Self::from_parts(io, dir, files, state, scan.peers.unwrap_or_default());
+        if !log.clean_shutdowns.lock().is_empty() {
             log.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
         Ok(log)
     }
 
-    fn assemble(
+    fn from_parts(
         io: Io,
         dir: &Path,
-        files: Files,
+        files: LogCopies,
         state: NodeState,
         peers: PeerStarts,
     ) -> Arc<Self> {
@@ -123,19 +125,19 @@ impl StateLog {
 
         let inner = Inner {
             queue: Vec::new(),
-            marks: state
+            checkpoints: state
                 .groups
                 .iter()
                 .map(|(group, kept)| (*group, kept.marks))
                 .collect(),
-            unflushed: BTreeSet::new(),
-            dropped: BTreeSet::new(),
+            dirty_checkpoints: BTreeSet::new(),
+            dropped_groups: BTreeSet::new(),
             peers,
             peers_changed: false,
             flush_requested: false,
-            rewrite_wanted: false,
-            running: false,
-            failed: None,
+            force_compaction: false,
+            flush_job_running: false,
+            failure_reason: None,
             files,
         };
         let (inner, state, clean) = (Mutex::new(inner), Mutex::new(state), Mutex::new(clean));
@@ -145,13 +147,13 @@ impl StateLog {
             dir: dir.to_owned(),
             inner,
             state,
-            clean,
+            clean_shutdowns: clean,
         })
     }
 }
 
 /// The content of both copies, and the result of scanning them.
-pub(crate) struct Examined {
+pub(crate) struct ScannedCopies {
     /// The bytes of `a.log` and `b.log`; `None` for a missing file.
     pub copies: [Option<Bytes>; 2],
     /// The valid records, or why a start would refuse the copies.
@@ -159,10 +161,10 @@ pub(crate) struct Examined {
 }
 
 /// Reads and scans the state log in `dir`, without changing it.
-pub(crate) fn examine(disk: &dyn Disk, dir: &Path) -> io::Result<Examined> {
+pub(crate) fn scan_copies(disk: &dyn Disk, dir: &Path) -> io::Result<ScannedCopies> {
     let copies = read_copies(disk, dir)?;
-    let scan = scan::scan(&same_generation(&copies));
-    Ok(Examined { copies, scan })
+    let scan = scan::scan(&newest_generation_copies(&copies));
+    Ok(ScannedCopies { copies, scan })
 }
 
 /// Repairs both copies as a start would, for the offline tools.
@@ -171,16 +173,16 @@ pub(crate) fn repair_copies(disk: &dyn Disk, dir: &Path) -> Result<(), StateLogE
         dir: dir.to_owned(),
         source,
     };
-    let Examined { copies, scan } = examine(disk, dir).map_err(wrap)?;
-    let scan = scan.map_err(|source| refused(dir, source))?;
+    let ScannedCopies { copies, scan } = scan_copies(disk, dir).map_err(wrap)?;
+    let scan = scan.map_err(|source| scan_error(dir, source))?;
     let data = disk::parent(dir).map_err(wrap)?;
     let quarantine = Quarantine::undated(disk, data);
-    mend(disk, &quarantine, dir, &copies, &scan)
+    rewrite_differing_copies(disk, &quarantine, dir, &copies, &scan)
         .map(drop)
         .map_err(wrap)
 }
 
-fn refused(dir: &Path, source: ScanError) -> StateLogError {
+fn scan_error(dir: &Path, source: ScanError) -> StateLogError {
     let dir = dir.to_owned();
     match source {
         ScanError::Contradiction { pos } => StateLogError::Contradiction { dir, pos },
@@ -190,11 +192,11 @@ fn refused(dir: &Path, source: ScanError) -> StateLogError {
 
 fn read_copies(disk: &dyn Disk, dir: &Path) -> io::Result<[Option<Bytes>; 2]> {
     let read = |name: &str| disk::read_if_file(disk, &dir.join(name));
-    Ok([read(COPIES[0])?, read(COPIES[1])?])
+    Ok([read(COPY_FILE_NAMES[0])?, read(COPY_FILE_NAMES[1])?])
 }
 
 /// The copies to scan. If their generations differ, the older one is replaced by an empty one.
-fn same_generation(copies: &[Option<Bytes>; 2]) -> [Bytes; 2] {
+fn newest_generation_copies(copies: &[Option<Bytes>; 2]) -> [Bytes; 2] {
     let generations = copies
         .each_ref()
         .map(|copy| copy.as_ref().and_then(scan::generation));
@@ -211,14 +213,14 @@ fn same_generation(copies: &[Option<Bytes>; 2]) -> [Bytes; 2] {
 
 /// Rewrites each copy that differs from the valid bytes. Its old content goes to `quarantine/`, unless it is just an older
 /// generation.
-fn mend(
+fn rewrite_differing_copies(
     disk: &dyn Disk,
     quarantine: &Quarantine<'_>,
     dir: &Path,
     copies: &[Option<Bytes>; 2],
     scan: &Scan,
-) -> io::Result<Files> {
-    for (name, copy) in COPIES.iter().zip(copies) {
+) -> io::Result<LogCopies> {
+    for (name, copy) in COPY_FILE_NAMES.iter().zip(copies) {
         if copy.as_ref() == Some(&scan.good) {
             continue;
         }
@@ -251,10 +253,10 @@ fn open_files(
     generation: u64,
     len: u64,
     compacted_len: u64,
-) -> io::Result<Files> {
-    let a = disk.open(&dir.join(COPIES[0]), OpenMode::Write)?;
-    let b = disk.open(&dir.join(COPIES[1]), OpenMode::Write)?;
-    Ok(Files {
+) -> io::Result<LogCopies> {
+    let a = disk.open(&dir.join(COPY_FILE_NAMES[0]), OpenMode::Write)?;
+    let b = disk.open(&dir.join(COPY_FILE_NAMES[1]), OpenMode::Write)?;
+    Ok(LogCopies {
         copies: [a, b],
         generation,
         len,
@@ -271,7 +273,7 @@ pub(super) fn write_copies(
     generation: u64,
     state: &NodeState,
     peers: &PeerStarts,
-) -> io::Result<Files> {
+) -> io::Result<LogCopies> {
     let mut bytes = BytesMut::new();
     record::encode_into(&Record::Head { generation }, &mut bytes);
     state
@@ -280,19 +282,19 @@ pub(super) fn write_copies(
     if !peers.is_empty() {
         record::encode_flush(0, Some(peers), &mut bytes);
     }
-    let written = COPIES.iter().try_for_each(|name| {
+    let written = COPY_FILE_NAMES.iter().try_for_each(|name| {
         let file = disk.open(&temp_path(dir, name), OpenMode::Truncate)?;
         file.write_all_at(&[&bytes], 0)?;
         file.sync_all()
     });
     if let Err(error) = written {
-        for name in COPIES {
+        for name in COPY_FILE_NAMES {
             // If this fails too, the next compaction overwrites the file.
             let _ = disk.remove_file(&temp_path(dir, name));
         }
         return Err(error);
     }
-    for name in COPIES {
+    for name in COPY_FILE_NAMES {
         let renamed = disk.rename(&temp_path(dir, name), &dir.join(name));
         // Hide the error's kind: once renaming has begun, a full disk must not be treated as temporary.
         renamed.map_err(|error| io::Error::other(error.to_string()))?;

@@ -18,7 +18,7 @@ pub type PeerStart = [u8; 40];
 pub(crate) type PeerStarts = BTreeMap<u64, PeerStart>;
 
 /// The `u64`s in one encoded row: the node id, then the [`PeerStart`].
-const ROW: usize = 1 + size_of::<PeerStart>() / 8;
+const WORDS_PER_ROW: usize = 1 + size_of::<PeerStart>() / 8;
 
 impl StateLog {
     /// The peer's last recorded start.
@@ -64,10 +64,10 @@ pub(super) fn encode(peers: &PeerStarts) -> Vec<u64> {
 pub(super) fn decode(numbers: &[u64]) -> Option<PeerStarts> {
     let (count, rows) = numbers.split_first()?;
     let rows = rows
-        .as_chunks::<ROW>()
+        .as_chunks::<WORDS_PER_ROW>()
         .0
         .get(..usize::try_from(*count).ok()?)?;
-    let row = |[node, start @ ..]: &[u64; ROW]| {
+    let row = |[node, start @ ..]: &[u64; WORDS_PER_ROW]| {
         Some((
             *node,
             start.map(u64::to_le_bytes).as_flattened().try_into().ok()?,

@@ -115,41 +115,41 @@ pub enum RecordError {
     Short(u8),
 }
 
-const HEAD: u8 = 1;
-const FLUSH: u8 = 2;
-const VOTE: u8 = 3;
-const CONTROL: u8 = 4;
-const CUT_BEGIN: u8 = 5;
-const CUT_DONE: u8 = 6;
-const MARKS: u8 = 7;
-const PURGED: u8 = 8;
-const START: u8 = 9;
-const CONTROLS_DROPPED: u8 = 10;
-const BASE: u8 = 11;
-const REPLICA: u8 = 12;
-const CLEAN_STOP: u8 = 13;
-const OPENED: u8 = 14;
-const DROPPED: u8 = 15;
-const PRODUCERS: u8 = 16;
+const KIND_HEAD: u8 = 1;
+const KIND_FLUSH: u8 = 2;
+const KIND_VOTE: u8 = 3;
+const KIND_CONTROL_ENTRY: u8 = 4;
+const KIND_TRUNCATION_BEGIN: u8 = 5;
+const KIND_TRUNCATION_DONE: u8 = 6;
+const KIND_CHECKPOINT: u8 = 7;
+const KIND_PURGED: u8 = 8;
+const KIND_START_OFFSET: u8 = 9;
+const KIND_CONTROLS_DROPPED: u8 = 10;
+const KIND_BASE: u8 = 11;
+const KIND_REPLICA_ID: u8 = 12;
+const KIND_CLEAN_SHUTDOWN: u8 = 13;
+const KIND_OPENED: u8 = 14;
+const KIND_GROUP_DROPPED: u8 = 15;
+const KIND_HAS_PRODUCERS: u8 = 16;
 
 /// The first bytes of every frame.
 pub(crate) const MAGIC: [u8; 4] = *b"IMsl";
 /// The length of a frame header: magic, payload length, and a CRC-32C of that length and the payload.
-pub(crate) const FRAME_OVERHEAD: usize = 12;
+pub(crate) const FRAME_HEADER_LEN: usize = 12;
 /// A frame that claims a longer payload is invalid. No real record comes close.
 const MAX_PAYLOAD: usize = 64 << 20;
 
 /// Appends a record, framed, to `out`.
 pub fn encode_into(record: &Record, out: &mut BytesMut) {
-    frame(&to_envelope(record), out);
+    encode_frame(&to_envelope(record), out);
 }
 
 /// Appends a `Flush` record, with the table of peers if one is given.
 pub(super) fn encode_flush(synced_len: u64, peers: Option<&PeerStarts>, out: &mut BytesMut) {
     let mut values = vec![synced_len];
     values.extend(peers.into_iter().flat_map(peers::encode));
-    let (kind, group, body) = (FLUSH, 0, envelope::encode(&Numbers { values }));
-    frame(&StateRecord { kind, group, body }, out);
+    let (kind, group, body) = (KIND_FLUSH, 0, envelope::encode(&Numbers { values }));
+    encode_frame(&StateRecord { kind, group, body }, out);
 }
 
 /// The table of peers in a `Flush` record's payload, if it has one.
@@ -159,7 +159,7 @@ pub(super) fn peers_in_flush(payload: Bytes) -> Option<PeerStarts> {
     peers::decode(values.get(1..)?)
 }
 
-fn frame(record: &StateRecord, out: &mut BytesMut) {
+fn encode_frame(record: &StateRecord, out: &mut BytesMut) {
     let payload = envelope::encode(record);
     let len = u32::try_from(payload.len()).unwrap_or(u32::MAX);
     out.put_slice(&MAGIC);
@@ -191,13 +191,13 @@ pub fn decode(payload: Bytes) -> Result<Record, RecordError> {
     from_envelope(envelope::decode(payload)?)
 }
 
-fn flag(present: bool) -> u64 {
+fn bool_to_u64(present: bool) -> u64 {
     u64::from(present)
 }
 
-fn optional_pos(pos: Option<LogPos>) -> [u64; 3] {
+fn encode_optional_pos(pos: Option<LogPos>) -> [u64; 3] {
     let at = pos.unwrap_or_default();
-    [flag(pos.is_some()), at.term, at.index]
+    [bool_to_u64(pos.is_some()), at.term, at.index]
 }
 
 fn to_envelope(record: &Record) -> StateRecord {
@@ -207,16 +207,16 @@ fn to_envelope(record: &Record) -> StateRecord {
             index,
             control,
         } => return control_envelope(*group, *index, control),
-        Record::Head { generation } => (HEAD, 0, vec![*generation]),
-        Record::Flush { synced_len } => (FLUSH, 0, vec![*synced_len]),
+        Record::Head { generation } => (KIND_HEAD, 0, vec![*generation]),
+        Record::Flush { synced_len } => (KIND_FLUSH, 0, vec![*synced_len]),
         Record::Vote { group, vote: v } => {
             let values = vec![
                 v.term,
-                flag(v.voted_for.is_some()),
+                bool_to_u64(v.voted_for.is_some()),
                 v.voted_for.unwrap_or(0),
-                flag(v.committed),
+                bool_to_u64(v.committed),
             ];
-            (VOTE, *group, values)
+            (KIND_VOTE, *group, values)
         }
         Record::CutBegin {
             group,
@@ -224,27 +224,38 @@ fn to_envelope(record: &Record) -> StateRecord {
             cut,
             purged,
         } => {
-            let [some, term, index] = optional_pos(*purged);
+            let [some, term, index] = encode_optional_pos(*purged);
             (
-                CUT_BEGIN,
+                KIND_TRUNCATION_BEGIN,
                 *group,
-                vec![*from_index, cut.offset, flag(cut.whole), some, term, index],
+                vec![
+                    *from_index,
+                    cut.offset,
+                    bool_to_u64(cut.whole),
+                    some,
+                    term,
+                    index,
+                ],
             )
         }
-        Record::CutDone { group } => (CUT_DONE, *group, vec![]),
+        Record::CutDone { group } => (KIND_TRUNCATION_DONE, *group, vec![]),
         Record::Marks { group, marks } => {
-            let [some, term, index] = optional_pos(marks.committed);
+            let [some, term, index] = encode_optional_pos(marks.committed);
             let last = marks.last_header;
-            let last = [flag(last.is_some()), last.unwrap_or(0)];
+            let last = [bool_to_u64(last.is_some()), last.unwrap_or(0)];
             let values = [marks.synced_offset, some, term, index];
-            (MARKS, *group, values.into_iter().chain(last).collect())
+            (
+                KIND_CHECKPOINT,
+                *group,
+                values.into_iter().chain(last).collect(),
+            )
         }
-        Record::Purged { group, pos } => (PURGED, *group, vec![pos.term, pos.index]),
+        Record::Purged { group, pos } => (KIND_PURGED, *group, vec![pos.term, pos.index]),
         Record::Start {
             group,
             start_offset,
-        } => (START, *group, vec![*start_offset]),
-        Record::ControlsDropped { group, below } => (CONTROLS_DROPPED, *group, vec![*below]),
+        } => (KIND_START_OFFSET, *group, vec![*start_offset]),
+        Record::ControlsDropped { group, below } => (KIND_CONTROLS_DROPPED, *group, vec![*below]),
         Record::Base {
             group,
             purged,
@@ -252,22 +263,28 @@ fn to_envelope(record: &Record) -> StateRecord {
             empty_end,
             cut,
         } => {
-            let [some, term, index] = optional_pos(*purged);
+            let [some, term, index] = encode_optional_pos(*purged);
             let cutting = [
-                flag(cut.is_some()),
+                bool_to_u64(cut.is_some()),
                 cut.map_or(0, |c| c.offset),
-                flag(cut.is_some_and(|c| c.whole)),
+                bool_to_u64(cut.is_some_and(|c| c.whole)),
             ];
             let plain = [some, term, index, *start_offset, *empty_end];
-            (BASE, *group, plain.into_iter().chain(cutting).collect())
+            (
+                KIND_BASE,
+                *group,
+                plain.into_iter().chain(cutting).collect(),
+            )
         }
-        Record::Replica { group, replica } => (REPLICA, *group, vec![*replica]),
-        Record::CleanStop { group, at } => {
-            (CLEAN_STOP, *group, vec![at.segment, at.len, at.next_offset])
-        }
-        Record::Opened => (OPENED, 0, vec![]),
-        Record::Dropped { group } => (DROPPED, *group, vec![]),
-        Record::Producers { group } => (PRODUCERS, *group, vec![]),
+        Record::Replica { group, replica } => (KIND_REPLICA_ID, *group, vec![*replica]),
+        Record::CleanStop { group, at } => (
+            KIND_CLEAN_SHUTDOWN,
+            *group,
+            vec![at.segment, at.len, at.next_offset],
+        ),
+        Record::Opened => (KIND_OPENED, 0, vec![]),
+        Record::Dropped { group } => (KIND_GROUP_DROPPED, *group, vec![]),
+        Record::Producers { group } => (KIND_HAS_PRODUCERS, *group, vec![]),
     };
     StateRecord {
         kind,
@@ -293,13 +310,13 @@ fn control_envelope(group: u64, index: u64, control: &Control) -> StateRecord {
         data,
     };
     StateRecord {
-        kind: CONTROL,
+        kind: KIND_CONTROL_ENTRY,
         group,
         body: envelope::encode(&body),
     }
 }
 
-fn control_from(group: u64, body: Bytes) -> Result<Record, RecordError> {
+fn decode_control(group: u64, body: Bytes) -> Result<Record, RecordError> {
     let ControlBody {
         index,
         term,
@@ -316,7 +333,7 @@ fn control_from(group: u64, body: Bytes) -> Result<Record, RecordError> {
         2 => ControlKind::Trim { upto },
         3 => ControlKind::Void(data),
         4 => ControlKind::Settings(RollSettings::decode(data)?),
-        _ => return Err(RecordError::UnknownKind(CONTROL)),
+        _ => return Err(RecordError::UnknownKind(KIND_CONTROL_ENTRY)),
     };
     Ok(Record::Control {
         group,
@@ -327,10 +344,10 @@ fn control_from(group: u64, body: Bytes) -> Result<Record, RecordError> {
 
 fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
     let StateRecord { kind, group, body } = outer;
-    if kind == CONTROL {
-        return control_from(group, body);
+    if kind == KIND_CONTROL_ENTRY {
+        return decode_control(group, body);
     }
-    if !(HEAD..=PRODUCERS).contains(&kind) {
+    if !(KIND_HEAD..=KIND_HAS_PRODUCERS).contains(&kind) {
         return Err(RecordError::UnknownKind(kind));
     }
     let Numbers { values } = envelope::decode(body)?;
@@ -344,9 +361,9 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
     };
     let optional = |n: usize| Ok::<_, RecordError>(if yes(n)? { Some(pos(n + 1)?) } else { None });
     Ok(match kind {
-        HEAD => Record::Head { generation: at(0)? },
-        FLUSH => Record::Flush { synced_len: at(0)? },
-        VOTE => {
+        KIND_HEAD => Record::Head { generation: at(0)? },
+        KIND_FLUSH => Record::Flush { synced_len: at(0)? },
+        KIND_VOTE => {
             let voted_for = if yes(1)? { Some(at(2)?) } else { None };
             Record::Vote {
                 group,
@@ -357,7 +374,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
                 },
             }
         }
-        CUT_BEGIN => {
+        KIND_TRUNCATION_BEGIN => {
             let cut = PendingCut {
                 offset: at(1)?,
                 whole: yes(2)?,
@@ -369,8 +386,8 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
                 purged: optional(3)?,
             }
         }
-        CUT_DONE => Record::CutDone { group },
-        MARKS => Record::Marks {
+        KIND_TRUNCATION_DONE => Record::CutDone { group },
+        KIND_CHECKPOINT => Record::Marks {
             group,
             marks: Marks {
                 synced_offset: at(0)?,
@@ -379,19 +396,19 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
                 last_header: (at(4).unwrap_or(0) != 0).then(|| at(5)).transpose()?,
             },
         },
-        PURGED => Record::Purged {
+        KIND_PURGED => Record::Purged {
             group,
             pos: pos(0)?,
         },
-        START => Record::Start {
+        KIND_START_OFFSET => Record::Start {
             group,
             start_offset: at(0)?,
         },
-        CONTROLS_DROPPED => Record::ControlsDropped {
+        KIND_CONTROLS_DROPPED => Record::ControlsDropped {
             group,
             below: at(0)?,
         },
-        BASE => {
+        KIND_BASE => {
             let cut = if yes(5)? {
                 Some(PendingCut {
                     offset: at(6)?,
@@ -408,11 +425,11 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
                 cut,
             }
         }
-        REPLICA => Record::Replica {
+        KIND_REPLICA_ID => Record::Replica {
             group,
             replica: at(0)?,
         },
-        CLEAN_STOP => {
+        KIND_CLEAN_SHUTDOWN => {
             let at = CleanStop {
                 segment: at(0)?,
                 len: at(1)?,
@@ -420,8 +437,8 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
             };
             Record::CleanStop { group, at }
         }
-        OPENED => Record::Opened,
-        DROPPED => Record::Dropped { group },
+        KIND_OPENED => Record::Opened,
+        KIND_GROUP_DROPPED => Record::Dropped { group },
         _ => Record::Producers { group },
     })
 }

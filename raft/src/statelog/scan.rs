@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::NodeState;
 use super::frames::{Frame, FrameReader};
 use super::peers::PeerStarts;
-use super::record::{self, FRAME_OVERHEAD, Record, RecordError};
+use super::record::{self, FRAME_HEADER_LEN, Record, RecordError};
 
 /// The valid content of a state log, merged from both copies.
 #[derive(Debug, Default)]
@@ -79,7 +79,7 @@ pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
             [None, Some(b)] => (&copies[1], b),
             [None, None] => break pos,
         };
-        good.extend_from_slice(&copy[good.len()..][..FRAME_OVERHEAD + payload.len()]);
+        good.extend_from_slice(&copy[good.len()..][..FRAME_HEADER_LEN + payload.len()]);
         match record::decode(payload.clone())
             .map_err(|source| ScanError::NotUnderstood { pos, source })?
         {
@@ -94,7 +94,7 @@ pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
     if pos == 0 {
         return Err(ScanError::NoHead);
     }
-    let [a, b] = readers.map(|copy| synced_after(copy, pos));
+    let [a, b] = readers.map(|copy| max_synced_len_after(copy, pos));
     let synced_len = a.max(b);
     if synced_len > pos {
         return Err(ScanError::Damaged { pos, synced_len });
@@ -104,7 +104,7 @@ pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
 }
 
 /// The greatest synced length that a valid frame after `pos` records.
-fn synced_after(mut copy: FrameReader<'_>, pos: u64) -> u64 {
+fn max_synced_len_after(mut copy: FrameReader<'_>, pos: u64) -> u64 {
     let mut synced = 0;
     copy.start_at(pos);
     while let Ok(Some(frame)) = copy.next_frame() {

@@ -43,14 +43,14 @@ impl Groups {
         let group = spec.group_id;
         let _turn = self.replica_locks.lock_replica(group).await;
         // The replica was dropped meanwhile. Opening it would recreate it without its votes.
-        if self.assigned.own(group) != Some(spec.replica_id) {
+        if self.assignments.own_replica_id(group) != Some(spec.replica_id) {
             let reason = "the replica was removed".to_owned();
             return Err(OpenGroupError::Raft { group, reason });
         }
         let again = spec.for_reopen();
         let opened = self.open_locked(spec).await;
         if let Err(error) = &opened
-            && !error.opens_by_itself()
+            && !error.is_retried_automatically()
         {
             let next = (Instant::now() + REOPEN_DELAY, again);
             self.reopen_retries.0.lock().insert(next.1.group_id, next);
@@ -90,10 +90,10 @@ impl Groups {
         let spec = spec.ok_or("the replica is already being closed")?;
         let changed = {
             let _turn = self.replica_locks.lock_replica(group.id).await;
-            if self.assigned.own(group.id) != Some(group.replica) {
+            if self.assignments.own_replica_id(group.id) != Some(group.replica) {
                 return Err("the replica was removed".to_owned());
             }
-            self.open.write().remove(&group.id);
+            self.open_replicas.write().remove(&group.id);
             group.stop().await;
             change(&group.journal).await
         };

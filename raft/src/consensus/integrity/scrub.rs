@@ -5,7 +5,7 @@
 //! configured rate. The position is kept in the meta store; losing it restarts the round.
 //!
 //! The journal marks the damage that is found, and repair fixes it. Valid segments are also compared with the other
-//! replicas' copies: see [`super::prove`].
+//! replicas' copies: see [`super::compare`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,16 +18,16 @@ use crate::disk::offloaded;
 use crate::journal::{SegmentDigest, SegmentInfo};
 use crate::meta::MetaStore;
 
-/// The meta store key of the scrub's [`Cursor`].
+/// The meta store key of the scrub's [`ScrubCursor`].
 const CURSOR_KEY: &[u8] = b"scrub/cursor";
 /// The pause when no segment is left to scrub in this round.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The slowest pace in bytes per second, unless the configured rate is lower.
-const MIN_RATE: u64 = 256 << 10;
+const MIN_BYTES_PER_SECOND: u64 = 256 << 10;
 /// Bytes per read when checking a log's tail after a clean shutdown.
 const TAIL_READ_BYTES: u64 = 1 << 20;
 /// The longest uninterrupted sleep of a scrub job, so that the job does not delay shutdown.
-const LONGEST_PAUSE: Duration = Duration::from_millis(20);
+const MAX_SLEEP: Duration = Duration::from_millis(20);
 
 /// The pace of the scrub, which rereads sealed segments to detect corruption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -49,13 +49,13 @@ impl Default for ScrubConfig {
 
 /// The next segment to read, and when the round began.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Cursor {
+struct ScrubCursor {
     group: u64,
     offset: u64,
     round_began_us: u64,
 }
 
-impl Cursor {
+impl ScrubCursor {
     fn encode(&self) -> [u8; 24] {
         let mut bytes = [0; 24];
         for (at, number) in [self.group, self.offset, self.round_began_us]
@@ -84,13 +84,15 @@ impl Cursor {
     }
 }
 
-/// The bytes per second that read `total` in 80% of the interval, raised to [`MIN_RATE`] and capped at the configured rate.
-fn rate(total: u64, config: &ScrubConfig) -> u64 {
+/// The bytes per second that read `total` in 80% of the interval, raised to [`MIN_BYTES_PER_SECOND`] and capped at the configured rate.
+fn scrub_bytes_per_second(total: u64, config: &ScrubConfig) -> u64 {
     let seconds = (config.interval.as_secs() * 4 / 5).max(1);
-    (total / seconds).max(MIN_RATE).min(config.bytes_per_second)
+    (total / seconds)
+        .max(MIN_BYTES_PER_SECOND)
+        .min(config.bytes_per_second)
 }
 
-fn time_for(bytes: u64, rate: u64) -> Duration {
+fn time_at_rate(bytes: u64, rate: u64) -> Duration {
     Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1))
 }
 
@@ -110,10 +112,10 @@ impl Drop for CancelOnDrop {
 }
 
 /// Sleeps for `time` in a blocking job, returning early once `is_wanted` is false. Returns `is_wanted()`.
-fn pause_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: Duration) -> bool {
+fn sleep_while(is_wanted: impl Fn() -> bool, offload: &Arc<dyn Offload>, time: Duration) -> bool {
     let mut left = time;
     while is_wanted() && !left.is_zero() {
-        let some = left.min(LONGEST_PAUSE);
+        let some = left.min(MAX_SLEEP);
         offload.pause(some);
         left -= some;
     }
@@ -124,7 +126,7 @@ impl Groups {
     /// Iterates over the open replicas, looking each up only when it is reached. Holding them all during slow work would keep
     /// the files of a deleted replica open.
     pub(super) fn iter_open(&self) -> impl Iterator<Item = Arc<Group>> {
-        let ids: Vec<u64> = self.open.read().keys().copied().collect();
+        let ids: Vec<u64> = self.open_replicas.read().keys().copied().collect();
         ids.into_iter().filter_map(|id| self.get(id))
     }
 
@@ -139,14 +141,14 @@ impl Groups {
             self.check_unverified_tails().await;
             match self.next_segment(&cursor) {
                 Some((group, segment)) => {
-                    let rate = rate(self.sealed_bytes(), &config);
+                    let rate = scrub_bytes_per_second(self.sealed_bytes(), &config);
                     self.scrub_segment(&group, &segment, rate).await;
                     cursor.group = group.id();
                     cursor.offset = segment.end_offset;
                     self.save_cursor(&progress, cursor).await;
                 }
                 None if self.round_is_over(&cursor, &config) => {
-                    cursor = Cursor {
+                    cursor = ScrubCursor {
                         group: 0,
                         offset: 0,
                         round_began_us: self.io().clock.now_micros(),
@@ -175,19 +177,19 @@ impl Groups {
                 let Some(last) = batches.last() else { break };
                 at = last.batch.next_offset();
                 let bytes = batches.iter().map(|placed| placed.batch.len()).sum();
-                tokio::time::sleep(time_for(bytes, self.config.scrub.bytes_per_second)).await;
+                tokio::time::sleep(time_at_rate(bytes, self.config.scrub.bytes_per_second)).await;
             }
         }
     }
 
-    fn round_is_over(&self, cursor: &Cursor, config: &ScrubConfig) -> bool {
+    fn round_is_over(&self, cursor: &ScrubCursor, config: &ScrubConfig) -> bool {
         let now = self.io().clock.now_micros();
         let interval = u64::try_from(config.interval.as_micros()).unwrap_or(u64::MAX);
         // A clock that went back must not stop the scrub.
         now < cursor.round_began_us || now - cursor.round_began_us >= interval
     }
 
-    async fn load_cursor(&self, progress: &Arc<dyn MetaStore>) -> Cursor {
+    async fn load_cursor(&self, progress: &Arc<dyn MetaStore>) -> ScrubCursor {
         let store = Arc::clone(progress);
         let kept = offloaded(self.io(), move || store.get(CURSOR_KEY)).await;
         let kept = match kept {
@@ -195,16 +197,16 @@ impl Groups {
             // Losing the cursor only restarts the round.
             Ok(Err(_)) | Err(_) => None,
         };
-        let start = Cursor {
+        let start = ScrubCursor {
             group: 0,
             offset: 0,
             round_began_us: self.io().clock.now_micros(),
         };
-        kept.and_then(|bytes| Cursor::decode(&bytes))
+        kept.and_then(|bytes| ScrubCursor::decode(&bytes))
             .unwrap_or(start)
     }
 
-    async fn save_cursor(&self, progress: &Arc<dyn MetaStore>, cursor: Cursor) {
+    async fn save_cursor(&self, progress: &Arc<dyn MetaStore>, cursor: ScrubCursor) {
         let store = Arc::clone(progress);
         let saved = offloaded(self.io(), move || store.put(CURSOR_KEY, &cursor.encode())).await;
         if let Ok(Err(error)) = saved {
@@ -213,7 +215,7 @@ impl Groups {
     }
 
     /// The first sealed segment at or after the cursor.
-    fn next_segment(&self, cursor: &Cursor) -> Option<(Arc<Group>, SegmentInfo)> {
+    fn next_segment(&self, cursor: &ScrubCursor) -> Option<(Arc<Group>, SegmentInfo)> {
         self.all()
             .into_iter()
             .filter(|group| group.id() >= cursor.group)
@@ -241,7 +243,7 @@ impl Groups {
 
     async fn scrub_segment(&self, group: &Arc<Group>, segment: &SegmentInfo, rate: u64) {
         if let Some(digest) = self.check_segment(group, segment.base_offset, rate).await {
-            self.compare(group, &[digest]).await;
+            self.compare_with_replicas(group, &[digest]).await;
         }
     }
 
@@ -260,16 +262,16 @@ impl Groups {
         let check = offloaded(self.io(), move || {
             // Stop if the segment is deleted: its file uses disk space for as long as it is open.
             let is_wanted = || still.load(Ordering::Relaxed) && journal.has_segment(base);
-            let mut pace = |bytes| pause_while(is_wanted, &offload, time_for(bytes, rate));
+            let mut pace = |bytes| sleep_while(is_wanted, &offload, time_at_rate(bytes, rate));
             journal.check_segment(base, &mut pace)
         })
         .await;
         drop(wanted);
         match check {
             Ok(Ok(checked)) => {
-                self.repairs.scrubbed(checked.bytes);
+                self.repair_stats.record_scrub(checked.bytes);
                 if checked.digest.is_none() {
-                    self.repairs.found();
+                    self.repair_stats.record_damage_found();
                 }
                 return checked.digest;
             }
@@ -297,10 +299,10 @@ mod tests {
             bytes_per_second: 16 << 20,
             interval: Duration::from_secs(1000),
         };
-        assert_eq!(rate(0, &config), MIN_RATE);
-        assert_eq!(rate(800 << 20, &config), 1 << 20);
-        assert_eq!(rate(u64::MAX, &config), 16 << 20);
-        assert_eq!(time_for(1 << 20, 1 << 20), Duration::from_secs(1));
+        assert_eq!(scrub_bytes_per_second(0, &config), MIN_BYTES_PER_SECOND);
+        assert_eq!(scrub_bytes_per_second(800 << 20, &config), 1 << 20);
+        assert_eq!(scrub_bytes_per_second(u64::MAX, &config), 16 << 20);
+        assert_eq!(time_at_rate(1 << 20, 1 << 20), Duration::from_secs(1));
     }
 
     /// Notes how long it was asked to wait, and who waits goes away after a while.
@@ -325,20 +327,20 @@ mod tests {
         let waits = Arc::new(Waits(AtomicU64::new(0), Arc::downgrade(&wanted.0)));
         let offload: Arc<dyn Offload> = waits.clone();
         let is_wanted = || wanted.0.load(Ordering::Relaxed);
-        assert!(pause_while(is_wanted, &offload, Duration::from_millis(999)));
+        assert!(sleep_while(is_wanted, &offload, Duration::from_millis(999)));
         assert_eq!(waits.0.load(Ordering::Relaxed), 999);
-        assert!(!pause_while(is_wanted, &offload, Duration::from_secs(250)));
+        assert!(!sleep_while(is_wanted, &offload, Duration::from_secs(250)));
         assert!(waits.0.load(Ordering::Relaxed) < 1100);
     }
 
     #[test]
     fn the_place_survives_in_bytes() {
-        let cursor = Cursor {
+        let cursor = ScrubCursor {
             group: 7,
             offset: 1 << 40,
             round_began_us: 99,
         };
-        assert_eq!(Cursor::decode(&cursor.encode()), Some(cursor));
-        assert_eq!(Cursor::decode(&[1, 2, 3]), None);
+        assert_eq!(ScrubCursor::decode(&cursor.encode()), Some(cursor));
+        assert_eq!(ScrubCursor::decode(&[1, 2, 3]), None);
     }
 }

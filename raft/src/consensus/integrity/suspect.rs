@@ -28,14 +28,14 @@ use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use parking_lot::Mutex;
 
-use super::fitness::Unfit;
-use crate::consensus::asking::ask_group_state;
+use super::eligibility::IneligibleReason;
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
+use crate::consensus::peer_query::ask_group_state;
 use crate::disk::{Io, offloaded, read_if_there, replace_file};
 use crate::journal::LogPos;
 
-const MARKER: &str = "suspect";
+const MARKER_FILE_NAME: &str = "suspect";
 
 imprint_proto::envelope! {
     /// The contents of the `suspect` marker file.
@@ -60,9 +60,9 @@ imprint_proto::envelope! {
 
 /// The log end that a suspect replica must reach before it is trusted again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Tail {
+struct RecoveryTarget {
     end_offset: u64,
-    end: LogPos,
+    last_entry: LogPos,
     /// A majority of voters is suspect, so this replica votes and campaigns anyway.
     may_vote: bool,
 }
@@ -74,73 +74,80 @@ const UNKNOWN_POSITION: LogPos = LogPos {
 };
 
 /// This node's suspect replicas, mirrored in the marker file.
-pub(crate) struct Suspects {
+pub(crate) struct SuspectReplicas {
     path: PathBuf,
-    failed: String,
-    tails: Mutex<BTreeMap<u64, Tail>>,
+    failure_description: String,
+    recovery_targets: Mutex<BTreeMap<u64, RecoveryTarget>>,
     /// The log ends recorded after disk failures in this run. Locked while the marker is written, because several files may
     /// fail at once.
-    failed_this_run: Mutex<BTreeMap<u64, SuspectTail>>,
+    log_ends_at_failure: Mutex<BTreeMap<u64, SuspectTail>>,
 }
 
-impl Suspects {
+impl SuspectReplicas {
     /// Loads the marker that the previous run left. If it is unreadable, every Raft group that `all` returns is suspect.
     pub(crate) fn load(io: &Io, data_dir: &Path, all: impl Fn() -> Vec<u64>) -> Self {
-        let path = data_dir.join(MARKER);
-        let (failed, tails) = match read(io, &path) {
+        let path = data_dir.join(MARKER_FILE_NAME);
+        let (failed, tails) = match read_marker_file(io, &path) {
             Ok(None) => (String::new(), BTreeMap::new()),
             Ok(Some(record)) => {
                 tracing::warn!(failed = %record.failed, groups = record.groups.len(), "replicas may have lost their log tails: they neither vote nor campaign until they have caught up");
-                let tails = record.groups.iter().map(tail_of);
+                let tails = record.groups.iter().map(target_from_record);
                 (record.failed.clone(), tails.collect())
             }
             Err(error) => {
                 tracing::warn!(path = %path.display(), %error, "the marker of a failed disk can't be read: every group is suspect");
-                let tails = all().into_iter().map(|group| (group, Tail::UNKNOWN));
+                let tails = all()
+                    .into_iter()
+                    .map(|group| (group, RecoveryTarget::UNKNOWN));
                 (error.to_string(), tails.collect())
             }
         };
         Self {
             path,
-            failed,
-            tails: Mutex::new(tails),
-            failed_this_run: Mutex::default(),
+            failure_description: failed,
+            recovery_targets: Mutex::new(tails),
+            log_ends_at_failure: Mutex::default(),
         }
     }
 
     /// Whether the replica is suspect, even if it has been allowed to vote again.
-    pub(crate) fn has(&self, group: u64) -> bool {
-        self.tails.lock().contains_key(&group)
+    pub(crate) fn is_suspect(&self, group: u64) -> bool {
+        self.recovery_targets.lock().contains_key(&group)
     }
 
-    fn get(&self, group: u64) -> Option<Tail> {
-        self.tails.lock().get(&group).copied()
+    fn recovery_target(&self, group: u64) -> Option<RecoveryTarget> {
+        self.recovery_targets.lock().get(&group).copied()
     }
 
     /// Durably marks a replica as suspect before its log is reset. It stays suspect until its log reaches `end_offset`.
     /// Blocks.
-    pub(crate) fn mark_reset(&self, io: &Io, group: u64, end_offset: u64) -> io::Result<()> {
+    pub(crate) fn mark_suspect_before_reset(
+        &self,
+        io: &Io,
+        group: u64,
+        end_offset: u64,
+    ) -> io::Result<()> {
         // The term and index of the log end are unknown, so only the offset counts.
-        let tail = Tail {
+        let tail = RecoveryTarget {
             end_offset,
-            end: UNKNOWN_POSITION,
+            last_entry: UNKNOWN_POSITION,
             may_vote: false,
         };
         let all = {
-            let mut tails = self.tails.lock();
+            let mut tails = self.recovery_targets.lock();
             tails.insert(group, tail);
-            let all = tails.iter().map(|(group, tail)| tail.to_wire(*group));
+            let all = tails.iter().map(|(group, tail)| tail.to_record(*group));
             all.collect()
         };
-        let failed = match self.failed.is_empty() {
+        let failed = match self.failure_description.is_empty() {
             true => "a damaged log was reset".to_owned(),
-            false => self.failed.clone(),
+            false => self.failure_description.clone(),
         };
-        write(io, &self.path, failed, all)
+        write_marker_file(io, &self.path, failed, all)
     }
 
     fn allow_voting(&self, group: u64) {
-        if let Some(tail) = self.tails.lock().get_mut(&group) {
+        if let Some(tail) = self.recovery_targets.lock().get_mut(&group) {
             tail.may_vote = true;
         }
     }
@@ -148,11 +155,11 @@ impl Suspects {
     /// Removes a replica from the marker, and deletes the marker if none is left. Blocks.
     fn clear(&self, io: &Io, group: u64) -> io::Result<()> {
         let left: Vec<SuspectTail> = {
-            let mut tails = self.tails.lock();
+            let mut tails = self.recovery_targets.lock();
             tails.remove(&group);
             tails
                 .iter()
-                .map(|(group, tail)| tail.to_wire(*group))
+                .map(|(group, tail)| tail.to_record(*group))
                 .collect()
         };
         if left.is_empty() {
@@ -161,50 +168,50 @@ impl Suspects {
             }
             return Ok(());
         }
-        write(io, &self.path, self.failed.clone(), left)
+        write_marker_file(io, &self.path, self.failure_description.clone(), left)
     }
 }
 
-impl Tail {
+impl RecoveryTarget {
     /// The log end of every replica when the marker is unreadable.
-    const UNKNOWN: Tail = Tail {
+    const UNKNOWN: RecoveryTarget = RecoveryTarget {
         end_offset: u64::MAX,
-        end: UNKNOWN_POSITION,
+        last_entry: UNKNOWN_POSITION,
         may_vote: false,
     };
 
-    fn or_later(self, other: Tail) -> Tail {
-        Tail {
+    fn max(self, other: RecoveryTarget) -> RecoveryTarget {
+        RecoveryTarget {
             end_offset: self.end_offset.max(other.end_offset),
-            end: self.end.max(other.end),
+            last_entry: self.last_entry.max(other.last_entry),
             may_vote: false,
         }
     }
 
-    fn to_wire(self, group: u64) -> SuspectTail {
+    fn to_record(self, group: u64) -> SuspectTail {
         SuspectTail {
             group,
             end_offset: self.end_offset,
-            end_term: self.end.term,
-            end_index: self.end.index,
+            end_term: self.last_entry.term,
+            end_index: self.last_entry.index,
         }
     }
 }
 
-fn tail_of(wire: &SuspectTail) -> (u64, Tail) {
+fn target_from_record(wire: &SuspectTail) -> (u64, RecoveryTarget) {
     let end = LogPos {
         term: wire.end_term,
         index: wire.end_index,
     };
-    let tail = Tail {
+    let tail = RecoveryTarget {
         end_offset: wire.end_offset,
-        end,
+        last_entry: end,
         may_vote: false,
     };
     (wire.group, tail)
 }
 
-fn read(io: &Io, path: &Path) -> io::Result<Option<SuspectRecord>> {
+fn read_marker_file(io: &Io, path: &Path) -> io::Result<Option<SuspectRecord>> {
     let Some(bytes) = read_if_there(io.disk.as_ref(), path)? else {
         return Ok(None);
     };
@@ -213,7 +220,12 @@ fn read(io: &Io, path: &Path) -> io::Result<Option<SuspectRecord>> {
     Ok(Some(record))
 }
 
-fn write(io: &Io, path: &Path, failed: String, groups: Vec<SuspectTail>) -> io::Result<()> {
+fn write_marker_file(
+    io: &Io,
+    path: &Path,
+    failed: String,
+    groups: Vec<SuspectTail>,
+) -> io::Result<()> {
     let bytes = envelope::encode_checked(&SuspectRecord { failed, groups });
     replace_file(io.disk.as_ref(), path, &[&bytes])
 }
@@ -226,68 +238,77 @@ impl Groups {
             .all()
             .into_iter()
             .filter(|open| group.is_none_or(|group| open.id == group));
-        let mut named = self.suspects.failed_this_run.lock();
+        let mut named = self.suspect_replicas.log_ends_at_failure.lock();
         if named.is_empty() {
-            let before = self.suspects.tails.lock();
-            named.extend(before.iter().map(|(g, tail)| (*g, tail.to_wire(*g))));
+            let before = self.suspect_replicas.recovery_targets.lock();
+            named.extend(before.iter().map(|(g, tail)| (*g, tail.to_record(*g))));
         }
         for open in concerned {
-            let now = Tail {
+            let now = RecoveryTarget {
                 end_offset: open.journal.next_offset(),
-                end: open.journal.last().unwrap_or_default(),
+                last_entry: open.journal.last().unwrap_or_default(),
                 may_vote: false,
             };
             // A replica that is still suspect from an earlier failure must also reach that earlier log end.
-            let before = self.suspects.get(open.id);
-            let tail = before.map_or(now, |before| before.or_later(now));
-            named.insert(open.id, tail.to_wire(open.id));
+            let before = self.suspect_replicas.recovery_target(open.id);
+            let tail = before.map_or(now, |before| before.max(now));
+            named.insert(open.id, tail.to_record(open.id));
         }
         let groups = named.values().cloned().collect();
-        if let Err(error) = write(&self.io, &self.suspects.path, failed.to_owned(), groups) {
+        if let Err(error) = write_marker_file(
+            &self.io,
+            &self.suspect_replicas.path,
+            failed.to_owned(),
+            groups,
+        ) {
             tracing::warn!(%error, "the marker of the failed disk could not be written");
         }
     }
 
     /// Stops a newly opened replica from voting and campaigning if it is suspect.
     pub(crate) fn restrict_if_suspect(&self, group: &Group) {
-        if self.suspects.has(group.id) {
-            group.set_unfit(Unfit::Suspect, true);
+        if self.suspect_replicas.is_suspect(group.id) {
+            group.set_ineligible(IneligibleReason::MayHaveLostEntries, true);
         }
     }
 
     /// Trusts the suspect replicas that have caught up, and lets one vote again if most of its voters are suspect. Called
     /// periodically.
-    pub(crate) async fn check_suspects(&self) {
+    pub(crate) async fn review_suspect_replicas(&self) {
         for group in self.all() {
-            let Some(tail) = self.suspects.get(group.id) else {
+            let Some(tail) = self.suspect_replicas.recovery_target(group.id) else {
                 continue;
             };
             if group.has_recovered(tail) {
-                self.trust(&group).await;
-            } else if !tail.may_vote && self.most_are_suspect(&group).await {
+                self.clear_suspect(&group).await;
+            } else if !tail.may_vote && self.majority_is_suspect(&group).await {
                 tracing::warn!(
                     group = group.id,
                     "most replicas are suspect: the longest log may lead"
                 );
-                self.suspects.allow_voting(group.id);
-                group.set_unfit(Unfit::Suspect, false);
+                self.suspect_replicas.allow_voting(group.id);
+                group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
             }
         }
     }
 
-    async fn trust(&self, group: &Group) {
-        let (io, suspects, id) = (self.io.clone(), Arc::clone(&self.suspects), group.id);
+    async fn clear_suspect(&self, group: &Group) {
+        let (io, suspects, id) = (
+            self.io.clone(),
+            Arc::clone(&self.suspect_replicas),
+            group.id,
+        );
         let cleared = offloaded(&self.io, move || suspects.clear(&io, id)).await;
         if let Err(error) = cleared.and_then(|done| done) {
             // The replica will be suspect again after the next start, which only costs time.
             tracing::warn!(%error, "the marker of the failed disk could not be changed");
         }
-        group.set_unfit(Unfit::Suspect, false);
+        group.set_ineligible(IneligibleReason::MayHaveLostEntries, false);
         tracing::info!(group = id, "the suspect replica has caught up");
     }
 
     /// Whether most voters are suspect; in a joint configuration, most of either set.
-    async fn most_are_suspect(&self, group: &Group) -> bool {
+    async fn majority_is_suspect(&self, group: &Group) -> bool {
         let configs = group.with_metrics(|m| m.membership_config.get_joint_config().clone());
         let asks = group
             .members()
@@ -316,13 +337,13 @@ impl Groups {
 impl Group {
     /// Whether this replica has recovered: it has applied and synced either its log up to `tail` or an entry of a later term.
     /// If `tail` is unknown, it must lead or have caught up with a leader.
-    fn has_recovered(&self, tail: Tail) -> bool {
+    fn has_recovered(&self, tail: RecoveryTarget) -> bool {
         let metrics = self.raft.metrics();
         let m = metrics.borrow_watched();
         let Some(applied) = m.last_applied else {
             return false;
         };
-        if tail.end_offset == Tail::UNKNOWN.end_offset {
+        if tail.end_offset == RecoveryTarget::UNKNOWN.end_offset {
             return m.state == ServerState::Leader || self.has_been_up_to_date(&m);
         }
         let applied = crate::consensus::types::log_pos(&applied);
@@ -331,6 +352,7 @@ impl Group {
             .synced()
             .is_some_and(|synced| synced >= applied);
         let as_long = self.journal.next_offset() >= tail.end_offset;
-        held && (applied.term > tail.end.term || (applied.index >= tail.end.index && as_long))
+        held && (applied.term > tail.last_entry.term
+            || (applied.index >= tail.last_entry.index && as_long))
     }
 }

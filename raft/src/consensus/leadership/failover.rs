@@ -19,11 +19,11 @@ use crate::consensus::types::{TypeConfig, Vote};
 use crate::consensus::{Group, Groups};
 
 /// Each candidate's time slot in the first round, excluding round trips: enough to sync a vote. It grows each round.
-const FIRST_SLOT: Duration = Duration::from_millis(20);
+const INITIAL_CAMPAIGN_SLOT: Duration = Duration::from_millis(20);
 
-/// Elections start in waves of this many, [`WAVE_INTERVAL`] apart.
-const WAVE: usize = 16;
-const WAVE_INTERVAL: Duration = Duration::from_millis(40);
+/// Elections start in waves of this many, [`ELECTION_BATCH_INTERVAL`] apart.
+const ELECTIONS_PER_BATCH: usize = 16;
+const ELECTION_BATCH_INTERVAL: Duration = Duration::from_millis(40);
 
 impl Groups {
     /// Starts an election in every group that `node` leads.
@@ -35,8 +35,8 @@ impl Groups {
         led.retain(|(_, group)| group.leader() == Some(node));
         led.sort_by_cached_key(|(_, group)| group.id != 0 && group.is_asleep());
         for (position, (vote, group)) in led.into_iter().enumerate() {
-            let delay = WAVE_INTERVAL * (position / WAVE) as u32;
-            group.suspect_leader(delay);
+            let delay = ELECTION_BATCH_INTERVAL * (position / ELECTIONS_PER_BATCH) as u32;
+            group.assume_leader_failed(delay);
             tokio::spawn(group.replace_leader(vote, delay));
         }
     }
@@ -58,7 +58,7 @@ impl Group {
         };
         let begun = Instant::now();
         let (mut term, mut next_campaign) = (old.leader_id.term, begun);
-        while begun.elapsed() < self.lease() {
+        while begun.elapsed() < self.lease_duration() {
             if before > 0 {
                 sleep(turn * before).await;
             }
@@ -67,12 +67,14 @@ impl Group {
                 return;
             };
             let current = vote.leader_id.term;
-            if (vote.committed && vote != old) || self.healthy_leader_vote(self.replica).is_some() {
+            if (vote.committed && vote != old)
+                || self.vote_if_leader_healthy(self.replica).is_some()
+            {
                 return;
             }
             if current != term {
                 // An election is in progress: it gets time to finish before it counts as a split vote.
-                (term, next_campaign) = (current, Instant::now() + self.lease() / 4);
+                (term, next_campaign) = (current, Instant::now() + self.lease_duration() / 4);
             }
             let is_due = Instant::now() >= next_campaign && self.may_lead();
             if is_due && self.raft.trigger().elect(true).await.is_err() {
@@ -96,7 +98,7 @@ impl Group {
             (answer.last_log_id, self.replica) > (rival.last_log_id, candidate.voted_for);
         let is_needed = self.with_metrics(|m| {
             let voters = || m.membership_config.membership().voter_ids();
-            let others = voters().filter(|id| *id != self.replica && self.reaches(m, *id));
+            let others = voters().filter(|id| *id != self.replica && self.is_reachable(m, *id));
             // With more voters reachable, the rival may be winning with their votes, and a new term would depose it.
             others.count() == 1
         });
@@ -121,7 +123,7 @@ impl Group {
         let round_trips = voters
             .iter()
             .filter_map(|(_, node, _)| self.peers.round_trip(*node));
-        let turn = FIRST_SLOT + round_trips.max().unwrap_or_default() * 2;
+        let turn = INITIAL_CAMPAIGN_SLOT + round_trips.max().unwrap_or_default() * 2;
         Some((before as u32, voters.len() as u32, turn))
     }
 }

@@ -18,26 +18,31 @@ use super::Metrics;
 use crate::consensus::{Group, Groups};
 
 /// A node is crowded while it leads more than this many Raft groups that are awake.
-const CROWDED_ABOVE: usize = 32;
+const MANY_AWAKE_LEADERS: usize = 32;
 
 impl Groups {
     /// Whether heartbeats at the configured interval would take a noticeable share of a core.
-    pub(crate) fn is_crowded(&self) -> bool {
-        let open = self.open.read();
+    pub(crate) fn leads_many_awake_groups(&self) -> bool {
+        let open = self.open_replicas.read();
         let mut led = open
             .values()
             .filter(|group| !group.is_asleep() && group.is_leader());
-        led.nth(CROWDED_ABOVE).is_some()
+        led.nth(MANY_AWAKE_LEADERS).is_some()
     }
 
     /// Sends a heartbeat in each awake group that this node leads and whose followers have not answered recently, and resumes
     /// the election timers of woken replicas. Called once per heartbeat interval.
     pub(crate) fn send_heartbeats(&self) {
-        let recently = match self.is_crowded() {
+        let recently = match self.leads_many_awake_groups() {
             true => self.config.election_timeout_max / 4,
             false => self.config.heartbeat_interval / 2,
         };
-        for group in self.open.read().values().filter(|group| !group.is_asleep()) {
+        for group in self
+            .open_replicas
+            .read()
+            .values()
+            .filter(|group| !group.is_asleep())
+        {
             group.resume_election_timer();
             if !group.was_acknowledged_within(recently) {
                 group.send_heartbeat();
@@ -54,21 +59,21 @@ impl Group {
                 && m.heartbeat.iter().flatten().all(|(id, sent)| {
                     *id == self.replica
                         || sent.is_some_and(|sent| sent.elapsed() < age)
-                        || !self.reaches(m, *id)
+                        || !self.is_reachable(m, *id)
                 })
         })
     }
 
     /// Sends a heartbeat if this replica is a leader that reaches a quorum. Never waits.
     pub(crate) fn send_heartbeat(&self) {
-        if self.is_leader() && !self.is_cut_off() {
+        if self.is_leader() && !self.is_isolated_leader() {
             // A core that has stopped, or whose queue is full, must not hold up the other groups.
             let _ = tokio::task::unconstrained(self.raft.trigger().heartbeat()).now_or_never();
         }
     }
 
     /// Whether this is a leader that gets neither acknowledgements nor ping replies from a quorum.
-    pub(crate) fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_isolated_leader(&self) -> bool {
         self.with_metrics(|m| {
             m.state == ServerState::Leader && !self.has_lease(m) && !self.reaches_quorum(m)
         })
@@ -78,7 +83,7 @@ impl Group {
     pub(crate) fn reaches_quorum(&self, metrics: &Metrics) -> bool {
         let configs = metrics.membership_config.membership().get_joint_config();
         configs.iter().all(|voters| {
-            let reached = voters.iter().filter(|id| self.reaches(metrics, **id));
+            let reached = voters.iter().filter(|id| self.is_reachable(metrics, **id));
             reached.count() * 2 > voters.len()
         })
     }
@@ -88,14 +93,14 @@ impl Group {
     pub(crate) fn has_lease(&self, metrics: &Metrics) -> bool {
         let alone = metrics.membership_config.membership().voter_ids().count() == 1;
         let acked = metrics.last_quorum_acked;
-        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease() * 3 / 4)
+        alone || acked.is_some_and(|acked| acked.elapsed() < self.lease_duration() * 3 / 4)
     }
 
     /// Sends a heartbeat and waits for a quorum to acknowledge it; openraft rejects proposals without that lease. False on
     /// timeout, or if this replica no longer leads or reaches a quorum.
     pub(crate) async fn renew_lease(&self, deadline: Instant) -> bool {
         self.send_heartbeat();
-        let deadline = deadline.min(Instant::now() + self.lease());
+        let deadline = deadline.min(Instant::now() + self.lease_duration());
         self.wait_for_metrics(deadline, |m| match m.state {
             ServerState::Leader if self.has_lease(m) => Some(true),
             ServerState::Leader if self.reaches_quorum(m) => None,

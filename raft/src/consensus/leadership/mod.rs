@@ -20,15 +20,15 @@ use tokio::time::{Instant, timeout_at};
 use super::group::Group;
 use super::types::TypeConfig;
 
-pub(crate) use campaigns::PRE_VOTES_IN_FLIGHT;
+pub(crate) use campaigns::MAX_PRE_VOTES_IN_FLIGHT;
 pub use progress::ReplicationProgress;
-pub(crate) use sleep::Sleep;
+pub(crate) use sleep::Quiescence;
 
 pub(super) type Metrics = RaftMetrics<TypeConfig>;
 
 impl Group {
     /// openraft's leader lease: for this long after hearing from the leader, a follower votes for nobody else.
-    pub(super) fn lease(&self) -> Duration {
+    pub(super) fn lease_duration(&self) -> Duration {
         Duration::from_millis(self.raft.config().election_timeout_max)
     }
 
@@ -54,7 +54,7 @@ impl Group {
     }
 
     /// Whether a member is this replica, or on a node that answers pings.
-    pub(super) fn reaches(&self, metrics: &Metrics, replica: u64) -> bool {
+    pub(super) fn is_reachable(&self, metrics: &Metrics, replica: u64) -> bool {
         let node = metrics.membership_config.membership().get_node(&replica);
         replica == self.replica
             || node.is_some_and(|node| self.peers.is_alive(NodeId(node.node_id)))

@@ -11,20 +11,20 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::consensus::Group;
-use crate::consensus::asking::ask_group_state;
+use crate::consensus::peer_query::ask_group_state;
 use crate::consensus::types::{TypeConfig, Vote};
 
 /// A replica's quiescence state. openraft's timer ticks are switched only under this lock, and run only in [`Phase::Awake`].
 #[derive(Debug)]
-pub(crate) struct Sleep(Mutex<State>);
+pub(crate) struct Quiescence(Mutex<QuiescenceState>);
 
 #[derive(Debug)]
-struct State {
+struct QuiescenceState {
     phase: Phase,
     /// When the replica last had a write, a linearizable read or a vote request.
-    active: Instant,
+    last_active_at: Instant,
     /// When the leader was last heard from, or assumed alive on waking. `None` at first and once the leader is suspected.
-    leader_seen: Option<Instant>,
+    leader_seen_at: Option<Instant>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -39,12 +39,12 @@ enum Phase {
     },
 }
 
-impl Sleep {
+impl Quiescence {
     pub(crate) fn new() -> Self {
-        Sleep(Mutex::new(State {
+        Quiescence(Mutex::new(QuiescenceState {
             phase: Phase::Awake,
-            active: Instant::now(),
-            leader_seen: None,
+            last_active_at: Instant::now(),
+            leader_seen_at: None,
         }))
     }
 
@@ -53,15 +53,15 @@ impl Sleep {
     }
 
     pub(crate) fn idle_for(&self) -> Duration {
-        self.0.lock().active.elapsed()
+        self.0.lock().last_active_at.elapsed()
     }
 }
 
 impl Group {
     /// Quiesces the replica unless it was active within `idle`.
-    pub(crate) fn fall_asleep(&self, idle: Duration) {
-        let mut state = self.sleep.0.lock();
-        if state.active.elapsed() >= idle {
+    pub(crate) fn quiesce_if_idle(&self, idle: Duration) {
+        let mut state = self.quiescence.0.lock();
+        if state.last_active_at.elapsed() >= idle {
             state.phase = Phase::Asleep {
                 since: Instant::now(),
             };
@@ -72,12 +72,12 @@ impl Group {
     /// Records activity; true if that woke the replica.
     pub(crate) fn wake(&self) -> bool {
         let now = Instant::now();
-        let mut state = self.sleep.0.lock();
-        state.active = now;
+        let mut state = self.quiescence.0.lock();
+        state.last_active_at = now;
         let slept = matches!(state.phase, Phase::Asleep { .. });
         if slept {
             state.phase = Phase::Waking { since: now };
-            state.leader_seen = Some(now);
+            state.leader_seen_at = Some(now);
         }
         slept
     }
@@ -88,12 +88,11 @@ impl Group {
         let (vote, applied) = self.with_metrics(|m| (m.vote, m.last_applied));
         let is_news =
             !request.entries.is_empty() || request.vote != vote || request.leader_commit > applied;
-        let mut state = self.sleep.0.lock();
+        let mut state = self.quiescence.0.lock();
         if request.vote >= vote {
-            state.leader_seen = Some(Instant::now());
+            state.leader_seen_at = Some(Instant::now());
         }
-        let slept_long =
-            matches!(state.phase, Phase::Asleep { since } if since.elapsed() >= self.lease());
+        let slept_long = matches!(state.phase, Phase::Asleep { since } if since.elapsed() >= self.lease_duration());
         drop(state);
         if is_news || slept_long {
             self.wake();
@@ -113,48 +112,51 @@ impl Group {
 
     /// Returns the current vote if the leader seems healthy, in which case `candidate` is refused a pre-vote. This replaces
     /// openraft's lease where sleep has expired it, or a false suspicion has disabled it for the rest of the term.
-    pub(crate) fn healthy_leader_vote(&self, candidate: u64) -> Option<Vote> {
-        let seen = self.sleep.0.lock().leader_seen?;
+    pub(crate) fn vote_if_leader_healthy(&self, candidate: u64) -> Option<Vote> {
+        let seen = self.quiescence.0.lock().leader_seen_at?;
         self.with_metrics(|m| {
             let leader = m.current_leader?;
-            let healthy = seen.elapsed() < self.lease() && self.reaches(m, leader);
+            let healthy = seen.elapsed() < self.lease_duration() && self.is_reachable(m, leader);
             (healthy && leader != candidate).then_some(m.vote)
         })
     }
 
     /// Wakes the replica and stops refusing pre-votes on the leader's behalf. The election timer stays off for `delay` plus
     /// one lease, while failover runs the election.
-    pub(super) fn suspect_leader(&self, delay: Duration) {
-        let mut state = self.sleep.0.lock();
+    pub(super) fn assume_leader_failed(&self, delay: Duration) {
+        let mut state = self.quiescence.0.lock();
         let now = Instant::now();
-        *state = State {
+        *state = QuiescenceState {
             phase: Phase::Waking { since: now + delay },
-            active: now,
-            leader_seen: None,
+            last_active_at: now,
+            leader_seen_at: None,
         };
         self.raft.runtime_config().tick(false);
     }
 
     /// Whether this replica is awake, does not lead, and has had no sign of a leader for a lease.
     pub(super) fn awaits_election(&self) -> bool {
-        let State {
-            phase, leader_seen, ..
-        } = *self.sleep.0.lock();
+        let QuiescenceState {
+            phase,
+            leader_seen_at: leader_seen,
+            ..
+        } = *self.quiescence.0.lock();
         matches!(phase, Phase::Awake)
-            && leader_seen.is_none_or(|seen| seen.elapsed() >= self.lease())
+            && leader_seen.is_none_or(|seen| seen.elapsed() >= self.lease_duration())
             && !self.is_leader()
     }
 
     pub(super) fn set_election_timer(&self, runs: bool) {
-        let state = self.sleep.0.lock();
+        let state = self.quiescence.0.lock();
         if matches!(state.phase, Phase::Awake) {
             self.raft.runtime_config().tick(runs);
         }
     }
 
     pub(super) fn resume_election_timer(&self) {
-        let mut state = self.sleep.0.lock();
-        if matches!(state.phase, Phase::Waking { since } if since.elapsed() >= self.lease()) {
+        let mut state = self.quiescence.0.lock();
+        if matches!(state.phase, Phase::Waking { since } if since.elapsed() >= self.lease_duration())
+        {
             state.phase = Phase::Awake;
             self.raft.runtime_config().tick(true);
         }

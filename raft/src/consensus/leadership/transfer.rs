@@ -11,8 +11,8 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 
-use crate::consensus::asking::ask_group_state;
 use crate::consensus::group::{Group, GroupRaft};
+use crate::consensus::peer_query::ask_group_state;
 use crate::consensus::types::Vote;
 
 impl Group {
@@ -28,32 +28,33 @@ impl Group {
             return self.is_leader();
         }
         self.wake();
-        let (fit, caught_up) = tokio::join!(self.may_lead_on(node), self.catches_up(target));
+        let (fit, caught_up) =
+            tokio::join!(self.can_transfer_to(node), self.wait_for_catch_up(target));
         let term = self.epoch();
         if !fit || !caught_up || self.raft.trigger().transfer_leader(target).await.is_err() {
             return false;
         }
-        tokio::spawn(end_failed_transfer(
+        tokio::spawn(step_down_if_transfer_stalls(
             self.raft.clone(),
             self.id,
             Vote::new(term + 1, target),
-            self.lease(),
+            self.lease_duration(),
         ));
         true
     }
 
-    async fn may_lead_on(&self, node: NodeId) -> bool {
+    async fn can_transfer_to(&self, node: NodeId) -> bool {
         let state = ask_group_state(&self.peers, node, vec![self.id]).await;
         state.is_some_and(|state| state.unfit.is_empty())
     }
 
     /// Waits up to one lease for `target` to reach the current commit index. The target itself waits for the entries in
     /// flight.
-    async fn catches_up(&self, target: u64) -> bool {
+    async fn wait_for_catch_up(&self, target: u64) -> bool {
         let committed = self.with_metrics(|m| m.cluster_committed);
         // If the core has stopped, the wait below returns false.
         let _ = self.raft.trigger().reset_backoff([target]).await;
-        self.wait_for_metrics(Instant::now() + self.lease(), |m| {
+        self.wait_for_metrics(Instant::now() + self.lease_duration(), |m| {
             match m.replication.as_ref().and_then(|all| all.get(&target)) {
                 Some(matched) => (matched.is_some() && *matched >= committed).then_some(true),
                 None => Some(false),
@@ -65,7 +66,7 @@ impl Group {
 
 /// If the transfer has not completed within `timeout`, steps down by granting the target a vote that it never requested. An
 /// ordinary election follows, which this replica may win.
-async fn end_failed_transfer(raft: GroupRaft, group: u64, vote: Vote, timeout: Duration) {
+async fn step_down_if_transfer_stalls(raft: GroupRaft, group: u64, vote: Vote, timeout: Duration) {
     let wait = raft.wait(Some(timeout));
     let over = wait.metrics(
         |m| m.state != ServerState::Leader || m.current_term >= vote.leader_id.term,

@@ -16,14 +16,14 @@ use openraft::errors::InitializeError;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use crate::consensus::asking::ask_group_state;
 use crate::consensus::group::Group;
+use crate::consensus::peer_query::ask_group_state;
 use crate::consensus::types::ReplicaNode;
 use crate::rpc::PeerTable;
 
-/// The delay between two polls of the other members. Doubles up to [`ASK_INTERVAL_MAX`].
-const ASK_INTERVAL: Duration = Duration::from_millis(5);
-const ASK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// The delay between two polls of the other members. Doubles up to [`POLL_INTERVAL_MAX`].
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 /// The most new Raft groups that await their first leader at once on a node. Each counts for at most [`BOOTSTRAP_SLOT_TIMEOUT`].
 const MAX_BOOTSTRAPS: usize = 32;
@@ -38,7 +38,7 @@ impl BootstrapLimit {
     }
 
     /// Waits while too many new Raft groups have no leader. A replica with a log does not wait.
-    pub(crate) async fn admit(&self, group: &Arc<Group>) {
+    pub(crate) async fn wait_for_slot(&self, group: &Arc<Group>) {
         if group.journal.last().is_some() {
             return;
         }
@@ -64,15 +64,15 @@ impl Bootstrap {
     /// Sleeps for `delay`, waits until a majority of the members are open, then writes the initial membership unless another
     /// member already has.
     pub(crate) async fn run(self, delay: Duration) {
-        let mut interval = ASK_INTERVAL;
+        let mut interval = POLL_INTERVAL;
         tokio::time::sleep(delay).await;
         while !self.is_done().await {
-            if self.majority_open().await {
+            if self.is_open_on_majority().await {
                 self.initialize().await;
                 return;
             }
             tokio::time::sleep(interval).await;
-            interval = (interval * 2).min(ASK_INTERVAL_MAX);
+            interval = (interval * 2).min(POLL_INTERVAL_MAX);
         }
     }
 
@@ -81,7 +81,7 @@ impl Bootstrap {
         self.group.raft().is_initialized().await.unwrap_or(true)
     }
 
-    async fn majority_open(&self) -> bool {
+    async fn is_open_on_majority(&self) -> bool {
         let asks = self
             .members
             .values()

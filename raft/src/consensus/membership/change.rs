@@ -69,20 +69,20 @@ pub enum ReconfigureError {
 }
 
 #[derive(Debug, PartialEq)]
-enum Step {
+enum ReconfigureStep {
     /// Changes the learners, or leaves a joint configuration.
-    Append(Vec<ReplicaIds>),
+    AppendMembership(Vec<ReplicaIds>),
     /// Enters a joint configuration, for which the new voters must be in sync.
-    Promote(Vec<ReplicaIds>),
-    Transfer,
+    PromoteLearners(Vec<ReplicaIds>),
+    TransferLeadership,
 }
 
 /// The next step from `current` towards `goal`, or `None` if the goal is reached.
-fn next_step(current: &GroupMembership, goal: &Goal, leader: u64) -> Option<Step> {
+fn next_step(current: &GroupMembership, goal: &Goal, leader: u64) -> Option<ReconfigureStep> {
     let configs = current.get_joint_config();
     let target: ReplicaIds = goal.voters.iter().copied().collect();
     let Some(own) = configs.iter().rfind(|voters| voters.contains(&leader)) else {
-        return Some(Step::Transfer);
+        return Some(ReconfigureStep::TransferLeadership);
     };
     let members: ReplicaIds = current.nodes().map(|(id, _)| *id).collect();
     let wanted: ReplicaIds = current
@@ -90,18 +90,18 @@ fn next_step(current: &GroupMembership, goal: &Goal, leader: u64) -> Option<Step
         .chain(goal.members.keys().copied())
         .collect();
     if members != wanted {
-        Some(Step::Append(configs.clone()))
+        Some(ReconfigureStep::AppendMembership(configs.clone()))
     } else if !configs.contains(&target) {
-        Some(Step::Promote(vec![own.clone(), target]))
+        Some(ReconfigureStep::PromoteLearners(vec![own.clone(), target]))
     } else if !target.contains(&leader) {
-        Some(Step::Transfer)
+        Some(ReconfigureStep::TransferLeadership)
     } else {
-        (configs.len() > 1).then(|| Step::Append(vec![target]))
+        (configs.len() > 1).then(|| ReconfigureStep::AppendMembership(vec![target]))
     }
 }
 
 /// The membership with these voter sets and the goal's learners.
-fn with_configs(
+fn membership_with_voter_sets(
     current: &GroupMembership,
     goal: &Goal,
     configs: Vec<ReplicaIds>,
@@ -113,10 +113,10 @@ fn with_configs(
             nodes.insert(*id, node.clone());
         }
     }
-    GroupMembership::new(configs, nodes).map_err(refused)
+    GroupMembership::new(configs, nodes).map_err(refused_error)
 }
 
-fn refused(error: impl ToString) -> ReconfigureError {
+fn refused_error(error: impl ToString) -> ReconfigureError {
     ReconfigureError::Refused(error.to_string())
 }
 
@@ -156,7 +156,7 @@ impl Group {
         goal: &Goal,
     ) -> Result<Reconfigured, ReconfigureError> {
         loop {
-            let deadline = Instant::now() + self.lease() * 3;
+            let deadline = Instant::now() + self.lease_duration() * 3;
             let step = timeout_at(deadline, Box::pin(self.take_step(term, goal, deadline))).await;
             if let Some(outcome) = step.map_err(|_| ReconfigureError::NoQuorum)?? {
                 return Ok(outcome);
@@ -176,18 +176,21 @@ impl Group {
             .ok_or(ReconfigureError::NoQuorum)?;
         let configs = match next_step(current.membership(), goal, self.replica) {
             None => return Ok(Some(Reconfigured::Done)),
-            Some(Step::Transfer) => {
-                return self.hand_over(current.membership(), goal).await.map(Some);
+            Some(ReconfigureStep::TransferLeadership) => {
+                return self
+                    .transfer_to_goal_voter(current.membership(), goal)
+                    .await
+                    .map(Some);
             }
-            Some(Step::Append(configs)) => configs,
-            Some(Step::Promote(configs)) => {
+            Some(ReconfigureStep::AppendMembership(configs)) => configs,
+            Some(ReconfigureStep::PromoteLearners(configs)) => {
                 match self.lagging_voter(current.membership(), goal).await {
                     Some(node) => return Ok(Some(Reconfigured::WaitsFor(node))),
                     None => configs,
                 }
             }
         };
-        let next = with_configs(current.membership(), goal, configs)?;
+        let next = membership_with_voter_sets(current.membership(), goal, configs)?;
         tracing::info!(
             group = self.id,
             voters = ?next.get_joint_config(),
@@ -206,7 +209,7 @@ impl Group {
             .raft
             .append_membership(next, EntryPayload::Blank, unchanged)
             .await;
-        appended.map(|_| None).map_err(refused)
+        appended.map(|_| None).map_err(refused_error)
     }
 
     /// The last membership, if it is committed and a quorum confirms this leader in `term`.
@@ -234,21 +237,21 @@ impl Group {
             let matched = |id: &u64| m.replication.as_ref().and_then(|all| *all.get(id)?);
             let mut behind = goal.voters.clone();
             behind.retain(|id| {
-                *id != self.replica && (matched(id) < committed || !self.reaches(m, *id))
+                *id != self.replica && (matched(id) < committed || !self.is_reachable(m, *id))
             });
             let lacks_quorum = behind.len() * 2 >= goal.voters.len();
             behind
                 .into_iter()
                 .find(|id| lacks_quorum || !voters.contains(id))
         };
-        let patience = Instant::now() + self.lease() / 2;
+        let patience = Instant::now() + self.lease_duration() / 2;
         self.wait_for_metrics(patience, |m| lagging(m).is_none().then_some(true))
             .await;
         self.with_metrics(lagging)
             .map(|id| NodeId(goal.members[&id].node_id))
     }
 
-    async fn hand_over(
+    async fn transfer_to_goal_voter(
         &self,
         current: &GroupMembership,
         goal: &Goal,
@@ -285,8 +288,11 @@ mod tests {
     fn advance(current: &mut GroupMembership, goal: &Goal, leader: &mut u64) -> bool {
         match next_step(current, goal, *leader) {
             None => return false,
-            Some(Step::Transfer) => *leader = goal.voters[0],
-            Some(Step::Append(configs) | Step::Promote(configs)) => {
+            Some(ReconfigureStep::TransferLeadership) => *leader = goal.voters[0],
+            Some(
+                ReconfigureStep::AppendMembership(configs)
+                | ReconfigureStep::PromoteLearners(configs),
+            ) => {
                 assert!(
                     configs
                         .iter()
@@ -300,7 +306,7 @@ mod tests {
                         .all(|id| current.get_node(id).is_some()),
                     "a voter was a learner first"
                 );
-                *current = with_configs(current, goal, configs).expect("valid");
+                *current = membership_with_voter_sets(current, goal, configs).expect("valid");
             }
         }
         assert!(current.voter_ids().any(|id| id == *leader));

@@ -13,10 +13,10 @@ use imprint_proto::batch::{AdmittedBatch, StampedBatch, Ticket};
 use openraft::storage::RaftStateMachine;
 use tokio::sync::watch;
 
-use super::renewal::VolumeReplacement;
+use super::volume_replacement::VolumeReplacement;
 use crate::causes::with_causes;
-use crate::consensus::machine::{GroupMachine, Machine, SnapshotEvery};
-use crate::consensus::snapshot::{Owner, producer_tables};
+use crate::consensus::machine::{GroupMachine, Machine, SnapshotThreshold};
+use crate::consensus::snapshot::{SnapshotOwner, producer_tables};
 use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
 use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
 use crate::disk::{Io, remove_if_there};
@@ -30,7 +30,7 @@ use crate::statelog::StateLog;
 const TERMS_SKIPPED: u64 = 1_000;
 
 /// Read at a time.
-const SCAN_BYTES: u64 = 4 << 20;
+const SCAN_CHUNK_BYTES: u64 = 4 << 20;
 
 /// A replica that is open without Raft. Its methods block.
 #[derive(Debug)]
@@ -51,7 +51,7 @@ impl Survivor {
             ..JournalConfig::default()
         };
         let (dir, cluster) = (group_dir(data_dir, group), io.cluster());
-        let tables = || producer_tables(io.disk.as_ref(), &dir, Owner { group, cluster });
+        let tables = || producer_tables(io.disk.as_ref(), &dir, SnapshotOwner { group, cluster });
         let opened = Journal::open_with(
             io.clone(),
             dir.clone(),
@@ -85,7 +85,7 @@ impl Survivor {
 
     /// The timestamp of the last batch.
     pub fn last_stamp_us(&self) -> u64 {
-        self.0.last_stamp()
+        self.0.last_timestamp_us()
     }
 
     /// An offset at or before the first one with that timestamp.
@@ -107,7 +107,10 @@ impl Survivor {
         for segment in self.0.segments() {
             let mut at = offset.max(self.0.start_offset()).max(segment.base_offset);
             while at < segment.end_offset {
-                match self.0.read_stamped(at, segment.end_offset, SCAN_BYTES) {
+                match self
+                    .0
+                    .read_stamped(at, segment.end_offset, SCAN_CHUNK_BYTES)
+                {
                     Ok(read) if read.batches.is_empty() => break,
                     Ok(read) => {
                         read.batches.iter().for_each(&mut *visit);
@@ -125,7 +128,7 @@ impl Survivor {
 
     /// Completes an interrupted snapshot installation. A `machine` with state gets the whole log, committed or not.
     pub async fn replay(&self, machine: Box<dyn Machine>) -> io::Result<()> {
-        let never = SnapshotEvery {
+        let never = SnapshotThreshold {
             bytes: u64::MAX,
             entries: u64::MAX,
         };
@@ -137,7 +140,7 @@ impl Survivor {
             .0
             .map_or(0, |id| id.index + 1);
         let end = self.0.last().map_or(0, |last| last.index + 1);
-        while machine.keeps_state() && next < end {
+        while machine.has_state_machine() && next < end {
             let entries = self.0.read(next, end, APPEND_ENTRIES_MAX_BYTES)?;
             if entries.is_empty() {
                 return Err(io::Error::other(format!("entry {next} is missing")));
@@ -158,7 +161,7 @@ impl Survivor {
         node: ReplicaNode,
         commands: Option<AdmittedBatch>,
     ) -> io::Result<()> {
-        let last = self.last()?;
+        let last = self.last_log_position()?;
         let term = last.term.max(self.0.vote().map_or(0, |vote| vote.term)) + TERMS_SKIPPED;
         let vote = VoteRecord {
             term,
@@ -204,7 +207,7 @@ impl Survivor {
 
     /// Appends a batch after [`Survivor::take_over`], and returns its timestamp. A marker needs no coordinator's confirmation.
     pub async fn append(&self, mut batch: AdmittedBatch) -> io::Result<u64> {
-        let (mut pos, end) = (self.last()?, self.0.next_offset());
+        let (mut pos, end) = (self.last_log_position()?, self.0.next_offset());
         pos.index += 1;
         if batch.marker().is_some() {
             batch = batch.with_ticket(Ticket::new(pos.term, end));
@@ -219,10 +222,10 @@ impl Survivor {
             .append(vec![entry], Box::new(drop))
             .map_err(io::Error::other)?;
         self.0.drain().await?;
-        Ok(self.0.last_stamp())
+        Ok(self.0.last_timestamp_us())
     }
 
-    fn last(&self) -> io::Result<LogPos> {
+    fn last_log_position(&self) -> io::Result<LogPos> {
         let last = self.0.last();
         last.ok_or_else(|| io::Error::other("the log is empty"))
     }

@@ -6,20 +6,20 @@
 //! | synced data of the active segment, or a whole segment | is down, but serves its intact data | fetched, then opened |
 //! | the same, but the leader never had it | down | truncated there: it was never committed |
 //! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |
-//! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`fork`] |
+//! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`divergence`] |
 //! | a range that no replica has | down, or open with a damaged range; raises an alarm | an operator decides, offline |
 //! | nothing, but Raft has stopped on an error | reports it | reopened, with back-off |
-//! | nothing, but the disk is full of data that the leader has trimmed | takes no data | trimmed here too: see [`room`] |
+//! | nothing, but the disk is full of data that the leader has trimmed | takes no data | trimmed here too: see [`free_space`] |
 //!
 //! Why may any replica supply the data, not only a leader? The control log, which is intact, says which term and index stand at
 //! each offset. Two logs that agree on the term and index of an entry agree on its bytes, committed or not.
 //!
 //! This module must not know how a segment looks on disk.
 
-mod down;
-mod fill;
-mod fork;
-mod room;
+mod divergence;
+mod fetch;
+mod free_space;
+mod offline_replica;
 mod serve;
 mod sources;
 mod stats;
@@ -33,50 +33,52 @@ use imprint_proto::ids::NodeId;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-pub use down::DownGroup;
+pub use offline_replica::DownGroup;
 pub use stats::{RepairCounts, RepairStats};
 
-pub(crate) use down::{DamagedLog, OfflineReplica};
-pub(crate) use serve::{MAX_CONCURRENT_REPAIR_READS, read_cut, read_log, segment_digests};
-pub(crate) use sources::Sources;
+pub(crate) use offline_replica::{DamagedLog, OfflineReplica};
+pub(crate) use serve::{
+    MAX_CONCURRENT_REPAIR_READS, serve_read_log, serve_segment_digests, serve_snapshot_point,
+};
+pub(crate) use sources::RepairSources;
 
 use super::group::Group;
 use super::groups::Groups;
-use super::integrity::fitness::Unfit;
+use super::integrity::eligibility::IneligibleReason;
 use crate::causes::with_causes;
 use crate::disk::offloaded;
 use crate::journal::{Mend, MendError};
-use fill::{FetchOutcome, fill};
+use fetch::{FetchOutcome, fetch_damaged_range};
 use sources::RepairReadMode;
 
 /// How often to check for replicas that need repair.
 const REPAIR_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The most concurrent repairs on a node. Each holds about 1 MiB of batches and writes a segment.
-const REPAIRS_AT_A_TIME: usize = 2;
+const MAX_CONCURRENT_REPAIRS: usize = 2;
 /// The wait after a failed repair; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// The longest back-off when freeing disk space. It is short because the leader may trim at any moment.
 const FREE_SPACE_RETRY_MAX: Duration = Duration::from_secs(4);
 /// How often a leader with a damaged log tries to transfer leadership.
-pub(super) const HAND_OVER_EVERY: Duration = Duration::from_secs(2);
+pub(super) const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// A replica with a damaged log campaigns anyway after this long without a leader: time for a few elections.
-const LEADS_ANYWAY_AFTER: Duration = Duration::from_secs(3);
+const DAMAGED_REPLICA_CAMPAIGNS_AFTER: Duration = Duration::from_secs(3);
 
 /// Leadership tracking for an open replica with a damaged log.
 struct DamagedReplica {
     /// When this replica last knew the group to have a leader.
-    led_at: Instant,
-    handed_over_at: Option<Instant>,
+    leader_seen_at: Instant,
+    last_transfer_at: Option<Instant>,
     /// The commit index at the previous check. A successor must have reached it: one that has not may be stuck at the damaged
     /// range.
-    committed: Option<u64>,
+    previous_commit_index: Option<u64>,
 }
 
 /// A Raft group's repair back-off: the time of the next attempt, and the current delay.
-struct Retry {
-    at: Instant,
-    pause: Duration,
+struct RepairBackoff {
+    next_attempt_at: Instant,
+    delay: Duration,
 }
 
 impl Groups {
@@ -84,7 +86,7 @@ impl Groups {
     pub async fn repair(self: Arc<Self>) {
         let mut running: JoinSet<(u64, bool, Duration)> = JoinSet::new();
         let mut busy: BTreeMap<u64, Instant> = BTreeMap::new();
-        let mut retries: BTreeMap<u64, Retry> = BTreeMap::new();
+        let mut retries: BTreeMap<u64, RepairBackoff> = BTreeMap::new();
         let mut holed: BTreeMap<u64, DamagedReplica> = BTreeMap::new();
         let mut look = tokio::time::interval(REPAIR_CHECK_INTERVAL);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -97,62 +99,62 @@ impl Groups {
                     update_backoff(&mut retries, group, repaired, max_pause);
                 }
             }
-            self.update_fitness(&mut holed);
-            for work in self.work_to_do() {
+            self.update_leader_eligibility(&mut holed);
+            for work in self.pending_repair_tasks() {
                 let id = work.group();
                 let due = retries
                     .get(&id)
-                    .is_none_or(|retry| retry.at <= Instant::now());
-                if running.len() >= REPAIRS_AT_A_TIME || busy.contains_key(&id) || !due {
+                    .is_none_or(|retry| retry.next_attempt_at <= Instant::now());
+                if running.len() >= MAX_CONCURRENT_REPAIRS || busy.contains_key(&id) || !due {
                     continue;
                 }
                 busy.insert(id, Instant::now());
-                let (groups, max_pause) = (Arc::clone(&self), work.max_pause());
-                running.spawn(async move { (id, groups.do_work(work).await, max_pause) });
+                let (groups, max_pause) = (Arc::clone(&self), work.max_backoff());
+                running.spawn(async move { (id, groups.run_repair_task(work).await, max_pause) });
             }
         }
     }
 
     /// Keeps replicas with a damaged log from leading while another replica can. If all are damaged, or the intact ones lag, a
     /// damaged leader is better than none: writes do not need the damaged range.
-    fn update_fitness(&self, holed: &mut BTreeMap<u64, DamagedReplica>) {
+    fn update_leader_eligibility(&self, holed: &mut BTreeMap<u64, DamagedReplica>) {
         holed.retain(|group, _| self.get(*group).is_some());
         for group in self.all() {
             if !group.journal().is_damaged() {
                 if holed.remove(&group.id()).is_some() {
-                    group.set_unfit(Unfit::DamagedRange, false);
+                    group.set_ineligible(IneligibleReason::DamagedRange, false);
                     group.set_repair_error(String::new());
                 }
                 continue;
             }
             let now = Instant::now();
             let holed = holed.entry(group.id()).or_insert(DamagedReplica {
-                led_at: now,
-                handed_over_at: None,
-                committed: None,
+                leader_seen_at: now,
+                last_transfer_at: None,
+                previous_commit_index: None,
             });
             let is_led = group.staleness(&self.peers);
-            if is_led.is_some_and(|age| age < LEADS_ANYWAY_AFTER) {
-                holed.led_at = now;
+            if is_led.is_some_and(|age| age < DAMAGED_REPLICA_CAMPAIGNS_AFTER) {
+                holed.leader_seen_at = now;
             }
-            let leaves_it = holed.led_at.elapsed() < LEADS_ANYWAY_AFTER;
-            if leaves_it != group.is_unfit(Unfit::DamagedRange) {
-                group.set_unfit(Unfit::DamagedRange, leaves_it);
+            let leaves_it = holed.leader_seen_at.elapsed() < DAMAGED_REPLICA_CAMPAIGNS_AFTER;
+            if leaves_it != group.is_ineligible(IneligibleReason::DamagedRange) {
+                group.set_ineligible(IneligibleReason::DamagedRange, leaves_it);
             }
             let committed = group.journal().committed().map_or(0, |pos| pos.index);
-            let before = holed.committed.replace(committed);
-            let last = holed.handed_over_at;
-            let is_due = last.is_none_or(|at| at.elapsed() >= HAND_OVER_EVERY);
+            let before = holed.previous_commit_index.replace(committed);
+            let last = holed.last_transfer_at;
+            let is_due = last.is_none_or(|at| at.elapsed() >= TRANSFER_RETRY_INTERVAL);
             if let Some(needed) = before.filter(|_| group.is_leader() && is_due) {
-                holed.handed_over_at = Some(now);
-                self.hand_over(&group, needed);
+                holed.last_transfer_at = Some(now);
+                self.transfer_from_damaged_leader(&group, needed);
             }
         }
     }
 
     /// Transfers leadership to a live voter that may lead and has matched index `needed`. Without one, this replica keeps
     /// leading.
-    fn hand_over(&self, group: &Arc<Group>, needed: u64) {
+    fn transfer_from_damaged_leader(&self, group: &Arc<Group>, needed: u64) {
         let others = group.successors(&self.peers).into_iter();
         let others = others.take_while(|(_, reached)| *reached >= needed);
         let nodes: Vec<NodeId> = others.map(|(node, _)| node).collect();
@@ -171,37 +173,42 @@ impl Groups {
         });
     }
 
-    fn work_to_do(&self) -> Vec<Work> {
-        let down = self.all_offline().into_iter().map(Work::Down);
-        let forked = self.all().into_iter().filter(|group| group.is_forked());
+    fn pending_repair_tasks(&self) -> Vec<RepairTask> {
+        let down = self
+            .all_offline()
+            .into_iter()
+            .map(RepairTask::OfflineReplica);
+        let forked = self.all().into_iter().filter(|group| group.has_diverged());
         // After a disk failure every replica stops and the process exits, so none is reopened.
         let goes_on = !self.io().has_failed();
         let stopped = self.all().into_iter();
         let stopped = stopped.filter(|group| goes_on && group.has_stopped());
-        let down = down.chain(forked.map(Work::Fork));
-        let down = down.chain(stopped.map(Work::Stopped));
+        let down = down.chain(forked.map(RepairTask::DivergedLog));
+        let down = down.chain(stopped.map(RepairTask::StoppedReplica));
         let (holed, sound): (Vec<_>, Vec<_>) = self
             .all()
             .into_iter()
             .partition(|group| group.journal().is_damaged());
-        let down = down.chain(holed.into_iter().map(Work::DamagedSegments));
-        let full = sound.into_iter().filter(|group| group.may_free_space());
-        down.chain(full.map(Work::FreeSpace)).collect()
+        let down = down.chain(holed.into_iter().map(RepairTask::DamagedSegments));
+        let full = sound
+            .into_iter()
+            .filter(|group| group.trim_could_free_space());
+        down.chain(full.map(RepairTask::FreeDiskSpace)).collect()
     }
 
-    async fn do_work(&self, work: Work) -> bool {
+    async fn run_repair_task(&self, work: RepairTask) -> bool {
         match work {
-            Work::Down(down) => self.repair_offline(&down).await,
-            Work::DamagedSegments(group) => self.repair_segments(&group).await,
-            Work::Fork(group) => self.end_fork(&group).await,
-            Work::Stopped(group) => self.open_stopped(&group).await,
-            Work::FreeSpace(group) => self.free_space_by_trim(&group).await,
+            RepairTask::OfflineReplica(down) => self.repair_offline(&down).await,
+            RepairTask::DamagedSegments(group) => self.repair_segments(&group).await,
+            RepairTask::DivergedLog(group) => self.repair_divergence(&group).await,
+            RepairTask::StoppedReplica(group) => self.reopen_stopped_replica(&group).await,
+            RepairTask::FreeDiskSpace(group) => self.free_space_by_trim(&group).await,
         }
     }
 
     /// Reopens a replica whose Raft core stopped on an error. Always returns false, so that the caller backs off: the same
     /// error may stop the replica again.
-    async fn open_stopped(&self, group: &Arc<Group>) -> bool {
+    async fn reopen_stopped_replica(&self, group: &Arc<Group>) -> bool {
         tracing::error!(
             group = group.id,
             "a replica has stopped unexpectedly; reopening it"
@@ -220,7 +227,7 @@ impl Groups {
             tracing::warn!(group = group.id(), %error, "a damaged log could not be trimmed");
             return false;
         }
-        let sources = self.sources_of(group);
+        let sources = self.repair_sources(group);
         let mut bases: Vec<u64> = group
             .journal()
             .damage()
@@ -240,7 +247,7 @@ impl Groups {
                     );
                 }
                 Err(reason) => {
-                    self.repairs.failed();
+                    self.repair_stats.record_failed_repair();
                     tracing::warn!(group = group.id(), segment = base, %reason, "a damaged segment could not be repaired yet");
                     group.set_repair_error(reason);
                     all = false;
@@ -257,22 +264,22 @@ impl Groups {
         &self,
         group: &Arc<Group>,
         base: u64,
-        sources: &Sources,
+        sources: &RepairSources,
     ) -> Result<u64, String> {
         match self.repair_segment_from(group, base, sources).await {
             Err(SegmentRepairError::DigestMismatch(_)) => {}
             mended => return mended.map_err(|reason| reason.to_string()),
         }
         let (mut unlike, mut reason) = (Vec::new(), String::new());
-        for node in sources.live_first() {
+        for node in sources.nodes_live_first() {
             match self
-                .repair_segment_from(group, base, &sources.only(node))
+                .repair_segment_from(group, base, &sources.only_from(node))
                 .await
             {
                 Ok(bytes) => return Ok(bytes),
                 Err(failure) => {
                     reason = format!("node {}: {failure}", node.0);
-                    unlike.extend(failure.found().map(|hash| (node, hash)));
+                    unlike.extend(failure.mismatched_hash().map(|hash| (node, hash)));
                 }
             }
         }
@@ -283,9 +290,11 @@ impl Groups {
         };
         let journal = Arc::clone(group.journal());
         let disowned = offloaded(self.io(), move || journal.mark_foreign(base)).await;
-        disowned.map_err(text)?.map_err(text)?;
+        disowned
+            .map_err(format_error_chain)?
+            .map_err(format_error_chain)?;
         let mended = self
-            .repair_segment_from(group, base, &sources.only(*node))
+            .repair_segment_from(group, base, &sources.only_from(*node))
             .await;
         mended.map_err(|failure| failure.to_string())
     }
@@ -294,39 +303,39 @@ impl Groups {
         &self,
         group: &Arc<Group>,
         base: u64,
-        sources: &Sources,
+        sources: &RepairSources,
     ) -> Result<u64, SegmentRepairError> {
         let journal = Arc::clone(group.journal());
         let begun = offloaded(self.io(), move || journal.mend(base)).await;
-        let mend = match begun.map_err(text)? {
+        let mend = match begun.map_err(format_error_chain)? {
             Err(MendError::Active(_)) => {
                 self.close_for_repair(group).await?;
                 return Ok(0);
             }
-            begun => begun.map_err(text)?,
+            begun => begun.map_err(format_error_chain)?,
         };
-        match fill(self.io(), mend, sources, RepairReadMode::Batches).await? {
-            (mend, FetchOutcome::Whole) => self.finish(mend).await,
-            (_, FetchOutcome::Stuck(stuck)) => Err(stuck.to_string().into()),
+        match fetch_damaged_range(self.io(), mend, sources, RepairReadMode::VerifiedOnly).await? {
+            (mend, FetchOutcome::Complete) => self.install_repaired_segment(mend).await,
+            (_, FetchOutcome::Unavailable(stuck)) => Err(stuck.to_string().into()),
         }
     }
 
     /// Replaces the damaged segment with the repaired one, and returns the bytes fetched.
-    async fn finish(&self, mend: Mend) -> Result<u64, SegmentRepairError> {
+    async fn install_repaired_segment(&self, mend: Mend) -> Result<u64, SegmentRepairError> {
         let finished = offloaded(self.io(), move || mend.finish()).await;
-        let mended = match finished.map_err(text)? {
+        let mended = match finished.map_err(format_error_chain)? {
             Err(MendError::Unlike { found, .. }) => {
                 return Err(SegmentRepairError::DigestMismatch(found.xxh3));
             }
-            finished => finished.map_err(text)?,
+            finished => finished.map_err(format_error_chain)?,
         };
-        self.repairs.mended(mended.fetched_bytes);
+        self.repair_stats.record_repair(mended.fetched_bytes);
         Ok(mended.fetched_bytes)
     }
 
-    pub(crate) fn sources_of(&self, group: &Group) -> Sources {
-        let nodes = self.assigned.others(group.id);
-        Sources {
+    pub(crate) fn repair_sources(&self, group: &Group) -> RepairSources {
+        let nodes = self.assignments.other_nodes(group.id);
+        RepairSources {
             group: group.id(),
             nodes,
             peers: Arc::clone(&self.peers),
@@ -335,7 +344,7 @@ impl Groups {
 }
 
 /// Formats an error with its chain of causes.
-fn text(error: impl std::error::Error) -> String {
+fn format_error_chain(error: impl std::error::Error) -> String {
     with_causes(&error)
 }
 
@@ -350,7 +359,7 @@ enum SegmentRepairError {
 }
 
 impl SegmentRepairError {
-    fn found(&self) -> Option<u64> {
+    fn mismatched_hash(&self) -> Option<u64> {
         match self {
             Self::DigestMismatch(hash) => Some(*hash),
             Self::Other(_) => None,
@@ -365,35 +374,35 @@ impl From<String> for SegmentRepairError {
 }
 
 /// One repair task.
-enum Work {
-    Down(Arc<OfflineReplica>),
+enum RepairTask {
+    OfflineReplica(Arc<OfflineReplica>),
     DamagedSegments(Arc<Group>),
-    Fork(Arc<Group>),
-    Stopped(Arc<Group>),
-    FreeSpace(Arc<Group>),
+    DivergedLog(Arc<Group>),
+    StoppedReplica(Arc<Group>),
+    FreeDiskSpace(Arc<Group>),
 }
 
-impl Work {
+impl RepairTask {
     fn group(&self) -> u64 {
         match self {
-            Self::Down(down) => down.group,
+            Self::OfflineReplica(down) => down.group,
             Self::DamagedSegments(group)
-            | Self::Fork(group)
-            | Self::Stopped(group)
-            | Self::FreeSpace(group) => group.id(),
+            | Self::DivergedLog(group)
+            | Self::StoppedReplica(group)
+            | Self::FreeDiskSpace(group) => group.id(),
         }
     }
 
-    fn max_pause(&self) -> Duration {
+    fn max_backoff(&self) -> Duration {
         match self {
-            Self::FreeSpace(_) => FREE_SPACE_RETRY_MAX,
+            Self::FreeDiskSpace(_) => FREE_SPACE_RETRY_MAX,
             _ => RETRY_AFTER_MAX,
         }
     }
 }
 
 fn update_backoff(
-    retries: &mut BTreeMap<u64, Retry>,
+    retries: &mut BTreeMap<u64, RepairBackoff>,
     group: u64,
     repaired: bool,
     max_pause: Duration,
@@ -402,8 +411,14 @@ fn update_backoff(
         retries.remove(&group);
         return;
     }
-    let before = retries.get(&group).map(|retry| retry.pause);
+    let before = retries.get(&group).map(|retry| retry.delay);
     let pause = before.map_or(RETRY_AFTER, |pause| (pause * 2).min(max_pause));
     let at = Instant::now() + pause;
-    retries.insert(group, Retry { at, pause });
+    retries.insert(
+        group,
+        RepairBackoff {
+            next_attempt_at: at,
+            delay: pause,
+        },
+    );
 }

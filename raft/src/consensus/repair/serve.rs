@@ -20,7 +20,7 @@ use crate::disk::offloaded;
 use crate::rpc::{Replier, status};
 
 /// The most batch bytes in one reply, unless a single batch is larger.
-const ANSWER_BYTES: u64 = 1 << 20;
+const MAX_REPLY_BYTES: u64 = 1 << 20;
 /// How long a leader may take to confirm that it leads.
 const CONFIRM_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most repair requests served at once. Further ones wait without holding any batches.
@@ -52,7 +52,7 @@ async fn acquire_permit(
 type RepairPermit<'a> = SemaphorePermit<'a>;
 
 /// Answers [`crate::rpc::methods::READ_LOG`].
-pub(crate) async fn read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
+pub(crate) async fn serve_read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
     let message: ReadLogMessage = match envelope::decode(payload) {
         Ok(message) => message,
         Err(e) => return reply.unreadable(&e),
@@ -60,19 +60,19 @@ pub(crate) async fn read_log(groups: Arc<Groups>, payload: Bytes, reply: Replier
     let Some((_turn, reply)) = acquire_permit(&groups, message.timeout_ms, reply).await else {
         return;
     };
-    match answer(&groups, message).await {
+    match read_log_reply(&groups, message).await {
         Ok(parts) => reply.ok(parts),
         Err(reason) => reply.error(status::NOT_READY, &reason),
     }
 }
 
-async fn answer(groups: &Groups, message: ReadLogMessage) -> Result<Vec<Bytes>, String> {
-    let (from, max) = (message.from_offset, message.max_bytes.min(ANSWER_BYTES));
-    if let Some(down) = groups.down(message.group) {
+async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<Bytes>, String> {
+    let (from, max) = (message.from_offset, message.max_bytes.min(MAX_REPLY_BYTES));
+    if let Some(down) = groups.offline_replica(message.group) {
         let patient = down.damaged_log.clone();
         let read = offloaded(groups.io(), move || patient.read(from, max)).await;
         let pieces = read.map_err(|e| e.to_string())??;
-        let (start, end) = down.damaged_log.offsets();
+        let (start, end) = down.damaged_log.start_and_end_offset();
         return Ok(encode_repair_reply(start, end, false, &pieces));
     }
     let group = groups.get(message.group);
@@ -98,7 +98,7 @@ async fn answer(groups: &Groups, message: ReadLogMessage) -> Result<Vec<Bytes>, 
 }
 
 /// Answers [`crate::rpc::methods::SEGMENT_DIGESTS`].
-pub(crate) async fn segment_digests(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
+pub(crate) async fn serve_segment_digests(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
     let message: DigestsMessage = match envelope::decode(payload) {
         Ok(message) => message,
         Err(e) => return reply.unreadable(&e),
@@ -126,7 +126,7 @@ pub(crate) async fn segment_digests(groups: Arc<Groups>, payload: Bytes, reply: 
 }
 
 /// Answers [`crate::rpc::methods::READ_CUT`] with the leader's snapshot. For a data partition, that is where its log starts.
-pub(crate) async fn read_cut(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
+pub(crate) async fn serve_snapshot_point(groups: Arc<Groups>, payload: Bytes, reply: Replier) {
     let message: DigestsMessage = match envelope::decode(payload) {
         Ok(message) => message,
         Err(e) => return reply.unreadable(&e),

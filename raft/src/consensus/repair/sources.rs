@@ -17,19 +17,19 @@ use super::wire::{
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
 
 /// The most bytes requested at once. A reply is larger only if a single batch is.
-const ASK_BYTES: u64 = 1 << 20;
+const MAX_REQUEST_BYTES: u64 = 1 << 20;
 /// The timeout of one request. It is long because the peer reads from a disk that it shares with other work.
-const ASK_TIMEOUT_MS: u32 = 10_000;
+const REQUEST_TIMEOUT_MS: u32 = 10_000;
 
 /// Why a repair request to another replica failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RepairRequestError {
     #[error("the node's address isn't known")]
-    Unknown,
+    UnknownNode,
     #[error("{0}")]
     Rpc(#[from] RpcError),
     #[error("{0}")]
-    Pieces(#[from] RepairReplyError),
+    InvalidReply(#[from] RepairReplyError),
     #[error("{0}")]
     Envelope(#[from] envelope::EnvelopeError),
 }
@@ -38,8 +38,8 @@ pub(crate) enum RepairRequestError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RepairReadMode {
     /// Only batches from verified segments.
-    Batches,
-    /// As `Batches`, and a leader also confirms its leadership with a quorum.
+    VerifiedOnly,
+    /// As `VerifiedOnly`, and a leader also confirms its leadership with a quorum.
     ConfirmLeader,
     /// Also batches from unverified segments. The caller must compare several replicas' replies.
     IncludeUnverified,
@@ -47,22 +47,22 @@ pub(crate) enum RepairReadMode {
 
 /// The other replicas of one Raft group, from which a repair fetches data.
 #[derive(Clone)]
-pub(crate) struct Sources {
+pub(crate) struct RepairSources {
     pub group: u64,
     pub nodes: Vec<NodeId>,
     pub peers: Arc<PeerTable>,
 }
 
-impl Sources {
+impl RepairSources {
     /// The nodes, live ones first.
-    pub(crate) fn live_first(&self) -> Vec<NodeId> {
+    pub(crate) fn nodes_live_first(&self) -> Vec<NodeId> {
         let mut nodes = self.nodes.clone();
         nodes.sort_by_key(|node| !self.peers.is_alive(*node));
         nodes
     }
 
     /// A copy that asks only `node`.
-    pub(crate) fn only(&self, node: NodeId) -> Self {
+    pub(crate) fn only_from(&self, node: NodeId) -> Self {
         Self {
             nodes: vec![node],
             ..self.clone()
@@ -79,9 +79,9 @@ impl Sources {
         let message = ReadLogMessage {
             group: self.group,
             from_offset,
-            max_bytes: ASK_BYTES,
+            max_bytes: MAX_REQUEST_BYTES,
             word: ask == RepairReadMode::ConfirmLeader,
-            timeout_ms: ASK_TIMEOUT_MS,
+            timeout_ms: REQUEST_TIMEOUT_MS,
             unproved: ask == RepairReadMode::IncludeUnverified,
         };
         let reply = self
@@ -99,7 +99,7 @@ impl Sources {
         let message = DigestsMessage {
             group: self.group,
             from_offset,
-            timeout_ms: ASK_TIMEOUT_MS,
+            timeout_ms: REQUEST_TIMEOUT_MS,
         };
         let reply = self
             .call(node, methods::SEGMENT_DIGESTS, envelope::encode(&message))
@@ -112,7 +112,7 @@ impl Sources {
         let message = DigestsMessage {
             group: self.group,
             from_offset: 0,
-            timeout_ms: ASK_TIMEOUT_MS,
+            timeout_ms: REQUEST_TIMEOUT_MS,
         };
         self.call(leader, methods::READ_CUT, envelope::encode(&message))
             .await
@@ -124,9 +124,12 @@ impl Sources {
         method: u32,
         message: Bytes,
     ) -> Result<Bytes, RepairRequestError> {
-        let peer = self.peers.get(node).ok_or(RepairRequestError::Unknown)?;
+        let peer = self
+            .peers
+            .get(node)
+            .ok_or(RepairRequestError::UnknownNode)?;
         let options = CallOptions {
-            timeout: Duration::from_millis(ASK_TIMEOUT_MS.into()),
+            timeout: Duration::from_millis(REQUEST_TIMEOUT_MS.into()),
             class: Class::Bulk,
             compress: false,
         };

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Live counters of repair and scrub work.
 #[derive(Debug, Default)]
 pub struct RepairStats {
-    mended: AtomicU64,
-    mended_bytes: AtomicU64,
-    failed: AtomicU64,
-    scrubbed: AtomicU64,
+    repaired_segments: AtomicU64,
+    repaired_bytes: AtomicU64,
+    failed_repairs: AtomicU64,
+    scrubbed_segments: AtomicU64,
     scrubbed_bytes: AtomicU64,
-    found: AtomicU64,
+    damage_found: AtomicU64,
 }
 
 /// A copy of the repair and scrub counters at one moment.
@@ -31,33 +31,33 @@ pub struct RepairCounts {
 }
 
 impl RepairStats {
-    pub(crate) fn mended(&self, bytes: u64) {
-        self.mended.fetch_add(1, Ordering::Relaxed);
-        self.mended_bytes.fetch_add(bytes, Ordering::Relaxed);
+    pub(crate) fn record_repair(&self, bytes: u64) {
+        self.repaired_segments.fetch_add(1, Ordering::Relaxed);
+        self.repaired_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn failed(&self) {
-        self.failed.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_failed_repair(&self) {
+        self.failed_repairs.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(crate) fn scrubbed(&self, bytes: u64) {
-        self.scrubbed.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_scrub(&self, bytes: u64) {
+        self.scrubbed_segments.fetch_add(1, Ordering::Relaxed);
         self.scrubbed_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn found(&self) {
-        self.found.fetch_add(1, Ordering::Relaxed);
+    pub(crate) fn record_damage_found(&self) {
+        self.damage_found.fetch_add(1, Ordering::Relaxed);
     }
 
     pub fn counts(&self) -> RepairCounts {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         RepairCounts {
-            segments_repaired: read(&self.mended),
-            bytes_fetched: read(&self.mended_bytes),
-            failures: read(&self.failed),
-            segments_scrubbed: read(&self.scrubbed),
+            segments_repaired: read(&self.repaired_segments),
+            bytes_fetched: read(&self.repaired_bytes),
+            failures: read(&self.failed_repairs),
+            segments_scrubbed: read(&self.scrubbed_segments),
             bytes_scrubbed: read(&self.scrubbed_bytes),
-            scrub_findings: read(&self.found),
+            scrub_findings: read(&self.damage_found),
         }
     }
 }

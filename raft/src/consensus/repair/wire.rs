@@ -93,8 +93,8 @@ pub(crate) const MAX_DIGESTS: usize = 1024;
 pub(crate) struct RepairReply {
     pub start_offset: u64,
     pub end_offset: u64,
-    pub leads: bool,
-    pub pieces: Vec<RepairBatch>,
+    pub is_confirmed_leader: bool,
+    pub batches: Vec<RepairBatch>,
 }
 
 /// Why a reply to [`ReadLogMessage`] is invalid.
@@ -168,8 +168,8 @@ pub(crate) fn decode_repair_reply(
     Ok(RepairReply {
         start_offset: head.start_offset,
         end_offset: head.end_offset,
-        leads: head.leads,
-        pieces,
+        is_confirmed_leader: head.leads,
+        batches: pieces,
     })
 }
 

@@ -9,8 +9,8 @@ use tokio::sync::watch;
 
 use super::super::Machine;
 use super::super::catchup::CatchUpLimit;
-use super::super::machine::{GroupMachine, SnapshotEvery};
-use super::super::store::{Installing, LogStore, OnDamage};
+use super::super::machine::{GroupMachine, SnapshotThreshold};
+use super::super::store::{DamagedReadPolicy, LogStore, SnapshotInstalls};
 use super::super::types::TypeConfig;
 use super::cluster::real_io;
 use crate::journal::{Journal, JournalConfig};
@@ -53,7 +53,7 @@ impl StoreBuilder<TypeConfig, LogStore, GroupMachine, TempDir> for RealFiles {
         .await
         .expect("opening does not panic");
         let (commit, _) = watch::channel(0);
-        let every = SnapshotEvery {
+        let every = SnapshotThreshold {
             bytes: u64::MAX,
             entries: u64::MAX,
         };
@@ -62,9 +62,9 @@ impl StoreBuilder<TypeConfig, LogStore, GroupMachine, TempDir> for RealFiles {
             .expect("a fresh journal has a resume point");
         let store = LogStore::new(
             journal,
-            watch::channel(OnDamage::Fail).1,
+            watch::channel(DamagedReadPolicy::Fail).1,
             CatchUpLimit::new(0),
-            Installing::none(),
+            SnapshotInstalls::new(),
         );
         Ok((dir, store, machine))
     }

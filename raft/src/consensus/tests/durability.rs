@@ -176,7 +176,7 @@ async fn marks_become_durable_without_a_stop() {
         .expect("all nodes are up");
     let end = proposed.last_offset + 1;
     let durable = |node: u64| {
-        let kept = cluster.nodes[&node].groups.state.group(GROUP);
+        let kept = cluster.nodes[&node].groups.state_log.group(GROUP);
         kept.is_some_and(|kept| {
             kept.marks.synced_offset == end
                 && kept.marks.committed == replicas[&node].journal().last()

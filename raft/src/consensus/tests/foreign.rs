@@ -71,7 +71,7 @@ impl Fixture {
 
     /// Puts other bytes into a segment's file while its node is down.
     async fn replace(&mut self, node: u64, bytes: &[u8], with_digest: bool) -> Arc<Group> {
-        self.cluster.nodes[&node].groups.flush_marks();
+        self.cluster.nodes[&node].groups.flush_checkpoints();
         self.cluster.kill(node).await;
         let path = self.segments(node)[NTH].clone();
         let replaced = self.disks[&node].rewrite(&path, |there| *there = bytes.to_vec());
@@ -144,7 +144,7 @@ async fn another_clusters_last_segment_is_replaced_before_anybody_hears_of_it() 
     let (mut fixture, _) = Fixture::filled().await;
     let last = fixture.segments(1).len() - 1;
     let (foreign, right) = (other.contents(1, last), fixture.contents(1, last));
-    fixture.cluster.nodes[&1].groups.flush_marks();
+    fixture.cluster.nodes[&1].groups.flush_checkpoints();
     let path = fixture.segments(1)[last].clone();
     fixture.cluster.kill(1).await;
     let replaced = fixture.disks[&1].rewrite(&path, |there| *there = foreign.clone());
@@ -162,7 +162,7 @@ async fn another_clusters_last_segment_is_replaced_before_anybody_hears_of_it() 
 async fn all_segments_of_a_younger_cluster_are_replaced_by_what_the_others_have() {
     let (mut fixture, _) = Fixture::filled().await;
     let (other, _) = Fixture::filled().await;
-    fixture.cluster.nodes[&2].groups.flush_marks();
+    fixture.cluster.nodes[&2].groups.flush_checkpoints();
     fixture.cluster.kill(2).await;
     for (nth, path) in fixture.segments(2).iter().enumerate() {
         let foreign = other.contents(1, nth);
@@ -186,7 +186,7 @@ async fn without_its_digest_a_segment_is_held_against_the_others_at_once() {
         fixture.prove_until_right(3, &right).await;
         until_whole(group.journal()).await;
         fixture.cluster.nodes[&3].groups.verify_segments().await;
-        assert_eq!(group.journal().unproved(), [0_u64; 0]);
+        assert_eq!(group.journal().unverified_segments(), [0_u64; 0]);
         let base = group.journal().segments()[NTH].base_offset;
         assert!(group.journal().known_digest(base).is_some());
     }
@@ -208,7 +208,7 @@ async fn a_foreign_segment_that_brings_its_digest_is_found_too() {
 async fn another_nodes_state_log_is_told_offline() {
     let (mut fixture, _) = Fixture::filled().await;
     for node in 1..=3 {
-        fixture.cluster.nodes[&node].groups.flush_marks();
+        fixture.cluster.nodes[&node].groups.flush_checkpoints();
         fixture.cluster.kill(node).await;
     }
     let data = fixture.cluster.path_of(2);
@@ -272,7 +272,7 @@ async fn replicas_that_all_differ_say_so_until_most_agree() {
     let digest = group.journal().known_digest(base).expect("it is sealed");
     let disputed = async {
         while group.disputed() != [base] {
-            groups.compare(&group, &[digest]).await;
+            groups.compare_with_replicas(&group, &[digest]).await;
         }
     };
     let disputed = tokio::time::timeout(Duration::from_secs(20), disputed).await;
@@ -333,7 +333,7 @@ async fn what_is_bad_everywhere_doesnt_keep_a_log_from_being_written() {
     }
     for node in 1..=3 {
         let groups = &fixture.cluster.nodes[&node].groups;
-        groups.flush_marks();
+        groups.flush_checkpoints();
         let group = groups.get(GROUP).expect("it is open");
         let base = group.journal().segments()[NTH].base_offset;
         check(group.journal(), base).await;

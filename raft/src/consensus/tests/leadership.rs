@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use imprint_proto::ids::NodeId;
 use tokio::time::{Instant, sleep};
 
-use super::super::integrity::fitness::Unfit;
+use super::super::integrity::eligibility::IneligibleReason;
 use super::cluster::{batch, deadline, until};
 use super::links::{Fault, Links, Replicas, ms, timing, write};
 
@@ -54,7 +54,7 @@ async fn failover_skips_a_replica_that_lags_or_may_not_campaign() {
         sleep(ms(500)).await;
         match lags {
             true => links.block(1, skipped, Fault::Freeze),
-            false => replicas[&skipped].set_unfit(Unfit::DamagedRange, true),
+            false => replicas[&skipped].set_ineligible(IneligibleReason::DamagedRange, true),
         }
         write(&replicas[&1]).await;
         let died = Instant::now();
@@ -97,7 +97,10 @@ async fn a_leader_replaced_within_its_lease_confirms_no_read_and_commits_no_writ
     }
     successor(&replicas).await;
     let old = &replicas[&1];
-    assert!(old.is_leader() && !old.is_cut_off(), "it has not noticed");
+    assert!(
+        old.is_leader() && !old.is_isolated_leader(),
+        "it has not noticed"
+    );
     let heal = async {
         sleep(ms(100)).await;
         links.heal();
@@ -165,7 +168,7 @@ async fn a_leader_that_has_committed_nothing_yet_does_not_make_a_follower_fresh(
     links.block(1, 3, Fault::Refuse);
     sleep(ms(4000)).await;
     let vote = replicas[&3].raft().metrics().borrow_watched().vote;
-    replicas[&3].note_leader_commit(&openraft::raft::AppendEntriesRequest {
+    replicas[&3].record_leader_commit(&openraft::raft::AppendEntriesRequest {
         vote,
         prev_log_id: None,
         entries: Vec::new(),
@@ -178,7 +181,7 @@ async fn a_leader_that_has_committed_nothing_yet_does_not_make_a_follower_fresh(
 async fn leadership_is_not_offered_to_a_replica_that_lags_or_may_not_campaign() {
     let cluster = Links::new(ms(2), 1000).cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;
-    replicas[&2].set_unfit(Unfit::DamagedRange, true);
+    replicas[&2].set_ineligible(IneligibleReason::DamagedRange, true);
     cluster.nodes[&3]
         .groups
         .io
@@ -197,7 +200,7 @@ async fn a_failed_transfer_ends_even_if_only_the_old_leader_can_lead() {
     let links = Links::new(ms(2), 1000);
     let cluster = links.cluster(3, timing()).await;
     let replicas = cluster.open_group(5).await;
-    replicas[&3].set_unfit(Unfit::DamagedRange, true);
+    replicas[&3].set_ineligible(IneligibleReason::DamagedRange, true);
     let old = &replicas[&1];
     assert!(old.transfer_leader(NodeId(2)).await);
     links.cut(2, &[1, 3], Fault::Refuse);

@@ -11,7 +11,7 @@ use super::repair::{
     Fixture, caught_up, check, follower, io_on, until_whole, write, write_batches,
 };
 use super::snapshots::Digest;
-use crate::consensus::repair::HAND_OVER_EVERY;
+use crate::consensus::repair::TRANSFER_RETRY_INTERVAL;
 use crate::disk::Disk;
 use crate::journal::{Rescue, SegmentInfo, group_dir};
 use crate::statelog::StateLog;
@@ -161,7 +161,7 @@ async fn a_lost_log_of_which_the_others_trimmed_a_part_begins_where_theirs_do() 
     write(&leader(&replicas)).await;
     caught_up(&replicas).await;
     let node = follower(&replicas);
-    fixture.cluster.nodes[&node].groups.flush_marks();
+    fixture.cluster.nodes[&node].groups.flush_checkpoints();
     fixture.cluster.kill(node).await;
     let leading = leader(&replicas);
     let upto = leading.journal().next_offset() / 2;
@@ -208,7 +208,7 @@ async fn a_lost_segment_that_was_trimmed_in_its_middle_is_fetched_as_a_whole() {
     trimmed.expect("committed");
     fixture.until_equal(&[1, 2, 3]).await;
     let node = follower(&replicas);
-    fixture.cluster.nodes[&node].groups.flush_marks();
+    fixture.cluster.nodes[&node].groups.flush_checkpoints();
     drop(replicas);
     fixture.cluster.kill(node).await;
     fixture.lose(node, &fixture.segments(node)[0]);
@@ -235,7 +235,7 @@ async fn a_replica_that_has_other_entries_committed_than_its_leader_is_cut_back(
     let end = leader(&replicas).journal().next_offset();
     drop(replicas);
     for node in 1..=3 {
-        fixture.cluster.nodes[&node].groups.flush_marks();
+        fixture.cluster.nodes[&node].groups.flush_checkpoints();
         fixture.cluster.kill(node).await;
     }
     for node in &losers {
@@ -302,7 +302,7 @@ async fn a_leader_keeps_the_lead_if_who_has_no_hole_lacks_what_the_others_have_i
         stored.await.map(|stored| stored.epoch)
     };
     let epoch = write().await.expect("two of three are up");
-    let until = Instant::now() + 3 * HAND_OVER_EVERY;
+    let until = Instant::now() + 3 * TRANSFER_RETRY_INTERVAL;
     while Instant::now() < until {
         assert_eq!(write().await.ok(), Some(epoch), "the lead has moved");
         tokio::time::sleep(Duration::from_millis(20)).await;

@@ -84,7 +84,7 @@ async fn tail_caches_share_one_budget_and_idle_ones_give_way() {
         for n in 0..45 {
             let proposed = group.propose(batch(id, &[7; 10_000]), None, deadline());
             proposed.await.expect("stored");
-            assert_eq!(io.tails.excess(), 0);
+            assert_eq!(io.tail_cache_budget.excess(), 0);
             if n >= 30 {
                 sleep(ms(100)).await;
             }

@@ -243,7 +243,7 @@ async fn what_was_synced_and_is_damaged_keeps_a_group_down_until_it_was_fetched(
     let node = follower(&replicas);
     let last = fixture.segments(node).len() - 1;
     let before = fixture.contents(node, last);
-    fixture.cluster.nodes[&node].groups.flush_marks();
+    fixture.cluster.nodes[&node].groups.flush_checkpoints();
     drop(replicas);
     fixture.cluster.kill(node).await;
     fixture.rot(node, last, 2_000);
@@ -281,7 +281,7 @@ async fn replicas_that_lack_every_other_batch_of_what_is_written_help_each_other
     let batch_bytes = used.div_ceil(count);
     drop(replicas);
     for node in 1..=3 {
-        fixture.cluster.nodes[&node].groups.flush_marks();
+        fixture.cluster.nodes[&node].groups.flush_checkpoints();
         fixture.cluster.kill(node).await;
         for batch in 0..4 {
             // The second has what the others lack.

@@ -10,7 +10,7 @@ use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
 
 use super::super::codec::{
-    AppendMessage, EntryWire, LogIdWire, VoteWire, append_request, encode_append,
+    AppendMessage, EntryWire, LogIdWire, VoteWire, append_request_from_wire, encode_append,
 };
 use super::super::types::{AppRecord, CommittedLeaderId, Entry, LogId, Vote};
 use super::super::{GroupsConfig, OpenGroupError, ProposeError};
@@ -159,7 +159,7 @@ async fn a_pre_vote_is_answered_by_the_peer_itself() {
         .await
         .expect("all nodes are up");
     let mut networks = super::super::network::GroupNetwork {
-        pre_votes: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
+        pre_vote_permits: std::sync::Arc::new(tokio::sync::Semaphore::new(1)),
         group: 5,
         peers: std::sync::Arc::clone(&cluster.nodes[&1].peers),
     };
@@ -282,7 +282,7 @@ fn append_entries_written_in_parts_equals_the_envelope() {
     let whole: Bytes = parts.concat().into();
     assert_eq!(whole, envelope::encode(&message));
 
-    let back = append_request(envelope::decode(whole).expect("decodes")).expect("checks");
+    let back = append_request_from_wire(envelope::decode(whole).expect("decodes")).expect("checks");
     assert_eq!(back.entries.len(), 4);
     let EntryPayloadBatch(bytes) = stamped_bytes(&back.entries[2]);
     assert_eq!(bytes, batches[1].to_contiguous());
@@ -337,7 +337,7 @@ fn entries_that_do_not_follow_one_another_are_refused() {
             commit: None,
             entries: indexes.iter().map(blank).collect(),
         };
-        append_request(message).map(|request| request.entries.len())
+        append_request_from_wire(message).map(|request| request.entries.len())
     };
     assert_eq!(read(None, &[0, 1]).expect("from the start"), 2);
     assert_eq!(read(Some(6), &[7, 8, 9]).expect("in order"), 3);

@@ -8,8 +8,8 @@ use imprint_proto::batch::StampedBatch;
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine};
 use tokio::sync::watch;
 
-use super::super::machine::{GroupMachine, Machine, NoMachine, ResumeError, SnapshotEvery};
-use super::super::snapshot::{Snap, SnapshotOf};
+use super::super::machine::{GroupMachine, Machine, NoMachine, ResumeError, SnapshotThreshold};
+use super::super::snapshot::{DecodedSnapshot, SnapshotOf};
 use super::super::types::{
     Entry, GroupMembership, LogId, StoredMembership, from_journal, log_id, log_pos,
 };
@@ -111,7 +111,7 @@ fn open(disk: &SimDisk, make: MakeMachine) -> Result<Replica, ResumeError> {
     };
     let journal = Journal::open(io, dir, Arc::clone(&state), GROUP, cfg).map_err(|e| failed(&e))?;
     let (commit_tx, commit) = watch::channel(0);
-    let every = SnapshotEvery {
+    let every = SnapshotThreshold {
         bytes: u64::MAX,
         entries: 1,
     };
@@ -193,7 +193,7 @@ impl Replica {
         let Some(target) = self.machine.purge_target() else {
             return true;
         };
-        if self.machine.keeps_state() && now(self.journal.trim(target.next_offset)).is_err() {
+        if self.machine.has_state_machine() && now(self.journal.trim(target.next_offset)).is_err() {
             return false;
         }
         now(self.journal.purge(target.pos)).is_ok()
@@ -201,9 +201,9 @@ impl Replica {
 
     fn state_bytes(&mut self) -> Bytes {
         let snapshot = self.build().expect("the power is on");
-        Snap::received(&snapshot.meta, snapshot.snapshot)
+        DecodedSnapshot::from_openraft(&snapshot.meta, snapshot.snapshot)
             .expect("it was just made")
-            .machine
+            .machine_state
     }
 }
 
@@ -214,12 +214,12 @@ fn membership(index: u64) -> StoredMembership {
 }
 
 /// A cut at entry 50 that no test log below reaches.
-fn foreign_snapshot(machine: Bytes) -> Snap {
-    Snap {
+fn foreign_snapshot(machine_state: Bytes) -> DecodedSnapshot {
+    DecodedSnapshot {
         last: log_id(at(3, 50)),
         membership: membership(40),
         next_offset: 77,
-        last_stamp_us: 5,
+        last_timestamp_us: 5,
         settings: Some((
             at(2, 41),
             RollSettings {
@@ -227,12 +227,12 @@ fn foreign_snapshot(machine: Bytes) -> Snap {
                 segment_span_us: Some(9),
             },
         )),
-        machine,
-        producers: Bytes::new(),
+        machine_state,
+        producer_table: Bytes::new(),
     }
 }
 
-fn check_installed(replica: &mut Replica, snap: &Snap, what: &str) {
+fn check_installed(replica: &mut Replica, snap: &DecodedSnapshot, what: &str) {
     let journal = &replica.journal;
     let Cut {
         upto,
@@ -240,7 +240,7 @@ fn check_installed(replica: &mut Replica, snap: &Snap, what: &str) {
         membership,
         settings,
         ..
-    } = snap.cut();
+    } = snap.to_snapshot_point();
     assert_eq!(journal.last(), Some(upto), "{what}");
     assert_eq!(journal.purged(), Some(upto), "{what}");
     assert_eq!(
@@ -434,9 +434,9 @@ fn two_generations(disk: &SimDisk) -> (Replica, Bytes) {
 fn replica_state(replica: &Replica) -> Bytes {
     let snap = replica
         .machine
-        .snap_of_state()
+        .snapshot_state_machine()
         .expect("entries were applied");
-    snap.machine
+    snap.machine_state
 }
 
 type Damage = (&'static str, fn(&mut Vec<u8>));

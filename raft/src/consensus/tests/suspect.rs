@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::super::integrity::fitness::Unfit;
-use super::super::integrity::suspect::Suspects;
-use super::super::membership::renewal::VolumeReplacement;
+use super::super::integrity::eligibility::IneligibleReason;
+use super::super::integrity::suspect::SuspectReplicas;
+use super::super::membership::volume_replacement::VolumeReplacement;
 use super::super::{Group, GroupsConfig, ProposeError};
 use super::cluster::{TestCluster, batch, deadline, leader, real_io};
 use crate::disk::sim::{Call, Loss};
@@ -100,7 +100,7 @@ async fn a_replica_whose_sync_failed_neither_leads_nor_votes_until_a_leader_brou
         .restart(follower, config.clone(), io_on(&disks[&follower]))
         .await;
     let suspect = cluster.open_on(follower, GROUP).await;
-    assert!(suspect.is_unfit(Unfit::Suspect) && !suspect.may_lead());
+    assert!(suspect.is_ineligible(IneligibleReason::MayHaveLostEntries) && !suspect.may_lead());
     let term = suspect.journal().vote().map_or(0, |vote| vote.term);
     tokio::time::sleep(config.election_timeout_max * 2).await;
     assert_eq!(suspect.epoch(), term, "it campaigned");
@@ -185,7 +185,7 @@ async fn behind_a_marker_that_cannot_be_read_it_has_to_hear_a_leader() {
     let healthy = cluster.open_on(1, GROUP).await;
     tokio::time::sleep(config.election_timeout_max * 3).await;
     assert!(!healthy.is_leader(), "it got a suspect's vote");
-    assert!(suspect.is_unfit(Unfit::Suspect) && !suspect.is_leader());
+    assert!(suspect.is_ineligible(IneligibleReason::MayHaveLostEntries) && !suspect.is_leader());
     cluster.restart(3, config.clone(), io_on(&disks[&3])).await;
     cluster.open_on(3, GROUP).await;
     until("it is trusted again", || suspect.may_lead()).await;
@@ -197,12 +197,14 @@ async fn a_disk_that_fails_again_hides_nothing_of_what_is_missing() {
     let disks = disks();
     let (mut cluster, _) = all_hold_one(&disks).await;
     let groups = Arc::clone(&cluster.nodes[&2].groups);
-    let marked = groups.suspects.mark_reset(&groups.io, GROUP, 2);
+    let marked = groups
+        .suspect_replicas
+        .mark_suspect_before_reset(&groups.io, GROUP, 2);
     marked.expect("a live disk");
     let suspect = only_the_suspect(&mut cluster, &disks, 2, |_| ()).await;
     tokio::time::sleep(GroupsConfig::default().election_timeout_max).await;
     assert!(
-        suspect.is_unfit(Unfit::Suspect),
+        suspect.is_ineligible(IneligibleReason::MayHaveLostEntries),
         "it still lacks one message"
     );
 }
@@ -223,13 +225,15 @@ async fn a_suspect_that_comes_back_into_a_sleeping_group_hears_its_leader() {
         .filter(|group| !Arc::ptr_eq(group, follower));
     let reopened = groups.reopen_after(follower, async |_| {
         for group in others {
-            group.fall_asleep(Duration::ZERO);
+            group.quiesce_if_idle(Duration::ZERO);
         }
-        groups.suspects.mark_reset(&groups.io, GROUP, 2)
+        groups
+            .suspect_replicas
+            .mark_suspect_before_reset(&groups.io, GROUP, 2)
     });
     reopened.await.expect("its files are whole");
     let suspect = groups.get(GROUP).expect("opened again");
-    assert!(suspect.is_unfit(Unfit::Suspect));
+    assert!(suspect.is_ineligible(IneligibleReason::MayHaveLostEntries));
     until("it hears its leader", || {
         suspect.staleness(&node.peers).is_some()
     })
@@ -419,7 +423,7 @@ async fn markers_that_are_no_files_are_not_taken_for_missing() {
         std::fs::create_dir(dir.path().join(marker)).expect("made");
     }
     let io = real_io();
-    assert!(Suspects::load(&io, dir.path(), || vec![7]).has(7));
+    assert!(SuspectReplicas::load(&io, dir.path(), || vec![7]).is_suspect(7));
     assert!(VolumeReplacement::load(&io, dir.path()).is_err());
     assert!(crate::version_mark::load(io.disk.as_ref(), dir.path()).is_err());
 }

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use super::Loss;
 
 #[derive(Clone)]
-pub(super) enum Change {
+pub(super) enum ContentChange {
     Write { pos: usize, bytes: Vec<u8> },
     SetLen(usize),
 }
 
 #[derive(Clone)]
 pub(super) enum NameChange {
-    Set(PathBuf, u64),
+    Link(PathBuf, u64),
     Rename(PathBuf, PathBuf),
     RenameTree(PathBuf, PathBuf),
     Remove(PathBuf),
@@ -23,7 +23,7 @@ pub(super) enum NameChange {
 impl NameChange {
     pub fn touches(&self, dir: &Path) -> bool {
         match self {
-            Self::Set(path, _) | Self::Remove(path) | Self::RemoveTree(path) => {
+            Self::Link(path, _) | Self::Remove(path) | Self::RemoveTree(path) => {
                 path.parent() == Some(dir)
             }
             Self::Rename(from, to) | Self::RenameTree(from, to) => {
@@ -34,7 +34,7 @@ impl NameChange {
 
     pub fn apply(&self, names: &mut BTreeMap<PathBuf, u64>) {
         match self {
-            Self::Set(path, node) => drop(names.insert(path.clone(), *node)),
+            Self::Link(path, node) => drop(names.insert(path.clone(), *node)),
             Self::Remove(path) => drop(names.remove(path)),
             Self::RemoveTree(dir) => names.retain(|path, _| !path.starts_with(dir)),
             Self::Rename(from, to) => {
@@ -53,7 +53,7 @@ impl NameChange {
     }
 }
 
-const SECTOR: usize = 512;
+const SECTOR_BYTES: usize = 512;
 
 /// As `Vec::resize`, which fills byte by byte in an unoptimised build.
 fn set_len(contents: &mut Vec<u8>, len: usize) {
@@ -61,10 +61,10 @@ fn set_len(contents: &mut Vec<u8>, len: usize) {
     contents.extend_from_slice(&vec![0; len - contents.len()]);
 }
 
-pub(super) fn apply_change(contents: &mut Vec<u8>, change: &Change) {
+pub(super) fn apply_change(contents: &mut Vec<u8>, change: &ContentChange) {
     match change {
-        Change::SetLen(len) => set_len(contents, *len),
-        Change::Write { pos, bytes } => {
+        ContentChange::SetLen(len) => set_len(contents, *len),
+        ContentChange::Write { pos, bytes } => {
             let end = pos + bytes.len();
             if contents.len() < end {
                 set_len(contents, end);
@@ -86,7 +86,7 @@ impl SplitMix {
         z ^ (z >> 31)
     }
 
-    fn coin(&mut self) -> bool {
+    fn coin_flip(&mut self) -> bool {
         self.next() & 1 == 1
     }
 
@@ -96,36 +96,46 @@ impl SplitMix {
     }
 }
 
-pub(super) fn survivors(pending: &[Change], loss: Loss, draw: &mut SplitMix) -> Vec<Change> {
+pub(super) fn surviving_changes(
+    pending: &[ContentChange],
+    loss: Loss,
+    draw: &mut SplitMix,
+) -> Vec<ContentChange> {
     match loss {
         Loss::DropAll => Vec::new(),
         Loss::KeepAll => pending.to_vec(),
-        Loss::KeepSome => pending.iter().filter(|_| draw.coin()).cloned().collect(),
+        Loss::KeepSome => pending
+            .iter()
+            .filter(|_| draw.coin_flip())
+            .cloned()
+            .collect(),
         Loss::Tear => pending
             .iter()
-            .flat_map(|change| tear(change, draw))
+            .flat_map(|change| surviving_part(change, draw))
             .collect(),
     }
 }
 
 /// Picks the part of a change that survives a power cut: all, nothing, or some sectors of a write.
-fn tear(change: &Change, draw: &mut SplitMix) -> Vec<Change> {
+fn surviving_part(change: &ContentChange, draw: &mut SplitMix) -> Vec<ContentChange> {
     match (draw.below(3), change) {
         (0, _) => Vec::new(),
-        (1, Change::Write { pos, bytes }) => sectors(*pos, bytes)
+        (1, ContentChange::Write { pos, bytes }) => split_into_sectors(*pos, bytes)
             .into_iter()
-            .filter(|_| draw.coin())
+            .filter(|_| draw.coin_flip())
             .collect(),
         (_, whole) => vec![whole.clone()],
     }
 }
 
-fn sectors(pos: usize, bytes: &[u8]) -> Vec<Change> {
+fn split_into_sectors(pos: usize, bytes: &[u8]) -> Vec<ContentChange> {
     let mut parts = Vec::new();
     let mut at = 0;
     while at < bytes.len() {
-        let end = bytes.len().min(at + SECTOR - (pos + at) % SECTOR);
-        parts.push(Change::Write {
+        let end = bytes
+            .len()
+            .min(at + SECTOR_BYTES - (pos + at) % SECTOR_BYTES);
+        parts.push(ContentChange::Write {
             pos: pos + at,
             bytes: bytes[at..end].to_vec(),
         });

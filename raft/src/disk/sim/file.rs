@@ -2,15 +2,15 @@
 
 use std::io;
 
-use super::changes::{Change, apply_change};
-use super::{Call, Node, SimDisk};
+use super::changes::{ContentChange, apply_change};
+use super::{Call, Inode, SimDisk};
 use crate::disk::{DiskFile, FileId};
 
 #[derive(Debug)]
 pub(super) struct SimFile {
     pub disk: SimDisk,
-    pub node: u64,
-    pub boot: u64,
+    pub inode: u64,
+    pub opened_in_boot: u64,
 }
 
 impl Drop for SimFile {
@@ -21,27 +21,27 @@ impl Drop for SimFile {
 }
 
 impl SimFile {
-    fn with<T>(&self, call: Call, act: impl FnOnce(&mut Node) -> T) -> io::Result<T> {
+    fn with_inode<T>(&self, call: Call, act: impl FnOnce(&mut Inode) -> T) -> io::Result<T> {
         let mut state = self.disk.state.lock();
-        if state.boots != self.boot {
+        if state.boot_count != self.opened_in_boot {
             return Err(io::Error::other("opened before the power cut"));
         }
-        let path = state.node(self.node)?.path.clone();
-        state.enter(call, &path)?;
+        let path = state.inode_mut(self.inode)?.path.clone();
+        state.begin_call(call, &path)?;
         if call == Call::Sync {
-            *state.syncs.entry(path).or_default() += 1;
+            *state.sync_counts.entry(path).or_default() += 1;
         }
-        Ok(act(state.node(self.node)?))
+        Ok(act(state.inode_mut(self.inode)?))
     }
 
     fn sync(&self) -> io::Result<()> {
         let lies = self.disk.state.lock().ignores_syncs;
-        self.with(Call::Sync, |node| {
+        self.with_inode(Call::Sync, |node| {
             if lies {
                 return;
             }
-            for change in node.pending.drain(..) {
-                apply_change(&mut node.durable, &change);
+            for change in node.unsynced_changes.drain(..) {
+                apply_change(&mut node.durable_contents, &change);
             }
         })
     }
@@ -50,8 +50,8 @@ impl SimFile {
 impl DiskFile for SimFile {
     fn read_at(&self, buf: &mut [u8], pos: u64) -> io::Result<usize> {
         let pos = usize::try_from(pos).map_err(io::Error::other)?;
-        self.with(Call::Read, |node| {
-            let there = node.now.get(pos..).unwrap_or_default();
+        self.with_inode(Call::Read, |node| {
+            let there = node.contents.get(pos..).unwrap_or_default();
             let n = there.len().min(buf.len());
             buf[..n].copy_from_slice(&there[..n]);
             n
@@ -60,13 +60,13 @@ impl DiskFile for SimFile {
 
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()> {
         let pos = usize::try_from(pos).map_err(io::Error::other)?;
-        let change = Change::Write {
+        let change = ContentChange::Write {
             pos,
             bytes: parts.concat(),
         };
-        self.with(Call::Write, |node| {
-            apply_change(&mut node.now, &change);
-            node.pending.push(change);
+        self.with_inode(Call::Write, |node| {
+            apply_change(&mut node.contents, &change);
+            node.unsynced_changes.push(change);
         })
     }
 
@@ -80,24 +80,26 @@ impl DiskFile for SimFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let len = usize::try_from(len).map_err(io::Error::other)?;
-        self.with(Call::SetLen, |node| {
-            apply_change(&mut node.now, &Change::SetLen(len));
-            node.pending.push(Change::SetLen(len));
+        self.with_inode(Call::SetLen, |node| {
+            apply_change(&mut node.contents, &ContentChange::SetLen(len));
+            node.unsynced_changes.push(ContentChange::SetLen(len));
         })
     }
 
     fn id(&self) -> io::Result<FileId> {
         Ok(FileId {
             device: 0,
-            node: self.node,
+            inode: self.inode,
         })
     }
 
     fn len(&self) -> io::Result<u64> {
-        self.with(Call::Read, |node| node.allocated.max(node.now.len() as u64))
+        self.with_inode(Call::Read, |node| {
+            node.allocated_len.max(node.contents.len() as u64)
+        })
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.with(Call::SetLen, |node| node.allocated = len)
+        self.with_inode(Call::SetLen, |node| node.allocated_len = len)
     }
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use crate::disk::{OpenMode, is_media_error};
 use crate::journal::config::ReadError;
-use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar, lost_range};
+use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar, lost_segment_range};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::scan::survey::{Pace, Piece, SurveyTarget, Surveyed, survey_paced};
-use crate::journal::scan::walk::ValidPrefix;
+use crate::journal::scan::survey::{Pace, Piece, ScanTarget, SegmentScan, scan_segment_throttled};
+use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
@@ -57,32 +57,33 @@ pub enum CheckError {
 }
 
 /// A sealed segment, as it was when a check began.
-struct Sealed {
+struct SealedSegment {
     segment: Arc<Segment>,
     end_offset: u64,
-    /// The segment's change count (`Segment::beside`).
-    version: u32,
+    /// The segment's change count (`Segment::sidecar_lock`).
+    change_count: u32,
 }
 
-/// Whether a check bypasses the page cache (`Medium`) or may read from it.
+/// Whether a check bypasses the page cache (`Device`) or may read from it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Source {
-    Medium,
-    Cache,
+enum CheckSource {
+    Device,
+    PageCache,
 }
 
 impl Journal {
     /// Verifies a whole sealed segment, bypassing the page cache, and marks any damage. `pace` throttles the reads. Blocks.
     pub fn check_segment(&self, base_offset: u64, pace: Pace<'_>) -> Result<Checked, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
-        self.check_from(Source::Medium, &sealed, pace)
+        self.check_sealed_segment(CheckSource::Device, &sealed, pace)
     }
 
     /// Lists a sealed segment's valid and damaged ranges, without marking any. Blocks; reads the whole segment.
     pub fn survey(&self, base_offset: u64) -> Result<Vec<Piece>, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
         let (segment, end) = (&sealed.segment, sealed.end_offset);
-        let surveyed = self.survey_sealed(Source::Medium, segment, end, &mut |_| true)?;
+        let surveyed =
+            self.scan_sealed_segment(CheckSource::Device, segment, end, &mut |_| true)?;
         Ok(surveyed.pieces)
     }
 
@@ -114,20 +115,22 @@ impl Journal {
         walked: &ValidPrefix,
     ) -> Result<(), ReadError> {
         let Some(kept) = self.stored_digest(segment, end_offset) else {
-            self.unproved.add(segment.name.base_offset);
+            self.unverified_segments.add(segment.name.base_offset);
             return Ok(());
         };
-        let first = walked.first_stamp.unwrap_or(0);
-        let last = walked.last.map_or(0, |spot| spot.stamp);
+        let first = walked.first_timestamp_us.unwrap_or(0);
+        let last = walked.last.map_or(0, |spot| spot.timestamp_us);
         let sealed = (kept.bytes, kept.first_stamp_us, kept.last_stamp_us);
-        if (walked.end, first, last) == sealed {
+        if (walked.end_byte, first, last) == sealed {
             return Ok(());
         }
         let what = format!(
             "old or foreign content: {} bytes with timestamps {first} to {last}, the digest has {} with {} to {}",
-            walked.end, kept.bytes, kept.first_stamp_us, kept.last_stamp_us
+            walked.end_byte, kept.bytes, kept.first_stamp_us, kept.last_stamp_us
         );
-        Err(ReadError::Corrupt(foreign(segment, end_offset, what)))
+        Err(ReadError::Corrupt(foreign_segment_range(
+            segment, end_offset, what,
+        )))
     }
 
     /// The digests of up to `max` undamaged sealed segments that begin at or after `from_offset`. Blocks: reads a small file
@@ -158,7 +161,7 @@ impl Journal {
     pub fn mark_foreign(&self, base_offset: u64) -> Result<(), CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
         let what = "differs from a majority of the replicas: an old or foreign copy";
-        let range = foreign(&sealed.segment, sealed.end_offset, what.to_owned());
+        let range = foreign_segment_range(&sealed.segment, sealed.end_offset, what.to_owned());
         Sidecar::Digest.remove(self.io.disk.as_ref(), &sealed.segment.path())?;
         self.record_check_result(&sealed, None, None, vec![range])
     }
@@ -170,7 +173,7 @@ impl Journal {
         kept: &SealedDigest,
     ) -> Result<(), CheckError> {
         let sealed = self.sealed_segment(found.base_offset)?;
-        let range = foreign(
+        let range = foreign_segment_range(
             &sealed.segment,
             sealed.end_offset,
             describe_digest_mismatch(found, kept),
@@ -180,7 +183,7 @@ impl Journal {
 
     /// Checks a whole segment after a failed read. Returns the damage that is now marked; empty if the segment is intact or the
     /// check fails. Blocks.
-    pub(in crate::journal) fn check_again(&self, base_offset: u64) -> Vec<BadRange> {
+    pub(in crate::journal) fn recheck_segment(&self, base_offset: u64) -> Vec<BadRange> {
         match self.check_segment(base_offset, &mut |_| true) {
             Ok(checked) => checked.damage,
             Err(error) => {
@@ -191,15 +194,15 @@ impl Journal {
     }
 
     /// Verifies a newly sealed segment and writes its digest, in the background.
-    pub(in crate::journal) fn digest_sealed(self: &Arc<Self>, segment: &Arc<Segment>) {
+    pub(in crate::journal) fn spawn_digest_job(self: &Arc<Self>, segment: &Arc<Segment>) {
         let (journal, base) = (Arc::clone(self), segment.name.base_offset);
         self.io.offload.run(Box::new(move || {
-            let checked = journal
-                .sealed_segment(base)
-                .and_then(|sealed| journal.check_from(Source::Cache, &sealed, &mut |_| true));
+            let checked = journal.sealed_segment(base).and_then(|sealed| {
+                journal.check_sealed_segment(CheckSource::PageCache, &sealed, &mut |_| true)
+            });
             if let Err(error) = checked {
                 tracing::debug!(group = journal.group, base, %error, "no digest yet");
-                journal.unproved.add(base);
+                journal.unverified_segments.add(base);
             }
         }));
     }
@@ -208,7 +211,7 @@ impl Journal {
     pub(in crate::journal) fn remove_sidecars(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.sidecar_lock.lock();
         *version += 1;
-        self.unproved.forget(segment.name.base_offset);
+        self.unverified_segments.forget(segment.name.base_offset);
         self.damage.set(segment.name.base_offset, Vec::new());
         Sidecar::remove_all(self.io.disk.as_ref(), &segment.path())
     }
@@ -217,59 +220,59 @@ impl Journal {
     pub(in crate::journal) fn invalidate_sidecars(&self, segment: &Segment) -> io::Result<()> {
         let mut version = segment.sidecar_lock.lock();
         *version += 1;
-        self.unproved.forget(segment.name.base_offset);
-        self.aborted.lock().clear();
+        self.unverified_segments.forget(segment.name.base_offset);
+        self.aborted_index_cache.lock().clear();
         Sidecar::remove_derived(self.io.disk.as_ref(), &segment.path())?;
-        self.save_marks(&segment.path(), segment.name.base_offset);
+        self.save_damaged_ranges(&segment.path(), segment.name.base_offset);
         self.io.disk.sync_dir(&self.dir)
     }
 
     /// False once the segment is trimmed, or the log closed or deleted.
     pub(crate) fn has_segment(&self, base_offset: u64) -> bool {
         let inner = self.inner.lock();
-        let segment = inner.shape.segment_by_offset(base_offset);
+        let segment = inner.metadata.segment_by_offset(base_offset);
         !inner.closed && segment.is_some_and(|segment| segment.name.base_offset == base_offset)
     }
 
-    fn sealed_segment(&self, base_offset: u64) -> Result<Sealed, CheckError> {
+    fn sealed_segment(&self, base_offset: u64) -> Result<SealedSegment, CheckError> {
         let there = {
             let inner = self.inner.lock();
-            if inner.dropped {
+            if inner.is_being_deleted {
                 return Err(CheckError::Stopped);
             }
-            inner.shape.segment_by_offset(base_offset)
+            inner.metadata.segment_by_offset(base_offset)
         };
         let segment = there
             .filter(|segment| segment.name.base_offset == base_offset)
             .ok_or(CheckError::NoSegment(base_offset))?;
-        let end_offset = self.sealed_end(&segment);
+        let end_offset = self.sealed_end_offset(&segment);
         if !segment.with(|body| body.sealed) {
             return Err(CheckError::NotSealed(base_offset));
         }
         let version = *segment.sidecar_lock.lock();
-        Ok(Sealed {
+        Ok(SealedSegment {
             segment,
             end_offset,
-            version,
+            change_count: version,
         })
     }
 
-    fn check_from(
+    fn check_sealed_segment(
         &self,
-        from: Source,
-        sealed: &Sealed,
+        from: CheckSource,
+        sealed: &SealedSegment,
         pace: Pace<'_>,
     ) -> Result<Checked, CheckError> {
-        let Sealed {
+        let SealedSegment {
             segment,
             end_offset,
             ..
         } = sealed;
         let end_offset = *end_offset;
-        let surveyed = match self.survey_sealed(from, segment, end_offset, pace) {
+        let surveyed = match self.scan_sealed_segment(from, segment, end_offset, pace) {
             Ok(surveyed) => surveyed,
             Err(CheckError::Io(error)) if is_media_error(&error) => {
-                return self.check_lost(sealed, &error);
+                return self.mark_segment_lost(sealed, &error);
             }
             Err(error) => return Err(error),
         };
@@ -284,18 +287,18 @@ impl Journal {
         let found = sealed_digest(self.group, base_offset, end_offset, &surveyed);
         let damage: Vec<BadRange> = match (found, known) {
             (Some(found), Some(known)) if found != known => {
-                vec![foreign(
+                vec![foreign_segment_range(
                     segment,
                     end_offset,
                     describe_digest_mismatch(&found, &known),
                 )]
             }
-            (None, Some(known)) if has_other_stamps(&surveyed, &known) => {
+            (None, Some(known)) if timestamps_differ_from_digest(&surveyed, &known) => {
                 let what =
                     "old or foreign content, and damaged: its timestamps differ from the digest";
-                vec![foreign(segment, end_offset, what.to_owned())]
+                vec![foreign_segment_range(segment, end_offset, what.to_owned())]
             }
-            _ => surveyed.bad().cloned().collect(),
+            _ => surveyed.damaged_ranges().cloned().collect(),
         };
         self.record_check_result(
             sealed,
@@ -314,30 +317,34 @@ impl Journal {
         })
     }
 
-    fn survey_sealed(
+    fn scan_sealed_segment(
         &self,
-        from: Source,
+        from: CheckSource,
         segment: &Segment,
         end_offset: u64,
         pace: Pace<'_>,
-    ) -> Result<Surveyed, CheckError> {
+    ) -> Result<SegmentScan, CheckError> {
         let file = self.io.disk.open(&segment.path(), OpenMode::Read)?;
-        if from == Source::Medium {
+        if from == CheckSource::Device {
             file.drop_cached()?;
         }
-        let order = SurveyTarget {
+        let order = ScanTarget {
             path: &segment.path(),
             group: self.group,
             offsets: segment.name.base_offset..end_offset,
             sealed: true,
         };
         let pace = |bytes| pace(bytes).then_some(()).ok_or(CheckError::Stopped);
-        survey_paced(file.as_ref(), &order, pace)
+        scan_segment_throttled(file.as_ref(), &order, pace)
     }
 
     /// Marks a missing or unreadable segment as damaged, unless it was trimmed or replaced meanwhile.
-    fn check_lost(&self, sealed: &Sealed, error: &io::Error) -> Result<Checked, CheckError> {
-        let range = lost_range(&sealed.segment, sealed.end_offset, error);
+    fn mark_segment_lost(
+        &self,
+        sealed: &SealedSegment,
+        error: &io::Error,
+    ) -> Result<Checked, CheckError> {
+        let range = lost_segment_range(&sealed.segment, sealed.end_offset, error);
         self.record_check_result(sealed, None, None, vec![range.clone()])?;
         Ok(Checked {
             base_offset: sealed.segment.name.base_offset,
@@ -349,11 +356,11 @@ impl Journal {
     }
 
     /// Records a check's result, unless the segment changed meanwhile: marks the damage, or clears the marks and keeps the
-    /// digest. Only a segment sealed in this run gets its digest file at once; see [`crate::journal::integrity::proof`].
+    /// digest. Only a segment sealed in this run gets its digest file at once; see [`crate::journal::integrity::unverified`].
     fn record_check_result(
         &self,
-        sealed: &Sealed,
-        found: Option<(SealedDigest, Source)>,
+        sealed: &SealedSegment,
+        found: Option<(SealedDigest, CheckSource)>,
         known: Option<SealedDigest>,
         damage: Vec<BadRange>,
     ) -> Result<(), CheckError> {
@@ -363,10 +370,14 @@ impl Journal {
         let version = segment.sidecar_lock.lock();
         let there = {
             let inner = self.inner.lock();
-            inner.shape.segments.iter().any(|s| Arc::ptr_eq(s, segment))
+            inner
+                .metadata
+                .segments
+                .iter()
+                .any(|s| Arc::ptr_eq(s, segment))
         };
-        let same = there && self.sealed_end(segment) == sealed.end_offset;
-        if !same || *version != sealed.version {
+        let same = there && self.sealed_end_offset(segment) == sealed.end_offset;
+        if !same || *version != sealed.change_count {
             return Err(CheckError::NoSegment(base_offset));
         }
         if !damage.is_empty() {
@@ -376,7 +387,7 @@ impl Journal {
                     to_offset = range.to_offset, found = range.found, "a check found damage"
                 );
             }
-            self.set_marks(segment, damage);
+            self.set_damaged_ranges(segment, damage);
             return Ok(());
         }
         let marked = self.damage.of_segment(base_offset);
@@ -388,16 +399,18 @@ impl Journal {
         if let Some((found, from)) = found {
             // The length is still unknown if the file was unreadable at start-up.
             segment.with(|body| body.len = found.bytes);
-            let sealed_now = from == Source::Cache && !self.is_unverified(segment);
+            let sealed_now = from == CheckSource::PageCache && !self.is_unverified(segment);
             match known {
                 Some(_) => {}
                 None if sealed_now => {
                     found.write(self.io.disk.as_ref(), self.io.cluster(), &segment.path())?
                 }
-                None => self.unproved.note(found, *version),
+                None => self
+                    .unverified_segments
+                    .record_computed_digest(found, *version),
             }
         }
-        self.set_marks(segment, Vec::new());
+        self.set_damaged_ranges(segment, Vec::new());
         Ok(())
     }
 }
@@ -407,11 +420,11 @@ pub(in crate::journal) fn sealed_digest(
     group: u64,
     base_offset: u64,
     end_offset: u64,
-    surveyed: &Surveyed,
+    surveyed: &SegmentScan,
 ) -> Option<SealedDigest> {
-    let mut pieces = surveyed.good();
+    let mut pieces = surveyed.valid_ranges();
     let whole = pieces.next()?;
-    let all_good = pieces.next().is_none() && surveyed.bad().next().is_none();
+    let all_good = pieces.next().is_none() && surveyed.damaged_ranges().next().is_none();
     all_good.then_some(SealedDigest {
         group,
         base_offset,
@@ -425,10 +438,10 @@ pub(in crate::journal) fn sealed_digest(
 }
 
 /// Whether a damaged segment's first or last batch is valid, but has another timestamp than the digest records.
-fn has_other_stamps(surveyed: &Surveyed, sealed: &SealedDigest) -> bool {
-    let first = surveyed.good().next();
+fn timestamps_differ_from_digest(surveyed: &SegmentScan, sealed: &SealedDigest) -> bool {
+    let first = surveyed.valid_ranges().next();
     let first = first.filter(|run| run.from_offset == sealed.base_offset);
-    let last = surveyed.good().last();
+    let last = surveyed.valid_ranges().last();
     let last = last.filter(|run| run.to_offset == sealed.end_offset);
     first.is_some_and(|run| run.first_stamp_us != sealed.first_stamp_us)
         || last.is_some_and(|run| run.last_stamp_us != sealed.last_stamp_us)
@@ -442,8 +455,8 @@ pub(crate) fn describe_digest_mismatch(found: &SealedDigest, kept: &SealedDigest
 }
 
 /// A range that marks the whole segment as foreign.
-fn foreign(segment: &Segment, end_offset: u64, found: String) -> BadRange {
-    BadRange::whole(
+fn foreign_segment_range(segment: &Segment, end_offset: u64, found: String) -> BadRange {
+    BadRange::from_segment_start(
         segment.path(),
         segment.name.base_offset..end_offset,
         DamageKind::Foreign,

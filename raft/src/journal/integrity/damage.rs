@@ -1,7 +1,7 @@
 //! Damage marks: the ranges that are known to be corrupt, in memory and in `NAME.seg.damaged`.
 //!
 //! Reads inside a marked range fail at once and name it; other reads succeed. A failed read is marked through
-//! [`Journal::mark_on_error`] or [`Journal::mark`]. A repair, or a full check that finds nothing, removes the mark. If the file is
+//! [`Journal::mark_damage_on_error`] or [`Journal::scan_and_mark_damage`]. A repair, or a full check that finds nothing, removes the mark. If the file is
 //! lost, the damage is found again.
 //!
 //! Ranges are kept by offset, which is how peers are asked for them. This module must not know who repairs them, or when.
@@ -37,7 +37,7 @@ pub enum DamageKind {
 }
 
 impl DamageKind {
-    fn number(self) -> u8 {
+    fn to_code(self) -> u8 {
         match self {
             Self::Bytes => 1,
             Self::Foreign => 2,
@@ -46,7 +46,7 @@ impl DamageKind {
         }
     }
 
-    fn from_number(number: u8) -> Self {
+    fn from_code(number: u8) -> Self {
         match number {
             2 => Self::Foreign,
             3 => Self::Missing,
@@ -78,7 +78,7 @@ pub struct BadRange {
 
 impl BadRange {
     /// A range that begins at a segment's first byte.
-    pub(crate) fn whole(
+    pub(crate) fn from_segment_start(
         path: impl Into<PathBuf>,
         offsets: std::ops::Range<u64>,
         kind: DamageKind,
@@ -126,7 +126,7 @@ imprint_proto::envelope! {
 
 impl RangeRecord {
     pub fn kind(&self) -> DamageKind {
-        DamageKind::from_number(self.kind)
+        DamageKind::from_code(self.kind)
     }
 }
 
@@ -147,13 +147,13 @@ pub(crate) enum Sidecar {
     /// The sealed segment's length and hash.
     Digest,
     /// The segment's damaged ranges.
-    Damaged,
+    DamagedRanges,
     /// The segment's index of aborted transactions.
-    Aborted,
+    AbortedIndex,
     /// The replacement file that a repair is writing.
-    Mend,
+    RepairOutput,
     /// The temporary `.new` file of any other sidecar.
-    Unfinished,
+    Temporary,
 }
 
 impl Sidecar {
@@ -166,23 +166,23 @@ impl Sidecar {
         let (segment, suffix) = name.rsplit_once('.')?;
         let kind = match suffix {
             "digest" => Self::Digest,
-            "damaged" => Self::Damaged,
-            "aborted" => Self::Aborted,
-            "mend" => Self::Mend,
+            "damaged" => Self::DamagedRanges,
+            "aborted" => Self::AbortedIndex,
+            "mend" => Self::RepairOutput,
             _ => return None,
         };
         let segment = SegmentName::parse(segment)?;
-        Some((segment, if unfinished { Self::Unfinished } else { kind }))
+        Some((segment, if unfinished { Self::Temporary } else { kind }))
     }
 
     /// The path of this sidecar for the segment at `segment`.
     pub fn path(self, segment: &Path) -> PathBuf {
         let suffix = match self {
             Self::Digest => ".digest",
-            Self::Damaged => ".damaged",
-            Self::Aborted => ".aborted",
-            Self::Mend => ".mend",
-            Self::Unfinished => ".new",
+            Self::DamagedRanges => ".damaged",
+            Self::AbortedIndex => ".aborted",
+            Self::RepairOutput => ".mend",
+            Self::Temporary => ".new",
         };
         let mut path = segment.as_os_str().to_owned();
         path.push(suffix);
@@ -197,35 +197,35 @@ impl Sidecar {
     /// Deletes the digest and the aborted-transaction index, which a change to the segment invalidates. The caller syncs the
     /// directory.
     pub fn remove_derived(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
-        Self::Aborted.remove(disk, segment)?;
+        Self::AbortedIndex.remove(disk, segment)?;
         Self::Digest.remove(disk, segment)
     }
 
     /// Deletes the derived sidecars and the damage marks of a segment that is being removed. The caller syncs the directory.
     pub fn remove_all(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
         Self::remove_derived(disk, segment)?;
-        Self::Damaged.remove(disk, segment)
+        Self::DamagedRanges.remove(disk, segment)
     }
 }
 
 /// A journal's damaged ranges, by the base offset of their segment.
 #[derive(Debug)]
 pub(crate) struct DamageMap {
-    marks: Mutex<BTreeMap<u64, Vec<BadRange>>>,
-    /// Whether `marks` is non-empty. Lets reads of a healthy log skip the lock.
-    any: AtomicBool,
-    changes: watch::Sender<u64>,
+    ranges_by_segment: Mutex<BTreeMap<u64, Vec<BadRange>>>,
+    /// Whether `ranges_by_segment` is non-empty. Lets reads of a healthy log skip the lock.
+    has_damage: AtomicBool,
+    change_counter: watch::Sender<u64>,
     /// Serializes writes of `.damaged` files.
-    writing: Mutex<()>,
+    file_write_lock: Mutex<()>,
 }
 
 impl Default for DamageMap {
     fn default() -> Self {
         Self {
-            marks: Mutex::default(),
-            any: AtomicBool::new(false),
-            changes: watch::Sender::new(0),
-            writing: Mutex::default(),
+            ranges_by_segment: Mutex::default(),
+            has_damage: AtomicBool::new(false),
+            change_counter: watch::Sender::new(0),
+            file_write_lock: Mutex::default(),
         }
     }
 }
@@ -233,15 +233,20 @@ impl Default for DamageMap {
 impl DamageMap {
     /// All ranges, in order.
     pub fn all(&self) -> Vec<BadRange> {
-        self.marks.lock().values().flatten().cloned().collect()
+        self.ranges_by_segment
+            .lock()
+            .values()
+            .flatten()
+            .cloned()
+            .collect()
     }
 
     /// The ranges of one segment, in order.
     pub fn of_segment(&self, base_offset: u64) -> Vec<BadRange> {
-        if !self.any.load(Ordering::Acquire) {
+        if !self.has_damage.load(Ordering::Acquire) {
             return Vec::new();
         }
-        self.marks
+        self.ranges_by_segment
             .lock()
             .get(&base_offset)
             .cloned()
@@ -249,11 +254,11 @@ impl DamageMap {
     }
 
     /// The range that holds an offset.
-    pub fn at(&self, offset: u64) -> Option<BadRange> {
-        if !self.any.load(Ordering::Acquire) {
+    pub fn range_at(&self, offset: u64) -> Option<BadRange> {
+        if !self.has_damage.load(Ordering::Acquire) {
             return None;
         }
-        let marks = self.marks.lock();
+        let marks = self.ranges_by_segment.lock();
         marks
             .values()
             .flatten()
@@ -262,11 +267,11 @@ impl DamageMap {
     }
 
     /// The first offset of the next damaged range that ends after `offset`, or `u64::MAX`.
-    pub fn next_from(&self, offset: u64) -> u64 {
-        if !self.any.load(Ordering::Acquire) {
+    pub fn next_damaged_offset(&self, offset: u64) -> u64 {
+        if !self.has_damage.load(Ordering::Acquire) {
             return u64::MAX;
         }
-        let marks = self.marks.lock();
+        let marks = self.ranges_by_segment.lock();
         let starts = marks.values().flatten();
         let behind =
             starts.filter(|range| range.to_offset > offset && range.from_offset < range.to_offset);
@@ -277,11 +282,11 @@ impl DamageMap {
     }
 
     /// The base offset of the next damaged or missing segment after `base_offset`, or `u64::MAX`.
-    pub fn next_base(&self, base_offset: u64) -> u64 {
-        if !self.any.load(Ordering::Acquire) {
+    pub fn next_damaged_segment_base(&self, base_offset: u64) -> u64 {
+        if !self.has_damage.load(Ordering::Acquire) {
             return u64::MAX;
         }
-        let marks = self.marks.lock();
+        let marks = self.ranges_by_segment.lock();
         let behind = (
             std::ops::Bound::Excluded(base_offset),
             std::ops::Bound::Unbounded,
@@ -291,7 +296,7 @@ impl DamageMap {
     }
 
     /// The offset and byte where valid batches resume after the segment's last damaged range before `offset`.
-    pub fn resume_before(&self, base_offset: u64, offset: u64) -> Option<(u64, u64)> {
+    pub fn last_resume_point_before(&self, base_offset: u64, offset: u64) -> Option<(u64, u64)> {
         let ranges = self.of_segment(base_offset);
         let mut resumed = ranges
             .iter()
@@ -303,30 +308,30 @@ impl DamageMap {
     /// Replaces the ranges of one segment. Returns whether they changed.
     pub fn set(&self, base_offset: u64, ranges: Vec<BadRange>) -> bool {
         {
-            let mut marks = self.marks.lock();
+            let mut marks = self.ranges_by_segment.lock();
             let before = if ranges.is_empty() {
                 marks.remove(&base_offset)
             } else {
                 marks.insert(base_offset, ranges.clone())
             };
-            self.any.store(!marks.is_empty(), Ordering::Release);
+            self.has_damage.store(!marks.is_empty(), Ordering::Release);
             if before.unwrap_or_default() == ranges {
                 return false;
             }
         }
-        self.changes.send_modify(|count| *count += 1);
+        self.change_counter.send_modify(|count| *count += 1);
         true
     }
 
     /// Wakes the tasks that wait for a repair, although no mark has changed.
-    pub fn note_change(&self) {
-        self.changes.send_modify(|count| *count += 1);
+    pub fn notify_waiters(&self) {
+        self.change_counter.send_modify(|count| *count += 1);
     }
 
     /// Clips all ranges to end at `offset`, dropping those after it. Returns the base offsets of the segments whose ranges
     /// changed.
-    pub fn cut(&self, offset: u64) -> Vec<u64> {
-        let bases: Vec<u64> = self.marks.lock().keys().copied().collect();
+    pub fn truncate_to(&self, offset: u64) -> Vec<u64> {
+        let bases: Vec<u64> = self.ranges_by_segment.lock().keys().copied().collect();
         let mut changed = Vec::new();
         for base in bases {
             let mut ranges = self.of_segment(base);
@@ -343,7 +348,7 @@ impl DamageMap {
 
     /// Drops the marks of missing segments that end at or before `offset`. They are trimmed, and need no repair.
     pub fn forget_missing_below(&self, offset: u64, is_there: impl Fn(u64) -> bool) {
-        let bases: Vec<u64> = self.marks.lock().keys().copied().collect();
+        let bases: Vec<u64> = self.ranges_by_segment.lock().keys().copied().collect();
         for base in bases {
             let ranges = self.of_segment(base);
             if !is_there(base) && ranges.iter().all(|range| range.to_offset <= offset) {
@@ -354,7 +359,7 @@ impl DamageMap {
 
     /// Reads a segment's `.damaged` file. If that is unreadable, the whole segment counts as damaged until it is checked.
     pub fn load(disk: &dyn Disk, segment: &Path, name: SegmentName, group: u64) -> Vec<BadRange> {
-        let path = Sidecar::Damaged.path(segment);
+        let path = Sidecar::DamagedRanges.path(segment);
         let range = |record: RangeRecord| BadRange {
             path: segment.to_owned(),
             segment_base: name.base_offset,
@@ -362,7 +367,7 @@ impl DamageMap {
             to_byte: record.to_byte,
             from_offset: record.from_offset,
             to_offset: record.to_offset,
-            kind: DamageKind::from_number(record.kind),
+            kind: DamageKind::from_code(record.kind),
             found: record.found,
         };
         let read = disk::read_file(disk, &path).map_err(|e| e.to_string());
@@ -379,7 +384,7 @@ impl DamageMap {
                     to_byte: None,
                     from_offset: name.base_offset,
                     to_offset: u64::MAX,
-                    kind: DamageKind::Bytes.number(),
+                    kind: DamageKind::Bytes.to_code(),
                     found: format!("the segment's damage mark can't be read: {error}"),
                 })]
             }
@@ -394,9 +399,9 @@ impl DamageMap {
         base_offset: u64,
         group: u64,
     ) -> io::Result<()> {
-        let _one = self.writing.lock();
+        let _one = self.file_write_lock.lock();
         let ranges = self.of_segment(base_offset);
-        let path = Sidecar::Damaged.path(segment);
+        let path = Sidecar::DamagedRanges.path(segment);
         if ranges.is_empty() {
             if disk::remove_if_there(disk, &path)? {
                 disk.sync_dir(disk::parent(&path)?)?;
@@ -408,7 +413,7 @@ impl DamageMap {
             to_byte: range.to_byte,
             from_offset: range.from_offset,
             to_offset: range.to_offset,
-            kind: range.kind.number(),
+            kind: range.kind.to_code(),
             found: range.found,
         });
         let record = DamageRecord {
@@ -420,7 +425,7 @@ impl DamageMap {
 }
 
 /// The damaged range for a whole segment whose file is missing or unreadable.
-pub(in crate::journal) fn lost_range(
+pub(in crate::journal) fn lost_segment_range(
     segment: &Segment,
     end_offset: u64,
     error: &io::Error,
@@ -430,7 +435,7 @@ pub(in crate::journal) fn lost_range(
     } else {
         DamageKind::Unreadable
     };
-    BadRange::whole(
+    BadRange::from_segment_start(
         segment.path(),
         segment.name.base_offset..end_offset,
         kind,
@@ -446,24 +451,27 @@ impl Journal {
 
     /// Whether any range is marked as damaged.
     pub fn is_damaged(&self) -> bool {
-        self.damage.any.load(Ordering::Acquire)
+        self.damage.has_damage.load(Ordering::Acquire)
     }
 
     /// A counter that rises whenever [`Journal::damage`] changes.
     pub fn watch_damage(&self) -> watch::Receiver<u64> {
-        self.damage.changes.subscribe()
+        self.damage.change_counter.subscribe()
     }
 
     /// A segment's end offset: the base offset of the next segment, even if that one is missing.
-    pub(in crate::journal) fn sealed_end(&self, segment: &Segment) -> u64 {
-        let end = self.inner.lock().shape.end_of(segment);
-        end.min(self.damage.next_base(segment.name.base_offset))
+    pub(in crate::journal) fn sealed_end_offset(&self, segment: &Segment) -> u64 {
+        let end = self.inner.lock().metadata.end_offset_of(segment);
+        end.min(
+            self.damage
+                .next_damaged_segment_base(segment.name.base_offset),
+        )
     }
 
     /// Passes on the result of a segment read. If it shows damage, marks that and returns the marked range as the error. An
     /// error that a concurrent truncation or trim explains is returned unchanged; `cuts` is the truncation count from before
     /// the read.
-    pub(in crate::journal) fn mark_on_error<T>(
+    pub(in crate::journal) fn mark_damage_on_error<T>(
         &self,
         segment: &Arc<Segment>,
         cuts: u64,
@@ -475,27 +483,29 @@ impl Journal {
         };
         let end_offset = {
             let inner = self.inner.lock();
-            let shape = &inner.shape;
+            let shape = &inner.metadata;
             let there = shape.segments.iter().any(|s| Arc::ptr_eq(s, segment));
-            if shape.truncation_count != cuts || !there || inner.dropped {
+            if shape.truncation_count != cuts || !there || inner.is_being_deleted {
                 return Err(error);
             }
-            inner.disk_end(segment)
+            inner.end_offset_on_disk(segment)
         };
         let range = match error {
             ReadError::Corrupt(range) => range,
             ReadError::Io(error) if is_media_error(&error) => {
-                lost_range(segment, end_offset, &error)
+                lost_segment_range(segment, end_offset, &error)
             }
             other => return Err(other),
         };
-        Err(ReadError::Corrupt(self.mark(segment, end_offset, range)))
+        Err(ReadError::Corrupt(
+            self.scan_and_mark_damage(segment, end_offset, range),
+        ))
     }
 
     /// Scans the whole segment after a failed read of `range`, and marks the damage that it finds, if any. Returns the mark
     /// that covers the start of `range`. If damage elsewhere made the read fail, returns the first mark, and the caller may
     /// retry.
-    pub(in crate::journal) fn mark(
+    pub(in crate::journal) fn scan_and_mark_damage(
         &self,
         segment: &Arc<Segment>,
         end_offset: u64,
@@ -508,12 +518,12 @@ impl Journal {
                 .cloned()
         };
         // Already marked, by another reader or under another segment.
-        if let Some(known) = self.damage.at(range.from_offset) {
+        if let Some(known) = self.damage.range_at(range.from_offset) {
             return known;
         }
         let sealed = segment.with(|body| body.sealed);
         let ranges = match sealed {
-            true => self.check_again(segment.name.base_offset),
+            true => self.recheck_segment(segment.name.base_offset),
             false => self.scan_for_damage(segment, end_offset),
         };
         if ranges.is_empty() {
@@ -531,21 +541,21 @@ impl Journal {
         let covered = covering(&ranges).or_else(|| ranges.first().cloned());
         let covered = covered.unwrap_or(range);
         if !sealed {
-            self.set_marks(segment, ranges);
+            self.set_damaged_ranges(segment, ranges);
         }
         covered
     }
 
     /// Replaces a segment's damage marks, in memory and in its `.damaged` file. If the write fails, they stay in memory.
-    pub(in crate::journal) fn set_marks(&self, segment: &Segment, ranges: Vec<BadRange>) {
+    pub(in crate::journal) fn set_damaged_ranges(&self, segment: &Segment, ranges: Vec<BadRange>) {
         let base = segment.name.base_offset;
         if self.damage.set(base, ranges) {
-            self.save_marks(&segment.path(), base);
+            self.save_damaged_ranges(&segment.path(), base);
         }
     }
 
     /// Writes a segment's current marks to its `.damaged` file. A failure is only logged.
-    pub(in crate::journal) fn save_marks(&self, path: &Path, base: u64) {
+    pub(in crate::journal) fn save_damaged_ranges(&self, path: &Path, base: u64) {
         let disk = self.io.disk.as_ref();
         if let Err(error) = self.damage.save(disk, path, base, self.group) {
             tracing::warn!(path = %path.display(), %error, "a damage mark can't be written");
@@ -565,18 +575,18 @@ impl Journal {
         let file = match opened {
             Ok(file) => file,
             Err(error) if is_media_error(&error) => {
-                return vec![lost_range(segment, end_offset, &error)];
+                return vec![lost_segment_range(segment, end_offset, &error)];
             }
             Err(_) => return Vec::new(),
         };
-        let order = survey::SurveyTarget {
+        let order = survey::ScanTarget {
             path: &segment.path(),
             group: self.group,
             offsets: segment.name.base_offset..end_offset,
             sealed: false,
         };
-        match survey::survey(file.as_ref(), &order) {
-            Ok(surveyed) => surveyed.bad().cloned().collect(),
+        match survey::scan_segment(file.as_ref(), &order) {
+            Ok(surveyed) => surveyed.damaged_ranges().cloned().collect(),
             Err(error) => {
                 tracing::warn!(path = %segment.path().display(), %error, "a damaged segment can't be scanned");
                 Vec::new()

@@ -2,7 +2,7 @@
 //!
 //! It detects an older copy or another log's segment, whose own checksums are valid. It is written after every batch was
 //! verified, and removed before the segment changes. An unusable digest is rebuilt once other replicas confirm the segment: see
-//! [`super::proof`].
+//! [`super::unverified`].
 
 use std::io;
 use std::path::Path;

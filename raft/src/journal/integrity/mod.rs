@@ -1,9 +1,9 @@
 //! Detects and records corruption while a journal is open.
 //!
 //! Batch checksums catch changed bytes. A [`digest`] of each sealed segment catches valid batches that don't belong there.
-//! [`check`] verifies both, [`damage`] records the corrupt ranges, and [`proof`] tracks segments that have no digest yet.
+//! [`check`] verifies both, [`damage`] records the corrupt ranges, and [`unverified`] tracks segments that have no digest yet.
 
 pub(crate) mod check;
 pub(crate) mod damage;
 pub(crate) mod digest;
-pub(crate) mod proof;
+pub(crate) mod unverified;

@@ -13,20 +13,20 @@ use crate::journal::ControlKind;
 use crate::journal::void::{PRODUCER_LIMIT_KIND, VoidBody};
 
 /// The table's size limit after a limit entry: enough for 170,000 producers of up to four batches, or 42,000 of 32.
-const MAX_BYTES: usize = 48 << 20;
+const MAX_TABLE_BYTES: usize = 48 << 20;
 
 /// Below this many producers no limit entry is needed: the table is within [`MAX_PRODUCER_TABLE_BYTES`], even with batches in
 /// flight.
-const FEW_PRODUCERS: usize = 256;
+const MIN_PRODUCERS_FOR_LIMIT_ENTRY: usize = 256;
 
 // A snapshot travels in one frame, and a saved table is at most an eighth larger than the size that is counted.
-const _: () = assert!(MAX_BYTES + MAX_BYTES / 8 < DEFAULT_MAX_FRAME_BYTES as usize);
+const _: () = assert!(MAX_TABLE_BYTES + MAX_TABLE_BYTES / 8 < DEFAULT_MAX_FRAME_BYTES as usize);
 
 /// The maximum number of producers without an open transaction; `None` before the first limit entry.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Limit(pub Option<NonZeroU32>);
+pub(super) struct ProducerLimit(pub Option<NonZeroU32>);
 
-impl Limit {
+impl ProducerLimit {
     /// `None` if this is not a limit entry.
     pub fn of_entry(kind: &ControlKind) -> Option<Self> {
         let ControlKind::Void(bytes) = kind else {
@@ -41,7 +41,7 @@ impl Limit {
     pub fn entry_for(self, wanted: NonZeroU32, producers: usize) -> Option<Bytes> {
         let is_due = match self.0 {
             Some(max) => max != wanted,
-            None => producers >= FEW_PRODUCERS.min(wanted.get() as usize),
+            None => producers >= MIN_PRODUCERS_FOR_LIMIT_ENTRY.min(wanted.get() as usize),
         };
         is_due.then(|| {
             envelope::encode(&VoidBody {
@@ -54,7 +54,7 @@ impl Limit {
 
     pub fn is_exceeded(self, producers: usize, bytes: usize) -> bool {
         match self.0 {
-            Some(max) => producers > max.get() as usize || bytes > MAX_BYTES,
+            Some(max) => producers > max.get() as usize || bytes > MAX_TABLE_BYTES,
             None => bytes > MAX_PRODUCER_TABLE_BYTES,
         }
     }

@@ -59,8 +59,8 @@ pub use table::{ProducerRefusal, StoredBefore};
 
 use super::{ControlKind, LogPos, VoidOutcome};
 use crate::planted::Bug;
-use limit::Limit;
-use table::{Committed, ProducedBatch, Producer};
+use limit::ProducerLimit;
+use table::{CommittedProducers, ProducedBatch, Producer};
 
 /// The result of the sequence check on an idempotent producer's batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -76,22 +76,22 @@ pub enum Judgement {
 /// One partition's producer state: each idempotent producer's epoch, recent batches and open transaction.
 #[derive(Debug, Default)]
 pub struct ProducerTable {
-    committed: Committed,
+    committed: CommittedProducers,
     /// The producers' uncommitted batches with their Raft indexes, in order.
     uncommitted_batches: VecDeque<(u64, ProducedBatch)>,
     /// By producer id, the state after those uncommitted batches.
-    ahead: BTreeMap<u64, UncommittedProducer>,
+    uncommitted_producers: BTreeMap<u64, UncommittedProducer>,
     /// The limit entries that are not committed, with their indexes.
-    limits: VecDeque<(u64, Limit)>,
+    uncommitted_limits: VecDeque<(u64, ProducerLimit)>,
     /// Producers evicted before they expired, since the journal was opened.
-    evicted: u64,
+    eviction_count: u64,
 }
 
 #[derive(Debug)]
 struct UncommittedProducer {
     producer: Producer,
     /// The number of the producer's uncommitted batches.
-    waiting: usize,
+    uncommitted_batch_count: usize,
 }
 
 impl ProducerTable {
@@ -106,32 +106,33 @@ impl ProducerTable {
     }
 
     /// The state from committed entries only.
-    fn committed(&self) -> &Committed {
+    fn committed(&self) -> &CommittedProducers {
         &self.committed
     }
 
     /// Records an appended batch, if it is from an idempotent producer.
     pub fn record(&mut self, index: u64, batch: &StampedBatch) {
         if let Some(sent) = ProducedBatch::of(batch) {
-            self.push(index, sent);
+            self.push_uncommitted(index, sent);
         }
     }
 
     /// Notes a control entry that was appended, if it is a limit entry.
     pub fn record_control(&mut self, index: u64, kind: &ControlKind) {
-        if let Some(limit) = Limit::of_entry(kind).filter(|_| !self.committed.covers(index)) {
-            self.limits.push_back((index, limit));
+        if let Some(limit) = ProducerLimit::of_entry(kind).filter(|_| !self.committed.covers(index))
+        {
+            self.uncommitted_limits.push_back((index, limit));
         }
     }
 
     /// The body of the void entry that sets the maximum number of producers to `wanted`, if one must precede the next batch.
     fn limit_entry(&self, wanted: NonZeroU32) -> Option<Bytes> {
-        let newest = self.limits.back().map(|(_, limit)| *limit);
+        let newest = self.uncommitted_limits.back().map(|(_, limit)| *limit);
         let limit = newest.unwrap_or(self.committed.limit());
-        limit.entry_for(wanted, self.len() + self.ahead.len())
+        limit.entry_for(wanted, self.len() + self.uncommitted_producers.len())
     }
 
-    fn push(&mut self, index: u64, sent: ProducedBatch) {
+    fn push_uncommitted(&mut self, index: u64, sent: ProducedBatch) {
         // The table was loaded from a file or snapshot that already covers this entry.
         if self.committed.covers(index) {
             return;
@@ -142,20 +143,23 @@ impl ProducerTable {
 
     fn apply_uncommitted(&mut self, sent: &ProducedBatch) {
         let committed = self.committed.get(sent.producer_id);
-        let ahead = self.ahead.entry(sent.producer_id);
+        let ahead = self.uncommitted_producers.entry(sent.producer_id);
         let ahead = ahead.or_insert_with(|| UncommittedProducer {
             producer: committed.cloned().unwrap_or_default(),
-            waiting: 0,
+            uncommitted_batch_count: 0,
         });
-        ahead.producer.take(sent);
-        ahead.waiting += 1;
+        ahead.producer.apply_batch(sent);
+        ahead.uncommitted_batch_count += 1;
     }
 
     /// Applies the batches and limit entries up to `upto` to the committed state.
     pub fn commit(&mut self, upto: LogPos) {
-        while let Some((at, limit)) = self.limits.pop_front_if(|(at, _)| *at <= upto.index) {
+        while let Some((at, limit)) = self
+            .uncommitted_limits
+            .pop_front_if(|(at, _)| *at <= upto.index)
+        {
             self.commit_batches(at);
-            self.evicted += self.committed.set_limit(limit);
+            self.eviction_count += self.committed.set_limit(limit);
         }
         self.commit_batches(upto.index);
         self.committed.advance_to(upto);
@@ -166,11 +170,11 @@ impl ProducerTable {
             .uncommitted_batches
             .pop_front_if(|(index, _)| *index <= upto)
         {
-            self.evicted += self.committed.apply(&sent);
-            if let Some(ahead) = self.ahead.get_mut(&sent.producer_id) {
-                ahead.waiting -= 1;
-                if ahead.waiting == 0 {
-                    self.ahead.remove(&sent.producer_id);
+            self.eviction_count += self.committed.apply(&sent);
+            if let Some(ahead) = self.uncommitted_producers.get_mut(&sent.producer_id) {
+                ahead.uncommitted_batch_count -= 1;
+                if ahead.uncommitted_batch_count == 0 {
+                    self.uncommitted_producers.remove(&sent.producer_id);
                 }
             }
         }
@@ -178,7 +182,8 @@ impl ProducerTable {
 
     /// Drops the uncommitted batches and limit entries at and after `from_index`.
     pub fn truncate(&mut self, from_index: u64) {
-        self.limits.retain(|(index, _)| *index < from_index);
+        self.uncommitted_limits
+            .retain(|(index, _)| *index < from_index);
         let kept = self
             .uncommitted_batches
             .partition_point(|(index, _)| *index < from_index);
@@ -189,21 +194,21 @@ impl ProducerTable {
     }
 
     /// Replaces the committed state with one from a file or snapshot, if that is newer.
-    fn adopt(&mut self, committed: Committed) {
-        if committed.upto() <= self.committed.upto() {
+    fn replace_committed_if_newer(&mut self, committed: CommittedProducers) {
+        if committed.last_applied() <= self.committed.last_applied() {
             return;
         }
         self.committed = committed;
         let covered = |(index, _): &(u64, ProducedBatch)| self.committed.covers(*index);
         let known = self.uncommitted_batches.partition_point(covered);
         self.uncommitted_batches.drain(..known);
-        self.limits
+        self.uncommitted_limits
             .retain(|(index, _)| !self.committed.covers(*index));
         self.rebuild_uncommitted();
     }
 
     fn rebuild_uncommitted(&mut self) {
-        self.ahead.clear();
+        self.uncommitted_producers.clear();
         let rest = std::mem::take(&mut self.uncommitted_batches);
         rest.iter()
             .for_each(|(_, sent)| self.apply_uncommitted(sent));
@@ -212,14 +217,14 @@ impl ProducerTable {
 
     /// Runs the sequence check, counting uncommitted batches. `None` if the batch is too old to tell whether it was stored.
     pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch) -> Option<Judgement> {
-        if let Some(known) = self.latest(stamp.producer_id) {
-            return self.judge_known(known, stamp, batch, 0);
+        if let Some(known) = self.latest_state_of(stamp.producer_id) {
+            return self.check_known_producer_sequence(known, stamp, batch, 0);
         }
         let is_native =
             !batch.matches_by_sequence() || Bug::ForgottenProducerStartsAnywhere.is_planted();
         let may_start = stamp.first_sequence == 0
             || batch.may_start_anywhere()
-            || is_native && self.may_have_forgotten(stamp.producer_id);
+            || is_native && self.may_have_removed_producer(stamp.producer_id);
         Some(match may_start {
             true => Judgement::New,
             false => Judgement::Refused(ProducerRefusal::Gap { expected: 0 }),
@@ -236,19 +241,19 @@ impl ProducerTable {
             Some(Judgement::New) => Ok(()),
             Some(Judgement::Repeat(stored)) => Err(VoidOutcome::Repeat(stored)),
             Some(Judgement::Refused(why)) => Err(VoidOutcome::Producer(why)),
-            None => Err(VoidOutcome::TOO_OLD_TO_TELL),
+            None => Err(VoidOutcome::SEQUENCE_TOO_OLD),
         }
     }
 
-    fn judge_known(
+    fn check_known_producer_sequence(
         &self,
         known: &Producer,
         stamp: ProducerStamp,
         batch: &AdmittedBatch,
         unseen: usize,
     ) -> Option<Judgement> {
-        let judgement = known.judge(stamp, batch, unseen);
-        let was_evicted = self.may_have_forgotten(stamp.producer_id);
+        let judgement = known.check_sequence(stamp, batch, unseen);
+        let was_evicted = self.may_have_removed_producer(stamp.producer_id);
         if judgement != Judgement::Refused(ProducerRefusal::Forgotten)
             || Bug::OldSequenceIsDuplicate.is_planted()
             || Bug::ForgottenProducerStartsAnywhere.is_planted() && was_evicted
@@ -264,19 +269,19 @@ impl ProducerTable {
         (!was_evicted && stamp.first_sequence < oldest).then_some(judgement)
     }
 
-    fn may_have_forgotten(&self, producer_id: u64) -> bool {
-        producer_id < self.committed.forgotten_below
+    fn may_have_removed_producer(&self, producer_id: u64) -> bool {
+        producer_id < self.committed.removed_id_upper_bound
     }
 
     /// Whether the producer is known at the log's end.
     pub fn knows(&self, producer_id: u64) -> bool {
-        self.latest(producer_id).is_some()
+        self.latest_state_of(producer_id).is_some()
     }
 
     /// Records that entries were skipped, so that any unknown producer may have written here.
     fn assume_all_evicted(&mut self) {
-        self.committed.forgotten_below = u64::MAX;
-        self.committed.forget_open();
+        self.committed.removed_id_upper_bound = u64::MAX;
+        self.committed.drop_open_transactions();
     }
 
     /// Runs the sequence check against committed batches only. Returns a result only if no later append can change it.
@@ -286,8 +291,13 @@ impl ProducerTable {
         batch: &AdmittedBatch,
     ) -> Option<Judgement> {
         let known = self.committed.get(stamp.producer_id)?;
-        let ahead = self.ahead.get(&stamp.producer_id);
-        match self.judge_known(known, stamp, batch, ahead.map_or(0, |ahead| ahead.waiting))? {
+        let ahead = self.uncommitted_producers.get(&stamp.producer_id);
+        match self.check_known_producer_sequence(
+            known,
+            stamp,
+            batch,
+            ahead.map_or(0, |ahead| ahead.uncommitted_batch_count),
+        )? {
             // The batches that fill a gap may be in flight.
             Judgement::New | Judgement::Refused(ProducerRefusal::Gap { .. }) => None,
             certain => Some(certain),

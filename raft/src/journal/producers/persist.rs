@@ -15,12 +15,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::record::{TableError, decode, encode};
-use super::table::Committed;
+use super::table::CommittedProducers;
 use super::{Judgement, ProducerTable};
 use crate::disk::{is_no_space, read_if_there, remove_if_there, replace_file};
 use crate::journal::config::OpenError;
 use crate::journal::writer::Work;
-use crate::journal::{Cut, Inner, Journal, LogPos, StoredEntry};
+use crate::journal::{Cut, Journal, JournalState, LogPos, StoredEntry};
 use crate::statelog::Record;
 use imprint_proto::batch::AdmittedBatch;
 
@@ -31,19 +31,19 @@ pub(crate) const FILE_NAME: &str = "producers";
 const SAVE_EVERY_BYTES: u64 = 64 << 20;
 
 /// Bytes read at a time when the table is rebuilt from the log.
-const READ_BYTES: u64 = 4 << 20;
+const REPLAY_CHUNK_BYTES: u64 = 4 << 20;
 
 /// Tracks when the producer table was saved, and when the next save is due.
 #[derive(Debug, Default)]
 pub(in crate::journal) struct PersistState {
     /// The state log records that idempotent producers wrote to this log.
-    noted: bool,
+    producers_recorded_in_state_log: bool,
     /// The last entry that the saved file covers.
-    saved: Option<LogPos>,
+    saved_upto: Option<LogPos>,
     /// The next save is due when the entry at this index is committed.
-    save_at: Option<u64>,
+    next_save_index: Option<u64>,
     /// Bytes appended since a save was last scheduled.
-    grown_bytes: u64,
+    bytes_since_save: u64,
     /// The table is incomplete, because entries that it must be rebuilt from are damaged.
     is_incomplete: bool,
 }
@@ -51,11 +51,11 @@ pub(in crate::journal) struct PersistState {
 impl PersistState {
     /// The state log record that says that idempotent producers wrote here; `None` if none did, or if it was already returned.
     /// Recovery ignores the table's file and sealed segments without it, so it must be durable before a segment is sealed.
-    pub fn note(&mut self, table: &ProducerTable, group: u64) -> Option<Record> {
-        if self.noted || table.is_empty() {
+    pub fn has_producers_record(&mut self, table: &ProducerTable, group: u64) -> Option<Record> {
+        if self.producers_recorded_in_state_log || table.is_empty() {
             return None;
         }
-        self.noted = true;
+        self.producers_recorded_in_state_log = true;
         Some(Record::Producers { group })
     }
 
@@ -66,31 +66,31 @@ impl PersistState {
 
     /// Counts appended bytes. Returns whether a save is due.
     pub fn count_appended(&mut self, bytes: u64) -> bool {
-        self.grown_bytes += bytes;
-        self.grown_bytes >= SAVE_EVERY_BYTES
+        self.bytes_since_save += bytes;
+        self.bytes_since_save >= SAVE_EVERY_BYTES
     }
 
     /// Schedules a save for when the entry at `index` is committed.
-    pub fn save_at(&mut self, index: u64) {
-        self.grown_bytes = 0;
-        self.save_at = Some(index).filter(|_| self.noted);
+    pub fn schedule_save_at(&mut self, index: u64) {
+        self.bytes_since_save = 0;
+        self.next_save_index = Some(index).filter(|_| self.producers_recorded_in_state_log);
     }
 }
 
-impl Inner {
+impl JournalState {
     /// Commits the producer table up to `upto`. Returns whether a save is due.
     pub(in crate::journal) fn commit_producers(&mut self, upto: LogPos) -> bool {
         // If this log does not have that entry yet, the entries that it does have may still be truncated.
-        if self.shape.term_at(upto.index) != Some(upto.term) {
+        if self.metadata.term_at(upto.index) != Some(upto.term) {
             return false;
         }
         self.producers.commit(upto);
         let due = self
             .producer_persistence
-            .save_at
+            .next_save_index
             .is_some_and(|at| at <= upto.index);
         if due {
-            self.producer_persistence.save_at = None;
+            self.producer_persistence.next_save_index = None;
         }
         due && !self.closed
     }
@@ -115,7 +115,7 @@ impl Journal {
 
     /// How many producers were evicted before they expired, since the journal was opened.
     pub fn producers_evicted(&self) -> u64 {
-        self.inner.lock().producers.evicted
+        self.inner.lock().producers.eviction_count
     }
 
     /// The content of the void entry that sets the producer table's limit, if one is due.
@@ -138,7 +138,9 @@ impl Journal {
     pub fn producer_table(&self, applied: LogPos) -> Bytes {
         let mut inner = self.inner.lock();
         inner.producers.commit(applied);
-        match inner.producer_persistence.noted || !inner.producers.is_empty() {
+        match inner.producer_persistence.producers_recorded_in_state_log
+            || !inner.producers.is_empty()
+        {
             true => encode(self.group, self.io.cluster(), inner.producers.committed()),
             false => Bytes::new(),
         }
@@ -146,51 +148,57 @@ impl Journal {
 
     /// Loads the producer table from a snapshot. Returns the state log record, if any, that must be synced with the
     /// installation.
-    pub(in crate::journal) fn adopt_producers(
+    pub(in crate::journal) fn load_producers_from_snapshot(
         &self,
-        inner: &mut Inner,
+        inner: &mut JournalState,
         cut: &Cut,
     ) -> Option<Record> {
         let table = match cut.producers.is_empty() {
-            true => Ok(Committed::empty_at(cut.upto)),
+            true => Ok(CommittedProducers::empty_at(cut.upto)),
             false => decode(self.group, self.io.cluster(), cut.producers.clone()),
         };
         // This can't fail: the table was validated when the snapshot was received.
-        let table = table.unwrap_or_else(|_| Committed::empty_at(cut.upto));
-        inner.producers.adopt(table);
+        let table = table.unwrap_or_else(|_| CommittedProducers::empty_at(cut.upto));
+        inner.producers.replace_committed_if_newer(table);
         inner.producer_persistence.is_incomplete = false;
         inner
             .producer_persistence
-            .note(&inner.producers, self.group)
+            .has_producers_record(&inner.producers, self.group)
     }
 
     /// Queues a write of the producer table's file.
-    pub(in crate::journal) fn save_producers(self: &Arc<Self>) {
-        self.enqueue(vec![Work::Disk(Box::new(Self::write_producers))]);
+    pub(in crate::journal) fn queue_producer_save(self: &Arc<Self>) {
+        self.enqueue(vec![Work::FileOp(Box::new(Self::write_producer_table))]);
     }
 
     /// Returns the work that records in the state log, once, that idempotent producers wrote here. The table's file is written
     /// first: a start that finds the record without the file treats the table as lost, and a trimmed log then accepts any first
     /// sequence.
-    pub(in crate::journal) fn note_producers(&self, inner: &mut Inner) -> Vec<Work> {
+    pub(in crate::journal) fn plan_record_has_producers(
+        &self,
+        inner: &mut JournalState,
+    ) -> Vec<Work> {
         let Some(record) = inner
             .producer_persistence
-            .note(&inner.producers, self.group)
+            .has_producers_record(&inner.producers, self.group)
         else {
             return Vec::new();
         };
-        let save = Work::Disk(Box::new(Self::write_producers));
-        vec![save, Work::State(vec![record])]
+        let save = Work::FileOp(Box::new(Self::write_producer_table));
+        vec![save, Work::AppendToStateLog(vec![record])]
     }
 
     /// The work that saves the producer table at close; empty if the file is up to date.
-    pub(in crate::journal) fn producers_at_close(&self, inner: &mut Inner) -> Vec<Work> {
-        let mut work = self.note_producers(inner);
+    pub(in crate::journal) fn plan_save_producers_at_close(
+        &self,
+        inner: &mut JournalState,
+    ) -> Vec<Work> {
+        let mut work = self.plan_record_has_producers(inner);
         if work.is_empty()
-            && inner.producer_persistence.noted
-            && inner.producer_persistence.saved < inner.producers.committed().upto()
+            && inner.producer_persistence.producers_recorded_in_state_log
+            && inner.producer_persistence.saved_upto < inner.producers.committed().last_applied()
         {
-            work.push(Work::Disk(Box::new(Self::write_producers)));
+            work.push(Work::FileOp(Box::new(Self::write_producer_table)));
         }
         work
     }
@@ -201,13 +209,13 @@ impl Journal {
 
     /// Writes the committed table to its file. On a full disk the save is skipped: the old file stays valid, with more to
     /// replay.
-    fn write_producers(&self) -> io::Result<()> {
+    fn write_producer_table(&self) -> io::Result<()> {
         let (bytes, upto) = {
             let inner = self.inner.lock();
             let committed = inner.producers.committed();
             (
                 encode(self.group, self.io.cluster(), committed),
-                committed.upto(),
+                committed.last_applied(),
             )
         };
         if bytes.is_empty() {
@@ -215,7 +223,7 @@ impl Journal {
         }
         let (disk, path) = (self.io.disk.as_ref(), self.producers_path());
         match replace_file(disk, &path, &[&bytes]) {
-            Ok(()) => self.inner.lock().producer_persistence.saved = upto,
+            Ok(()) => self.inner.lock().producer_persistence.saved_upto = upto,
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(group = self.group, %error, "the producer table could not be saved");
                 // Free the space that the partial file takes.
@@ -243,8 +251,8 @@ impl Journal {
         };
         let from = {
             let mut inner = self.inner.lock();
-            inner.producer_persistence.noted = noted;
-            let shape = &inner.shape;
+            inner.producer_persistence.producers_recorded_in_state_log = noted;
+            let shape = &inner.metadata;
             // Without the state log's record, only the active segment can have producers' batches.
             let active = shape
                 .segments
@@ -253,21 +261,24 @@ impl Journal {
             let begin = shape
                 .first_index()
                 .max(active.filter(|_| !noted).unwrap_or(0));
-            let from = known.as_ref().and_then(Committed::upto);
+            let from = known.as_ref().and_then(CommittedProducers::last_applied);
             let from = from.map_or(begin, |upto| upto.index.saturating_add(1));
-            let begins_late = inner.shape.pointers.purged().is_some();
+            let begins_late = inner.metadata.pointers.purged().is_some();
             match known {
-                Some(table) => inner.producers.adopt(table),
+                Some(table) => inner.producers.replace_committed_if_newer(table),
                 None if noted && begins_late => inner.producers.assume_all_evicted(),
                 None => {}
             }
             from
         };
-        self.read_producers(from)
+        self.replay_producers_from(from)
     }
 
     /// The saved table from which to replay the log: the file `producers` if it is usable, otherwise the newest usable spare.
-    fn load_saved_table(&self, spare: SpareTables<'_>) -> Result<Option<Committed>, OpenError> {
+    fn load_saved_table(
+        &self,
+        spare: SpareTables<'_>,
+    ) -> Result<Option<CommittedProducers>, OpenError> {
         let path = self.producers_path();
         let disk = self.io.disk.as_ref();
         let own = match read_if_there(disk, &path) {
@@ -283,15 +294,15 @@ impl Journal {
         });
         let reason = match own {
             Ok(table) => {
-                self.inner.lock().producer_persistence.saved = table.upto();
+                self.inner.lock().producer_persistence.saved_upto = table.last_applied();
                 return Ok(Some(table));
             }
             Err(reason) => reason,
         };
         let spare = spare()
             .into_iter()
-            .filter_map(|bytes| self.read_spare(bytes));
-        let spare = spare.max_by_key(Committed::upto);
+            .filter_map(|bytes| self.decode_fallback_table(bytes));
+        let spare = spare.max_by_key(CommittedProducers::last_applied);
         tracing::warn!(
             group = self.group, path = %path.display(), reason, from_snapshot = spare.is_some(),
             "rebuilding the producer table from the log"
@@ -299,18 +310,19 @@ impl Journal {
         Ok(spare)
     }
 
-    fn read_spare(&self, bytes: Bytes) -> Option<Committed> {
-        let table: Result<Committed, TableError> = decode(self.group, self.io.cluster(), bytes);
+    fn decode_fallback_table(&self, bytes: Bytes) -> Option<CommittedProducers> {
+        let table: Result<CommittedProducers, TableError> =
+            decode(self.group, self.io.cluster(), bytes);
         table.ok().filter(|table| self.log_continues_from(table))
     }
 
     /// Whether the table matches this log, and no entry after it has been purged.
-    fn log_continues_from(&self, table: &Committed) -> bool {
-        let Some(upto) = table.upto() else {
+    fn log_continues_from(&self, table: &CommittedProducers) -> bool {
+        let Some(upto) = table.last_applied() else {
             return false;
         };
         let inner = self.inner.lock();
-        let shape = &inner.shape;
+        let shape = &inner.metadata;
         let reaches_back = shape.first_index() <= upto.index.saturating_add(1);
         let ahead = shape
             .pointers
@@ -321,9 +333,9 @@ impl Journal {
 
     /// The first index of the segment that holds the log start offset. Earlier segments are trimmed, and wait for Raft to purge
     /// them.
-    pub(crate) fn first_index_kept(&self) -> u64 {
+    pub(crate) fn first_retained_index(&self) -> u64 {
         let inner = self.inner.lock();
-        let shape = &inner.shape;
+        let shape = &inner.metadata;
         if shape.segments.is_empty() {
             return shape.first_index();
         }
@@ -333,18 +345,18 @@ impl Journal {
 
     /// Whether the entry at `index` is before the first retained segment, so that every replica may have deleted it.
     pub(crate) fn is_trimmed_index(&self, index: u64) -> bool {
-        self.first_index_kept() > index
+        self.first_retained_index() > index
     }
 
     /// Replays the log into the table, starting at index `from`. Damaged entries that are also trimmed are skipped, and any
     /// producer may then have been forgotten.
-    fn read_producers(&self, from: u64) -> Result<(), OpenError> {
+    fn replay_producers_from(&self, from: u64) -> Result<(), OpenError> {
         let mut from = from;
         loop {
-            let entries = match self.read(from, u64::MAX, READ_BYTES) {
+            let entries = match self.read(from, u64::MAX, REPLAY_CHUNK_BYTES) {
                 Ok(entries) => entries,
                 Err(_) if self.is_damaged() && self.is_trimmed_index(from) => {
-                    from = self.first_index_kept();
+                    from = self.first_retained_index();
                     self.inner.lock().producers.assume_all_evicted();
                     continue;
                 }
@@ -371,7 +383,7 @@ impl Journal {
                     }
                 }
             }
-            if let Some(committed) = inner.shape.pointers.committed() {
+            if let Some(committed) = inner.metadata.pointers.committed() {
                 inner.commit_producers(committed.min(last));
             }
         }

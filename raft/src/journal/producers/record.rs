@@ -7,8 +7,8 @@ use imprint_proto::envelope::{self, EnvelopeError};
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
 
-use super::limit::Limit;
-use super::table::{BatchMetadata, Committed, Producer};
+use super::limit::ProducerLimit;
+use super::table::{BatchMetadata, CommittedProducers, Producer};
 use super::transactions::TransactionRow;
 use crate::journal::LogPos;
 
@@ -87,15 +87,15 @@ pub enum TableError {
 }
 
 /// Encodes the table; empty if it covers no entry yet.
-pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Bytes {
-    let Some(upto) = table.upto() else {
+pub(super) fn encode(group: u64, cluster: ClusterMark, table: &CommittedProducers) -> Bytes {
+    let Some(upto) = table.last_applied() else {
         return Bytes::new();
     };
     let batch = |kept: &BatchMetadata| RememberedRow {
         first_sequence: kept.first_sequence,
-        messages: kept.messages,
+        messages: kept.message_count,
         base_offset: kept.base_offset,
-        stamp_us: kept.stamp_us,
+        stamp_us: kept.timestamp_us,
         checksum: kept.checksum,
     };
     let rows = table.iter().map(|(id, producer)| ProducerRow {
@@ -108,18 +108,18 @@ pub(super) fn encode(group: u64, cluster: ClusterMark, table: &Committed) -> Byt
         group,
         term: upto.term,
         index: upto.index,
-        age_us: table.age_us,
-        stamp_us: table.stamp_us,
+        age_us: table.expiry_clock_us,
+        stamp_us: table.latest_timestamp_us,
         producers: rows.collect(),
-        forgotten_below: table.forgotten_below,
+        forgotten_below: table.removed_id_upper_bound,
         cluster: cluster.0,
         transactions: table
             .iter()
             .map(|(id, producer)| (*id, producer.transactions))
             .filter(|(_, row)| *row != TransactionRow::default())
             .collect(),
-        markers_end: table.markers_end,
-        aborts_end: table.aborts_end,
+        markers_end: table.last_marker_end_offset,
+        aborts_end: table.last_abort_end_offset,
         max_producers: table.limit().0.map_or(0, NonZeroU32::get),
     })
 }
@@ -129,7 +129,7 @@ pub(super) fn decode(
     group: u64,
     cluster: ClusterMark,
     bytes: Bytes,
-) -> Result<Committed, TableError> {
+) -> Result<CommittedProducers, TableError> {
     let record: ProducerTableRecord = envelope::decode_checked(bytes)?;
     if record.group != group {
         return Err(TableError::Foreign(record.group));
@@ -139,9 +139,9 @@ pub(super) fn decode(
     }
     let batch = |row: RememberedRow| BatchMetadata {
         first_sequence: row.first_sequence,
-        messages: row.messages,
+        message_count: row.messages,
         base_offset: row.base_offset,
-        stamp_us: row.stamp_us,
+        timestamp_us: row.stamp_us,
         checksum: row.checksum,
     };
     let sound = record
@@ -166,8 +166,8 @@ pub(super) fn decode(
         index: record.index,
     };
     let passed = (record.age_us, record.stamp_us);
-    let limit = Limit(NonZeroU32::new(record.max_producers));
-    let table = Committed::with(
+    let limit = ProducerLimit(NonZeroU32::new(record.max_producers));
+    let table = CommittedProducers::from_saved(
         upto,
         passed,
         record.forgotten_below,
@@ -176,12 +176,13 @@ pub(super) fn decode(
     )
     .filter(|_| sound);
     let mut table = table.ok_or(TableError::Contradiction)?;
-    (table.markers_end, table.aborts_end) = (record.markers_end, record.aborts_end);
+    (table.last_marker_end_offset, table.last_abort_end_offset) =
+        (record.markers_end, record.aborts_end);
     Ok(table)
 }
 
 /// Checks that `bytes` are empty or a valid table, of any Raft group and cluster.
-pub(crate) fn check(bytes: &Bytes) -> Result<(), TableError> {
+pub(crate) fn validate(bytes: &Bytes) -> Result<(), TableError> {
     if bytes.is_empty() {
         return Ok(());
     }

@@ -9,12 +9,12 @@ use imprint_proto::batch::{
 use imprint_proto::limits::{PRODUCER_EXPIRY_US, REMEMBERED_BATCHES};
 
 use super::Judgement;
-use super::limit::Limit;
+use super::limit::ProducerLimit;
 use super::transactions::{MarkerRow, TransactionRow};
 use crate::journal::LogPos;
 
 /// The most that one batch can advance the table's clock, so that a clock jump does not expire producers.
-pub(super) const MAX_STEP_US: u64 = 3600 * 1_000_000;
+pub(super) const MAX_CLOCK_STEP_US: u64 = 3600 * 1_000_000;
 
 /// A Kafka broker treats a batch as a retry if one of the producer's last five has the same sequence range.
 const KAFKA_RETRY_WINDOW: usize = 5;
@@ -67,22 +67,22 @@ fn unknown_producer_hint(expected: u32) -> &'static str {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BatchMetadata {
     pub first_sequence: u32,
-    pub messages: u32,
+    pub message_count: u32,
     pub base_offset: u64,
-    pub stamp_us: u64,
+    pub timestamp_us: u64,
     /// Tells a retry from a different batch with the same sequence numbers.
     pub checksum: u64,
 }
 
 impl BatchMetadata {
     fn next_sequence(&self) -> u32 {
-        sequence_after(self.first_sequence, self.messages)
+        sequence_after(self.first_sequence, self.message_count)
     }
 
     /// Whether `batch`, which has this sequence range, is a retry of this one. `later` counts the producer's batches after it.
-    fn is(&self, batch: &AdmittedBatch, later: usize) -> bool {
+    fn is_retried_by(&self, batch: &AdmittedBatch, later: usize) -> bool {
         batch.matches_by_sequence() && later < KAFKA_RETRY_WINDOW
-            || batch.checksum_at(self.base_offset, self.stamp_us) == self.checksum
+            || batch.checksum_at(self.base_offset, self.timestamp_us) == self.checksum
     }
 }
 
@@ -92,13 +92,13 @@ pub(super) struct ProducedBatch {
     pub producer_id: u64,
     pub epoch: u16,
     pub batch: BatchMetadata,
-    pub role: Role,
+    pub role: TransactionRole,
 }
 
 /// A batch's part in a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Role {
-    Plain,
+pub(super) enum TransactionRole {
+    NonTransactional,
     Transactional,
     Marker(Marker),
 }
@@ -112,14 +112,16 @@ impl ProducedBatch {
             epoch: stamp.epoch,
             batch: BatchMetadata {
                 first_sequence: stamp.first_sequence,
-                messages: batch.message_count(),
+                message_count: batch.message_count(),
                 base_offset: batch.base_offset(),
-                stamp_us: batch.base_timestamp(),
+                timestamp_us: batch.base_timestamp(),
                 checksum: batch.header().batch_checksum,
             },
             role: match batch.is_transactional() {
-                true => batch.marker().map_or(Role::Transactional, Role::Marker),
-                false => Role::Plain,
+                true => batch
+                    .marker()
+                    .map_or(TransactionRole::Transactional, TransactionRole::Marker),
+                false => TransactionRole::NonTransactional,
             },
         })
     }
@@ -131,23 +133,23 @@ pub(super) struct Producer {
     pub epoch: u16,
     /// The last batches of the current epoch, oldest first, with contiguous sequences.
     pub batches: VecDeque<BatchMetadata>,
-    /// When the producer last wrote, on the table's clock (`age_us`), which advances with batch timestamps.
+    /// When the producer last wrote, on the table's clock (`expiry_clock_us`), which advances with batch timestamps.
     pub written_at_us: u64,
     pub transactions: TransactionRow,
 }
 
 /// The memory counted for a producer apart from its batches: its entries in two maps.
-const PRODUCER_BYTES: usize = 160;
+const PRODUCER_OVERHEAD_BYTES: usize = 160;
 
 impl Producer {
     /// Records a batch from the log. It passed the sequence check on the leader, so it is not checked again.
-    pub fn take(&mut self, sent: &ProducedBatch) {
+    pub fn apply_batch(&mut self, sent: &ProducedBatch) {
         match &sent.role {
-            Role::Plain => {}
-            Role::Transactional => {
+            TransactionRole::NonTransactional => {}
+            TransactionRole::Transactional => {
                 self.transactions.open.get_or_insert(sent.batch.base_offset);
             }
-            Role::Marker(marker) => return self.take_marker(marker, &sent.batch),
+            TransactionRole::Marker(marker) => return self.apply_marker(marker, &sent.batch),
         }
 
         let last = self.batches.back().filter(|_| self.epoch == sent.epoch);
@@ -162,7 +164,7 @@ impl Producer {
     }
 
     /// Sequences continue across a marker unless it raises the epoch.
-    fn take_marker(&mut self, marker: &Marker, batch: &BatchMetadata) {
+    fn apply_marker(&mut self, marker: &Marker, batch: &BatchMetadata) {
         if marker.epoch > self.epoch {
             self.epoch = marker.epoch;
             self.batches.clear();
@@ -173,7 +175,7 @@ impl Producer {
                 number: marker.number,
                 coordinator_term: marker.coordinator_term,
                 offset: batch.base_offset,
-                stamp_us: batch.stamp_us,
+                stamp_us: batch.timestamp_us,
             }),
         };
     }
@@ -185,7 +187,12 @@ impl Producer {
     /// The sequence check. `unseen` counts the producer's batches in the log that this state does not have yet.
     ///
     /// `Forgotten` says only that the batch precedes all that is remembered; the table decides whether that proves it stored.
-    pub fn judge(&self, stamp: ProducerStamp, batch: &AdmittedBatch, unseen: usize) -> Judgement {
+    pub fn check_sequence(
+        &self,
+        stamp: ProducerStamp,
+        batch: &AdmittedBatch,
+        unseen: usize,
+    ) -> Judgement {
         let (first, messages) = (stamp.first_sequence, batch.message_count());
         let ends = self.batches.front().zip(self.batches.back());
         let Some((oldest, last)) = ends.filter(|_| stamp.epoch == self.epoch) else {
@@ -197,12 +204,12 @@ impl Producer {
         };
         let mut newest_first = self.batches.iter().rev().zip(unseen..);
         let same_range = newest_first
-            .find(|(kept, _)| (kept.first_sequence, kept.messages) == (first, messages));
+            .find(|(kept, _)| (kept.first_sequence, kept.message_count) == (first, messages));
         if let Some((kept, later)) = same_range {
-            return match kept.is(batch, later) {
+            return match kept.is_retried_by(batch, later) {
                 true => Judgement::Repeat(StoredBefore {
                     base_offset: kept.base_offset,
-                    stamp_us: kept.stamp_us,
+                    stamp_us: kept.timestamp_us,
                 }),
                 false => Judgement::Refused(ProducerRefusal::Reused),
             };
@@ -233,56 +240,56 @@ impl Producer {
     }
 
     /// Estimated memory use. It decides evictions, so it must be equal on all replicas and can't depend on the allocator.
-    fn bytes(&self) -> usize {
+    fn estimated_bytes(&self) -> usize {
         let room = self.batches.len().next_power_of_two().max(4);
-        PRODUCER_BYTES + room * size_of::<BatchMetadata>()
+        PRODUCER_OVERHEAD_BYTES + room * size_of::<BatchMetadata>()
     }
 }
 
 /// The producer state that results from the committed entries.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Committed {
-    upto: Option<LogPos>,
+pub(super) struct CommittedProducers {
+    last_applied: Option<LogPos>,
     producers: BTreeMap<u64, Producer>,
     /// Ids of the producers without an open transaction, keyed by their last offset. This is the eviction order.
-    order: BTreeMap<u64, u64>,
+    eviction_order: BTreeMap<u64, u64>,
     /// Ids of the producers with an open transaction, keyed by its first offset.
-    pub open: BTreeMap<u64, u64>,
+    pub open_transactions: BTreeMap<u64, u64>,
     /// The offset after the last marker; 0 if there is none.
-    pub markers_end: u64,
+    pub last_marker_end_offset: u64,
     /// The offset after the last marker that aborted messages in this partition; 0 if there is none.
-    pub aborts_end: u64,
-    bytes: usize,
-    /// The clock for expiry: the sum of the time between batches, each step capped at [`MAX_STEP_US`].
-    pub age_us: u64,
+    pub last_abort_end_offset: u64,
+    estimated_bytes: usize,
+    /// The clock for expiry: the sum of the time between batches, each step capped at [`MAX_CLOCK_STEP_US`].
+    pub expiry_clock_us: u64,
     /// The latest timestamp of an applied batch.
-    pub stamp_us: u64,
+    pub latest_timestamp_us: u64,
     /// No producer with this id or a higher one was ever expired or evicted; 0 while none was.
-    pub forgotten_below: u64,
-    limit: Limit,
+    pub removed_id_upper_bound: u64,
+    limit: ProducerLimit,
 }
 
-impl Committed {
+impl CommittedProducers {
     /// An empty table that covers the log up to `upto`.
     pub fn empty_at(upto: LogPos) -> Self {
         Self {
-            upto: Some(upto),
+            last_applied: Some(upto),
             ..Self::default()
         }
     }
 
     /// Rebuilds a saved table; `None` if it is inconsistent.
-    pub fn with(
+    pub fn from_saved(
         upto: LogPos,
         (age_us, stamp_us): (u64, u64),
         forgotten_below: u64,
-        limit: Limit,
+        limit: ProducerLimit,
         producers: Vec<(u64, Producer)>,
     ) -> Option<Self> {
         let mut table = Self {
-            age_us,
-            stamp_us,
-            forgotten_below,
+            expiry_clock_us: age_us,
+            latest_timestamp_us: stamp_us,
+            removed_id_upper_bound: forgotten_below,
             limit,
             ..Self::empty_at(upto)
         };
@@ -292,18 +299,18 @@ impl Committed {
                 return None;
             }
         }
-        table.forget();
+        table.expire_and_evict();
         Some(table)
     }
 
     /// The last entry that the table covers.
-    pub fn upto(&self) -> Option<LogPos> {
-        self.upto
+    pub fn last_applied(&self) -> Option<LogPos> {
+        self.last_applied
     }
 
     /// Whether the entry at `index` is already applied to the table.
     pub fn covers(&self, index: u64) -> bool {
-        self.upto.is_some_and(|upto| index <= upto.index)
+        self.last_applied.is_some_and(|upto| index <= upto.index)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -326,90 +333,95 @@ impl Committed {
     /// Records that the table covers the log up to `upto`. All producers' batches up to there must have been applied.
     pub fn advance_to(&mut self, upto: LogPos) {
         if !self.covers(upto.index) {
-            self.upto = Some(upto);
+            self.last_applied = Some(upto);
         }
     }
 
-    pub fn limit(&self) -> Limit {
+    pub fn limit(&self) -> ProducerLimit {
         self.limit
     }
 
     /// Applies a limit entry. Returns the number of early evictions.
-    pub fn set_limit(&mut self, limit: Limit) -> u64 {
+    pub fn set_limit(&mut self, limit: ProducerLimit) -> u64 {
         self.limit = limit;
-        self.forget()
+        self.expire_and_evict()
     }
 
     /// Adds the next batch. Returns the number of early evictions.
     pub fn apply(&mut self, sent: &ProducedBatch) -> u64 {
-        let stamp_us = sent.batch.stamp_us;
-        let passed = stamp_us.saturating_sub(self.stamp_us).min(MAX_STEP_US);
-        self.age_us = self.age_us.saturating_add(passed);
-        self.stamp_us = self.stamp_us.max(stamp_us);
-        if let Role::Marker(marker) = sent.role {
-            self.markers_end = sent.batch.base_offset + 1;
+        let stamp_us = sent.batch.timestamp_us;
+        let passed = stamp_us
+            .saturating_sub(self.latest_timestamp_us)
+            .min(MAX_CLOCK_STEP_US);
+        self.expiry_clock_us = self.expiry_clock_us.saturating_add(passed);
+        self.latest_timestamp_us = self.latest_timestamp_us.max(stamp_us);
+        if let TransactionRole::Marker(marker) = sent.role {
+            self.last_marker_end_offset = sent.batch.base_offset + 1;
             if !marker.committed && marker.first_offset < sent.batch.base_offset {
-                self.aborts_end = self.markers_end;
+                self.last_abort_end_offset = self.last_marker_end_offset;
             }
         }
         let mut producer = self.remove(sent.producer_id).unwrap_or_default();
-        producer.take(sent);
-        producer.written_at_us = self.age_us;
+        producer.apply_batch(sent);
+        producer.written_at_us = self.expiry_clock_us;
         self.insert(sent.producer_id, producer);
-        self.forget()
+        self.expire_and_evict()
     }
 
     /// Returns false if another producer already has this id or offset.
     fn insert(&mut self, id: u64, producer: Producer) -> bool {
-        self.bytes += producer.bytes();
+        self.estimated_bytes += producer.estimated_bytes();
         let same_offset = match producer.transactions.open {
-            Some(first) => self.open.insert(first, id),
-            None => self.order.insert(producer.last_offset(), id),
+            Some(first) => self.open_transactions.insert(first, id),
+            None => self.eviction_order.insert(producer.last_offset(), id),
         };
         self.producers.insert(id, producer).is_none() && same_offset.is_none()
     }
 
     fn remove(&mut self, id: u64) -> Option<Producer> {
         let producer = self.producers.remove(&id)?;
-        self.bytes -= producer.bytes();
+        self.estimated_bytes -= producer.estimated_bytes();
         match producer.transactions.open {
-            Some(first) => self.open.remove(&first),
-            None => self.order.remove(&producer.last_offset()),
+            Some(first) => self.open_transactions.remove(&first),
+            None => self.eviction_order.remove(&producer.last_offset()),
         };
         Some(producer)
     }
 
     /// Drops the producers with open transactions, after trimmed entries were skipped. A trim never passes an open transaction,
     /// so these have ended, possibly in the skipped entries.
-    pub fn forget_open(&mut self) {
-        for id in std::mem::take(&mut self.open).into_values() {
+    pub fn drop_open_transactions(&mut self) {
+        for id in std::mem::take(&mut self.open_transactions).into_values() {
             self.remove(id);
         }
     }
 
     /// Whether a producer that is unknown now may have appended at or after `offset`.
     pub fn may_have_evicted(&self, id: u64, offset: u64) -> bool {
-        id < self.forgotten_below
+        id < self.removed_id_upper_bound
             && self
-                .order
+                .eviction_order
                 .keys()
                 .next()
                 .is_some_and(|oldest| *oldest > offset)
     }
 
     /// Removes expired producers, then evicts the longest idle ones while the limit is exceeded. Returns the number evicted.
-    fn forget(&mut self) -> u64 {
+    fn expire_and_evict(&mut self) -> u64 {
         let mut evicted = 0;
-        while let Some(&id) = self.order.values().next() {
-            let idle_us = self.age_us - self.producers[&id].written_at_us;
+        while let Some(&id) = self.eviction_order.values().next() {
+            let idle_us = self.expiry_clock_us - self.producers[&id].written_at_us;
             if idle_us < PRODUCER_EXPIRY_US {
-                if !self.limit.is_exceeded(self.order.len(), self.bytes) {
+                if !self
+                    .limit
+                    .is_exceeded(self.eviction_order.len(), self.estimated_bytes)
+                {
                     break;
                 }
                 evicted += 1;
             }
             self.remove(id);
-            self.forgotten_below = self.forgotten_below.max(id.saturating_add(1));
+            self.removed_id_upper_bound = self.removed_id_upper_bound.max(id.saturating_add(1));
         }
         evicted
     }

@@ -10,8 +10,8 @@ use imprint_proto::limits::{
 };
 use proptest::prelude::*;
 
-use super::record::{check, decode, encode};
-use super::table::MAX_STEP_US;
+use super::record::{decode, encode, validate};
+use super::table::MAX_CLOCK_STEP_US;
 use super::*;
 
 const GROUP: u64 = 7;
@@ -275,10 +275,10 @@ impl Run {
         let saved = encode(GROUP, ClusterMark::default(), self.table.committed());
         let mut found = begun_anywhere();
         if !saved.is_empty() {
-            check(&saved).expect("it was just written");
+            validate(&saved).expect("it was just written");
             let read = decode(GROUP, ClusterMark::default(), saved).expect("it was just written");
             assert_eq!(&read, self.table.committed());
-            found.adopt(read);
+            found.replace_committed_if_newer(read);
         }
         // What the saved table has is passed over.
         for (index, batch) in (0..).zip(&self.stored) {
@@ -335,7 +335,7 @@ fn a_producer_is_forgotten_after_its_time_but_not_because_a_clock_jumps() {
     let years = 20 * 365 * 24 * 3600 * 1_000_000;
     store(&mut table, 1, stamp(2, 0, 0), years);
     assert!(knows(&table, 1), "the clock jumped: an hour has passed");
-    let steps = PRODUCER_EXPIRY_US / MAX_STEP_US;
+    let steps = PRODUCER_EXPIRY_US / MAX_CLOCK_STEP_US;
     for n in 1..steps {
         assert!(knows(&table, 1), "after {n} hours");
         let sequence = u32::try_from(n).expect("few");
@@ -343,7 +343,7 @@ fn a_producer_is_forgotten_after_its_time_but_not_because_a_clock_jumps() {
             &mut table,
             1 + n,
             stamp(2, 0, sequence),
-            years + n * MAX_STEP_US,
+            years + n * MAX_CLOCK_STEP_US,
         );
     }
     assert!(!knows(&table, 1));
@@ -362,13 +362,13 @@ fn a_new_producer_begins_at_0_and_one_that_may_be_forgotten_where_it_is() {
     assert_eq!(judge(&table, 5, 3), missing, "it overtook the first ones");
     assert_eq!(judge(&table, 5, 0), Judgement::New);
     store(&mut table, 0, stamp(5, 0, 0), 0);
-    for n in 1..=PRODUCER_EXPIRY_US / MAX_STEP_US {
+    for n in 1..=PRODUCER_EXPIRY_US / MAX_CLOCK_STEP_US {
         let sequence = u32::try_from(n - 1).expect("few");
-        store(&mut table, n, stamp(9, 0, sequence), n * MAX_STEP_US);
+        store(&mut table, n, stamp(9, 0, sequence), n * MAX_CLOCK_STEP_US);
     }
     for table in [&table, &{
         let mut found = ProducerTable::default();
-        found.adopt(
+        found.replace_committed_if_newer(
             decode(
                 GROUP,
                 ClusterMark::default(),
@@ -443,12 +443,12 @@ fn a_limit_applies_from_its_entry_on_and_survives_a_save() {
     (4_001..8_000).for_each(|index| record(&mut table, index));
     table.commit(at(7_999));
     // The old rule holds 3,640 producers of one batch.
-    assert_eq!((table.len(), table.evicted), (3_640 + 3_999, 360));
+    assert_eq!((table.len(), table.eviction_count), (3_640 + 3_999, 360));
 
     for index in 8_000..101_000 {
         store(&mut table, index, stamp(index, 0, 0), 0);
     }
-    assert_eq!((table.len(), table.evicted), (100_000, 999));
+    assert_eq!((table.len(), table.eviction_count), (100_000, 999));
     let saved = encode(GROUP, ClusterMark::default(), table.committed());
     let read = decode(GROUP, ClusterMark::default(), saved).expect("it was just written");
     assert!(&read == table.committed());
@@ -482,5 +482,5 @@ fn a_table_of_another_group_or_with_nonsense_in_it_is_refused() {
             "byte {at}"
         );
     }
-    assert!(check(&Bytes::new()).is_ok());
+    assert!(validate(&Bytes::new()).is_ok());
 }

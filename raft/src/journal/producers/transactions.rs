@@ -9,7 +9,7 @@
 
 use imprint_proto::batch::{AdmittedBatch, Marker, ProducerStamp, Ticket};
 
-use super::table::{Producer, Role};
+use super::table::{Producer, TransactionRole};
 use super::{ProducerTable, StoredBefore};
 use crate::journal::{LogPos, VoidOutcome};
 
@@ -95,45 +95,52 @@ pub struct ProducerState {
 
 impl ProducerTable {
     /// A producer's state, counting uncommitted batches.
-    pub(super) fn latest(&self, producer_id: u64) -> Option<&Producer> {
-        let ahead = self.ahead.get(&producer_id).map(|ahead| &ahead.producer);
+    pub(super) fn latest_state_of(&self, producer_id: u64) -> Option<&Producer> {
+        let ahead = self
+            .uncommitted_producers
+            .get(&producer_id)
+            .map(|ahead| &ahead.producer);
         ahead.or_else(|| self.committed.get(producer_id))
     }
 
     fn transactions_of(&self, producer_id: u64) -> TransactionRow {
-        self.latest(producer_id)
+        self.latest_state_of(producer_id)
             .map(|known| known.transactions)
             .unwrap_or_default()
     }
 
     /// The first offsets of the open transactions whose producers have uncommitted batches.
-    fn open_ahead(&self) -> impl Iterator<Item = u64> {
-        let ahead = self.ahead.values();
+    fn uncommitted_open_transaction_offsets(&self) -> impl Iterator<Item = u64> {
+        let ahead = self.uncommitted_producers.values();
         ahead.filter_map(|ahead| ahead.producer.transactions.open)
     }
 
     /// How many transactions are open at the log's end.
-    pub(in crate::journal) fn open_count(&self) -> usize {
-        let ahead = self.ahead.keys();
+    pub(in crate::journal) fn open_transaction_count(&self) -> usize {
+        let ahead = self.uncommitted_producers.keys();
         let superseded = ahead.filter_map(|id| self.committed.get(*id)?.transactions.open);
-        self.committed.open.len() - superseded.count() + self.open_ahead().count()
+        self.committed.open_transactions.len() - superseded.count()
+            + self.uncommitted_open_transaction_offsets().count()
     }
 
     /// Only the leader checks it, so it is no part of what replicas must agree on.
-    pub(in crate::journal) fn max_open(&self) -> usize {
-        let newest = self.limits.back().map(|(_, limit)| *limit);
+    pub(in crate::journal) fn max_open_transactions(&self) -> usize {
+        let newest = self.uncommitted_limits.back().map(|(_, limit)| *limit);
         let producers = newest.unwrap_or(self.committed.limit()).0;
         let producers = producers.map_or(0, |max| max.get() as usize);
         MIN_OPEN_TRANSACTIONS.max(producers / PRODUCERS_PER_OPEN_TRANSACTION)
     }
 
     /// The first offset of the oldest transaction that is open at the log's end, other than the one that began at `own`.
-    fn oldest_open_except(&self, own: Option<u64>) -> Option<u64> {
+    fn oldest_open_transaction_except(&self, own: Option<u64>) -> Option<u64> {
         let is_other = |first: &u64| Some(*first) != own;
-        let committed = self.committed.open.iter();
-        let unchanged = committed.filter(|(_, id)| !self.ahead.contains_key(*id));
+        let committed = self.committed.open_transactions.iter();
+        let unchanged = committed.filter(|(_, id)| !self.uncommitted_producers.contains_key(*id));
         let oldest = unchanged.map(|(first, _)| *first).find(is_other);
-        self.open_ahead().filter(is_other).chain(oldest).min()
+        self.uncommitted_open_transaction_offsets()
+            .filter(is_other)
+            .chain(oldest)
+            .min()
     }
 
     pub(in crate::journal) fn needs_ticket(
@@ -141,7 +148,7 @@ impl ProducerTable {
         stamp: ProducerStamp,
         batch: &AdmittedBatch,
     ) -> bool {
-        self.latest(stamp.producer_id)
+        self.latest_state_of(stamp.producer_id)
             .is_none_or(|known| match batch.marker() {
                 Some(_) => known.transactions.last_marker.is_none(),
                 None => known.transactions.open.is_none() || known.epoch != stamp.epoch,
@@ -155,7 +162,7 @@ impl ProducerTable {
         term: u64,
     ) -> Result<(), TransactionRefusal> {
         let holds = |ticket: Ticket| {
-            let appended_since = match self.latest(producer_id) {
+            let appended_since = match self.latest_state_of(producer_id) {
                 Some(known) => known.last_offset() >= ticket.end_offset,
                 None => self
                     .committed
@@ -177,14 +184,14 @@ impl ProducerTable {
         term: u64,
     ) -> Result<(), TransactionRefusal> {
         let open = self
-            .latest(stamp.producer_id)
+            .latest_state_of(stamp.producer_id)
             .filter(|known| known.transactions.open.is_some());
         match (batch.is_transactional(), open) {
             (false, None) => Ok(()),
             (false, Some(_)) => Err(TransactionRefusal::NotTransactional),
             (true, Some(known)) if known.epoch == stamp.epoch => Ok(()),
             (true, Some(_)) => Err(TransactionRefusal::Unconfirmed),
-            (true, None) if self.open_count() >= self.max_open() => {
+            (true, None) if self.open_transaction_count() >= self.max_open_transactions() => {
                 Err(TransactionRefusal::TooManyOpen)
             }
             (true, None) => self.check_ticket(stamp.producer_id, batch.ticket(), term),
@@ -193,7 +200,7 @@ impl ProducerTable {
 
     /// Checks a proposed marker, and builds the batch to append at `offset`. Fills in the transaction's first offset and the
     /// last stable offset, which depend on log order.
-    pub(in crate::journal) fn place_marker(
+    pub(in crate::journal) fn build_marker_batch(
         &self,
         mut marker: Marker,
         proposed: &AdmittedBatch,
@@ -212,22 +219,22 @@ impl ProducerTable {
             None => self.check_ticket(marker.producer_id, proposed.ticket(), term)?,
         }
         marker.stable_offset = self
-            .oldest_open_except(open)
+            .oldest_open_transaction_except(open)
             .unwrap_or(offset.saturating_add(1));
         marker.first_offset = open.unwrap_or(offset);
         let batch = marker.batch(proposed.partition_id(), proposed.header().origin_timestamp);
         batch.ok_or_else(|| TransactionRefusal::Unconfirmed.into())
     }
 
-    /// The last stable offset, if the log holds the committed markers: see [`ProducerTable::markers_beyond`].
-    pub(in crate::journal) fn stable_offset(&self, commit: u64) -> u64 {
-        let oldest = self.committed.open.keys().next().copied();
+    /// The last stable offset, if the log holds the committed markers: see [`ProducerTable::last_applied_if_marker_from`].
+    pub(in crate::journal) fn last_stable_offset(&self, commit: u64) -> u64 {
+        let oldest = self.committed.open_transactions.keys().next().copied();
         // Empty unless the high watermark advanced before this table applied the commit.
         let unheard = self
             .uncommitted_batches
             .iter()
             .take_while(|(_, sent)| sent.batch.base_offset < commit);
-        let unheard = unheard.filter(|(_, sent)| sent.role != Role::Plain);
+        let unheard = unheard.filter(|(_, sent)| sent.role != TransactionRole::NonTransactional);
         unheard
             .map(|(_, sent)| sent.batch.base_offset)
             .chain(oldest)
@@ -235,29 +242,32 @@ impl ProducerTable {
     }
 
     /// The last entry that the table covers, if the table includes a marker at or after offset `commit`.
-    pub(in crate::journal) fn markers_beyond(&self, commit: u64) -> Option<LogPos> {
+    pub(in crate::journal) fn last_applied_if_marker_from(&self, commit: u64) -> Option<LogPos> {
         self.committed
-            .upto()
-            .filter(|_| self.committed.markers_end > commit)
+            .last_applied()
+            .filter(|_| self.committed.last_marker_end_offset > commit)
     }
 
     /// The offset after the last committed marker that aborted messages in this partition; 0 if there is none.
-    pub(in crate::journal) fn aborts_end(&self) -> u64 {
-        self.committed.aborts_end
+    pub(in crate::journal) fn last_abort_end_offset(&self) -> u64 {
+        self.committed.last_abort_end_offset
     }
 
     pub(in crate::journal) fn has_transactions(&self) -> bool {
         let used = |producer: &Producer| producer.transactions != TransactionRow::default();
-        self.committed.markers_end > 0
-            || !self.committed.open.is_empty()
-            || self.ahead.values().any(|ahead| used(&ahead.producer))
+        self.committed.last_marker_end_offset > 0
+            || !self.committed.open_transactions.is_empty()
+            || self
+                .uncommitted_producers
+                .values()
+                .any(|ahead| used(&ahead.producer))
     }
 
-    pub(in crate::journal) fn states(&self) -> Vec<ProducerState> {
+    pub(in crate::journal) fn producer_states(&self) -> Vec<ProducerState> {
         let states = self.committed.iter().map(|(id, producer)| {
             let (batch, marker) = (producer.batches.back(), producer.transactions.last_marker);
             let stamp = batch
-                .map(|batch| batch.stamp_us)
+                .map(|batch| batch.timestamp_us)
                 .max(marker.map(|marker| marker.stamp_us));
             ProducerState {
                 producer_id: *id,
@@ -265,7 +275,7 @@ impl ProducerTable {
                 last_sequence: batch.map(|batch| {
                     imprint_proto::batch::sequence_after(
                         batch.first_sequence,
-                        batch.messages.saturating_sub(1),
+                        batch.message_count.saturating_sub(1),
                     )
                 }),
                 last_stamp_us: stamp.unwrap_or(0),

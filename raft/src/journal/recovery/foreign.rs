@@ -12,10 +12,10 @@ use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 use super::Recovery;
 use crate::disk::{OpenMode, ignore_media_error};
 use crate::journal::integrity::damage::Sidecar;
-use crate::journal::position_resolver::index_of;
-use crate::journal::quarantine::{Quarantine, Reason};
+use crate::journal::position_resolver::batch_index_at;
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::reader::SegmentReader;
-use crate::journal::scan::walk::{Check, is_foreign, walk_log};
+use crate::journal::scan::valid_prefix::{ScanDepth, is_foreign, walk_log};
 use crate::journal::segment::SegmentName;
 use crate::statelog::{CleanStop, GroupState};
 
@@ -49,7 +49,10 @@ pub(super) fn first_with_unknown_term(
 
 /// The last segment, if it begins after the active segment of the last clean shutdown. Someone must have put back a truncated
 /// file.
-fn after_clean_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<SegmentName> {
+fn segment_after_clean_shutdown(
+    names: &[SegmentName],
+    clean: Option<CleanStop>,
+) -> Option<SegmentName> {
     let last = names.last()?;
     clean
         .filter(|stop| stop.segment < last.base_offset)
@@ -57,7 +60,7 @@ fn after_clean_end(names: &[SegmentName], clean: Option<CleanStop>) -> Option<Se
 }
 
 /// The segment names that contradict the other names, the digests or the state log. Terms are checked only if `kept` is given.
-pub(crate) fn misnamed(
+pub(crate) fn misnamed_segments(
     files: &Recovery<'_>,
     names: &[SegmentName],
     digests: &BTreeSet<SegmentName>,
@@ -69,13 +72,13 @@ pub(crate) fn misnamed(
         let unbegun = kept.and_then(|kept| {
             first_with_unknown_term(&left, kept).filter(|n| removal_is_detectable(*n, &left, kept))
         });
-        let mut one = files.inside_another(&left, digests)?;
-        one = one.or_else(|| after_clean_end(&left, clean));
+        let mut one = files.find_overlapping_segment(&left, digests)?;
+        one = one.or_else(|| segment_after_clean_shutdown(&left, clean));
         one = one
             .or(unbegun)
             .or_else(|| pick_out_of_order(&left, digests, kept));
         if let (None, Some(kept)) = (one, kept) {
-            one = files.unexpected(&left, kept)?;
+            one = files.find_noncontiguous_segment(&left, kept)?;
         }
         let Some(one) = one else {
             return Ok(odd);
@@ -133,19 +136,19 @@ fn pick_out_of_order(
 
 /// Which log a file with a segment's name belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Belongs {
+pub(crate) enum FileOrigin {
     /// Nothing shows that the file is misplaced.
-    Here,
+    ThisSegment,
     /// The file is a segment of this log, but its first offset is not the one in its name.
-    Elsewhere,
+    OtherSegment,
     /// The file is another log's, or no regular file. The digest under that name is kept, to show that the real segment is
     /// missing.
-    ToNoLog,
+    NotThisLog,
 }
 
 impl Recovery<'_> {
     /// The sorted names of all segment files, unvalidated, and the segment names that have a digest file.
-    fn list_names(&self) -> io::Result<(Vec<SegmentName>, BTreeSet<SegmentName>)> {
+    fn list_segments_and_digests(&self) -> io::Result<(Vec<SegmentName>, BTreeSet<SegmentName>)> {
         let names = self.disk.list(self.dir)?;
         let mut segments: Vec<_> = names.iter().filter_map(|n| SegmentName::parse(n)).collect();
         segments.sort_unstable();
@@ -157,45 +160,55 @@ impl Recovery<'_> {
     /// A cheap test for foreign files. True if a digest has no segment, a segment without a digest begins inside one that has a
     /// digest, or the last segment is not a regular file or begins after the end that a clean shutdown recorded.
     pub(super) fn suspects_foreign_files(&self) -> io::Result<bool> {
-        let (segments, digests) = self.list_names()?;
+        let (segments, digests) = self.list_segments_and_digests()?;
         let has_lost = |digest| segments.binary_search(digest).is_err();
-        let is_no_file = |name: &SegmentName| self.is_no_file(*name);
+        let is_no_file = |name: &SegmentName| self.is_not_regular_file(*name);
         if digests.iter().any(has_lost)
             || segments.last().is_some_and(is_no_file)
-            || after_clean_end(&segments, self.clean).is_some()
+            || segment_after_clean_shutdown(&segments, self.clean_shutdown).is_some()
         {
             return Ok(true);
         }
-        Ok(self.inside_another(&segments, &digests)?.is_some())
+        Ok(self
+            .find_overlapping_segment(&segments, &digests)?
+            .is_some())
     }
 
     /// Quarantines foreign files: anything that is not a regular file, segments whose first batch has another partition or
-    /// offset than the name says, a last segment that lacks the last synced batch, and [`misnamed`] segments. Returns whether
+    /// offset than the name says, a last segment that lacks the last synced batch, and [`misnamed_segments`] segments. Returns whether
     /// there were any.
     pub(super) fn quarantine_foreign_files(&self) -> io::Result<bool> {
-        let (segments, digests) = self.list_names()?;
+        let (segments, digests) = self.list_segments_and_digests()?;
         let mut any = false;
         let mut kept = Vec::new();
         let last = segments.last().copied();
         for name in segments {
-            let belongs_to = match self.belongs_to(name)? {
-                Belongs::Here if Some(name) == last && self.is_foreign(name)? => Belongs::ToNoLog,
+            let belongs_to = match self.file_origin(name)? {
+                FileOrigin::ThisSegment if Some(name) == last && self.is_foreign(name)? => {
+                    FileOrigin::NotThisLog
+                }
                 belongs_to => belongs_to,
             };
-            if belongs_to == Belongs::Here {
+            if belongs_to == FileOrigin::ThisSegment {
                 kept.push(name);
                 continue;
             }
-            if belongs_to == Belongs::Elsewhere {
+            if belongs_to == FileOrigin::OtherSegment {
                 self.remove_sidecars_of(name)?;
             }
-            self.set_aside(name)?;
+            self.quarantine_segment(name)?;
             any = true;
         }
-        let odd = misnamed(self, &kept, &digests, Some(self.kept), self.clean);
+        let odd = misnamed_segments(
+            self,
+            &kept,
+            &digests,
+            Some(self.group_state),
+            self.clean_shutdown,
+        );
         for odd in odd? {
             self.remove_sidecars_of(odd)?;
-            self.set_aside(odd)?;
+            self.quarantine_segment(odd)?;
             any = true;
         }
         Ok(any)
@@ -211,35 +224,39 @@ impl Recovery<'_> {
         let file = self
             .disk
             .open(&self.dir.join(name.file_name()), OpenMode::Read);
-        let found = file.and_then(|file| is_foreign(&*file, self.group, name, self.kept.marks));
+        let found =
+            file.and_then(|file| is_foreign(&*file, self.group, name, self.group_state.marks));
         Ok(ignore_media_error(found)? == Some(true))
     }
 
-    fn is_no_file(&self, name: SegmentName) -> bool {
+    fn is_not_regular_file(&self, name: SegmentName) -> bool {
         let is_file = self.disk.is_file(&self.dir.join(name.file_name()));
         is_file.is_ok_and(|is_file| !is_file)
     }
 
-    fn set_aside(&self, name: SegmentName) -> io::Result<()> {
+    fn quarantine_segment(&self, name: SegmentName) -> io::Result<()> {
         let path = self.dir.join(name.file_name());
         tracing::warn!(path = %path.display(), "moving a foreign file with a segment's name to quarantine");
         Quarantine::of(self.disk, self.dir, self.group)
-            .and_then(|quarantine| quarantine.take(Reason::Foreign, &path))
+            .and_then(|quarantine| quarantine.move_file(QuarantineReason::Foreign, &path))
             .and_then(|()| self.disk.sync_dir(self.dir))
     }
 
     /// Compares a file's first batch with its name. If that batch is unreadable or invalid, the file counts as
-    /// [`Belongs::Here`].
-    pub fn belongs_to(&self, name: SegmentName) -> io::Result<Belongs> {
-        if self.is_no_file(name) {
-            return Ok(Belongs::ToNoLog);
+    /// [`FileOrigin::ThisSegment`].
+    pub fn file_origin(&self, name: SegmentName) -> io::Result<FileOrigin> {
+        if self.is_not_regular_file(name) {
+            return Ok(FileOrigin::NotThisLog);
         }
-        Ok(ignore_media_error(self.first_belongs_to(name))?.unwrap_or(Belongs::Here))
+        Ok(
+            ignore_media_error(self.origin_of_first_batch(name))?
+                .unwrap_or(FileOrigin::ThisSegment),
+        )
     }
 
     /// The first segment without a digest that begins inside the offsets of the preceding digest. Never the last segment, whose
     /// removal could hide a loss of data.
-    fn inside_another(
+    fn find_overlapping_segment(
         &self,
         segments: &[SegmentName],
         digests: &BTreeSet<SegmentName>,
@@ -258,27 +275,27 @@ impl Recovery<'_> {
         Ok(None)
     }
 
-    fn first_belongs_to(&self, name: SegmentName) -> io::Result<Belongs> {
+    fn origin_of_first_batch(&self, name: SegmentName) -> io::Result<FileOrigin> {
         let path = self.dir.join(name.file_name());
         let file = self.disk.open(&path, OpenMode::Read)?;
         let mut front = [0; HEADER_LEN];
         let read = file.read_at(&mut front, 0)?;
         // The header settles nearly every case. The whole batch is verified only if the header suggests a foreign file.
         let Ok(header) = BatchHeader::decode_checked(&front[..read]) else {
-            return Ok(Belongs::Here);
+            return Ok(FileOrigin::ThisSegment);
         };
         let seems = match (header.partition_id == self.group, header.base_offset) {
-            (true, offset) if offset == name.base_offset => return Ok(Belongs::Here),
-            (true, _) => Belongs::Elsewhere,
-            (false, _) => Belongs::ToNoLog,
+            (true, offset) if offset == name.base_offset => return Ok(FileOrigin::ThisSegment),
+            (true, _) => FileOrigin::OtherSegment,
+            (false, _) => FileOrigin::NotThisLog,
         };
         let batch = SegmentReader::new(file.as_ref(), None, None)?.next_batch()?;
-        Ok(batch.map_or(Belongs::Here, |_| seems))
+        Ok(batch.map_or(FileOrigin::ThisSegment, |_| seems))
     }
 
     /// Of two names that are out of order, the one that does not begin where the preceding segment ends. Never the last
     /// segment, if its removal could hide a loss of data.
-    fn unexpected(
+    fn find_noncontiguous_segment(
         &self,
         names: &[SegmentName],
         kept: &GroupState,
@@ -298,11 +315,11 @@ impl Recovery<'_> {
                 _ => {}
             }
         }
-        self.pick_wrong_first(names, kept)
+        self.pick_duplicate_first_segment(names, kept)
     }
 
     /// If the first two names have the same base offset, the one whose batches do not end where the third segment begins.
-    fn pick_wrong_first(
+    fn pick_duplicate_first_segment(
         &self,
         names: &[SegmentName],
         kept: &GroupState,
@@ -336,9 +353,10 @@ impl Recovery<'_> {
         let Some(file) = ignore_media_error(self.disk.open(&path, OpenMode::Read))? else {
             return Ok(None);
         };
-        let walked = walk_log(file.as_ref(), self.group, name, kept, Check::Headers)?;
-        let last = walked.last.filter(|_| walked.bad.is_none());
-        let next = last.map(|last| index_of(&kept.controls, last.index + 1, walked.next_offset));
+        let walked = walk_log(file.as_ref(), self.group, name, kept, ScanDepth::Headers)?;
+        let last = walked.last.filter(|_| walked.invalid_reason.is_none());
+        let next =
+            last.map(|last| batch_index_at(&kept.controls, last.index + 1, walked.next_offset));
         Ok(next
             .and_then(Result::ok)
             .map(|index| (index, walked.next_offset)))

@@ -37,7 +37,7 @@
 //! | v | a sealed segment's file is missing, but its digest exists | good: marked as missing at once |
 //! | w | a sealed segment has valid batches, but is an older copy or another log's | good: loading its index marks the whole segment if length or timestamps differ from the digest; otherwise the next check does |
 //! | x | another partition's batches | invalid bytes like any others: judged by `S` or as al in the active segment, as u in a sealed one |
-//! | y | a digest is missing, unreadable, or another segment's | good: the segment is checked soon, and gets a new digest once other replicas confirm it; see [`super::integrity::proof`] |
+//! | y | a digest is missing, unreadable, or another segment's | good: the segment is checked soon, and gets a new digest once other replicas confirm it; see [`super::integrity::unverified`] |
 //! | z | a damage mark is missing or unreadable | good: the damage is found again, or the whole segment counts as damaged until a check |
 //! | aa | the state log is ahead of the segments: its last control entry has an offset above `E` | corrupt, as e: data is synced before a control entry |
 //! | ab | the state log is behind: a segment begins in a term that no earlier control entry, purge or segment has | inconsistent: a term's first entry is synced before its data |
@@ -60,12 +60,12 @@
 //! appends, truncations, purges, trims, repairs and rescues.
 
 pub(crate) mod active;
-mod cut;
-mod end;
 pub(crate) mod foreign;
+mod last_entry;
 mod rescue;
 mod sealed;
 mod sidecars;
+mod truncation;
 pub(crate) mod verdict;
 
 use std::collections::BTreeSet;
@@ -82,18 +82,18 @@ use tokio::sync::Notify;
 
 use super::config::{JournalConfig, OpenError};
 use super::integrity::damage::DamageMap;
-use super::integrity::proof::Unverified;
+use super::integrity::unverified::UnverifiedSegments;
 use super::log_metadata::LogMetadata;
-use super::pointers::Pointers;
+use super::pointers::LogPointers;
 use super::position_resolver::PositionResolver;
 use super::producers::{PersistState, ProducerTable, SpareTables};
-use super::quarantine::{Quarantine, Reason};
-use super::tail::TailCache;
-use super::writer::{Queue, Work};
-use super::{Inner, Journal, RollSettings};
+use super::quarantine::{Quarantine, QuarantineReason};
+use super::tail_cache::TailCache;
+use super::writer::{Work, WriteQueue};
+use super::{Journal, JournalState, RollSettings};
 use crate::disk::{ClusterMark, Disk, Io};
-use crate::journal::recovery::active::Examined;
-use crate::journal::scan::walk::Check;
+use crate::journal::recovery::active::TailSegment;
+use crate::journal::scan::valid_prefix::ScanDepth;
 use crate::journal::segment::Segment;
 use crate::statelog::{CleanStop, GroupState, Record, StateLog};
 
@@ -102,23 +102,23 @@ pub(crate) struct Recovery<'a> {
     pub disk: &'a dyn Disk,
     pub dir: &'a Path,
     pub group: u64,
-    pub kept: &'a GroupState,
-    clean: Option<CleanStop>,
+    pub group_state: &'a GroupState,
+    clean_shutdown: Option<CleanStop>,
     damage: &'a DamageMap,
     cluster: ClusterMark,
     /// How thoroughly an offline tool scans segments; `None` in a running node.
-    offline: Option<Check>,
+    offline_scan_depth: Option<ScanDepth>,
 }
 
 /// The result of recovering a journal's files.
 struct Recovered {
-    shape: LogMetadata,
+    metadata: LogMetadata,
     /// Whether the active segment has a batch of an idempotent producer. Always false if only headers were read.
-    names_producer: bool,
+    has_idempotent_batch: bool,
     /// The active segment's offsets, if only its headers were read.
-    unread: Option<Range<u64>>,
+    unverified_range: Option<Range<u64>>,
     /// Base offsets of the sealed segments without a digest.
-    unproved: BTreeSet<u64>,
+    unverified_segments: BTreeSet<u64>,
 }
 
 impl Journal {
@@ -147,7 +147,7 @@ impl Journal {
             path: dir.clone(),
             source,
         };
-        state.wal.release(group).map_err(wrap)?;
+        state.wal.checkpoint_group(group).map_err(wrap)?;
         let known = state.group(group);
         let is_known = known.is_some();
         let kept = known.unwrap_or_default();
@@ -158,15 +158,16 @@ impl Journal {
             disk: disk.as_ref(),
             dir: &dir,
             group,
-            kept: &kept,
-            clean,
+            group_state: &kept,
+            clean_shutdown: clean,
             damage: &damage,
             cluster: io.cluster(),
-            offline: None,
+            offline_scan_depth: None,
         };
         if disk.is_file(&dir).map_err(wrap)? {
             let quarantine = Quarantine::of(disk.as_ref(), &dir, group);
-            let aside = quarantine.and_then(|aside| aside.take(Reason::Foreign, &dir));
+            let aside =
+                quarantine.and_then(|aside| aside.move_file(QuarantineReason::Foreign, &dir));
             aside.map_err(wrap)?;
         }
         disk.create_dir_all(&dir).map_err(wrap)?;
@@ -176,9 +177,9 @@ impl Journal {
                 .append_blocking(vec![Record::CutDone { group }])
                 .map_err(wrap)?;
         }
-        if !is_known && !opening.segments()?.is_empty() {
+        if !is_known && !opening.list_segments()?.is_empty() {
             let found = "these segments' Raft group is not in the state log".to_owned();
-            return Err(opening.inconsistent(&dir, found));
+            return Err(opening.inconsistency_error(&dir, found));
         }
         if kept.clean.is_some() {
             // The journal was closed earlier in this process. Cancel that clean shutdown record, or the next start would trust
@@ -189,10 +190,10 @@ impl Journal {
             opening.quarantine_foreign_files().map_err(wrap)?;
         }
         let Recovered {
-            mut shape,
-            names_producer,
-            unread,
-            unproved,
+            metadata: mut shape,
+            has_idempotent_batch: names_producer,
+            unverified_range: unread,
+            unverified_segments: unproved,
         } = match opening.recover(cfg.initial_roll()) {
             Err(OpenError::Corrupt(_) | OpenError::Inconsistent { .. })
                 if opening.quarantine_foreign_files().map_err(wrap)? =>
@@ -201,7 +202,7 @@ impl Journal {
             }
             recovered => recovered?,
         };
-        if shape.follow_trims(shape.pointers.committed()) {
+        if shape.apply_committed_trims(shape.pointers.committed()) {
             let start_offset = shape.start_offset();
             let start = Record::Start {
                 group,
@@ -209,17 +210,17 @@ impl Journal {
             };
             state.append_blocking(vec![start]).map_err(wrap)?;
         }
-        let inner = Inner {
-            shape,
+        let inner = JournalState {
+            metadata: shape,
             producers: ProducerTable::default(),
             producer_persistence: PersistState::default(),
-            tail: TailCache::new(Arc::clone(&io.tails)),
-            queue: Queue::default(),
+            tail_cache: TailCache::new(Arc::clone(&io.tail_cache_budget)),
+            write_queue: WriteQueue::default(),
             vote: kept.vote,
-            failed: None,
+            failure_reason: None,
             closed: false,
-            dropped: false,
-            stop_waiting: false,
+            is_being_deleted: false,
+            fails_on_full_disk: false,
             unverified_range: unread,
         };
         let inner = Mutex::new(inner);
@@ -228,12 +229,12 @@ impl Journal {
             dir: dir.into(),
             group,
             cfg,
-            state,
+            state_log: state,
             inner,
             damage,
-            unproved: Unverified::new(unproved),
-            aborted: Mutex::default(),
-            unsynced_drained: Notify::new(),
+            unverified_segments: UnverifiedSegments::new(unproved),
+            aborted_index_cache: Mutex::default(),
+            unsynced_bytes_freed: Notify::new(),
         });
         journal.finish_trim()?;
         journal.restore_producers(kept.producers, names_producer, spare)?;
@@ -242,14 +243,14 @@ impl Journal {
 
     /// Finishes deleting the segments that are both trimmed and purged (recovery row p).
     fn finish_trim(&self) -> Result<(), OpenError> {
-        let has_expired = self.inner.lock().shape.expired() > 0;
+        let has_expired = self.inner.lock().metadata.deletable_segment_count() > 0;
         if !has_expired {
             return Ok(());
         }
-        for work in self.drop_expired() {
+        for work in self.drop_trimmed_and_purged_segments() {
             let done = match work {
-                Work::State(records) => self.state.append_blocking(records),
-                Work::Disk(act) => act(self),
+                Work::AppendToStateLog(records) => self.state_log.append_blocking(records),
+                Work::FileOp(act) => act(self),
                 _ => Ok(()),
             };
             done.map_err(|source| OpenError::Io {
@@ -263,34 +264,34 @@ impl Journal {
 
 impl<'a> Recovery<'a> {
     /// For the offline tools, which use only the methods that change no file.
-    pub(crate) fn offline(
+    pub(crate) fn for_offline_tool(
         disk: &'a dyn Disk,
         dir: &'a Path,
         group: u64,
-        kept: &'a GroupState,
+        group_state: &'a GroupState,
         damage: &'a DamageMap,
-        check: Check,
+        check: ScanDepth,
     ) -> Self {
         Self {
             disk,
             dir,
             group,
-            kept,
-            clean: kept.clean,
+            group_state,
+            clean_shutdown: group_state.clean,
             damage,
             cluster: ClusterMark::default(),
-            offline: Some(check),
+            offline_scan_depth: Some(check),
         }
     }
 
-    fn io(&self, source: io::Error) -> OpenError {
+    fn io_error(&self, source: io::Error) -> OpenError {
         OpenError::Io {
             path: self.dir.to_owned(),
             source,
         }
     }
 
-    fn inconsistent(&self, path: &Path, found: String) -> OpenError {
+    fn inconsistency_error(&self, path: &Path, found: String) -> OpenError {
         OpenError::Inconsistent {
             path: path.to_owned(),
             found,
@@ -300,68 +301,75 @@ impl<'a> Recovery<'a> {
     /// Applies the recovery table, once any interrupted truncation is finished. No file changes until everything has been
     /// judged.
     fn recover(&self, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
-        let wrap = |error| self.io(error);
-        let segments = self.segments()?;
+        let wrap = |error| self.io_error(error);
+        let segments = self.list_segments()?;
         self.check_names(&segments)?;
-        self.load_marks(&segments).map_err(wrap)?;
-        let synced = self.must_have(&segments);
-        if let Some(range) = self.missing_front(&segments, synced) {
+        self.load_damaged_ranges(&segments).map_err(wrap)?;
+        let synced = self.recovery_point(&segments);
+        if let Some(range) = self.missing_leading_range(&segments, synced) {
             return Err(OpenError::Corrupt(range));
         }
-        let mut tail = self.examine(&segments, synced).map_err(wrap)?;
-        if let Some(error) = tail.iter_mut().find_map(|found| found.unreadable.take()) {
+        let mut tail = self
+            .examine_tail_segments(&segments, synced)
+            .map_err(wrap)?;
+        if let Some(error) = tail.iter_mut().find_map(|found| found.read_error.take()) {
             return Err(wrap(error));
         }
-        let shape = self.shape(&segments, &tail, initial_roll)?;
-        let active = tail.last().filter(|found| found.walked.last.is_some());
-        let names_producer = active.is_some_and(|active| active.walked.names_producer);
+        let shape = self.build_metadata(&segments, &tail, initial_roll)?;
+        let active = tail
+            .last()
+            .filter(|found| found.valid_prefix.last.is_some());
+        let names_producer = active.is_some_and(|active| active.valid_prefix.has_idempotent_batch);
         let unread = active.filter(|active| active.headers_only);
         let unread =
-            unread.map(|active| active.segment.name.base_offset..active.walked.next_offset);
+            unread.map(|active| active.segment.name.base_offset..active.valid_prefix.next_offset);
         for found in tail {
-            self.apply(found).map_err(wrap)?;
+            self.apply_tail_verdict(found).map_err(wrap)?;
         }
-        self.measure_sealed(&shape).map_err(wrap)?;
+        self.load_sealed_lengths(&shape).map_err(wrap)?;
         let unproved = self.remove_stale_sidecars(&shape).map_err(wrap)?;
         Ok(Recovered {
-            shape,
-            names_producer,
-            unread,
-            unproved,
+            metadata: shape,
+            has_idempotent_batch: names_producer,
+            unverified_range: unread,
+            unverified_segments: unproved,
         })
     }
 
     /// Builds the log's metadata from its segments and the verdicts on its tail, or returns why it can't be opened. Does no
     /// I/O.
-    pub(crate) fn shape(
+    pub(crate) fn build_metadata(
         &self,
         segments: &[Arc<Segment>],
-        tail: &[Examined],
+        tail: &[TailSegment],
         initial_roll: RollSettings,
     ) -> Result<LogMetadata, OpenError> {
-        if let Some(range) = tail.iter().find_map(Examined::damage) {
+        if let Some(range) = tail.iter().find_map(TailSegment::damage) {
             return Err(OpenError::Corrupt(range));
         }
         let first_base = segments.first().map_or(0, |first| first.name.base_offset);
-        let end = tail
-            .last()
-            .map_or(self.kept.empty_end, |found| found.walked.next_offset);
-        let last_batch = tail.last().and_then(|found| found.walked.last);
-        let empty = tail.iter().filter(|found| found.walked.last.is_none());
+        let end = tail.last().map_or(self.group_state.empty_end, |found| {
+            found.valid_prefix.next_offset
+        });
+        let last_batch = tail.last().and_then(|found| found.valid_prefix.last);
+        let empty = tail
+            .iter()
+            .filter(|found| found.valid_prefix.last.is_none());
         let segments = &segments[..segments.len() - empty.count()];
         let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
-        let PositionResolver { controls, terms } = PositionResolver::new(self.kept, &names, end);
+        let PositionResolver { controls, terms } =
+            PositionResolver::new(self.group_state, &names, end);
         let mut shape = LogMetadata {
             controls,
             terms,
-            last_stamp: last_batch.map_or(0, |spot| spot.stamp),
+            last_timestamp_us: last_batch.map_or(0, |spot| spot.timestamp_us),
             segments: segments.iter().cloned().collect(),
             ..LogMetadata::new(initial_roll)
         };
         shape.refresh_roll_settings();
         let last = self.find_last_entry(&mut shape, last_batch.map(|spot| spot.index), end)?;
-        let start = self.kept.start_offset.max(first_base);
-        shape.pointers = Pointers::recovered(self.kept, last, Offset(start)..Offset(end));
+        let start = self.group_state.start_offset.max(first_base);
+        shape.pointers = LogPointers::recovered(self.group_state, last, Offset(start)..Offset(end));
         Ok(shape)
     }
 }

@@ -17,9 +17,9 @@ use super::{OpenError, Recovery};
 use crate::disk::{Io, OpenMode, ignore_media_error, is_media_error};
 use crate::journal::integrity::damage::{BadRange, DamageKind, DamageMap, Sidecar};
 use crate::journal::position_resolver::PositionResolver;
-use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::repair::accept::Acceptor;
-use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch};
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::repair::validator::RepairValidator;
+use crate::journal::repair::{Mend, MendError, RangeEnd, RepairBatch, RepairPlan};
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{LogPos, RollSettings};
@@ -68,21 +68,21 @@ pub struct StartCut {
 }
 
 /// A corrupt or missing range that keeps the journal from opening.
-struct Gap {
+struct UnrecoverableRange {
     name: Option<SegmentName>,
-    ending: Ending,
+    range_end: RangeEnd,
     range: BadRange,
 }
 
 /// How far a segment has been verified. Lets the next read for a peer resume there.
 #[derive(Clone, Copy)]
-struct Cursor {
+struct VerifyCursor {
     segment_base: u64,
-    byte: u64,
+    byte_position: u64,
     offset: u64,
     /// The lowest Raft index that the next batch can have.
-    index: u64,
-    stamp: u64,
+    min_next_index: u64,
+    last_timestamp_us: u64,
 }
 
 /// Access to a log that does not open because synced data is corrupt or missing: lists the damage, serves the valid batches to
@@ -90,21 +90,21 @@ struct Cursor {
 pub struct Rescue {
     io: Io,
     dir: Arc<Path>,
-    state: Arc<StateLog>,
+    state_log: Arc<StateLog>,
     group: u64,
-    kept: GroupState,
-    marks: DamageMap,
+    group_state: GroupState,
+    damage: DamageMap,
     segments: Vec<Arc<Segment>>,
-    gaps: Vec<Gap>,
-    places: PositionResolver,
-    cursor: Mutex<Option<Cursor>>,
+    unrecoverable_ranges: Vec<UnrecoverableRange>,
+    position_resolver: PositionResolver,
+    cursor: Mutex<Option<VerifyCursor>>,
 }
 
 impl std::fmt::Debug for Rescue {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Rescue")
             .field("group", &self.group)
-            .field("gaps", &self.gaps.len())
+            .field("gaps", &self.unrecoverable_ranges.len())
             .finish_non_exhaustive()
     }
 }
@@ -116,89 +116,97 @@ impl Rescue {
         let mut rescue = Self {
             io,
             dir: dir.into(),
-            state,
+            state_log: state,
             group,
-            kept,
-            marks: DamageMap::default(),
+            group_state: kept,
+            damage: DamageMap::default(),
             segments: Vec::new(),
-            gaps: Vec::new(),
-            places: PositionResolver::default(),
+            unrecoverable_ranges: Vec::new(),
+            position_resolver: PositionResolver::default(),
             cursor: Mutex::default(),
         };
         rescue
-            .state
+            .state_log
             .wal
-            .release(group)
-            .map_err(|e| rescue.opening().io(e))?;
-        let segments = rescue.opening().segments()?;
+            .checkpoint_group(group)
+            .map_err(|e| rescue.recovery().io_error(e))?;
+        let segments = rescue.recovery().list_segments()?;
         let names: Vec<_> = segments.iter().map(|segment| segment.name).collect();
-        rescue.places = PositionResolver::new(&rescue.kept, &names, rescue.kept.must_have());
-        rescue.gaps = rescue
+        rescue.position_resolver =
+            PositionResolver::new(&rescue.group_state, &names, rescue.group_state.must_have());
+        rescue.unrecoverable_ranges = rescue
             .find_gaps(&segments)
-            .map_err(|e| rescue.opening().io(e))?;
+            .map_err(|e| rescue.recovery().io_error(e))?;
         rescue.segments = segments;
         Ok(rescue)
     }
 
-    fn opening(&self) -> Recovery<'_> {
+    fn recovery(&self) -> Recovery<'_> {
         Recovery {
             disk: self.io.disk.as_ref(),
             dir: &self.dir,
             group: self.group,
-            kept: &self.kept,
-            clean: None,
-            damage: &self.marks,
+            group_state: &self.group_state,
+            clean_shutdown: None,
+            damage: &self.damage,
             cluster: self.io.cluster(),
-            offline: None,
+            offline_scan_depth: None,
         }
     }
 
     /// Collects the ranges that keep the journal from opening.
-    fn find_gaps(&self, segments: &[Arc<Segment>]) -> io::Result<Vec<Gap>> {
-        let opening = self.opening();
-        opening.load_marks(segments)?;
-        let (segments, synced, mut ending) = match self.kept.cut {
+    fn find_gaps(&self, segments: &[Arc<Segment>]) -> io::Result<Vec<UnrecoverableRange>> {
+        let opening = self.recovery();
+        opening.load_damaged_ranges(segments)?;
+        let (segments, synced, mut ending) = match self.group_state.cut {
             Some(cut) if cut.whole => return Ok(Vec::new()),
             Some(cut) => {
                 let kept = segments.partition_point(|s| s.name.base_offset < cut.offset);
-                (&segments[..kept], cut.offset, Ending::Cut)
+                (&segments[..kept], cut.offset, RangeEnd::TruncationPoint)
             }
-            None => (segments, opening.must_have(segments), Ending::Log),
+            None => (
+                segments,
+                opening.recovery_point(segments),
+                RangeEnd::EndOfLog,
+            ),
         };
-        let front = opening.missing_front(segments, synced);
+        let front = opening.missing_leading_range(segments, synced);
         let front = front.filter(|range| range.from_offset < range.to_offset);
         let mut gaps = Vec::from_iter(front.map(|range| {
-            Gap {
+            UnrecoverableRange {
                 name: None,
-                ending: segments
+                range_end: segments
                     .first()
-                    .map_or(ending, |first| Ending::before(first.name)),
+                    .map_or(ending, |first| RangeEnd::before(first.name)),
                 range,
             }
         }));
-        for found in opening.examine(segments, synced)? {
+        for found in opening.examine_tail_segments(segments, synced)? {
             // A start moves a foreign segment to quarantine; its offsets are then missing.
             let damage = found
                 .damage()
                 .filter(|range| range.kind != DamageKind::Foreign);
             let name = Some(found.segment.name);
-            gaps.extend(damage.map(|range| Gap {
+            gaps.extend(damage.map(|range| UnrecoverableRange {
                 name,
-                ending,
+                range_end: ending,
                 range,
             }));
-            ending = Ending::before(found.segment.name);
+            ending = RangeEnd::before(found.segment.name);
         }
         Ok(gaps)
     }
 
     /// The ranges that keep the journal from opening, and all other marked ranges, in offset order.
     pub fn damage(&self) -> Vec<BadRange> {
-        let gaps = self.gaps.iter().map(|gap| gap.range.clone());
-        let marked = self.marks.all();
+        let gaps = self
+            .unrecoverable_ranges
+            .iter()
+            .map(|gap| gap.range.clone());
+        let marked = self.damage.all();
         let others = marked.into_iter().filter(|range| {
-            let same = |gap: &Gap| gap.range.holds(range.from_offset);
-            !self.gaps.iter().any(same)
+            let same = |gap: &UnrecoverableRange| gap.range.holds(range.from_offset);
+            !self.unrecoverable_ranges.iter().any(same)
         });
         let mut all: Vec<BadRange> = gaps.chain(others).collect();
         all.sort_by_key(|range| range.from_offset);
@@ -207,20 +215,23 @@ impl Rescue {
 
     /// Log start offset, as the state log has it.
     pub fn start_offset(&self) -> u64 {
-        self.kept.start_offset
+        self.group_state.start_offset
     }
 
     /// The recovery point: all data below this offset was synced here.
     pub fn end_offset(&self) -> u64 {
-        self.kept.must_have()
+        self.group_state.must_have()
     }
 
     /// Starts a repair for each range that keeps the journal from opening. Blocks; reads the damaged segments.
     pub fn mends(&self) -> Result<Vec<Mend>, MendError> {
-        self.gaps.iter().map(|gap| self.mend(gap)).collect()
+        self.unrecoverable_ranges
+            .iter()
+            .map(|gap| self.begin_gap_repair(gap))
+            .collect()
     }
 
-    fn mend(&self, gap: &Gap) -> Result<Mend, MendError> {
+    fn begin_gap_repair(&self, gap: &UnrecoverableRange) -> Result<Mend, MendError> {
         let base = gap
             .name
             .map_or(gap.range.from_offset, |name| name.base_offset);
@@ -228,29 +239,29 @@ impl Rescue {
             Some(name) => Some(name.first_index),
             None => self.first_index_of_log(base),
         };
-        let marks = self.marks.of_segment(base);
-        let plan = Plan {
+        let marks = self.damage.of_segment(base);
+        let plan = RepairPlan {
             disk: Arc::clone(&self.io.disk),
             cluster: self.io.cluster(),
             dir: Arc::clone(&self.dir),
             name: gap.name,
-            may_begin_below: gap.name.is_none() && base > 0,
-            range: Acceptor::new(
+            may_start_before_range: gap.name.is_none() && base > 0,
+            validator: RepairValidator::new(
                 self.group,
                 base..gap.range.to_offset,
                 first_index,
-                gap.ending,
-                self.places.clone(),
+                gap.range_end,
+                self.position_resolver.clone(),
             ),
-            trusted: marks.iter().all(|range| range.kind != DamageKind::Foreign),
+            reuses_old_batches: marks.iter().all(|range| range.kind != DamageKind::Foreign),
         };
         Mend::begin(plan, None)
     }
 
     /// The lowest index that the first batch can have. Known only if the log starts at offset 0 and was never purged.
     fn first_index_of_log(&self, base: u64) -> Option<u64> {
-        let first = self.kept.controls.iter().next();
-        let known = base == 0 && self.kept.purged.is_none();
+        let first = self.group_state.controls.iter().next();
+        let known = base == 0 && self.group_state.purged.is_none();
         first
             .filter(|(_, control)| known && control.offset == 0)
             .map(|(index, _)| *index)
@@ -290,13 +301,13 @@ impl Rescue {
         self.segments.get(behind.checked_sub(1)?)
     }
 
-    fn cursor_at_start(segment: &Segment) -> Cursor {
-        Cursor {
+    fn cursor_at_start(segment: &Segment) -> VerifyCursor {
+        VerifyCursor {
             segment_base: segment.name.base_offset,
-            byte: 0,
+            byte_position: 0,
             offset: segment.name.base_offset,
-            index: segment.name.first_index,
-            stamp: 0,
+            min_next_index: segment.name.first_index,
+            last_timestamp_us: 0,
         }
     }
 
@@ -317,14 +328,21 @@ impl Rescue {
             return Ok(());
         };
         let offsets = cursor.offset..u64::MAX;
-        let mut reader =
-            SegmentReader::resume(&*file, self.group, cursor.byte, offsets, cursor.stamp)?;
+        let mut reader = SegmentReader::resume(
+            &*file,
+            self.group,
+            cursor.byte_position,
+            offsets,
+            cursor.last_timestamp_us,
+        )?;
         loop {
             *self.cursor.lock() = Some(cursor);
             // Only a foreign mark stops the read. Under any other mark, a batch that verifies has been repaired since.
-            let mark = self.marks.at(cursor.offset);
+            let mark = self.damage.range_at(cursor.offset);
             let is_foreign = mark.is_some_and(|range| range.kind == DamageKind::Foreign);
-            let place = self.places.of(cursor.index, cursor.offset);
+            let place = self
+                .position_resolver
+                .position_of(cursor.min_next_index, cursor.offset);
             let (Ok(batch), Ok(pos), false) = (reader.next_batch()?, place, is_foreign) else {
                 return Ok(());
             };
@@ -340,10 +358,10 @@ impl Rescue {
                     batch: batch.clone(),
                 });
             }
-            cursor.byte += batch.len();
+            cursor.byte_position += batch.len();
             cursor.offset = batch.next_offset();
-            cursor.index = pos.index + 1;
-            cursor.stamp = batch.base_timestamp();
+            cursor.min_next_index = pos.index + 1;
+            cursor.last_timestamp_us = batch.base_timestamp();
         }
     }
 
@@ -354,19 +372,23 @@ impl Rescue {
         let mut index = first.map_or(0, |segment| segment.name.first_index);
         let mut byte = 0;
         if first.is_none_or(|segment| segment.name.base_offset < offset) {
-            let end = self.verified_end(offset)?;
-            (index, byte) = (end.index, end.byte);
+            let end = self.verify_up_to(offset)?;
+            (index, byte) = (end.min_next_index, end.byte_position);
         }
         // Keep the control entries at the truncation offset: they are in the state log, and not damaged.
         while self
-            .kept
+            .group_state
             .controls
             .get(&index)
             .is_some_and(|c| c.offset <= offset)
         {
             index += 1;
         }
-        if let Some(purged) = self.kept.purged.filter(|purged| purged.index >= index) {
+        if let Some(purged) = self
+            .group_state
+            .purged
+            .filter(|purged| purged.index >= index)
+        {
             return Err(RescueError::Purged { offset, purged });
         }
         self.quarantine_tail(offset, byte)?;
@@ -375,21 +397,21 @@ impl Rescue {
             whole: false,
         };
         let group = self.group;
-        self.state.append_blocking(vec![Record::CutBegin {
+        self.state_log.append_blocking(vec![Record::CutBegin {
             group,
             from_index: index,
             cut,
             purged: None,
         }])?;
-        self.state.note_synced(group, offset, None);
-        self.opening().finish_truncation(cut)?;
-        self.state
+        self.state_log.note_synced(group, offset, None);
+        self.recovery().finish_truncation(cut)?;
+        self.state_log
             .append_blocking(vec![Record::CutDone { group }])?;
         Ok(())
     }
 
     /// The cursor just after the verified batch that ends at `offset`.
-    fn verified_end(&self, offset: u64) -> Result<Cursor, RescueError> {
+    fn verify_up_to(&self, offset: u64) -> Result<VerifyCursor, RescueError> {
         let last = offset.saturating_sub(1);
         let nowhere = |from, to| RescueError::NotCertain { offset, from, to };
         let segment = self
@@ -401,8 +423,8 @@ impl Rescue {
         let reached = *self.cursor.lock();
         let reached = reached.unwrap_or_else(|| Self::cursor_at_start(segment));
         match out.first() {
-            Some(placed) if placed.batch.next_offset() == offset => Ok(Cursor {
-                index: placed.pos.index + 1,
+            Some(placed) if placed.batch.next_offset() == offset => Ok(VerifyCursor {
+                min_next_index: placed.pos.index + 1,
                 offset,
                 ..reached
             }),
@@ -429,7 +451,12 @@ impl Rescue {
             };
             let len = file.len()?;
             if from < len {
-                quarantine.copy(Reason::TruncatedByLeader, &path, file.as_ref(), from..len)?;
+                quarantine.copy_range(
+                    QuarantineReason::TruncatedByLeader,
+                    &path,
+                    file.as_ref(),
+                    from..len,
+                )?;
             }
         }
         Ok(())
@@ -465,17 +492,17 @@ impl Rescue {
                 kind,
             },
         }));
-        self.state.append_blocking(records)?;
-        self.state.note_synced(group, cut.next_offset, None);
+        self.state_log.append_blocking(records)?;
+        self.state_log.note_synced(group, cut.next_offset, None);
         let disk = self.io.disk.as_ref();
         let quarantine = Quarantine::of(disk, &self.dir, group)?;
         for segment in self.segments.iter().rev() {
             let path = segment.path();
             Sidecar::remove_all(disk, &path)?;
-            quarantine.take(Reason::BelowStart, &path)?;
+            quarantine.move_file(QuarantineReason::BelowLogStart, &path)?;
         }
-        self.opening().finish_truncation(whole)?;
-        self.state
+        self.recovery().finish_truncation(whole)?;
+        self.state_log
             .append_blocking(vec![Record::CutDone { group }])?;
         Ok(())
     }

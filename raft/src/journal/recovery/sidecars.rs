@@ -22,12 +22,12 @@ impl Recovery<'_> {
     }
 
     /// Loads the damage marks of all segments, and adds one for each segment that has a digest but no file.
-    pub(crate) fn load_marks(&self, segments: &[Arc<Segment>]) -> io::Result<()> {
+    pub(crate) fn load_damaged_ranges(&self, segments: &[Arc<Segment>]) -> io::Result<()> {
         let there: BTreeSet<SegmentName> = segments.iter().map(|segment| segment.name).collect();
         for (name, kind, _) in self.list_sidecars()? {
             let path = self.dir.join(name.file_name());
             let ranges = match kind {
-                Sidecar::Damaged => DamageMap::load(self.disk, &path, name, self.group),
+                Sidecar::DamagedRanges => DamageMap::load(self.disk, &path, name, self.group),
                 Sidecar::Digest if !there.contains(&name) => self.missing_segment_range(name)?,
                 _ => continue,
             };
@@ -56,7 +56,7 @@ impl Recovery<'_> {
         let path = self.dir.join(name.file_name());
         let of_this = self.digest_of(name)?;
         let range = of_this.map(|digest| {
-            BadRange::whole(
+            BadRange::from_segment_start(
                 path,
                 name.base_offset..digest.end_offset,
                 DamageKind::Missing,
@@ -68,18 +68,18 @@ impl Recovery<'_> {
 
     /// The recovery point, below which all data must exist: the state log's, raised to the end of any damage mark in the last
     /// segment, since only synced data is marked.
-    pub(crate) fn must_have(&self, segments: &[Arc<Segment>]) -> u64 {
+    pub(crate) fn recovery_point(&self, segments: &[Arc<Segment>]) -> u64 {
         let last = segments.last();
         let marked = last.map(|last| self.damage.of_segment(last.name.base_offset));
         let ends = marked.iter().flatten().map(|range| range.to_offset);
         // An unreadable mark file is loaded as ending at `u64::MAX`, which is no real offset.
         let marked = ends.filter(|offset| *offset < u64::MAX).max();
-        self.kept.must_have().max(marked.unwrap_or(0))
+        self.group_state.must_have().max(marked.unwrap_or(0))
     }
 
     /// Clears the active segment's damage marks after it passed a full scan: the read error was transient, or someone restored
     /// the file. Nothing else would clear them, since an open journal checks and repairs only sealed segments.
-    pub(super) fn clear_stale_marks(&self, active: &Segment) -> io::Result<()> {
+    pub(super) fn clear_stale_damage(&self, active: &Segment) -> io::Result<()> {
         let (base, path) = (active.name.base_offset, active.path());
         let marked = self.damage.of_segment(base);
         // An older copy or another log's segment also passes the scan, so a foreign mark stays.
@@ -110,7 +110,7 @@ impl Recovery<'_> {
                 || marked
                     .iter()
                     .any(|range| range.from_offset < inside.end && range.to_offset > inside.start);
-            let unfinished = matches!(kind, Sidecar::Mend | Sidecar::Unfinished);
+            let unfinished = matches!(kind, Sidecar::RepairOutput | Sidecar::Temporary);
             if unfinished || !wanted {
                 let path = self.dir.join(file);
                 self.disk.remove_file(&path)?;
@@ -129,7 +129,7 @@ impl Recovery<'_> {
                 to_offset = range.to_offset, found = range.found, "a segment range is marked as damaged"
             );
         }
-        self.damage.cut(shape.next_offset());
+        self.damage.truncate_to(shape.next_offset());
         Ok(without_digest)
     }
 }

@@ -3,7 +3,7 @@
 //! A torn write was never acknowledged, so it may be truncated. Corrupt data may have been acknowledged, so it must come from
 //! another replica. The row letters are those of the table in [`super`].
 
-use crate::journal::scan::walk::ValidPrefix;
+use crate::journal::scan::valid_prefix::ValidPrefix;
 
 /// The state of a segment at the end of a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,14 +19,14 @@ pub(crate) enum TailVerdict {
 }
 
 /// Judges a scanned segment, given that all offsets below `synced` are known to have been synced.
-pub(crate) fn judge(found: &ValidPrefix, synced: u64) -> TailVerdict {
+pub(crate) fn judge_tail(found: &ValidPrefix, synced: u64) -> TailVerdict {
     let corrupt = |to_offset| TailVerdict::Corrupt { to_offset };
     let is_short = found.next_offset < synced;
     match (
         is_short,
         found.corrupted_after_write,
         found.foreign,
-        found.bad.is_some(),
+        found.invalid_reason.is_some(),
     ) {
         // Rows d, e, s, t, aa.
         (true, _, _, _) => corrupt(synced),

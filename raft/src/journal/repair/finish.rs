@@ -4,13 +4,13 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::{Ending, Mend, Output};
-use crate::disk::{Window, ignore_media_error};
+use super::{Mend, OutputSegment, RangeEnd};
+use crate::disk::{ReadAheadBuffer, ignore_media_error};
 use crate::journal::integrity::check::sealed_digest;
 use crate::journal::integrity::damage::{DamageKind, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::scan::survey::{SurveyTarget, survey};
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::scan::survey::{ScanTarget, scan_segment};
 use crate::journal::segment::Segment;
 use crate::journal::{Journal, SegmentDigest};
 
@@ -74,7 +74,7 @@ pub enum MendError {
 struct VerifiedFile {
     path: PathBuf,
     digest: SealedDigest,
-    output: Output,
+    output: OutputSegment,
     /// Whether the segment has a digest file, and matches it.
     matches_digest: bool,
 }
@@ -85,29 +85,29 @@ impl Mend {
         if let Some(wanted) = self.wanted() {
             return Err(MendError::NotWhole(wanted.offset));
         }
-        self.range.check_meets_next_segment()?;
-        self.put_in_place()
+        self.validator.check_meets_next_segment()?;
+        self.verify_and_install()
     }
 
-    pub(super) fn put_in_place(mut self) -> Result<Mended, MendError> {
-        let keeps_rest = self.keeps_rest();
+    pub(super) fn verify_and_install(mut self) -> Result<Mended, MendError> {
+        let keeps_rest = self.keeps_old_tail();
         let mut proved = self.verify_outputs()?;
         self.compare_with_digests(&mut proved)?;
         match self.journal.clone() {
             None => {
                 let mended = proved.first().filter(|_| keeps_rest);
                 if let Some(mended) = mended {
-                    self.copy_rest(&mended.output)?;
+                    self.copy_old_tail(&mended.output)?;
                 }
-                self.set_aside(mended.map(|one| one.output.len))?;
-                self.replace(&proved)?;
+                self.quarantine_replaced_bytes(mended.map(|one| one.output.len))?;
+                self.rename_into_place(&proved)?;
             }
-            Some(journal) => self.replace_in(&journal, &proved)?,
+            Some(journal) => self.swap_into_open_journal(&journal, &proved)?,
         }
         self.temp_files.clear();
         for one in &proved {
             tracing::warn!(
-                group = self.range.group, path = %one.path.display(), bytes = one.output.len,
+                group = self.validator.group, path = %one.path.display(), bytes = one.output.len,
                 fetched = self.fetched_batches, "segment repaired"
             );
         }
@@ -133,18 +133,21 @@ impl Mend {
         let mut proved = Vec::with_capacity(outputs.len());
         let bases: Vec<u64> = outputs.iter().map(|out| out.name.base_offset).collect();
         for (n, output) in outputs.into_iter().enumerate() {
-            let end_offset = bases.get(n + 1).copied().unwrap_or(self.range.offset);
+            let end_offset = bases
+                .get(n + 1)
+                .copied()
+                .unwrap_or(self.validator.next_offset);
             let path = self.plan.dir.join(output.name.file_name());
             output.file.sync_all()?;
             output.file.drop_cached()?;
-            let (group, base_offset) = (self.range.group, output.name.base_offset);
-            let order = SurveyTarget {
+            let (group, base_offset) = (self.validator.group, output.name.base_offset);
+            let order = ScanTarget {
                 path: &path,
                 group,
                 offsets: base_offset..end_offset,
                 sealed: true,
             };
-            let surveyed = survey(output.file.as_ref(), &order)?;
+            let surveyed = scan_segment(output.file.as_ref(), &order)?;
             let digest = sealed_digest(group, base_offset, end_offset, &surveyed)
                 .filter(|digest| digest.bytes == output.len)
                 .ok_or_else(|| MendError::Recheck(path.clone()))?;
@@ -170,12 +173,12 @@ impl Mend {
                 continue;
             };
             one.matches_digest = sealed == found;
-            // A closed journal can't mark damage. `replace` deletes the digest instead, so that the segment is compared with
+            // A closed journal can't mark damage. `rename_into_place` deletes the digest instead, so that the segment is compared with
             // the other replicas once the journal is open.
             let Some(journal) = self.journal.as_ref().filter(|_| !one.matches_digest) else {
                 continue;
             };
-            if self.plan.trusted
+            if self.plan.reuses_old_batches
                 && let Err(error) = journal.mark_digest_mismatch(&found, &sealed)
             {
                 tracing::warn!(group = found.group, base = found.base_offset, %error, "damage could not be marked");
@@ -189,60 +192,61 @@ impl Mend {
     }
 
     /// Quarantines the bytes of the old file that the new one replaces. From byte `kept_from` on, the files are identical.
-    fn set_aside(&self, kept_from: Option<u64>) -> io::Result<()> {
-        let (Some(name), Some(source)) = (self.plan.name, &self.source) else {
+    fn quarantine_replaced_bytes(&self, kept_from: Option<u64>) -> io::Result<()> {
+        let (Some(name), Some(source)) = (self.plan.name, &self.old_file) else {
             return Ok(());
         };
         let disk = self.plan.disk.as_ref();
         let path = self.plan.dir.join(name.file_name());
-        let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
+        let quarantine = Quarantine::of(disk, &self.plan.dir, self.validator.group)?;
         let file_len = source.len()?;
         // Where the discarded tail of an active segment begins: after the last batch that was copied.
-        let tail = match (kept_from, self.range.ending) {
+        let tail = match (kept_from, self.validator.range_end) {
             (Some(kept_from), _) => kept_from,
-            (None, Ending::Segment { .. }) => file_len,
-            (None, Ending::Log | Ending::Cut) => self.copied_to,
+            (None, RangeEnd::NextSegment { .. }) => file_len,
+            (None, RangeEnd::EndOfLog | RangeEnd::TruncationPoint) => self.old_file_position,
         };
-        for range in &self.bad {
+        for range in &self.damaged_ranges {
             let reason = match range.kind {
-                DamageKind::Foreign => Reason::Foreign,
-                _ => Reason::Damaged,
+                DamageKind::Foreign => QuarantineReason::Foreign,
+                _ => QuarantineReason::Damaged,
             };
             let to = range.to_byte.unwrap_or(file_len).min(tail);
             if range.from_byte < to {
-                quarantine.copy(reason, &path, source.as_ref(), range.from_byte..to)?;
+                quarantine.copy_range(reason, &path, source.as_ref(), range.from_byte..to)?;
             }
         }
         if kept_from.is_some() {
             return Ok(());
         }
-        let reason = match self.range.ending {
-            Ending::Cut => Reason::InterruptedTruncation,
-            _ => Reason::TornTail,
+        let reason = match self.validator.range_end {
+            RangeEnd::TruncationPoint => QuarantineReason::InterruptedTruncation,
+            _ => QuarantineReason::TornTail,
         };
         if let Some(end) = nonzero_end(source.as_ref(), tail, file_len)? {
-            quarantine.copy(reason, &path, source.as_ref(), tail..end)?;
+            quarantine.copy_range(reason, &path, source.as_ref(), tail..end)?;
         }
         Ok(())
     }
 
     /// Renames the new files into place. Segments missing at the start of the log are renamed newest first, so that a crash
     /// never leaves a gap between segments.
-    fn replace(&self, proved: &[VerifiedFile]) -> io::Result<()> {
+    fn rename_into_place(&self, proved: &[VerifiedFile]) -> io::Result<()> {
         let disk = self.plan.disk.as_ref();
-        let at_begin = self.plan.may_begin_below || self.plan.name.is_none();
-        let backwards = at_begin && matches!(self.range.ending, Ending::Segment { .. });
+        let at_begin = self.plan.may_start_before_range || self.plan.name.is_none();
+        let backwards =
+            at_begin && matches!(self.validator.range_end, RangeEnd::NextSegment { .. });
         let mut order: Vec<&VerifiedFile> = proved.iter().collect();
         if backwards {
             order.reverse();
         }
         for one in order {
-            let filled = Sidecar::Mend.path(&one.path);
+            let filled = Sidecar::RepairOutput.path(&one.path);
             match disk.rename(&filled, &one.path) {
                 // A directory has the segment's name.
                 Err(error) if error.kind() == io::ErrorKind::IsADirectory => {
-                    let quarantine = Quarantine::of(disk, &self.plan.dir, self.range.group)?;
-                    quarantine.take(Reason::Foreign, &one.path)?;
+                    let quarantine = Quarantine::of(disk, &self.plan.dir, self.validator.group)?;
+                    quarantine.move_file(QuarantineReason::Foreign, &one.path)?;
                     disk.rename(&filled, &one.path)?;
                 }
                 renamed => renamed?,
@@ -251,27 +255,33 @@ impl Mend {
         }
         for (n, one) in proved.iter().enumerate() {
             let last = n + 1 == proved.len();
-            let written_on = last && !matches!(self.range.ending, Ending::Segment { .. });
+            let written_on =
+                last && !matches!(self.validator.range_end, RangeEnd::NextSegment { .. });
             if written_on || !one.matches_digest {
                 Sidecar::remove_derived(disk, &one.path)?;
             }
             // After a partial repair the damage mark stays: it records that the missing offsets had been synced.
             if self.wanted().is_none() {
-                Sidecar::Damaged.remove(disk, &one.path)?;
+                Sidecar::DamagedRanges.remove(disk, &one.path)?;
             }
         }
         disk.sync_dir(&self.plan.dir)
     }
 
-    /// As [`Mend::replace`], for an open journal. Locks out other changes to the segments' files, and switches the journal to
+    /// As [`Mend::rename_into_place`], for an open journal. Locks out other changes to the segments' files, and switches the journal to
     /// the new ones. Reads in flight finish on the old file.
-    fn replace_in(&self, journal: &Arc<Journal>, proved: &[VerifiedFile]) -> Result<(), MendError> {
-        let base = self.range.base;
+    fn swap_into_open_journal(
+        &self,
+        journal: &Arc<Journal>,
+        proved: &[VerifiedFile],
+    ) -> Result<(), MendError> {
+        let base = self.validator.start_offset;
         let known: Vec<Arc<Segment>> = {
             let inner = journal.inner.lock();
-            let inside = |s: &&Arc<Segment>| (base..self.range.end).contains(&s.name.base_offset);
+            let inside =
+                |s: &&Arc<Segment>| (base..self.validator.end_offset).contains(&s.name.base_offset);
             inner
-                .shape
+                .metadata
                 .segments
                 .iter()
                 .filter(inside)
@@ -286,11 +296,11 @@ impl Mend {
                 version
             })
             .collect();
-        if !journal.segments_unchanged(base, self.range.end, &known) {
+        if !journal.segments_unchanged(base, self.validator.end_offset, &known) {
             return Err(MendError::Changed(base));
         }
-        self.set_aside(None)?;
-        self.replace(proved)?;
+        self.quarantine_replaced_bytes(None)?;
+        self.rename_into_place(proved)?;
         let there = |one: &VerifiedFile| {
             let known = known.iter().find(|s| s.name == one.output.name);
             let segment = match known {
@@ -300,19 +310,19 @@ impl Mend {
             segment.with(|body| {
                 (body.file, body.index) = (None, None);
                 (body.len, body.sealed) = (one.output.len, true);
-                body.first_stamp = Some(one.digest.first_stamp_us);
+                body.first_timestamp_us = Some(one.digest.first_stamp_us);
             });
             segment
         };
-        journal.put_segments(proved.iter().map(there).collect());
+        journal.insert_repaired_segments(proved.iter().map(there).collect());
         for one in proved.iter().filter(|one| !one.matches_digest) {
             // Discard the hash of the old file: the new one has to be checked again.
-            journal.unproved.forget(one.digest.base_offset);
-            journal.unproved.add(one.digest.base_offset);
+            journal.unverified_segments.forget(one.digest.base_offset);
+            journal.unverified_segments.add(one.digest.base_offset);
         }
         journal.damage.set(base, Vec::new());
         // A reader of the old file may have written the mark again.
-        journal.save_marks(&self.plan.dir.join(self.base_name(proved)), base);
+        journal.save_damaged_ranges(&self.plan.dir.join(self.base_name(proved)), base);
         Ok(())
     }
 }
@@ -332,7 +342,7 @@ pub(super) fn nonzero_end(
     from: u64,
     file_len: u64,
 ) -> io::Result<Option<u64>> {
-    Ok(ignore_media_error(Window::new(file).nonzero_end(from, file_len))?.flatten())
+    Ok(ignore_media_error(ReadAheadBuffer::new(file).nonzero_end(from, file_len))?.flatten())
 }
 
 impl Journal {
@@ -341,7 +351,7 @@ impl Journal {
     fn segments_unchanged(&self, base: u64, end: u64, known: &[Arc<Segment>]) -> bool {
         let inner = self.inner.lock();
         let now: Vec<_> = inner
-            .shape
+            .metadata
             .segments
             .iter()
             .filter(|s| (base..end).contains(&s.name.base_offset))
@@ -350,18 +360,18 @@ impl Journal {
             now.len() == known.len() && now.iter().zip(known).all(|(a, b)| Arc::ptr_eq(a, b));
         let sealed = known.iter().all(|segment| segment.with(|body| body.sealed));
         let next = inner
-            .shape
+            .metadata
             .segments
             .iter()
             .find(|s| s.name.base_offset >= end);
-        let trimmed = known.is_empty() && end <= inner.shape.start_offset();
+        let trimmed = known.is_empty() && end <= inner.metadata.start_offset();
         same && sealed && !trimmed && next.is_some()
     }
 
-    /// Adds repaired segments to the log's list. Increments `cuts`, so that a failed read of an old file is retried.
-    fn put_segments(&self, mended: Vec<Arc<Segment>>) {
+    /// Adds repaired segments to the log's list. Increments `truncation_count`, so that a failed read of an old file is retried.
+    fn insert_repaired_segments(&self, mended: Vec<Arc<Segment>>) {
         let mut inner = self.inner.lock();
-        let segments = &mut inner.shape.segments;
+        let segments = &mut inner.metadata.segments;
         for segment in mended {
             let at = segments.partition_point(|s| s.name.base_offset < segment.name.base_offset);
             match segments.get(at) {
@@ -369,6 +379,6 @@ impl Journal {
                 _ => segments.insert(at, segment),
             }
         }
-        inner.shape.truncation_count += 1;
+        inner.metadata.truncation_count += 1;
     }
 }

@@ -1,14 +1,14 @@
 //! Rebuilds a damaged or missing segment from its valid batches and those of other replicas.
 //!
 //! A [`Mend`] writes a new file from the first byte on. It copies valid runs and fills the holes with batches that pass
-//! [`accept`]. Only [`Mend::finish`] touches the old file, after the new one was synced and verified:
+//! [`validator`]. Only [`Mend::finish`] touches the old file, after the new one was synced and verified:
 //!
 //! 1. the corrupt bytes are copied to `quarantine/` and synced;
 //! 2. the new file is renamed over the old one, and the directory is synced;
 //! 3. the damage mark is removed.
 //!
 //! The result must match the segment's digest. Without one, it is compared with other replicas: see
-//! [`super::integrity::proof`].
+//! [`super::integrity::unverified`].
 //!
 //! # What does a crash leave?
 //!
@@ -17,12 +17,12 @@
 //!
 //! Memory use is a read buffer, one batch and the list of runs, whatever the segment's size.
 
-pub(crate) mod accept;
 mod copy;
 mod finish;
 mod online;
-mod partly;
+mod partial;
 mod rewrite;
+pub(crate) mod validator;
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,11 +32,11 @@ use std::sync::Arc;
 use imprint_proto::batch::{BatchError, StampedBatch};
 
 use super::integrity::damage::{BadRange, DamageKind, Sidecar};
-use super::scan::survey::{GoodRun, Piece, SurveyTarget, survey};
+use super::scan::survey::{GoodRun, Piece, ScanTarget, scan_segment};
 use super::segment::SegmentName;
 use super::{Journal, LogPos};
 use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, is_media_error};
-use crate::journal::repair::accept::Acceptor;
+use crate::journal::repair::validator::RepairValidator;
 
 pub use finish::{MendError, Mended};
 
@@ -113,7 +113,7 @@ pub enum OfferError {
 
 /// Describes one repair. Built by an open journal or by a rescue.
 #[derive(Clone)]
-pub(crate) struct Plan {
+pub(crate) struct RepairPlan {
     pub disk: Arc<dyn Disk>,
     pub cluster: ClusterMark,
     pub dir: Arc<Path>,
@@ -121,33 +121,33 @@ pub(crate) struct Plan {
     /// The damaged segment, or a missing one whose name is known.
     pub name: Option<SegmentName>,
     /// The range to fill.
-    pub range: Acceptor,
-    /// Whether the first segment may begin below `range.base`. True only for segments missing at the start of the log.
-    pub may_begin_below: bool,
+    pub validator: RepairValidator,
+    /// Whether the first segment may begin below `validator.start_offset`. True only for segments missing at the start of the log.
+    pub may_start_before_range: bool,
     /// Whether valid batches of the old file may be reused.
-    pub trusted: bool,
+    pub reuses_old_batches: bool,
 }
 
 /// What comes after the range that is repaired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum RangeEnd {
     /// Another segment, which begins with this index.
-    Segment { first_index: u64 },
+    NextSegment { first_index: u64 },
     /// The end of the log. Valid batches that continue the range are kept, and the next recovery judges the rest.
-    Log,
+    EndOfLog,
     /// The point of an interrupted truncation. Everything after it is discarded.
-    Cut,
+    TruncationPoint,
 }
 
-impl Ending {
+impl RangeEnd {
     pub fn before(next: SegmentName) -> Self {
         let first_index = next.first_index;
-        Self::Segment { first_index }
+        Self::NextSegment { first_index }
     }
 }
 
 /// A new segment file that the repair is writing.
-struct Output {
+struct OutputSegment {
     name: SegmentName,
     file: Arc<dyn DiskFile>,
     len: u64,
@@ -155,23 +155,23 @@ struct Output {
 
 /// A repair in progress: rebuilds a segment in a new file, from the old file's valid batches and those fetched from peers.
 pub struct Mend {
-    plan: Plan,
-    source: Option<Arc<dyn DiskFile>>,
+    plan: RepairPlan,
+    old_file: Option<Arc<dyn DiskFile>>,
     /// Valid runs of the old file that are not copied yet.
-    runs: VecDeque<GoodRun>,
+    valid_ranges_to_copy: VecDeque<GoodRun>,
     /// The old file's damaged ranges.
-    bad: Vec<BadRange>,
-    outputs: Vec<Output>,
+    damaged_ranges: Vec<BadRange>,
+    outputs: Vec<OutputSegment>,
     /// Temporary files, deleted on drop unless the repair finished.
     temp_files: Vec<PathBuf>,
-    range: Acceptor,
+    validator: RepairValidator,
     fetched_batches: u64,
     fetched_bytes: u64,
     /// The position in the old file after the last copied batch.
-    copied_to: u64,
+    old_file_position: u64,
     /// Whether the last offered batch had the right position, but an earlier timestamp than the batch before it, after some
     /// were copied from the old file.
-    is_contradicted: bool,
+    has_timestamp_conflict: bool,
     /// Set if the journal is open during the repair.
     journal: Option<Arc<Journal>>,
 }
@@ -179,46 +179,49 @@ pub struct Mend {
 impl std::fmt::Debug for Mend {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Mend")
-            .field("group", &self.range.group)
-            .field("base", &self.range.base)
-            .field("end", &self.range.end)
-            .field("at", &self.range.offset)
+            .field("group", &self.validator.group)
+            .field("base", &self.validator.start_offset)
+            .field("end", &self.validator.end_offset)
+            .field("at", &self.validator.next_offset)
             .finish_non_exhaustive()
     }
 }
 
 impl Mend {
     /// Scans the old file and copies its valid batches up to the first hole. Blocks; reads the whole segment.
-    pub(crate) fn begin(plan: Plan, journal: Option<Arc<Journal>>) -> Result<Self, MendError> {
+    pub(crate) fn begin(
+        plan: RepairPlan,
+        journal: Option<Arc<Journal>>,
+    ) -> Result<Self, MendError> {
         let mut mend = Self {
-            source: None,
-            runs: VecDeque::new(),
-            bad: Vec::new(),
+            old_file: None,
+            valid_ranges_to_copy: VecDeque::new(),
+            damaged_ranges: Vec::new(),
             outputs: Vec::new(),
             temp_files: Vec::new(),
-            range: plan.range.clone(),
+            validator: plan.validator.clone(),
             fetched_batches: 0,
             fetched_bytes: 0,
-            copied_to: 0,
-            is_contradicted: false,
+            old_file_position: 0,
+            has_timestamp_conflict: false,
             journal,
             plan,
         };
         mend.scan_old_file()?;
-        mend.copy_runs()?;
+        mend.copy_valid_ranges()?;
         Ok(mend)
     }
 
     /// Whether the last offer was refused because its timestamp is before that of the preceding local batch. One of the two
     /// belongs to another log. If most replicas' offers are refused like this, it is the local one: call [`Mend::begin_anew`].
     pub fn is_contradicted(&self) -> bool {
-        self.is_contradicted
+        self.has_timestamp_conflict
     }
 
     /// Restarts the repair without reusing any batch of the old file. Blocks; reads that file.
     pub fn begin_anew(self) -> Result<Self, MendError> {
-        let plan = Plan {
-            trusted: false,
+        let plan = RepairPlan {
+            reuses_old_batches: false,
             ..self.plan.clone()
         };
         let journal = self.journal.clone();
@@ -229,7 +232,7 @@ impl Mend {
 
     /// The first offset of the range under repair.
     pub fn base_offset(&self) -> u64 {
-        self.range.base
+        self.validator.start_offset
     }
 
     /// Scans the old file for valid and damaged ranges.
@@ -244,42 +247,51 @@ impl Mend {
             Err(error) => return Err(error.into()),
         };
         file.drop_cached()?;
-        let sealed = matches!(self.range.ending, Ending::Segment { .. });
-        let order = SurveyTarget {
+        let sealed = matches!(self.validator.range_end, RangeEnd::NextSegment { .. });
+        let order = ScanTarget {
             path: &path,
-            group: self.range.group,
-            offsets: name.base_offset..if sealed { self.range.end } else { u64::MAX },
+            group: self.validator.group,
+            offsets: name.base_offset..if sealed {
+                self.validator.end_offset
+            } else {
+                u64::MAX
+            },
             sealed,
         };
-        for piece in survey(file.as_ref(), &order)?.pieces {
+        for piece in scan_segment(file.as_ref(), &order)?.pieces {
             match piece {
-                Piece::Good(run) if self.plan.trusted => self.runs.push_back(run),
+                Piece::Good(run) if self.plan.reuses_old_batches => {
+                    self.valid_ranges_to_copy.push_back(run)
+                }
                 Piece::Good(_) => {}
-                Piece::Bad(range) => self.bad.push(range),
+                Piece::Bad(range) => self.damaged_ranges.push(range),
             }
         }
-        if !self.plan.trusted {
-            self.bad = vec![BadRange::whole(
+        if !self.plan.reuses_old_batches {
+            self.damaged_ranges = vec![BadRange::from_segment_start(
                 path,
-                name.base_offset..self.range.end,
+                name.base_offset..self.validator.end_offset,
                 DamageKind::Foreign,
                 "old or foreign content",
             )];
         }
-        self.source = Some(file);
+        self.old_file = Some(file);
         Ok(())
     }
 
     /// The next range to fetch; `None` once the repair is complete and [`Mend::finish`] can be called.
     pub fn wanted(&self) -> Option<Wanted> {
-        if self.range.offset >= self.range.end {
+        if self.validator.next_offset >= self.validator.end_offset {
             return None;
         }
-        let next_run = self.runs.front().map_or(u64::MAX, |run| run.from_offset);
+        let next_run = self
+            .valid_ranges_to_copy
+            .front()
+            .map_or(u64::MAX, |run| run.from_offset);
         Some(Wanted {
-            from: self.range.expected().and_then(Result::ok),
-            offset: self.range.offset,
-            upto_offset: next_run.min(self.range.end),
+            from: self.validator.expected_position().and_then(Result::ok),
+            offset: self.validator.next_offset,
+            upto_offset: next_run.min(self.validator.end_offset),
         })
     }
 
@@ -288,9 +300,9 @@ impl Mend {
         if self.wanted().is_none() {
             return Err(OfferError::NotWanted);
         }
-        self.adopt_peer_base(&offered)?;
-        let checked = self.range.check(&offered);
-        self.is_contradicted = self.copied_to > 0
+        self.adopt_peer_base_offset(&offered)?;
+        let checked = self.validator.check(&offered);
+        self.has_timestamp_conflict = self.old_file_position > 0
             && matches!(
                 checked,
                 Err(OfferError::Batch {
@@ -305,27 +317,27 @@ impl Mend {
             batch,
         } = offered;
         // Start a new file at the peer's segment boundary, unless valid runs of the old file are still to come.
-        let begins = segment_base == batch.base_offset() && self.runs.is_empty();
+        let begins = segment_base == batch.base_offset() && self.valid_ranges_to_copy.is_empty();
         if begins && self.outputs.last().is_some_and(|out| out.len > 0) {
             self.begin_output(pos)?;
         }
         self.write(pos, &batch)?;
         self.fetched_batches += 1;
         self.fetched_bytes += batch.len();
-        self.copy_runs()?;
+        self.copy_valid_ranges()?;
         Ok(())
     }
 
     /// For a segment missing at the start of the log, moves the start of the range back to the base offset of the peer's
     /// segment.
-    fn adopt_peer_base(&mut self, offered: &RepairBatch) -> Result<(), OfferError> {
+    fn adopt_peer_base_offset(&mut self, offered: &RepairBatch) -> Result<(), OfferError> {
         let segment_base = offered.segment_base;
-        let fresh = self.outputs.is_empty() && self.plan.may_begin_below;
-        if !fresh || segment_base > self.range.base {
+        let fresh = self.outputs.is_empty() && self.plan.may_start_before_range;
+        if !fresh || segment_base > self.validator.start_offset {
             return Ok(());
         }
-        let before = std::mem::replace(&mut self.range.offset, segment_base);
-        self.range.base = segment_base;
+        let before = std::mem::replace(&mut self.validator.next_offset, segment_base);
+        self.validator.start_offset = segment_base;
         if before > segment_base && offered.batch.base_offset() != segment_base {
             return Err(OfferError::BeginsEarlier { segment_base });
         }
@@ -334,21 +346,21 @@ impl Mend {
 
     fn begin_output(&mut self, pos: LogPos) -> io::Result<()> {
         let fresh = SegmentName {
-            base_offset: self.range.offset,
+            base_offset: self.validator.next_offset,
             first_index: pos.index,
             term: pos.term,
         };
         let named = self
             .plan
             .name
-            .filter(|name| name.base_offset == self.range.offset);
+            .filter(|name| name.base_offset == self.validator.next_offset);
         let name = named.unwrap_or(fresh);
-        let path = Sidecar::Mend.path(&self.plan.dir.join(name.file_name()));
+        let path = Sidecar::RepairOutput.path(&self.plan.dir.join(name.file_name()));
         // The directory may have been deleted along with the segments.
         self.plan.disk.create_dir_all(&self.plan.dir)?;
         let file = self.plan.disk.open(&path, OpenMode::Truncate)?;
         self.temp_files.push(path);
-        self.outputs.push(Output { name, file, len: 0 });
+        self.outputs.push(OutputSegment { name, file, len: 0 });
         Ok(())
     }
 
@@ -362,7 +374,7 @@ impl Mend {
             out.file.write_all_at(&[header, blob], out.len)?;
             out.len += batch.len();
         }
-        self.range.advance(pos, batch);
+        self.validator.advance(pos, batch);
         Ok(())
     }
 }

@@ -3,17 +3,17 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::disk::{OpenMode, Window};
+use crate::disk::{OpenMode, ReadAheadBuffer};
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::DamageKind;
-use crate::journal::lookup::{Located, corrupt, header_at};
-use crate::journal::position_resolver::{PositionResolver, index_of};
-use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::read::{Budget, Run};
-use crate::journal::repair::accept::Acceptor;
-use crate::journal::repair::{Ending, Mend, MendError, Plan, RepairBatch};
+use crate::journal::lookup::{LocatedBatch, corruption_error, header_at};
+use crate::journal::position_resolver::{PositionResolver, batch_index_at};
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::read::{ReadBudget, SegmentRead};
+use crate::journal::repair::validator::RepairValidator;
+use crate::journal::repair::{Mend, MendError, RangeEnd, RepairBatch, RepairPlan};
 use crate::journal::segment::{Seek, Segment, SegmentName};
-use crate::journal::{Inner, Journal, LogPos, StoredEntry};
+use crate::journal::{Journal, JournalState, LogPos, StoredEntry};
 
 impl Journal {
     /// Copies all batches after index `last`, or all batches, to the quarantine before a truncation: this may be their last
@@ -27,8 +27,8 @@ impl Journal {
             end.ok_or_else(|| io::Error::other("the end of a truncation is not in the log"))?;
         let behind: Vec<Arc<Segment>> = {
             let inner = self.inner.lock();
-            let shape = &inner.shape;
-            let is_behind = |segment: &&Arc<Segment>| shape.end_of(segment) > end;
+            let shape = &inner.metadata;
+            let is_behind = |segment: &&Arc<Segment>| shape.end_offset_of(segment) > end;
             shape.segments.iter().filter(is_behind).cloned().collect()
         };
         let disk = self.io.disk.as_ref();
@@ -40,7 +40,12 @@ impl Journal {
             };
             let (path, len) = (segment.path(), segment.len());
             let file = disk.open(&path, OpenMode::Read)?;
-            quarantine.copy(Reason::TruncatedByLeader, &path, file.as_ref(), from..len)?;
+            quarantine.copy_range(
+                QuarantineReason::TruncatedByLeader,
+                &path,
+                file.as_ref(),
+                from..len,
+            )?;
         }
         Ok(())
     }
@@ -54,7 +59,7 @@ impl Journal {
         });
         let plan = {
             let inner = self.inner.lock();
-            let shape = &inner.shape;
+            let shape = &inner.metadata;
             let there = shape.segment_by_offset(base_offset);
             let there = there.filter(|segment| segment.name.base_offset == base_offset);
             if there.as_ref().is_some_and(|s| !s.with(|body| body.sealed)) {
@@ -68,33 +73,33 @@ impl Journal {
                 .find(|segment| segment.name.base_offset > base_offset)
                 .ok_or(MendError::Active(base_offset))?;
             let next = self
-                .missing_before(base_offset, next.name)
+                .missing_segment_between(base_offset, next.name)
                 .unwrap_or(next.name);
-            Plan {
+            RepairPlan {
                 disk: Arc::clone(&self.io.disk),
                 cluster: self.io.cluster(),
                 dir: Arc::clone(&self.dir),
                 name: Some(name),
-                may_begin_below: false,
-                range: Acceptor::new(
+                may_start_before_range: false,
+                validator: RepairValidator::new(
                     self.group,
                     base_offset..next.base_offset,
                     Some(name.first_index),
-                    Ending::before(next),
+                    RangeEnd::before(next),
                     PositionResolver {
                         controls: shape.controls.clone(),
                         terms: shape.terms.clone(),
                     },
                 ),
-                trusted: marks.iter().all(|range| range.kind != DamageKind::Foreign),
+                reuses_old_batches: marks.iter().all(|range| range.kind != DamageKind::Foreign),
             }
         };
         Mend::begin(plan, Some(Arc::clone(self)))
     }
 
     /// The first segment that is marked as missing between the one at `base_offset` and `next`.
-    fn missing_before(&self, base_offset: u64, next: SegmentName) -> Option<SegmentName> {
-        let missing = self.damage.next_base(base_offset);
+    fn missing_segment_between(&self, base_offset: u64, next: SegmentName) -> Option<SegmentName> {
+        let missing = self.damage.next_damaged_segment_base(base_offset);
         if missing >= next.base_offset {
             return None;
         }
@@ -116,7 +121,7 @@ impl Journal {
         from_offset: u64,
         max_bytes: u64,
     ) -> Result<Vec<RepairBatch>, ReadError> {
-        self.read_pieces(from_offset, max_bytes, false)
+        self.read_repair_batches(from_offset, max_bytes, false)
     }
 
     /// As [`Journal::read_for_repair`], but also reads segments without a digest. For callers that compare several replicas'
@@ -126,47 +131,47 @@ impl Journal {
         from_offset: u64,
         max_bytes: u64,
     ) -> Result<Vec<RepairBatch>, ReadError> {
-        self.read_pieces(from_offset, max_bytes, true)
+        self.read_repair_batches(from_offset, max_bytes, true)
     }
 
-    fn read_pieces(
+    fn read_repair_batches(
         &self,
         from_offset: u64,
         max_bytes: u64,
         unproved: bool,
     ) -> Result<Vec<RepairBatch>, ReadError> {
         let mut out: Vec<RepairBatch> = Vec::new();
-        let mut budget = Budget::new(max_bytes);
+        let mut budget = ReadBudget::new(max_bytes);
         let mut at = from_offset;
         loop {
             let (run, cuts) = {
                 let inner = self.inner.lock();
                 inner.check_retained(at)?;
-                if at == inner.shape.next_offset() {
+                if at == inner.metadata.next_offset() {
                     return Ok(out);
                 }
                 if inner.take_cached_for_repair(at, &mut budget, &mut out) {
                     return Ok(out);
                 }
-                let Some(segment) = inner.shape.segment_by_offset(at) else {
+                let Some(segment) = inner.metadata.segment_by_offset(at) else {
                     return Ok(out);
                 };
                 // Without a digest, the segment could be an older copy or another log's.
                 if !unproved && self.is_unverified(&segment) {
                     return Ok(out);
                 }
-                let below = inner.disk_end(&segment);
-                let run = Run {
+                let below = inner.end_offset_on_disk(&segment);
+                let run = SegmentRead {
                     segment,
-                    below,
-                    max_count: u64::MAX,
-                    max_bytes: budget.left,
+                    end_offset: below,
+                    max_batches: u64::MAX,
+                    max_bytes: budget.remaining_bytes,
                 };
-                (run, inner.shape.truncation_count)
+                (run, inner.metadata.truncation_count)
             };
             let more = match self.read_with_positions(&run, at) {
-                Err(_) if self.inner.lock().shape.truncation_count != cuts => continue,
-                result => match self.mark_on_error(&run.segment, cuts, result) {
+                Err(_) if self.inner.lock().metadata.truncation_count != cuts => continue,
+                result => match self.mark_damage_on_error(&run.segment, cuts, result) {
                     Err(ReadError::Corrupt(_)) if !out.is_empty() => return Ok(out),
                     judged => judged?,
                 },
@@ -182,12 +187,16 @@ impl Journal {
     }
 
     /// Reads batches of one segment, and derives their Raft indexes by counting from the nearest entry of the sparse index.
-    fn read_with_positions(&self, run: &Run, offset: u64) -> Result<Vec<RepairBatch>, ReadError> {
-        let below = self.undamaged_from(offset)?;
+    fn read_with_positions(
+        &self,
+        run: &SegmentRead,
+        offset: u64,
+    ) -> Result<Vec<RepairBatch>, ReadError> {
+        let below = self.next_damaged_offset(offset)?;
         let segment = &run.segment;
-        let spot = self.spot_before(segment, Seek::Offset(offset))?;
+        let spot = self.index_entry_before(segment, Seek::Offset(offset))?;
         let file = self.open_for_read(segment)?;
-        let mut window = Window::new(file.as_ref());
+        let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut from, mut index) = (spot.pos, spot.offset, spot.index);
         let header = loop {
             let header = header_at(segment, &mut window, pos, from)?;
@@ -199,7 +208,7 @@ impl Journal {
             from = next;
             index = self.batch_position(segment, index + 1, from, pos)?.index;
         };
-        let batches = self.read_run(run, below, &Located { pos, header })?;
+        let batches = self.read_batches_from(run, below, &LocatedBatch { pos, header })?;
         let mut placed = Vec::with_capacity(batches.len());
         for batch in batches {
             let at = self.batch_position(segment, index, batch.base_offset(), pos)?;
@@ -221,20 +230,20 @@ impl Journal {
         pos: u64,
     ) -> Result<LogPos, ReadError> {
         let inner = self.inner.lock();
-        let index = index_of(&inner.shape.controls, from_index, offset)
-            .map_err(|found| corrupt(segment, pos, offset, found))?;
+        let index = batch_index_at(&inner.metadata.controls, from_index, offset)
+            .map_err(|found| corruption_error(segment, pos, offset, found))?;
         Ok(LogPos {
-            term: inner.shape.term_of(index),
+            term: inner.metadata.term_of(index),
             index,
         })
     }
 }
 
-impl Inner {
+impl JournalState {
     /// Checks that `offset` is in the log. Unlike for a client's read, trimmed offsets count while their segment exists.
     fn check_retained(&self, offset: u64) -> Result<(), ReadError> {
-        let (start, end) = (self.shape.start_offset(), self.shape.next_offset());
-        let first = self.shape.segments.front();
+        let (start, end) = (self.metadata.start_offset(), self.metadata.next_offset());
+        let first = self.metadata.segments.front();
         let kept = first.map_or(start, |segment| segment.name.base_offset);
         if offset < kept {
             return Err(ReadError::BelowStart { offset, start, end });
@@ -249,17 +258,17 @@ impl Inner {
     fn take_cached_for_repair(
         &self,
         offset: u64,
-        budget: &mut Budget,
+        budget: &mut ReadBudget,
         out: &mut Vec<RepairBatch>,
     ) -> bool {
-        let Some(entries) = self.tail.batches_from(offset) else {
+        let Some(entries) = self.tail_cache.batches_from(offset) else {
             return false;
         };
         for entry in entries {
             let StoredEntry::Data { pos, batch } = entry else {
                 continue;
             };
-            let segment = self.shape.segment_by_offset(batch.base_offset());
+            let segment = self.metadata.segment_by_offset(batch.base_offset());
             let Some(segment) = segment.filter(|_| budget.take(batch.len())) else {
                 break;
             };

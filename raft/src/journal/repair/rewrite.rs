@@ -13,12 +13,12 @@ use crate::disk::{DiskFile, is_no_space, read_exact_at};
 use crate::journal::config::ReadError;
 use crate::journal::segment::Segment;
 use crate::journal::writer::Work;
-use crate::journal::{Inner, Journal};
+use crate::journal::{Journal, JournalState};
 
 impl Journal {
     /// Verifies the synced part of the active segment on disk, and queues a rewrite from the tail cache if it is damaged.
     /// `cuts` is the truncation count from before the call. Blocks; reads the whole segment.
-    pub(in crate::journal) fn check_written(
+    pub(in crate::journal) fn verify_active_segment(
         self: &Arc<Self>,
         segment: &Arc<Segment>,
         cuts: u64,
@@ -26,10 +26,10 @@ impl Journal {
         let (end, in_memory) = {
             let inner = self.inner.lock();
             let end = inner
-                .shape
-                .end_of(segment)
-                .min(inner.shape.pointers.synced_offset().get());
-            (end, inner.disk_end(segment))
+                .metadata
+                .end_offset_of(segment)
+                .min(inner.metadata.pointers.synced_offset().get());
+            (end, inner.end_offset_on_disk(segment))
         };
         let Some(bad) = self.scan_for_damage(segment, end).into_iter().next() else {
             return Ok(());
@@ -39,19 +39,19 @@ impl Journal {
         let is_lost_here = bad.from_offset < in_memory;
         let damaged = Err(ReadError::Corrupt(bad));
         match is_lost_here {
-            true => self.mark_on_error(segment, cuts, damaged),
+            true => self.mark_damage_on_error(segment, cuts, damaged),
             false => damaged,
         }
     }
 
     /// The work item that rewrites the active segment's cached batches wherever the file differs from them.
     fn rewrite_from_cache_work() -> Work {
-        Work::Disk(Box::new(|journal| {
-            let Some((segment, file)) = journal.open_active() else {
+        Work::FileOp(Box::new(|journal| {
+            let Some((segment, file)) = journal.active_file_if_open() else {
                 return Ok(());
             };
             let kept = journal.inner.lock().cached_batches_of(&segment);
-            let bytes = match write_missing(file.as_ref(), &kept) {
+            let bytes = match rewrite_differing_batches(file.as_ref(), &kept) {
                 Err(error) if is_no_space(&error) => {
                     tracing::error!(
                         group = journal.group, path = %segment.path().display(), %error,
@@ -73,25 +73,29 @@ impl Journal {
     }
 }
 
-impl Inner {
+impl JournalState {
     /// The active segment's synced batches in the tail cache, newest first, each with its byte position in the file.
     fn cached_batches_of(&self, segment: &Segment) -> Vec<(u64, StampedBatch)> {
-        let (mut pos, end) = (segment.len(), self.shape.end_of(segment));
-        let own = self.tail.batches().rev();
+        let (mut pos, end) = (segment.len(), self.metadata.end_offset_of(segment));
+        let own = self.tail_cache.batches().rev();
         let own = own.skip_while(|batch| batch.base_offset() >= end);
         let own = own.take_while(|batch| batch.base_offset() >= segment.name.base_offset);
         let placed = own.map_while(|batch| {
             pos = pos.checked_sub(batch.len())?;
             Some((pos, batch.clone()))
         });
-        let synced =
-            |batch: &StampedBatch| batch.next_offset() <= self.shape.pointers.synced_offset().get();
+        let synced = |batch: &StampedBatch| {
+            batch.next_offset() <= self.metadata.pointers.synced_offset().get()
+        };
         placed.filter(|(_, batch)| synced(batch)).collect()
     }
 }
 
 /// Writes the batches that differ from the file's content, syncs, and returns the number of bytes written.
-fn write_missing(file: &dyn DiskFile, batches: &[(u64, StampedBatch)]) -> io::Result<u64> {
+fn rewrite_differing_batches(
+    file: &dyn DiskFile,
+    batches: &[(u64, StampedBatch)],
+) -> io::Result<u64> {
     let mut written = 0;
     for (pos, batch) in batches {
         let wanted = batch.to_contiguous();

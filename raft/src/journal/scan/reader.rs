@@ -9,7 +9,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
 
-use crate::disk::{DiskFile, SCAN_BYTES, Window, scan_len};
+use crate::disk::{DiskFile, ReadAheadBuffer, SCAN_CHUNK_BYTES, scan_len};
 use crate::journal::SegmentName;
 
 /// A part of a segment file.
@@ -64,22 +64,25 @@ pub enum Start {
 
 /// The conditions that the next batch must meet. A field that is `None` is learned from the first valid batch.
 #[derive(Debug, Clone, Copy)]
-struct Expected {
+struct ExpectedBatch {
     group: Option<u64>,
     offset: Option<u64>,
     /// The earliest timestamp.
-    stamp: u64,
+    min_timestamp_us: u64,
     /// No batch reaches past this offset.
     end_offset: u64,
 }
 
-impl Expected {
+impl ExpectedBatch {
     fn check(&self, header: &BatchHeader) -> Result<(), String> {
         if let Some(group) = self.group.filter(|group| *group != header.partition_id) {
             let found = header.partition_id;
             return Err(format!("batch of partition {found}, expected {group}"));
         }
-        let chained = header.verify_chain(self.offset.unwrap_or(header.base_offset), self.stamp);
+        let chained = header.verify_chain(
+            self.offset.unwrap_or(header.base_offset),
+            self.min_timestamp_us,
+        );
         chained.map_err(|error| error.to_string())?;
         let (next, end) = (header.next_offset().unwrap_or(u64::MAX), self.end_offset);
         if next > end {
@@ -91,7 +94,7 @@ impl Expected {
     }
 
     /// Whether these bytes could be the header of a later batch.
-    fn allows_later(&self, bytes: &[u8]) -> bool {
+    fn could_be_later_header(&self, bytes: &[u8]) -> bool {
         // Runs for every byte of a corrupt range, so a cheap test comes first: the padding is zero, the message count is not.
         bytes[HEADER_LEN - 1] == 0
             && !matches!(bytes[48..52], [0, 0, 0, 0])
@@ -103,20 +106,20 @@ impl Expected {
 }
 
 /// The outer error is an I/O error. The inner one describes invalid bytes.
-pub(crate) type Scanned<T> = io::Result<Result<T, String>>;
+pub(crate) type ScanResult<T> = io::Result<Result<T, String>>;
 
 /// Reads a segment's pieces in order.
 #[derive(Debug)]
 pub struct SegmentReader<'a> {
-    pub(super) window: Window<'a>,
+    pub(super) window: ReadAheadBuffer<'a>,
     file_len: u64,
     pos: u64,
-    expected: Expected,
+    expected: ExpectedBatch,
     read_ahead: usize,
 }
 
 /// Bytes read at a time while seeking to an offset.
-const SEEK_BYTES: usize = 4 << 10;
+const SEEK_READ_AHEAD_BYTES: usize = 4 << 10;
 
 impl<'a> SegmentReader<'a> {
     /// A reader of `file`. `name` gives the first offset and `group` the partition; where unknown, the first valid batch does.
@@ -126,16 +129,16 @@ impl<'a> SegmentReader<'a> {
         group: Option<u64>,
     ) -> io::Result<Self> {
         Ok(Self {
-            window: Window::new(file),
+            window: ReadAheadBuffer::new(file),
             file_len: file.len()?,
             pos: 0,
-            expected: Expected {
+            expected: ExpectedBatch {
                 group,
                 offset: name.map(|name| name.base_offset),
-                stamp: 0,
+                min_timestamp_us: 0,
                 end_offset: u64::MAX,
             },
-            read_ahead: SCAN_BYTES,
+            read_ahead: SCAN_CHUNK_BYTES,
         })
     }
 
@@ -150,7 +153,7 @@ impl<'a> SegmentReader<'a> {
     ) -> io::Result<Self> {
         let mut reader = Self::new(file, None, Some(group))?;
         reader.window.skips_unreadable = true;
-        (reader.pos, reader.expected.stamp) = (pos, stamp);
+        (reader.pos, reader.expected.min_timestamp_us) = (pos, stamp);
         (reader.expected.offset, reader.expected.end_offset) = (Some(offsets.start), offsets.end);
         Ok(reader)
     }
@@ -176,12 +179,14 @@ impl<'a> SegmentReader<'a> {
             Start::Front => {}
             Start::Byte(pos) => {
                 (self.pos, self.expected.offset) = (pos.min(self.file_len), None);
-                self.pos = self.search()?.map_or(self.pos, |(pos, _)| pos);
+                self.pos = self
+                    .find_next_valid_batch()?
+                    .map_or(self.pos, |(pos, _)| pos);
             }
             Start::Offset(offset) => {
-                self.read_ahead = SEEK_BYTES;
+                self.read_ahead = SEEK_READ_AHEAD_BYTES;
                 while self.skip_before(offset)? {}
-                self.read_ahead = SCAN_BYTES;
+                self.read_ahead = SCAN_CHUNK_BYTES;
             }
         }
         Ok(())
@@ -199,15 +204,15 @@ impl<'a> SegmentReader<'a> {
     }
 
     /// Steps over the next batch if its header is valid.
-    pub(crate) fn next_header(&mut self) -> Scanned<BatchHeader> {
+    pub(crate) fn next_header(&mut self) -> ScanResult<BatchHeader> {
         let header = self.header_at(self.pos, self.expected)?;
-        Ok(header.inspect(|header| self.advance(header)))
+        Ok(header.inspect(|header| self.advance_past(header)))
     }
 
     /// Steps over the next batch if all of it is valid.
-    pub(crate) fn next_batch(&mut self) -> Scanned<StampedBatch> {
+    pub(crate) fn next_batch(&mut self) -> ScanResult<StampedBatch> {
         let batch = self.batch_at(self.pos, self.expected)?;
-        Ok(batch.inspect(|batch| self.advance(batch.header())))
+        Ok(batch.inspect(|batch| self.advance_past(batch.header())))
     }
 
     /// The next piece, or `None` at the end of the file.
@@ -226,12 +231,12 @@ impl<'a> SegmentReader<'a> {
         }))
     }
 
-    fn advance(&mut self, header: &BatchHeader) {
+    fn advance_past(&mut self, header: &BatchHeader) {
         self.pos += header.batch_length;
         debug_assert!(self.pos <= self.file_len);
         self.expected.group = Some(header.partition_id);
         self.expected.offset = header.next_offset();
-        self.expected.stamp = header.base_timestamp;
+        self.expected.min_timestamp_us = header.base_timestamp;
     }
 
     fn bytes_at(&mut self, pos: u64, len: usize) -> io::Result<&[u8]> {
@@ -239,7 +244,7 @@ impl<'a> SegmentReader<'a> {
         self.window.get(pos, len, ahead)
     }
 
-    fn header_at(&mut self, pos: u64, expected: Expected) -> Scanned<BatchHeader> {
+    fn header_at(&mut self, pos: u64, expected: ExpectedBatch) -> ScanResult<BatchHeader> {
         let left = self.file_len.saturating_sub(pos);
         if left == 0 {
             return Ok(Err("the file ends early".to_owned()));
@@ -257,7 +262,7 @@ impl<'a> SegmentReader<'a> {
         }))
     }
 
-    fn batch_at(&mut self, pos: u64, expected: Expected) -> Scanned<StampedBatch> {
+    fn batch_at(&mut self, pos: u64, expected: ExpectedBatch) -> ScanResult<StampedBatch> {
         let len = match self.header_at(pos, expected)? {
             Ok(header) => usize::try_from(header.batch_length).map_err(io::Error::other)?,
             Err(found) => return Ok(Err(found)),
@@ -270,8 +275,8 @@ impl<'a> SegmentReader<'a> {
     pub(super) fn skip_damage(&mut self, found: String) -> io::Result<Damage> {
         let (from_byte, from_offset) = (self.pos, self.expected.offset);
         let header = BatchHeader::decode_checked(self.bytes_at(from_byte, HEADER_LEN)?).ok();
-        let next = match self.successor()? {
-            None => self.search()?,
+        let next = match self.batch_after_corrupt_one()? {
+            None => self.find_next_valid_batch()?,
             next => next,
         };
         self.pos = match next {
@@ -288,27 +293,27 @@ impl<'a> SegmentReader<'a> {
             to_byte: self.pos,
             from_offset,
             to_offset,
-            stamp_before: self.expected.stamp,
-            found: self.window.skipped.take().unwrap_or(found),
+            stamp_before: self.expected.min_timestamp_us,
+            found: self.window.first_skipped_error.take().unwrap_or(found),
             header,
         })
     }
 
     /// Position and offset of the batch that a corrupt batch's header points to, if that one is valid. Trying this first keeps a
     /// batch inside a message's payload from being taken for one of the log.
-    fn successor(&mut self) -> io::Result<Option<(u64, u64)>> {
+    fn batch_after_corrupt_one(&mut self) -> io::Result<Option<(u64, u64)>> {
         match self.header_at(self.pos, self.expected)? {
-            Ok(header) => self.probe(self.pos + header.batch_length, header.next_offset()),
+            Ok(header) => self.probe_batch_at(self.pos + header.batch_length, header.next_offset()),
             Err(_) => Ok(None),
         }
     }
 
     /// Position and offset of the first valid batch at or after the current position.
-    fn search(&mut self) -> io::Result<Option<(u64, u64)>> {
+    fn find_next_valid_batch(&mut self) -> io::Result<Option<(u64, u64)>> {
         let (mut from, expected) = (self.pos, self.expected);
-        let is_header = |bytes: &[u8]| expected.allows_later(bytes);
+        let is_header = |bytes: &[u8]| expected.could_be_later_header(bytes);
         while let Some(pos) = self.window.find(from, HEADER_LEN, is_header)? {
-            if let Some(found) = self.probe(pos, None)? {
+            if let Some(found) = self.probe_batch_at(pos, None)? {
                 return Ok(Some(found));
             }
             from = pos + 1;
@@ -316,10 +321,10 @@ impl<'a> SegmentReader<'a> {
         Ok(None)
     }
 
-    fn probe(&mut self, pos: u64, offset: Option<u64>) -> io::Result<Option<(u64, u64)>> {
+    fn probe_batch_at(&mut self, pos: u64, offset: Option<u64>) -> io::Result<Option<(u64, u64)>> {
         let batch = self.batch_at(
             pos,
-            Expected {
+            ExpectedBatch {
                 offset,
                 ..self.expected
             },

@@ -43,7 +43,7 @@ pub enum Piece {
 }
 
 /// The segment to survey, and the partition and offsets that it should hold.
-pub(crate) struct SurveyTarget<'a> {
+pub(crate) struct ScanTarget<'a> {
     pub path: &'a Path,
     pub group: u64,
     pub offsets: Range<u64>,
@@ -53,22 +53,22 @@ pub(crate) struct SurveyTarget<'a> {
 
 /// A segment's valid and damaged ranges, in order.
 #[derive(Debug)]
-pub(crate) struct Surveyed {
+pub(crate) struct SegmentScan {
     pub pieces: Vec<Piece>,
     /// XXH3-64 of all valid batches, which is the hash of the whole file if there are no other bytes.
     pub xxh3: u64,
     pub file_len: u64,
 }
 
-impl Surveyed {
-    pub fn bad(&self) -> impl Iterator<Item = &BadRange> {
+impl SegmentScan {
+    pub fn damaged_ranges(&self) -> impl Iterator<Item = &BadRange> {
         self.pieces.iter().filter_map(|piece| match piece {
             Piece::Bad(range) => Some(range),
             Piece::Good(_) => None,
         })
     }
 
-    pub fn good(&self) -> impl Iterator<Item = &GoodRun> {
+    pub fn valid_ranges(&self) -> impl Iterator<Item = &GoodRun> {
         self.pieces.iter().filter_map(|piece| match piece {
             Piece::Good(run) => Some(run),
             Piece::Bad(_) => None,
@@ -80,17 +80,17 @@ impl Surveyed {
 pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 /// Verifies a whole segment, and lists its valid and damaged ranges. Blocks.
-pub(crate) fn survey(file: &dyn DiskFile, order: &SurveyTarget<'_>) -> io::Result<Surveyed> {
-    survey_paced(file, order, |_| Ok(()))
+pub(crate) fn scan_segment(file: &dyn DiskFile, order: &ScanTarget<'_>) -> io::Result<SegmentScan> {
+    scan_segment_throttled(file, order, |_| Ok(()))
 }
 
-/// As [`survey`]. `pace` is told how many bytes are about to be read, and may wait or end the survey. A search through corrupt
+/// As [`scan_segment`]. `pace` is told how many bytes are about to be read, and may wait or end the survey. A search through corrupt
 /// bytes is charged afterwards.
-pub(crate) fn survey_paced<E: From<io::Error>>(
+pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
     file: &dyn DiskFile,
-    order: &SurveyTarget<'_>,
+    order: &ScanTarget<'_>,
     mut pace: impl FnMut(u64) -> Result<(), E>,
-) -> Result<Surveyed, E> {
+) -> Result<SegmentScan, E> {
     let mut reader = SegmentReader::resume(file, order.group, 0, order.offsets.clone(), 0)?;
     let (file_len, end) = (reader.file_len(), order.offsets.end);
     let bad = |from_byte, to_byte, from_offset, to_offset, found: String| {
@@ -99,7 +99,8 @@ pub(crate) fn survey_paced<E: From<io::Error>>(
         } else {
             DamageKind::Missing
         };
-        let whole = BadRange::whole(order.path, order.offsets.start..to_offset, kind, found);
+        let whole =
+            BadRange::from_segment_start(order.path, order.offsets.start..to_offset, kind, found);
         Piece::Bad(BadRange {
             from_byte,
             to_byte,
@@ -122,7 +123,7 @@ pub(crate) fn survey_paced<E: From<io::Error>>(
             Ok(batch) => {
                 hash.update(batch.parts().0);
                 hash.update(batch.parts().1);
-                push_good(&mut pieces, pos, &batch);
+                push_valid_batch(&mut pieces, pos, &batch);
                 (reader.position(), batch.next_offset())
             }
             Err(found) => {
@@ -138,14 +139,14 @@ pub(crate) fn survey_paced<E: From<io::Error>>(
         let found = format!("{} bytes after the last batch", file_len - pos);
         pieces.push(bad(pos, None, offset, offset, found));
     }
-    Ok(Surveyed {
+    Ok(SegmentScan {
         pieces,
         xxh3: hash.digest(),
         file_len,
     })
 }
 
-fn push_good(pieces: &mut Vec<Piece>, pos: u64, batch: &StampedBatch) {
+fn push_valid_batch(pieces: &mut Vec<Piece>, pos: u64, batch: &StampedBatch) {
     let (to_byte, to_offset) = (pos + batch.len(), batch.next_offset());
     let stamp = batch.base_timestamp();
     match pieces.last_mut() {

@@ -10,8 +10,8 @@
 //! Repeating the write is safe because no sync came between; a sync is never retried. [`Journal::stop_waiting`] or a shutdown
 //! fails the waiting appends without ending the process.
 
-mod shared;
-mod zeros;
+mod preallocate;
+mod wal_writes;
 
 use std::collections::VecDeque;
 use std::io;
@@ -20,16 +20,16 @@ use std::sync::Arc;
 use imprint_proto::batch::StampedBatch;
 use imprint_proto::ids::Offset;
 
-use super::scan::walk::hash_of_header;
+use super::scan::valid_prefix::hash_of_header;
 use super::segment::Segment;
-use super::{Done, Inner, Journal, LogPos, journal_failed_error};
+use super::{Done, Journal, JournalState, LogPos, journal_failed_error};
 use crate::disk::{DiskFile, OpenMode};
 use crate::statelog::Record;
 
 /// Runs when all earlier work is done, and returns the work to do next. May change the log in memory.
-pub(super) type Plan = Box<dyn FnOnce(&Arc<Journal>) -> io::Result<Vec<Work>> + Send>;
+pub(super) type PlanFn = Box<dyn FnOnce(&Arc<Journal>) -> io::Result<Vec<Work>> + Send>;
 /// A file operation that runs in queue order.
-pub(super) type OnDisk = Box<dyn FnOnce(&Journal) -> io::Result<()> + Send>;
+pub(super) type FileOp = Box<dyn FnOnce(&Journal) -> io::Result<()> + Send>;
 
 /// An item in the writer's queue.
 pub(super) enum Work {
@@ -45,29 +45,29 @@ pub(super) enum Work {
         create: Arc<Segment>,
     },
     /// Append records to the state log, and wait for their sync.
-    State(Vec<Record>),
+    AppendToStateLog(Vec<Record>),
     /// Run a file operation.
-    Disk(OnDisk),
+    FileOp(FileOp),
     /// Compute more work, which goes to the front of the queue.
-    Plan(Plan),
+    Plan(PlanFn),
     /// Call back once all earlier work is durable.
-    Finish(Finished),
+    Complete(Completion),
 }
 
 /// The writer's pending work.
 #[derive(Default)]
-pub(super) struct Queue {
+pub(super) struct WriteQueue {
     work: VecDeque<Work>,
     /// Bytes of batches that are not synced.
     pub unsynced_bytes: u64,
-    running: bool,
+    writer_running: bool,
     /// The step that found the disk full. It is retried before anything else.
-    parked: Option<Step>,
+    step_awaiting_space: Option<Step>,
     /// A moving average of the bytes per group commit.
-    group_bytes: u64,
+    avg_group_commit_bytes: u64,
 }
 
-impl Queue {
+impl WriteQueue {
     pub fn push(&mut self, work: Work) {
         if let Work::Write { batch, .. } = &work {
             self.unsynced_bytes += batch.len();
@@ -77,13 +77,13 @@ impl Queue {
 
     /// Pops the work that joins the current step, and adds the callbacks among it to `finished`. `join` absorbs an item, or
     /// gives it back to end the step.
-    fn gather(
+    fn merge_adjacent_work(
         &mut self,
-        mut finished: Vec<Finished>,
+        mut finished: Vec<Completion>,
         mut join: impl FnMut(Work) -> Option<Work>,
-    ) -> Vec<Finished> {
+    ) -> Vec<Completion> {
         while let Some(work) = self.work.pop_front() {
-            if let Work::Finish(callback) = work {
+            if let Work::Complete(callback) = work {
                 finished.push(callback);
             } else if let Some(other) = join(work) {
                 self.work.push_front(other);
@@ -102,52 +102,52 @@ impl Queue {
 
 /// The writer's next action: one or more adjacent queue items, merged.
 enum Step {
-    Write(Run),
+    Write(GroupCommit),
     Roll {
         seal: Option<Arc<Segment>>,
         create: Arc<Segment>,
     },
-    State(Vec<Record>, Vec<Finished>),
-    Disk(OnDisk),
-    Plan(Plan),
-    Finish(Vec<Finished>),
+    AppendToStateLog(Vec<Record>, Vec<Completion>),
+    FileOp(FileOp),
+    Plan(PlanFn),
+    Complete(Vec<Completion>),
 }
 
 /// A callback to run when a step is durable.
-pub(super) enum Finished {
+pub(super) enum Completion {
     /// Also moves the synced position to this entry and offset.
     Synced {
         upto: Option<LogPos>,
         offset: u64,
         done: Done,
     },
-    Told(Done),
+    Callback(Done),
 }
 
-impl Finished {
+impl Completion {
     fn call(self, result: io::Result<()>) {
         match self {
-            Self::Synced { done, .. } | Self::Told(done) => done(result),
+            Self::Synced { done, .. } | Self::Callback(done) => done(result),
         }
     }
 }
 
 /// A group commit: contiguous batches of one segment, and the callbacks that wait for their sync.
-struct Run {
+struct GroupCommit {
     segment: Arc<Segment>,
     pos: u64,
     end: u64,
     batches: Vec<StampedBatch>,
-    finished: Vec<Finished>,
+    completions: Vec<Completion>,
 }
 
-impl Inner {
+impl JournalState {
     fn next_step(&mut self, max_bytes: u64) -> Option<Step> {
-        if let Some(step) = self.queue.parked.take() {
+        if let Some(step) = self.write_queue.step_awaiting_space.take() {
             return Some(step);
         }
-        let Some(work) = self.queue.work.pop_front() else {
-            self.queue.running = false;
+        let Some(work) = self.write_queue.work.pop_front() else {
+            self.write_queue.writer_running = false;
             return None;
         };
         Some(match work {
@@ -155,63 +155,69 @@ impl Inner {
                 segment,
                 pos,
                 batch,
-            } => Step::Write(self.gather(segment, pos, batch, max_bytes)),
+            } => Step::Write(self.collect_group_commit(segment, pos, batch, max_bytes)),
             Work::Roll { seal, create } => Step::Roll { seal, create },
-            Work::State(mut records) => {
-                let finished = self.queue.gather(Vec::new(), |work| match work {
-                    Work::State(more) => {
-                        records.extend(more);
-                        None
-                    }
-                    other => Some(other),
-                });
-                Step::State(records, finished)
+            Work::AppendToStateLog(mut records) => {
+                let finished =
+                    self.write_queue
+                        .merge_adjacent_work(Vec::new(), |work| match work {
+                            Work::AppendToStateLog(more) => {
+                                records.extend(more);
+                                None
+                            }
+                            other => Some(other),
+                        });
+                Step::AppendToStateLog(records, finished)
             }
-            Work::Disk(act) => Step::Disk(act),
+            Work::FileOp(act) => Step::FileOp(act),
             Work::Plan(plan) => Step::Plan(plan),
-            Work::Finish(first) => Step::Finish(self.queue.gather(vec![first], Some)),
+            Work::Complete(first) => {
+                Step::Complete(self.write_queue.merge_adjacent_work(vec![first], Some))
+            }
         })
     }
 
-    fn gather(
+    fn collect_group_commit(
         &mut self,
         segment: Arc<Segment>,
         pos: u64,
         batch: StampedBatch,
         max_bytes: u64,
-    ) -> Run {
+    ) -> GroupCommit {
         let mut end = pos + batch.len();
         let mut batches = vec![batch];
-        let finished = self.queue.gather(Vec::new(), |work| match work {
-            Work::Write {
-                segment: target,
-                pos: at,
-                batch,
-            } if Arc::ptr_eq(&target, &segment)
-                && at == end
-                && end - pos + batch.len() <= max_bytes =>
-            {
-                end += batch.len();
-                batches.push(batch);
-                None
-            }
-            other => Some(other),
-        });
-        Run {
+        let finished = self
+            .write_queue
+            .merge_adjacent_work(Vec::new(), |work| match work {
+                Work::Write {
+                    segment: target,
+                    pos: at,
+                    batch,
+                } if Arc::ptr_eq(&target, &segment)
+                    && at == end
+                    && end - pos + batch.len() <= max_bytes =>
+                {
+                    end += batch.len();
+                    batches.push(batch);
+                    None
+                }
+                other => Some(other),
+            });
+        GroupCommit {
             segment,
             pos,
             end,
             batches,
-            finished,
+            completions: finished,
         }
     }
 
     /// Moves the synced position. Returns the new synced offset if it rose.
-    fn note_synced(&mut self, finished: &[Finished], data_end: Option<u64>) -> Option<u64> {
-        let pointers = &mut self.shape.pointers;
+    fn advance_synced(&mut self, finished: &[Completion], data_end: Option<u64>) -> Option<u64> {
+        let pointers = &mut self.metadata.pointers;
         let before = pointers.synced_offset();
         for one in finished {
-            if let Finished::Synced { upto, offset, .. } = one {
+            if let Completion::Synced { upto, offset, .. } = one {
                 pointers.sync(*upto, Offset(*offset));
             }
         }
@@ -223,37 +229,37 @@ impl Inner {
 
 impl Journal {
     /// Starts the writer job unless it is running. The caller must hold no lock, because the job may run inline.
-    pub(super) fn start(self: &Arc<Self>) {
+    pub(super) fn start_writer(self: &Arc<Self>) {
         {
             let mut inner = self.inner.lock();
-            if inner.queue.running {
+            if inner.write_queue.writer_running {
                 return;
             }
-            inner.queue.running = true;
+            inner.write_queue.writer_running = true;
         }
-        self.run_job();
+        self.spawn_writer();
     }
 
-    fn run_job(self: &Arc<Self>) {
-        if self.share_sync() {
+    fn spawn_writer(self: &Arc<Self>) {
+        if self.submit_to_wal() {
             return;
         }
         let is_small = self.inner.lock().has_small_write_next();
-        let contender = is_small.then(|| self.state.wal.contend());
+        let contender = is_small.then(|| self.state_log.wal.register_syncer());
         let journal = Arc::clone(self);
         self.io.offload.run(Box::new(move || {
-            journal.work();
+            journal.run_writer();
             drop(contender);
         }));
     }
 
     /// Continues the job on another thread, or ends it if nothing is queued.
-    fn resume(self: &Arc<Self>) {
+    fn resume_writer(self: &Arc<Self>) {
         let mut inner = self.inner.lock();
-        inner.queue.running = !inner.queue.work.is_empty();
-        if inner.queue.running {
+        inner.write_queue.writer_running = !inner.write_queue.work.is_empty();
+        if inner.write_queue.writer_running {
             drop(inner);
-            self.run_job();
+            self.spawn_writer();
         }
     }
 
@@ -261,37 +267,39 @@ impl Journal {
     pub(super) fn enqueue(self: &Arc<Self>, work: Vec<Work>) {
         let refused = {
             let mut inner = self.inner.lock();
-            match inner.failed.clone() {
+            match inner.failure_reason.clone() {
                 Some(reason) => Some((reason, work)),
                 None => {
-                    work.into_iter().for_each(|w| inner.queue.push(w));
+                    work.into_iter().for_each(|w| inner.write_queue.push(w));
                     None
                 }
             }
         };
         match refused {
-            None => self.start(),
-            Some((reason, work)) => tell_all(work, &reason),
+            None => self.start_writer(),
+            Some((reason, work)) => fail_work(work, &reason),
         }
     }
 
     /// Queues work and waits until it is done.
-    pub(super) async fn perform(self: &Arc<Self>, mut work: Vec<Work>) -> io::Result<()> {
+    pub(super) async fn enqueue_and_wait(self: &Arc<Self>, mut work: Vec<Work>) -> io::Result<()> {
         let (tell, told) = tokio::sync::oneshot::channel();
         let done = Box::new(move |result| drop(tell.send(result)));
-        work.push(Work::Finish(Finished::Told(done)));
+        work.push(Work::Complete(Completion::Callback(done)));
         self.enqueue(work);
         told.await
             .unwrap_or_else(|_| Err(journal_failed_error("stopped")))
     }
 
-    /// The writer job. While `running` is set, exactly one exists: running, or waiting for the state log or disk space.
-    fn work(self: Arc<Self>) {
-        while !self.share_sync() {
+    /// The writer job. While `writer_running` is set, exactly one exists: running, or waiting for the state log or disk space.
+    fn run_writer(self: Arc<Self>) {
+        while !self.submit_to_wal() {
             let step = self.inner.lock().next_step(self.cfg.sync_group_bytes);
             let result = match step {
                 None => return,
-                Some(Step::State(records, finished)) => return self.hand_over(records, finished),
+                Some(Step::AppendToStateLog(records, finished)) => {
+                    return self.append_to_state_log(records, finished);
+                }
                 Some(Step::Write(run)) => {
                     let Some((run, file)) = self.write(run) else {
                         return;
@@ -301,21 +309,21 @@ impl Journal {
                 }
                 Some(Step::Roll { seal, create }) => match self.roll(seal.as_ref(), &create) {
                     Err(error) if self.io.space.may_pass(&error) => {
-                        return self.park(Step::Roll { seal, create }, &error);
+                        return self.wait_for_disk_space(Step::Roll { seal, create }, &error);
                     }
                     rolled => {
                         if let (Some(sealed), Ok(())) = (&seal, &rolled) {
-                            self.digest_sealed(sealed);
+                            self.spawn_digest_job(sealed);
                         }
                         rolled
                     }
                 },
-                Some(Step::Disk(act)) => act(&self),
+                Some(Step::FileOp(act)) => act(&self),
                 Some(Step::Plan(plan)) => {
-                    plan(&self).map(|more| self.inner.lock().queue.push_front(more))
+                    plan(&self).map(|more| self.inner.lock().write_queue.push_front(more))
                 }
-                Some(Step::Finish(finished)) => {
-                    self.finish(finished, None);
+                Some(Step::Complete(finished)) => {
+                    self.complete_synced(finished, None);
                     Ok(())
                 }
             };
@@ -326,105 +334,110 @@ impl Journal {
     }
 
     /// Appends records to the state log. Its callback restarts the writer job once they are synced.
-    fn hand_over(self: &Arc<Self>, records: Vec<Record>, finished: Vec<Finished>) {
+    fn append_to_state_log(self: &Arc<Self>, records: Vec<Record>, finished: Vec<Completion>) {
         let journal = Arc::clone(self);
         let then = move |result: io::Result<()>| {
             match result {
-                Ok(()) => journal.finish(finished, None),
+                Ok(()) => journal.complete_synced(finished, None),
                 Err(error) => journal.fail(&error.to_string(), finished),
             }
-            journal.run_job();
+            journal.spawn_writer();
         };
-        self.state.append(records, Box::new(then));
+        self.state_log.append(records, Box::new(then));
     }
 
     /// Parks a step that found the disk full, and ends the job. The space gate restarts it when there may be space.
-    fn park(self: &Arc<Self>, step: Step, error: &io::Error) {
+    fn wait_for_disk_space(self: &Arc<Self>, step: Step, error: &io::Error) {
         let ends = {
             let mut inner = self.inner.lock();
-            inner.queue.parked = Some(step);
-            inner.stop_waiting || self.io.space.is_closed()
+            inner.write_queue.step_awaiting_space = Some(step);
+            inner.fails_on_full_disk || self.io.space.is_closed()
         };
         if ends {
-            return self.give_up(error);
+            return self.fail_on_full_disk(error);
         }
         tracing::debug!(group = self.group, %error, "the journal is waiting for disk space");
         let journal = Arc::clone(self);
-        self.io.space.wait(self.group, move || journal.run_job());
+        self.io
+            .space
+            .wait(self.group, move || journal.spawn_writer());
         // If `stop_waiting` was called since the check above, it found no waiter to wake, so wake this one now.
-        if self.inner.lock().stop_waiting {
+        if self.inner.lock().fails_on_full_disk {
             self.io.space.retry_one(self.group);
         }
     }
 
     /// Fails the journal and all pending work because the disk is full. Unlike `fail`, this does not end the process.
-    fn give_up(self: &Arc<Self>, error: &io::Error) {
+    fn fail_on_full_disk(self: &Arc<Self>, error: &io::Error) {
         let reason = format!("closed while waiting for disk space: {error}");
-        let (_, parked, work) = self.take_all(&reason);
-        self.inner.lock().queue.running = false;
-        tell(parked, &reason);
-        tell_all(work, &reason);
+        let (_, parked, work) = self.mark_failed_and_drain(&reason);
+        self.inner.lock().write_queue.writer_running = false;
+        fail_completions(parked, &reason);
+        fail_work(work, &reason);
     }
 
     /// Stops waiting for disk space: a write that is waiting fails now, and so do later ones that find the disk full.
     pub fn stop_waiting(self: &Arc<Self>) {
-        self.inner.lock().stop_waiting = true;
+        self.inner.lock().fails_on_full_disk = true;
         self.io.space.retry_one(self.group);
     }
 
     /// Whether the writer is waiting for disk space, which holds up all later appends.
-    pub(crate) fn waits_for_room(&self) -> bool {
-        self.inner.lock().queue.parked.is_some()
+    pub(crate) fn is_waiting_for_disk_space(&self) -> bool {
+        self.inner.lock().write_queue.step_awaiting_space.is_some()
     }
 
     /// Whether [`Journal::stop_waiting`] was called.
-    pub(crate) fn stops_waiting(&self) -> bool {
-        self.inner.lock().stop_waiting
+    pub(crate) fn fails_on_full_disk(&self) -> bool {
+        self.inner.lock().fails_on_full_disk
     }
 
     /// Writes a run without syncing it. `None` ends the job: the run is parked, or the journal has failed.
-    fn write(self: &Arc<Self>, run: Run) -> Option<(Run, Arc<dyn DiskFile>)> {
-        match self.write_run(&run) {
+    fn write(self: &Arc<Self>, run: GroupCommit) -> Option<(GroupCommit, Arc<dyn DiskFile>)> {
+        match self.write_batches(&run) {
             Ok(file) => return Some((run, file)),
-            Err(error) if self.io.space.may_pass(&error) => self.park(Step::Write(run), &error),
+            Err(error) if self.io.space.may_pass(&error) => {
+                self.wait_for_disk_space(Step::Write(run), &error)
+            }
             Err(error) => {
-                self.fail(&error.to_string(), run.finished);
-                self.resume();
+                self.fail(&error.to_string(), run.completions);
+                self.resume_writer();
             }
         }
         None
     }
 
-    fn sync(self: &Arc<Self>, run: Run, file: &dyn DiskFile) {
+    fn sync(self: &Arc<Self>, run: GroupCommit, file: &dyn DiskFile) {
         let synced = match crate::planted::Bug::AckBeforeSync.is_planted() {
             true => Ok(()),
             false => file.sync_data(),
         };
         let segment = synced.is_ok().then(|| Arc::clone(&run.segment));
-        self.complete(run, synced);
+        self.handle_sync_result(run, synced);
         if let Some(segment) = segment {
-            self.zero_ahead(&segment);
+            self.preallocate_if_needed(&segment);
         }
     }
 
     /// Reports the result of a run's sync.
-    fn complete(self: &Arc<Self>, run: Run, synced: io::Result<()>) {
+    fn handle_sync_result(self: &Arc<Self>, run: GroupCommit, synced: io::Result<()>) {
         if let Err(error) = synced {
-            return self.fail(&error.to_string(), run.finished);
+            return self.fail(&error.to_string(), run.completions);
         }
         {
-            let queue = &mut self.inner.lock().queue;
+            let queue = &mut self.inner.lock().write_queue;
             queue.unsynced_bytes = queue.unsynced_bytes.saturating_sub(run.end - run.pos);
-            queue.group_bytes = (queue.group_bytes * 3 + (run.end - run.pos)) / 4;
+            queue.avg_group_commit_bytes =
+                (queue.avg_group_commit_bytes * 3 + (run.end - run.pos)) / 4;
         }
-        self.finish(run.finished, run.batches.last());
+        self.complete_synced(run.completions, run.batches.last());
     }
 
     /// Writes a run's batches. On a full disk it retries once if releasing the reserve file frees space.
-    fn write_run(&self, run: &Run) -> io::Result<Arc<dyn DiskFile>> {
+    fn write_batches(&self, run: &GroupCommit) -> io::Result<Arc<dyn DiskFile>> {
         let file = self.active_file(&run.segment)?;
         {
-            let mut extent = run.segment.extent.lock();
+            let mut extent = run.segment.preallocation.lock();
             extent.claimed_end = extent.claimed_end.max(run.end);
         }
         let mut parts: Vec<&[u8]> = Vec::with_capacity(run.batches.len() * 2);
@@ -455,31 +468,35 @@ impl Journal {
     }
 
     /// Advances the synced position, shrinks the tail cache, and runs the callbacks of the synced entries.
-    fn finish(self: &Arc<Self>, finished: Vec<Finished>, written: Option<&StampedBatch>) {
+    fn complete_synced(
+        self: &Arc<Self>,
+        finished: Vec<Completion>,
+        written: Option<&StampedBatch>,
+    ) {
         if self.io.has_failed() {
-            return tell(finished, "the disk has failed");
+            return fail_completions(finished, "the disk has failed");
         }
         let risen = {
             let mut inner = self.inner.lock();
-            if let Some(reason) = inner.failed.clone() {
+            if let Some(reason) = inner.failure_reason.clone() {
                 drop(inner);
-                return tell(finished, &reason);
+                return fail_completions(finished, &reason);
             }
-            let risen = inner.note_synced(&finished, written.map(StampedBatch::next_offset));
-            let synced_index = inner.shape.pointers.synced().map_or(0, |pos| pos.index);
-            let committed = inner.shape.pointers.committed();
+            let risen = inner.advance_synced(&finished, written.map(StampedBatch::next_offset));
+            let synced_index = inner.metadata.pointers.synced().map_or(0, |pos| pos.index);
+            let committed = inner.metadata.pointers.committed();
             let committed_index = committed.map_or(synced_index, |pos| pos.index);
             inner
-                .tail
+                .tail_cache
                 .shrink(self.cfg.tail_cache_bytes, synced_index, committed_index);
             risen
         };
         if let Some(synced_offset) = risen {
             let last = written.filter(|batch| batch.next_offset() == synced_offset);
             let last = last.map(|batch| hash_of_header(batch.parts().0));
-            self.state.note_synced(self.group, synced_offset, last);
+            self.state_log.note_synced(self.group, synced_offset, last);
         }
-        self.unsynced_drained.notify_waiters();
+        self.unsynced_bytes_freed.notify_waiters();
         finished.into_iter().for_each(|f| f.call(Ok(())));
     }
 
@@ -503,7 +520,7 @@ impl Journal {
 
     /// Truncates the preallocated zeros and syncs the segment, whose bytes are then final.
     fn seal(&self, segment: &Arc<Segment>) -> io::Result<()> {
-        segment.extent.lock().closed = true;
+        segment.preallocation.lock().stopped = true;
         let file = self.active_file(segment)?;
         let len = segment.len();
         if file.len()? != len {
@@ -516,43 +533,43 @@ impl Journal {
     }
 
     /// Fails the journal for good and reports a fatal error. All pending and later work gets the error.
-    fn fail(self: &Arc<Self>, reason: &str, finished: Vec<Finished>) {
-        let (first, parked, work) = self.take_all(reason);
+    fn fail(self: &Arc<Self>, reason: &str, finished: Vec<Completion>) {
+        let (first, parked, work) = self.mark_failed_and_drain(reason);
         if first {
             let what = format!("Raft group {}: {reason}", self.group);
             self.io.fatal(Some(self.group), &what);
         }
-        tell(finished.into_iter().chain(parked), reason);
-        tell_all(work, reason);
+        fail_completions(finished.into_iter().chain(parked), reason);
+        fail_work(work, reason);
     }
 
     /// Marks the journal as failed and empties the queue. Returns whether this is the first failure, the parked step's
     /// callbacks, and the queued work.
-    fn take_all(&self, reason: &str) -> (bool, Vec<Finished>, VecDeque<Work>) {
+    fn mark_failed_and_drain(&self, reason: &str) -> (bool, Vec<Completion>, VecDeque<Work>) {
         let taken = {
             let mut inner = self.inner.lock();
-            let first = inner.failed.is_none();
-            inner.failed.get_or_insert_with(|| reason.into());
-            let parked = match inner.queue.parked.take() {
-                Some(Step::Write(run)) => run.finished,
+            let first = inner.failure_reason.is_none();
+            inner.failure_reason.get_or_insert_with(|| reason.into());
+            let parked = match inner.write_queue.step_awaiting_space.take() {
+                Some(Step::Write(run)) => run.completions,
                 _ => Vec::new(),
             };
-            (first, parked, std::mem::take(&mut inner.queue.work))
+            (first, parked, std::mem::take(&mut inner.write_queue.work))
         };
-        self.unsynced_drained.notify_waiters();
+        self.unsynced_bytes_freed.notify_waiters();
         taken
     }
 }
 
-fn tell(finished: impl IntoIterator<Item = Finished>, reason: &str) {
+fn fail_completions(finished: impl IntoIterator<Item = Completion>, reason: &str) {
     finished
         .into_iter()
         .for_each(|f| f.call(Err(journal_failed_error(reason))));
 }
 
-fn tell_all(work: impl IntoIterator<Item = Work>, reason: &str) {
+fn fail_work(work: impl IntoIterator<Item = Work>, reason: &str) {
     for item in work {
-        if let Work::Finish(callback) = item {
+        if let Work::Complete(callback) = item {
             callback.call(Err(journal_failed_error(reason)));
         }
     }

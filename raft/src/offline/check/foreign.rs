@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::group::Known;
 use super::{Checker, Failed, Fix, Verdict};
-use crate::journal::{Belongs, SegmentName, misnamed, names_in_order};
+use crate::journal::{FileOrigin, SegmentName, misnamed_segments, names_in_order};
 
 impl Checker<'_> {
     /// Those of the names that are files.
@@ -42,12 +42,12 @@ impl Checker<'_> {
             }
         }
 
-        let odd = misnamed(
+        let odd = misnamed_segments(
             &known.log,
             &left,
             digests,
-            known.by_state.then_some(known.log.kept),
-            known.log.kept.clean,
+            known.by_state.then_some(known.log.group_state),
+            known.log.group_state.clean,
         );
         for name in odd.map_err(|e| (known.log.dir.to_owned(), e))? {
             let found = "its name contradicts the other segments: copied or renamed";
@@ -69,9 +69,12 @@ impl Checker<'_> {
 
     /// Whether a segment holds what belongs elsewhere, and no digest says that one of its name belongs here.
     fn is_elsewhere(&self, known: &Known<'_>, name: &SegmentName) -> Result<bool, Failed> {
-        let belongs = known.log.belongs_to(*name);
+        let belongs = known.log.file_origin(*name);
         let belongs = belongs.map_err(|e| (known.log.dir.join(name.file_name()), e))?;
-        Ok(belongs != Belongs::Here && !matches!(known.log.digest_of(*name), Ok(Some(_))))
+        Ok(
+            belongs != FileOrigin::ThisSegment
+                && !matches!(known.log.digest_of(*name), Ok(Some(_))),
+        )
     }
 
     fn misplaced(&mut self, known: &Known<'_>, name: &SegmentName, found: &str) {

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
 use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
 use crate::journal::recovery::Recovery;
-use crate::journal::scan::walk::Check;
+use crate::journal::scan::valid_prefix::ScanDepth;
 use crate::journal::{SegmentName, producers};
 use crate::offline::fields::{Field, Fields, in_words};
 use crate::offline::small;
@@ -106,12 +106,12 @@ impl Checker<'_> {
         }
         let (nothing, marks) = (GroupState::default(), DamageMap::default());
         let check = if self.options.quick {
-            Check::Headers
+            ScanDepth::Headers
         } else {
-            Check::Full
+            ScanDepth::Full
         };
         let known = Known {
-            log: Recovery::offline(
+            log: Recovery::for_offline_tool(
                 self.disk,
                 dir,
                 group,
@@ -160,7 +160,7 @@ impl Checker<'_> {
     }
 
     fn begun_cut(&mut self, known: &Known<'_>) {
-        let Some(cut) = known.log.kept.cut else {
+        let Some(cut) = known.log.group_state.cut else {
             return;
         };
         // What lies after the cut is not the log's any more, so nothing of it counts as damage.
@@ -187,7 +187,7 @@ impl Checker<'_> {
         let read: Vec<_> = read.collect();
         let is_needed = read.len() == SNAPSHOTS.len()
             && read.iter().all(|(_, fields)| fields.is_err())
-            && known.log.kept.purged.is_some();
+            && known.log.group_state.purged.is_some();
         for (path, fields) in read {
             let item = match fields {
                 Ok(fields) => known.item("snapshot", &path, Verdict::Ok, in_words(&fields)),
@@ -208,14 +208,14 @@ Err(found) if is_needed => {
         let item = |verdict, found: String| known.item("producers", &path, verdict, found);
         let todo = "nothing: the next start rebuilds it from a snapshot or the log";
         if !is_there {
-            if known.log.kept.producers {
+            if known.log.group_state.producers {
                 let found = "the producer table is missing".to_owned();
                 self.push(item(Verdict::Mends, found).todo(todo));
             }
             return;
         }
         let fields = self.decode(&path, |bytes| {
-            producers::record::check(&bytes).map_err(|e| e.to_string())?;
+            producers::record::validate(&bytes).map_err(|e| e.to_string())?;
             small::producers(bytes).map_err(|e| e.to_string())
         });
         let fields = fields.and_then(|fields| of_group(known.log.group, fields));
@@ -244,7 +244,7 @@ fn of_group(group: u64, fields: Fields) -> Result<Fields, String> {
 }
 
 fn summary(known: &Known<'_>, names: &Names, end: u64) -> Item {
-    let kept = known.log.kept;
+    let kept = known.log.group_state;
     let start = names
         .segments
         .first()

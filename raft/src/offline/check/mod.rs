@@ -328,6 +328,6 @@ pub(crate) type Failed = (PathBuf, io::Error);
 
 /// What the state log keeps, if it can be read.
 pub(crate) fn kept_state(disk: &dyn Disk, data: &Path) -> io::Result<Option<NodeState>> {
-    let examined = crate::statelog::open::examine(disk, &data.join(STATE))?;
+    let examined = crate::statelog::open::scan_copies(disk, &data.join(STATE))?;
     Ok(examined.scan.ok().map(|scan| scan.state()))
 }

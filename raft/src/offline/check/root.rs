@@ -15,7 +15,7 @@ use crate::disk::FileId;
 use crate::journal::{SegmentName, group_dir};
 use crate::offline::fields::{Fields, in_words};
 use crate::offline::small;
-use crate::statelog::open::{COPIES, Examined, examine};
+use crate::statelog::open::{COPY_FILE_NAMES, ScannedCopies, scan_copies};
 use crate::statelog::{ControlKind, NodeState, wal};
 
 /// What a person is told to do about a file that nothing else has a copy of.
@@ -201,7 +201,7 @@ impl Checker<'_> {
     /// Both copies, and what they add up to.
     fn state_log(&mut self) -> Result<Option<NodeState>, Failed> {
         let dir = self.data.join(STATE);
-        let examined = examine(self.disk, &dir).map_err(|e| (dir.clone(), e))?;
+        let examined = scan_copies(self.disk, &dir).map_err(|e| (dir.clone(), e))?;
         if examined.copies == [None, None] {
             let item = Item::new("state log", None, &dir, Verdict::Damaged, "missing");
             self.push(item.todo(RESTORE));
@@ -217,12 +217,15 @@ impl Checker<'_> {
         };
         for name in self.list(&dir)? {
             match name.strip_suffix(".new") {
-                Some(of) if COPIES.contains(&of) => self.unfinished(None, &dir.join(name)),
-                _ if COPIES.iter().chain(&wal::FILES).any(|known| *known == name) => {}
+                Some(of) if COPY_FILE_NAMES.contains(&of) => self.unfinished(None, &dir.join(name)),
+                _ if COPY_FILE_NAMES
+                    .iter()
+                    .chain(&wal::FILE_NAMES)
+                    .any(|known| *known == name) => {}
                 _ => self.stranger(&dir.join(name)),
             }
         }
-        for (name, copy) in COPIES.iter().zip(&examined.copies) {
+        for (name, copy) in COPY_FILE_NAMES.iter().zip(&examined.copies) {
             let item = copy_item(
                 &dir.join(name),
                 copy.as_ref(),
@@ -414,7 +417,7 @@ impl Checker<'_> {
     }
 }
 
-fn copy_item(path: &Path, copy: Option<&Bytes>, examined: &Examined, records: usize) -> Item {
+fn copy_item(path: &Path, copy: Option<&Bytes>, examined: &ScannedCopies, records: usize) -> Item {
     let good = examined.scan.as_ref().map(|scan| scan.good.clone());
     let good = good.unwrap_or_default();
     let Some(copy) = copy else {

@@ -5,13 +5,13 @@ use std::io;
 
 use super::group::{FETCH, Known, Names};
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
-use crate::disk::{OpenMode, Window};
+use crate::disk::{OpenMode, ReadAheadBuffer};
 use crate::journal::integrity::damage::{BadRange, DamageKind, Sidecar};
-use crate::journal::position_resolver::index_of;
-use crate::journal::recovery::active::Examined;
+use crate::journal::position_resolver::batch_index_at;
+use crate::journal::recovery::active::TailSegment;
 use crate::journal::recovery::verdict::TailVerdict;
-use crate::journal::scan::survey::{SurveyTarget, survey};
-use crate::journal::scan::walk::ValidPrefix;
+use crate::journal::scan::survey::{ScanTarget, scan_segment};
+use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::{Segment, SegmentName};
 use crate::journal::{JournalConfig, OpenError};
 
@@ -28,21 +28,24 @@ impl Checker<'_> {
             .beside
             .iter()
             .filter(|(_, kind, _)| *kind == Sidecar::Digest);
-        let segments =
-            log.named(&self.in_place(known, &files, &digests.map(|(of, ..)| *of).collect())?);
-        log.load_marks(&segments).map_err(wrap)?;
-        let synced = log.must_have(&segments);
+        let segments = log.segments_from_names(&self.in_place(
+            known,
+            &files,
+            &digests.map(|(of, ..)| *of).collect(),
+        )?);
+        log.load_damaged_ranges(&segments).map_err(wrap)?;
+        let synced = log.recovery_point(&segments);
         if known.by_state
-            && let Some(range) = log.missing_front(&segments, synced)
+            && let Some(range) = log.missing_leading_range(&segments, synced)
         {
             self.push(lost(known, range.from_offset, range.to_offset));
         }
-        let tail = log.examine(&segments, synced).map_err(wrap)?;
+        let tail = log.examine_tail_segments(&segments, synced).map_err(wrap)?;
         for (n, segment) in segments.iter().enumerate() {
             let (path, next) = (segment.path(), segments.get(n + 1).map(|next| next.name));
             let judged = tail.get(segments.len() - 1 - n);
             if judged.is_none()
-                && next.is_some_and(|next| next.base_offset <= log.kept.start_offset)
+                && next.is_some_and(|next| next.base_offset <= log.group_state.start_offset)
             {
                 let found = "trimmed: it is deleted once no replica needs it";
                 self.push(known.item("segment", &path, Verdict::Note, found));
@@ -59,11 +62,11 @@ impl Checker<'_> {
         let is_damaged = self.items[first_item..]
             .iter()
             .any(|item| item.verdict == Verdict::Damaged);
-        if known.by_state && log.kept.cut.is_none() && !is_damaged {
+        if known.by_state && log.group_state.cut.is_none() && !is_damaged {
             let roll = JournalConfig::default().initial_roll();
             let opens = log
                 .check_names(&segments)
-                .and_then(|()| log.shape(&segments, &tail, roll));
+                .and_then(|()| log.build_metadata(&segments, &tail, roll));
             if let Err(OpenError::Inconsistent { path, found }) = opens {
                 self.push(
                     known
@@ -72,9 +75,9 @@ impl Checker<'_> {
                 );
             }
         }
-        Ok(tail
-            .first()
-            .map_or(log.kept.empty_end, |last| last.walked.next_offset))
+        Ok(tail.first().map_or(log.group_state.empty_end, |last| {
+            last.valid_prefix.next_offset
+        }))
     }
 
     /// One segment and its sidecar files. `judged` is recovery's verdict, if the segment is at the end of the log.
@@ -83,14 +86,14 @@ impl Checker<'_> {
         known: &Known<'_>,
         segment: &Segment,
         next: Option<SegmentName>,
-        judged: Option<&Examined>,
+        judged: Option<&TailSegment>,
     ) -> io::Result<()> {
-        if let Some(error) = judged.and_then(|judged| judged.unreadable.as_ref()) {
+        if let Some(error) = judged.and_then(|judged| judged.read_error.as_ref()) {
             return Err(io::Error::other(error.to_string()));
         }
         let walked = match judged {
-            Some(judged) => &judged.walked,
-            None => &known.log.walk(segment)?.0,
+            Some(judged) => &judged.valid_prefix,
+            None => &known.log.scan_valid_prefix(segment)?.0,
         };
         (self.options.progress)(walked.file_len);
         let count = self.items.len();
@@ -102,19 +105,19 @@ impl Checker<'_> {
         let verified = Some(walked).filter(|walked| {
             let is_damage = |item: &Item| item.verdict == Verdict::Damaged && item.range.is_some();
             !self.options.quick
-                && walked.bad.is_none()
+                && walked.invalid_reason.is_none()
                 && !self.items[count..].iter().any(is_damage)
         });
         self.sidecars(known, segment, next.is_some(), verified)
             .map_err(|(_, error)| error)?;
         if self.items.len() == count {
-            let zeros = match walked.file_len - walked.end {
+            let zeros = match walked.file_len - walked.end_byte {
                 0 => String::new(),
                 zeros => format!(", {zeros} preallocated"),
             };
             let found = format!(
                 "offsets {}..{}, {} batches, {} bytes{zeros}",
-                segment.name.base_offset, walked.next_offset, walked.batches, walked.end
+                segment.name.base_offset, walked.next_offset, walked.batches, walked.end_byte
             );
             self.push(known.item("segment", &segment.path(), Verdict::Ok, found));
         }
@@ -129,7 +132,7 @@ impl Checker<'_> {
         next: SegmentName,
         walked: &ValidPrefix,
     ) -> io::Result<()> {
-        if (walked.end, walked.next_offset) != (walked.file_len, next.base_offset) {
+        if (walked.end_byte, walked.next_offset) != (walked.file_len, next.base_offset) {
             for range in self.ranges(known, walked.bad_range(segment, next.base_offset), true)? {
                 // A file that ends on a batch boundary may be complete, with the next segments missing.
                 let is_gap =
@@ -151,19 +154,20 @@ impl Checker<'_> {
     }
 
     /// Puts recovery's verdict into words.
-    fn active(&mut self, known: &Known<'_>, judged: &Examined) -> io::Result<()> {
-        let (path, walked) = (judged.segment.path(), &judged.walked);
+    fn active(&mut self, known: &Known<'_>, judged: &TailSegment) -> io::Result<()> {
+        let (path, walked) = (judged.segment.path(), &judged.valid_prefix);
         if let Some(damage) = judged.damage() {
             for range in self.ranges(known, damage, false)? {
                 self.push(known.damaged(judged.segment.name, &range));
             }
         } else if judged.verdict == TailVerdict::Torn {
             let file = self.disk.open(&path, OpenMode::Read)?;
-            let to_byte = Window::new(&*file).nonzero_end(walked.end, walked.file_len)?;
+            let to_byte =
+                ReadAheadBuffer::new(&*file).nonzero_end(walked.end_byte, walked.file_len)?;
             let torn = walked.bad_range(&judged.segment, walked.next_offset);
             let found = format!(
                 "torn: {} bytes after offset {} go to quarantine: {}",
-                to_byte.map_or(0, |to| to - walked.end),
+                to_byte.map_or(0, |to| to - walked.end_byte),
                 walked.next_offset,
                 torn.found
             );
@@ -190,7 +194,7 @@ impl Checker<'_> {
         sealed: bool,
     ) -> io::Result<Vec<BadRange>> {
         let file = self.disk.open(&damage.path, OpenMode::Read)?;
-        let order = SurveyTarget {
+        let order = ScanTarget {
             path: &damage.path,
             group: known.log.group,
             offsets: damage.segment_base..damage.to_offset,
@@ -198,7 +202,7 @@ impl Checker<'_> {
         };
         let mut ranges = Vec::new();
         if !self.options.quick && damage.kind != DamageKind::Foreign {
-            ranges.extend(survey(&*file, &order)?.bad().cloned());
+            ranges.extend(scan_segment(&*file, &order)?.damaged_ranges().cloned());
         }
         match ranges.first_mut() {
             Some(first) if first.from_byte == damage.from_byte && !sealed => {
@@ -209,7 +213,7 @@ impl Checker<'_> {
         }
         if let Some(last) = ranges.last_mut().filter(|last| last.to_byte.is_none()) {
             let len = file.len()?;
-            last.to_byte = Window::new(&*file)
+            last.to_byte = ReadAheadBuffer::new(&*file)
                 .nonzero_end(last.from_byte, len)?
                 .or(Some(len));
         }
@@ -224,11 +228,15 @@ fn index_problem(known: &Known<'_>, next: &SegmentName, walked: &ValidPrefix) ->
     }
     let last = walked.last?.index;
     // A purge beyond the log's end leaves out indexes.
-    let purged = known.log.kept.purged.map_or(0, |purged| purged.index);
+    let purged = known
+        .log
+        .group_state
+        .purged
+        .map_or(0, |purged| purged.index);
     if next.first_index <= purged + 1 {
         return None;
     }
-    match index_of(&known.log.kept.controls, last + 1, next.base_offset) {
+    match batch_index_at(&known.log.group_state.controls, last + 1, next.base_offset) {
         Ok(index) if index == next.first_index => None,
         Ok(index) => Some(format!(
             "its name has index {}, but the previous segment implies {index}",

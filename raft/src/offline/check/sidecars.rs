@@ -10,7 +10,7 @@ use crate::journal::SegmentName;
 use crate::journal::integrity::check::describe_digest_mismatch;
 use crate::journal::integrity::damage::{BadRange, DamageKind, DamageRecord, Sidecar};
 use crate::journal::integrity::digest::SealedDigest;
-use crate::journal::scan::walk::ValidPrefix;
+use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::Segment;
 
 impl Checker<'_> {
@@ -27,10 +27,10 @@ impl Checker<'_> {
             Some(SealedDigest {
                 group: known.log.group,
                 base_offset: name.base_offset,
-                bytes: walked.end,
+                bytes: walked.end_byte,
                 end_offset: walked.next_offset,
-                first_stamp_us: walked.first_stamp?,
-                last_stamp_us: walked.last?.stamp,
+                first_stamp_us: walked.first_timestamp_us?,
+                last_stamp_us: walked.last?.timestamp_us,
                 xxh3: walked.xxh3,
                 cluster: 0,
             })
@@ -107,7 +107,7 @@ impl Checker<'_> {
         found: Option<SealedDigest>,
         trusted: bool,
     ) -> Result<(), Failed> {
-        let path = Sidecar::Damaged.path(segment);
+        let path = Sidecar::DamagedRanges.path(segment);
         let Some(stored) = self.read_beside::<DamageRecord>(&path)? else {
             return Ok(());
         };
@@ -155,11 +155,13 @@ impl Checker<'_> {
     ) -> Result<(), Failed> {
         let mut gone_ranges = Vec::new();
         for (name, kind, file) in beside {
-            if segments.contains(name) && !matches!(kind, Sidecar::Mend | Sidecar::Unfinished) {
+            if segments.contains(name)
+                && !matches!(kind, Sidecar::RepairOutput | Sidecar::Temporary)
+            {
                 continue;
             }
             let path = known.log.dir.join(file);
-            let start = known.log.kept.start_offset;
+            let start = known.log.group_state.start_offset;
             match kind {
                 Sidecar::Digest if known.by_state => {
                     let Ok(Some(digest)) = known.log.digest_of(*name) else {
@@ -174,7 +176,7 @@ impl Checker<'_> {
                     let found = "the segment is missing, but its digest exists";
                     self.push(whole(known, *name, &digest, DamageKind::Missing, found));
                 }
-                Sidecar::Damaged if known.by_state && name.base_offset >= start => {
+                Sidecar::DamagedRanges if known.by_state && name.base_offset >= start => {
                     let found = "marks a segment that is missing";
                     self.push(known.item("mark", &path, Verdict::Note, found));
                 }
@@ -201,7 +203,8 @@ fn whole(
     found: &str,
 ) -> Item {
     let path = known.log.dir.join(name.file_name());
-    let mut range = BadRange::whole(path, digest.base_offset..digest.end_offset, kind, found);
+    let mut range =
+        BadRange::from_segment_start(path, digest.base_offset..digest.end_offset, kind, found);
     range.to_byte = Some(digest.bytes);
     known.damaged(name, &range)
 }

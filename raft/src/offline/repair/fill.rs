@@ -1,6 +1,6 @@
 //! Repairs segments from a copy of another replica's data directory.
 //!
-//! Segments have the same boundaries and names on every replica. The copy's batches pass the same [`Acceptor`] and are written by
+//! Segments have the same boundaries and names on every replica. The copy's batches pass the same [`RepairValidator`] and are written by
 //! the same [`Mend`] as those of a peer. Offline there is no majority to compare with afterwards, so the copy must also match the
 //! local digest or, without one, every batch that is still valid here. A dry run does all of these checks.
 
@@ -13,14 +13,14 @@ use imprint_proto::batch::HEADER_LEN;
 
 use super::super::check::kept_state;
 use super::super::segment::{Piece, SegmentReader};
-use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, Window, ignore_media_error};
+use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, ReadAheadBuffer, ignore_media_error};
 use crate::journal::integrity::damage::DamageMap;
 use crate::journal::position_resolver::PositionResolver;
 use crate::journal::recovery::Recovery;
-use crate::journal::repair::accept::Acceptor;
-use crate::journal::repair::{Ending, Mend, MendError, OfferError, Plan, RepairBatch};
-use crate::journal::scan::reader::Scanned;
-use crate::journal::scan::walk::{Check, is_foreign};
+use crate::journal::repair::validator::RepairValidator;
+use crate::journal::repair::{Mend, MendError, OfferError, RangeEnd, RepairBatch, RepairPlan};
+use crate::journal::scan::reader::ScanResult;
+use crate::journal::scan::valid_prefix::{ScanDepth, is_foreign};
 use crate::journal::{SegmentName, group_dir};
 use crate::statelog::{GroupState, NodeState};
 
@@ -110,7 +110,7 @@ impl Source {
             .unwrap_or_default();
         let (kept, marks) = (group_of(&state, data, group)?, DamageMap::default());
         let their_state = group_of(&self.state, &self.data, group)?;
-        let log = Recovery::offline(disk, &dir, group, kept, &marks, Check::Full);
+        let log = Recovery::for_offline_tool(disk, &dir, group, kept, &marks, ScanDepth::Full);
         let (own, synced) = local_segments(&log, act).map_err(io_error(&dir))?;
         let theirs = SegmentName::list(disk, &source).map_err(io_error(&source))?;
         let after = |names: &[SegmentName], offset| {
@@ -134,11 +134,11 @@ impl Source {
                 .filter(|next| own_next.is_some() || next.base_offset < synced);
             let next = own_next.into_iter().chain(their_next).min();
             let end = next.map_or(synced, |next| next.base_offset);
-            let range = Acceptor::new(
+            let range = RepairValidator::new(
                 group,
                 name.base_offset..end,
                 Some(name.first_index),
-                next.map_or(Ending::Log, Ending::before),
+                next.map_or(RangeEnd::EndOfLog, RangeEnd::before),
                 PositionResolver::new(kept, &[name], end),
             );
             let path = source.join(name.file_name());
@@ -184,15 +184,15 @@ fn group_of<'a>(
 /// The local segments, and the offset that the log has to reach.
 fn local_segments(log: &Recovery<'_>, act: Act<'_>) -> io::Result<(Vec<SegmentName>, u64)> {
     if !log.disk.exists(log.dir)? {
-        return Ok((Vec::new(), log.must_have(&[])));
+        return Ok((Vec::new(), log.recovery_point(&[])));
     }
     let mut names = SegmentName::list(log.disk, log.dir)?;
     if let Act::Look(gone) = act {
         names.retain(|name| !gone.contains(&log.dir.join(name.file_name()).as_path()));
     }
-    let segments = log.named(&names);
-    log.load_marks(&segments)?;
-    Ok((names, log.must_have(&segments)))
+    let segments = log.segments_from_names(&names);
+    log.load_damaged_ranges(&segments)?;
+    Ok((names, log.recovery_point(&segments)))
 }
 
 /// One segment of the other directory.
@@ -214,20 +214,20 @@ impl Donor<'_> {
         }
     }
 
-    fn fill(&self, mut range: Acceptor, act: Act<'_>) -> Result<(), SourceError> {
+    fn fill(&self, mut range: RepairValidator, act: Act<'_>) -> Result<(), SourceError> {
         let (end, xxh3) = self.verify(range.clone())?;
-        range.end = end;
+        range.end_offset = end;
         let compared = self.compare(&range, xxh3).map_err(io_error(self.log.dir))?;
         let trusted = compared.map_err(|found| self.refuse(found))?;
         let Act::Take(disk) = act else { return Ok(()) };
-        let plan = Plan {
+        let plan = RepairPlan {
             disk: Arc::clone(disk),
             cluster: ClusterMark::default(),
             dir: self.log.dir.into(),
             name: Some(self.name),
-            range,
-            may_begin_below: false,
-            trusted,
+            validator: range,
+            may_start_before_range: false,
+            reuses_old_batches: trusted,
         };
         let failed = |error| match error {
             MendError::Io(error) => io_error(self.log.dir)(error),
@@ -250,7 +250,7 @@ impl Donor<'_> {
         let mut reader = SegmentReader::new(&*self.file, Some(self.name), group).map_err(wrap)?;
         let (mut index, segment_base) = (self.name.first_index, self.name.base_offset);
         while let Ok(batch) = reader.next_batch().map_err(wrap)?
-            && let Ok(pos) = self.places.of(index, batch.base_offset())
+            && let Ok(pos) = self.places.position_of(index, batch.base_offset())
         {
             index = pos.index + 1;
             offer(RepairBatch {
@@ -264,17 +264,17 @@ impl Donor<'_> {
     }
 
     /// Checks that the segment fills the range. Returns the end offset and the hash of the batches that are acceptable.
-    fn verify(&self, mut range: Acceptor) -> Result<(u64, u64), SourceError> {
+    fn verify(&self, mut range: RepairValidator) -> Result<(u64, u64), SourceError> {
         let mut hash = xxhash_rust::xxh3::Xxh3::new();
         self.each_batch(|offered| match range.check(&offered) {
             // The other log may continue in a term that this one has not seen.
-            Err(_) if range.offset >= range.end => Ok(()),
+            Err(_) if range.next_offset >= range.end_offset => Ok(()),
             checked => checked.map(|()| {
                 hash.update(&offered.batch.to_contiguous());
                 range.advance(offered.pos, &offered.batch);
             }),
         })?;
-        let (offset, end) = (range.offset, range.end);
+        let (offset, end) = (range.next_offset, range.end_offset);
         if offset < end {
             return Err(self.refuse(format!("valid up to offset {offset}, needed up to {end}")));
         }
@@ -285,13 +285,13 @@ impl Donor<'_> {
     }
 
     /// Compares the segment with what is known here. Returns whether the local file's valid batches can be kept.
-    fn compare(&self, range: &Acceptor, xxh3: u64) -> Scanned<bool> {
-        let (log, name, is_last) = (self.log, self.name, range.ending == Ending::Log);
+    fn compare(&self, range: &RepairValidator, xxh3: u64) -> ScanResult<bool> {
+        let (log, name, is_last) = (self.log, self.name, range.range_end == RangeEnd::EndOfLog);
         let digest = log.digest_of(name)?.filter(|_| !is_last);
         if digest.is_some_and(|digest| digest.xxh3 != xxh3) {
             return Ok(Err("does not match the local digest".to_owned()));
         }
-        if is_last && is_foreign(&*self.file, log.group, name, log.kept.marks)? {
+        if is_last && is_foreign(&*self.file, log.group, name, log.group_state.marks)? {
             return Ok(Err("lacks the last batch that was synced here".to_owned()));
         }
         let path = log.dir.join(name.file_name());
@@ -299,12 +299,14 @@ impl Donor<'_> {
             return Ok(Ok(false));
         };
         if is_last
-            && ignore_media_error(is_foreign(&*own, log.group, name, log.kept.marks))? == Some(true)
+            && ignore_media_error(is_foreign(&*own, log.group, name, log.group_state.marks))?
+                == Some(true)
         {
             return Ok(Ok(false));
         }
-        let mut reader = SegmentReader::resume(&*own, log.group, 0, range.base..range.end, 0)?;
-        let mut theirs = Window::new(&*self.file);
+        let mut reader =
+            SegmentReader::resume(&*own, log.group, 0, range.start_offset..range.end_offset, 0)?;
+        let mut theirs = ReadAheadBuffer::new(&*self.file);
         while let Some(piece) = reader.next_piece()? {
             // A header's checksum covers the whole batch.
             if let Piece::Batch { pos, batch } = piece

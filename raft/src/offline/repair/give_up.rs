@@ -9,12 +9,12 @@ use std::path::{Path, PathBuf};
 use super::super::check::{Place, Report, STATE, Verdict, kept_state};
 use super::super::segment::{Piece, SegmentReader};
 use super::recover;
-use crate::consensus::snapshot::forget_producers;
+use crate::consensus::snapshot::strip_producer_tables;
 use crate::disk::{Disk, Io, OpenMode, remove_if_there};
 use crate::journal::integrity::damage::Sidecar;
-use crate::journal::position_resolver::index_of;
-use crate::journal::quarantine::{Quarantine, Reason};
-use crate::journal::scan::walk::walk_below;
+use crate::journal::position_resolver::batch_index_at;
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::scan::valid_prefix::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
 use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
 
@@ -125,7 +125,7 @@ pub fn loss(
     };
     let from_index = match kept_place {
         Some((_, last_index)) => {
-            index_of(&kept.controls, last_index + 1, from_offset).unwrap_or(last_index + 1)
+            batch_index_at(&kept.controls, last_index + 1, from_offset).unwrap_or(last_index + 1)
         }
         None => gone.first().map_or(0, |name| name.first_index),
     };
@@ -164,7 +164,7 @@ fn cut_place(
 ) -> io::Result<Option<(u64, u64)>> {
     let file = disk.open(&dir.join(name.file_name()), OpenMode::Read)?;
     let walked = walk_below(file.as_ref(), group, *name, kept, offset)?;
-    Ok(walked.last.map(|last| (walked.end, last.index)))
+    Ok(walked.last.map(|last| (walked.end_byte, last.index)))
 }
 
 /// Gives up what `loss` says. The caller holds the directory's lock and has asked.
@@ -206,7 +206,7 @@ fn set_aside(disk: &dyn Disk, dir: &Path, loss: &Loss) -> io::Result<()> {
     let quarantine = Quarantine::of(disk, dir, loss.group)?;
     for name in loss.segments.iter().rev() {
         let path = dir.join(name.file_name());
-        quarantine.take(Reason::GivenUp, &path)?;
+        quarantine.move_file(QuarantineReason::AbandonedByOperator, &path)?;
         Sidecar::remove_all(disk, &path)?;
     }
     if let Some((name, pos)) = loss.cut {
@@ -214,12 +214,17 @@ fn set_aside(disk: &dyn Disk, dir: &Path, loss: &Loss) -> io::Result<()> {
         let file = disk.open(&path, OpenMode::Read)?;
         let len = file.len()?;
         if pos < len {
-            quarantine.copy(Reason::GivenUp, &path, file.as_ref(), pos..len)?;
+            quarantine.copy_range(
+                QuarantineReason::AbandonedByOperator,
+                &path,
+                file.as_ref(),
+                pos..len,
+            )?;
         }
         Sidecar::remove_all(disk, &path)?;
     }
     // They may tell of what is given up, as of something that is committed.
     remove_if_there(disk, &dir.join(producers::FILE_NAME))?;
-    forget_producers(disk, dir)?;
+    strip_producer_tables(disk, dir)?;
     disk.sync_dir(dir)
 }

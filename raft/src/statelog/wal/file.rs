@@ -12,15 +12,15 @@ use std::sync::{Arc, Weak};
 use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::Write;
+use super::UnsyncedWrite;
 use crate::disk::{self, DiskFile, Io, OpenMode, is_no_space};
 
 const MAGIC: [u8; 8] = *b"IMwal\0\0\x01";
 /// The header has a block to itself, which appends never rewrite.
-const FIRST_FRAME: u64 = 4096;
-pub(super) const MIN_BYTES: u64 = 2 * FIRST_FRAME;
+const FIRST_FRAME_POS: u64 = 4096;
+pub(super) const MIN_FILE_BYTES: u64 = 2 * FIRST_FRAME_POS;
 /// The length of a frame's header: its checksum and its body length.
-const FRAME_HEADER: usize = 12;
+const FRAME_HEADER_LEN: usize = 12;
 
 /// The writes that share one sync.
 pub(super) struct Frame(Vec<u8>);
@@ -28,7 +28,7 @@ pub(super) struct Frame(Vec<u8>);
 impl Frame {
     pub fn new() -> Self {
         let mut bytes = Vec::with_capacity(16 << 10);
-        bytes.resize(FRAME_HEADER, 0);
+        bytes.resize(FRAME_HEADER_LEN, 0);
         Self(bytes)
     }
 
@@ -37,7 +37,7 @@ impl Frame {
     }
 
     /// Adds a write to the frame. Returns `None` if its path is not inside the data directory `data`, or is not UTF-8.
-    pub fn push(&mut self, data: &Path, write: &Write) -> Option<()> {
+    pub fn push(&mut self, data: &Path, write: &UnsyncedWrite) -> Option<()> {
         let path = write.path.strip_prefix(data).ok()?.to_str()?;
         self.0.put_u64_le(write.pos);
         self.0.put_u32_le(path.len() as u32);
@@ -48,8 +48,8 @@ impl Frame {
         Some(())
     }
 
-    fn seal(&mut self, salt: u64) -> &[u8] {
-        let (mut header, body) = self.0.split_at_mut(FRAME_HEADER);
+    fn finish_with_checksum(&mut self, salt: u64) -> &[u8] {
+        let (mut header, body) = self.0.split_at_mut(FRAME_HEADER_LEN);
         header.put_u64_le(xxh3_64_with_seed(body, salt));
         header.put_u32_le(body.len() as u32);
         &self.0
@@ -58,18 +58,23 @@ impl Frame {
 
 /// Calls `each` with the path, position and bytes of every write before the first invalid frame.
 pub(super) fn decode(mut file: Bytes, mut each: impl FnMut(&str, u64, Bytes)) -> Option<()> {
-    fn sized(from: &mut Bytes) -> Option<Bytes> {
+    fn take_length_prefixed(from: &mut Bytes) -> Option<Bytes> {
         let len = from.try_get_u32_le().ok()? as usize;
         (len <= from.len()).then(|| from.split_to(len))
     }
     let salt = file.strip_prefix(&MAGIC)?.try_get_u64_le().ok()?;
-    file.advance(file.len().min(FIRST_FRAME as usize));
+    file.advance(file.len().min(FIRST_FRAME_POS as usize));
     loop {
         let checksum = file.try_get_u64_le().ok()?;
-        let mut body = sized(&mut file).filter(|body| xxh3_64_with_seed(body, salt) == checksum)?;
+        let mut body = take_length_prefixed(&mut file)
+            .filter(|body| xxh3_64_with_seed(body, salt) == checksum)?;
         while let Ok(pos) = body.try_get_u64_le() {
-            let path = sized(&mut body)?;
-            each(str::from_utf8(&path).ok()?, pos, sized(&mut body)?);
+            let path = take_length_prefixed(&mut body)?;
+            each(
+                str::from_utf8(&path).ok()?,
+                pos,
+                take_length_prefixed(&mut body)?,
+            );
         }
     }
 }
@@ -79,11 +84,11 @@ pub(super) struct WalFile {
     /// `None` until the first checkpoint creates it.
     file: Option<Arc<dyn DiskFile>>,
     salt: u64,
-    free: std::ops::Range<u64>,
+    free_range: std::ops::Range<u64>,
     /// The segments that have writes in this file, by Raft group and path. A checkpoint must sync them.
-    unsynced: BTreeMap<(u64, OsString), Weak<dyn DiskFile>>,
+    unsynced_segments: BTreeMap<(u64, OsString), Weak<dyn DiskFile>>,
     /// The file is full or has failed, and takes no append until a checkpoint succeeds.
-    pub is_retired: bool,
+    pub needs_checkpoint: bool,
     /// Never cleared, because a sync that succeeds after a failed one does not prove that the data is on disk.
     pub has_failed: bool,
 }
@@ -94,34 +99,40 @@ impl WalFile {
             path,
             file: None,
             salt: 0,
-            free: 0..0,
-            unsynced: BTreeMap::new(),
-            is_retired: false,
+            free_range: 0..0,
+            unsynced_segments: BTreeMap::new(),
+            needs_checkpoint: false,
             has_failed: false,
         }
     }
 
-    pub fn has(&self, group: u64) -> bool {
-        let first = self.unsynced.range((group, OsString::new())..).next();
+    pub fn has_writes_of(&self, group: u64) -> bool {
+        let first = self
+            .unsynced_segments
+            .range((group, OsString::new())..)
+            .next();
         first.is_some_and(|((of, _), _)| *of == group)
     }
 
     /// Writes and syncs a frame. Returns false if this file or the disk is full, or the file is not created yet.
-    pub fn append(&mut self, frame: &mut Frame, writes: &[Write]) -> io::Result<bool> {
-        let end = self.free.start + frame.len();
-        let Some(file) = self.file.as_ref().filter(|_| end <= self.free.end) else {
+    pub fn append(&mut self, frame: &mut Frame, writes: &[UnsyncedWrite]) -> io::Result<bool> {
+        let end = self.free_range.start + frame.len();
+        let Some(file) = self.file.as_ref().filter(|_| end <= self.free_range.end) else {
             return Ok(false);
         };
-        self.unsynced.extend(
+        self.unsynced_segments.extend(
             writes
                 .iter()
                 .map(|write| ((write.group, write.path.clone().into()), write.file.clone())),
         );
-        match file.write_all_at(&[frame.seal(self.salt)], self.free.start) {
+        match file.write_all_at(
+            &[frame.finish_with_checksum(self.salt)],
+            self.free_range.start,
+        ) {
             Err(error) if is_no_space(&error) => return Ok(false),
             written => written?,
         }
-        self.free.start = end;
+        self.free_range.start = end;
         if !crate::planted::Bug::AckBeforeSync.is_planted() {
             file.sync_data()?;
         }
@@ -132,7 +143,7 @@ impl WalFile {
     /// unused until the next start.
     pub fn checkpoint(&mut self, io: &Io, bytes: u64, salt: u64) -> io::Result<()> {
         let disk = io.disk.as_ref();
-        for ((_, path), written) in &self.unsynced {
+        for ((_, path), written) in &self.unsynced_segments {
             // Prefer the writer's handle: it still reports a failed write, and follows a file that was moved.
             let reopen = || disk.open(path.as_ref(), OpenMode::Write);
             match written.upgrade().map_or_else(reopen, Ok) {
@@ -147,13 +158,13 @@ impl WalFile {
         match self.reset(io, bytes, salt) {
             Err(error) if is_no_space(&error) => {
                 tracing::warn!(%error, "no disk space for the write-ahead log");
-                (self.file, self.is_retired) = (None, true);
+                (self.file, self.needs_checkpoint) = (None, true);
                 disk::remove_if_there(disk, &self.path)?;
                 disk.sync_dir(disk::parent(&self.path)?)?;
             }
             reset => reset?,
         }
-        self.unsynced.clear();
+        self.unsynced_segments.clear();
         Ok(())
     }
 
@@ -169,7 +180,7 @@ impl WalFile {
         };
         file.write_all_at(&[&MAGIC, &salt.to_le_bytes()], 0)?;
         file.sync_data()?;
-        (self.salt, self.free, self.is_retired) = (salt, FIRST_FRAME..bytes, false);
+        (self.salt, self.free_range, self.needs_checkpoint) = (salt, FIRST_FRAME_POS..bytes, false);
         Ok(())
     }
 }

@@ -5,7 +5,7 @@
 //! take turns, so that a checkpoint delays no append.
 //!
 //! Invariant: **every write in the WAL may be repeated at any time.** Whoever truncates or recreates a segment calls
-//! [`Wal::release`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. Recovery
+//! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. Recovery
 //! detects the loss by the synced offset.
 
 mod file;
@@ -24,28 +24,28 @@ use crate::seams::Entropy;
 use file::{Frame, WalFile};
 
 /// The files' names in the state log's directory.
-pub(crate) const FILES: [&str; 2] = ["a.wal", "b.wal"];
+pub(crate) const FILE_NAMES: [&str; 2] = ["a.wal", "b.wal"];
 
 /// The WAL comes into use when this many Raft groups are syncing small writes at the same time.
-const CONTENDERS: usize = 3;
+const MIN_CONCURRENT_SYNCERS: usize = 3;
 /// The WAL goes out of use after this many consecutive syncs that served at most one Raft group.
-const LONE_SYNCS: u32 = 64;
+const MAX_UNSHARED_SYNCS: u32 = 64;
 /// No more writes are added to a frame once it has this size.
-const FRAME_BYTES: u64 = 1 << 20;
+const MAX_FRAME_BYTES: u64 = 1 << 20;
 
 /// A segment write that is done, but not synced.
-pub(crate) struct Write {
+pub(crate) struct UnsyncedWrite {
     pub group: u64,
     pub path: PathBuf,
     pub file: Weak<dyn DiskFile>,
     pub pos: u64,
     pub parts: Vec<Bytes>,
-    pub done: Box<dyn FnOnce(Outcome) + Send>,
+    pub done: Box<dyn FnOnce(WalOutcome) + Send>,
 }
 
-/// Whether the WAL made a [`Write`] durable.
+/// Whether the WAL made a [`UnsyncedWrite`] durable.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Outcome {
+pub(crate) enum WalOutcome {
     Durable,
     /// The WAL could not take the write, so the caller must sync the segment itself.
     Declined,
@@ -54,33 +54,33 @@ pub(crate) enum Outcome {
 }
 
 /// Does a Raft group's segment write. The WAL's job calls it just before a sync, so that it includes the latest appends.
-pub(crate) type Writer = Box<dyn FnOnce() -> Option<Write> + Send>;
+pub(crate) type SegmentWriteFn = Box<dyn FnOnce() -> Option<UnsyncedWrite> + Send>;
 
 /// A guard that a Raft group holds while it syncs small writes itself. The reference count measures contention.
-pub(crate) type Contender = Arc<()>;
+pub(crate) type SyncerGuard = Arc<()>;
 
 /// The node's write-ahead log, which lets small appends of many Raft groups share one sync.
 pub(crate) struct Wal {
     io: Io,
-    data: PathBuf,
-    enabled: OnceLock<Enabled>,
-    contenders: Contender,
-    queue: Mutex<Queue>,
+    data_dir: PathBuf,
+    settings: OnceLock<WalSettings>,
+    concurrent_syncers: SyncerGuard,
+    queue: Mutex<SyncQueue>,
     /// Locked during an append or a checkpoint.
     files: [Mutex<WalFile>; 2],
 }
 
-struct Enabled {
+struct WalSettings {
     file_bytes: u64,
     entropy: Arc<dyn Entropy>,
 }
 
 #[derive(Default)]
-struct Queue {
+struct SyncQueue {
     /// At most one for each Raft group.
-    writers: VecDeque<Writer>,
-    running: bool,
-    lone_syncs_left: u32,
+    pending_writes: VecDeque<SegmentWriteFn>,
+    job_running: bool,
+    unshared_syncs_until_bypass: u32,
     current_file: usize,
 }
 
@@ -89,75 +89,76 @@ impl Wal {
     pub(super) fn new(io: Io, dir: &Path) -> Arc<Self> {
         Arc::new(Self {
             io,
-            data: dir.parent().unwrap_or(dir).to_owned(),
-            enabled: OnceLock::new(),
-            contenders: Arc::default(),
+            data_dir: dir.parent().unwrap_or(dir).to_owned(),
+            settings: OnceLock::new(),
+            concurrent_syncers: Arc::default(),
             queue: Mutex::default(),
-            files: FILES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
+            files: FILE_NAMES.map(|name| Mutex::new(WalFile::new(dir.join(name)))),
         })
     }
 
     pub(super) fn enable(&self, bytes: u64, entropy: Arc<dyn Entropy>) {
-        let file_bytes = bytes / FILES.len() as u64;
-        if file_bytes >= file::MIN_BYTES {
-            self.enabled.get_or_init(|| Enabled {
+        let file_bytes = bytes / FILE_NAMES.len() as u64;
+        if file_bytes >= file::MIN_FILE_BYTES {
+            self.settings.get_or_init(|| WalSettings {
                 file_bytes,
                 entropy,
             });
         }
     }
 
-    pub fn contend(&self) -> Contender {
-        let contender = Arc::clone(&self.contenders);
-        if Arc::strong_count(&contender) > CONTENDERS && self.enabled.get().is_some() {
-            self.queue.lock().lone_syncs_left = LONE_SYNCS;
+    pub fn register_syncer(&self) -> SyncerGuard {
+        let contender = Arc::clone(&self.concurrent_syncers);
+        if Arc::strong_count(&contender) > MIN_CONCURRENT_SYNCERS && self.settings.get().is_some() {
+            self.queue.lock().unshared_syncs_until_bypass = MAX_UNSHARED_SYNCS;
         }
         contender
     }
 
     /// Whether small writes should go to [`Wal::submit`].
     pub fn is_in_use(&self) -> bool {
-        self.io.space.level() == SpaceLevel::Enough && self.queue.lock().lone_syncs_left > 0
+        self.io.space.level() == SpaceLevel::Enough
+            && self.queue.lock().unshared_syncs_until_bypass > 0
     }
 
     /// Queues `writer` for the next shared sync. The caller must hold no lock, because the job may run inline.
-    pub fn submit(self: &Arc<Self>, writer: Writer) {
+    pub fn submit(self: &Arc<Self>, writer: SegmentWriteFn) {
         let mut queue = self.queue.lock();
-        queue.writers.push_back(writer);
-        if !std::mem::replace(&mut queue.running, true) {
+        queue.pending_writes.push_back(writer);
+        if !std::mem::replace(&mut queue.job_running, true) {
             drop(queue);
             let wal = Arc::clone(self);
-            self.io.offload.run(Box::new(move || wal.work()));
+            self.io.offload.run(Box::new(move || wal.run_sync_job()));
         }
     }
 
     /// Checkpoints every WAL file that has writes of this Raft group, which must have none in flight. Blocks.
-    pub fn release(&self, group: u64) -> io::Result<()> {
+    pub fn checkpoint_group(&self, group: u64) -> io::Result<()> {
         self.files.iter().try_for_each(|file| {
             let file = file.lock();
-            match file.has(group) {
+            match file.has_writes_of(group) {
                 true => self.checkpoint(file),
                 false => Ok(()),
             }
         })
     }
 
-    fn settings(&self) -> &Enabled {
-        self.enabled.get().expect("only an enabled WAL is used")
+    fn settings(&self) -> &WalSettings {
+        self.settings.get().expect("only an enabled WAL is used")
     }
 
-    fn work(self: Arc<Self>) {
-        let limit = FRAME_BYTES.min(self.settings().file_bytes / 4);
-        let next = || self.queue.lock().writers.pop_front();
+    fn run_sync_job(self: Arc<Self>) {
+        let limit = MAX_FRAME_BYTES.min(self.settings().file_bytes / 4);
+        let next = || self.queue.lock().pending_writes.pop_front();
         loop {
             let (mut frame, mut writes) = (Frame::new(), Vec::new());
             while frame.len() < limit
                 && let Some(writer) = next()
             {
                 let Some(write) = writer() else { continue };
-                match frame.push(&self.data, &write) {
+                match frame.push(&self.data_dir, &write) {
                     Some(()) => writes.push(write),
-                    None => (write.done)(Outcome::Declined),
+                    None => (write.done)(WalOutcome::Declined),
                 }
             }
             let served = writes.len();
@@ -166,31 +167,33 @@ impl Wal {
                 writes.into_iter().for_each(|write| (write.done)(outcome));
             }
             let mut queue = self.queue.lock();
-            queue.lone_syncs_left = match served {
-                0 | 1 => queue.lone_syncs_left.saturating_sub(1),
-                _ => LONE_SYNCS,
+            queue.unshared_syncs_until_bypass = match served {
+                0 | 1 => queue.unshared_syncs_until_bypass.saturating_sub(1),
+                _ => MAX_UNSHARED_SYNCS,
             };
-            if queue.writers.is_empty() {
-                queue.running = false;
+            if queue.pending_writes.is_empty() {
+                queue.job_running = false;
                 return;
             }
         }
     }
 
-    fn append(self: &Arc<Self>, frame: &mut Frame, writes: &[Write]) -> Outcome {
+    fn append(self: &Arc<Self>, frame: &mut Frame, writes: &[UnsyncedWrite]) -> WalOutcome {
         let current = self.queue.lock().current_file;
         for index in [current, 1 - current] {
-            let Some(mut file) = self.files[index].try_lock().filter(|file| !file.is_retired)
+            let Some(mut file) = self.files[index]
+                .try_lock()
+                .filter(|file| !file.needs_checkpoint)
             else {
                 continue;
             };
             match file.append(frame, writes) {
                 Ok(true) => {
                     self.queue.lock().current_file = index;
-                    return Outcome::Durable;
+                    return WalOutcome::Durable;
                 }
                 Ok(false) => {
-                    file.is_retired = true;
+                    file.needs_checkpoint = true;
                     drop(file);
                     let wal = Arc::clone(self);
                     // A failure is reported to `Io::fatal`.
@@ -199,15 +202,15 @@ impl Wal {
                 }
                 Err(error) => {
                     self.fail(file, &error);
-                    return Outcome::Failed;
+                    return WalOutcome::Failed;
                 }
             }
         }
-        Outcome::Declined
+        WalOutcome::Declined
     }
 
     fn checkpoint(&self, mut file: MutexGuard<'_, WalFile>) -> io::Result<()> {
-        let Enabled {
+        let WalSettings {
             file_bytes,
             entropy,
         } = self.settings();
@@ -216,7 +219,7 @@ impl Wal {
     }
 
     fn fail(&self, mut file: MutexGuard<'_, WalFile>, error: &io::Error) {
-        (file.is_retired, file.has_failed) = (true, true);
+        (file.needs_checkpoint, file.has_failed) = (true, true);
         drop(file);
         if !self.io.has_failed() {
             self.io.fatal(None, &format!("write-ahead log: {error}"));

@@ -6,16 +6,16 @@ use std::path::{Component, Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::{FILES, file};
+use super::{FILE_NAMES, file};
 use crate::disk::{self, Disk, Io, OpenMode};
 
 /// The position and bytes of each write, by segment path.
-type Writes = BTreeMap<PathBuf, Vec<(u64, Bytes)>>;
+type WritesBySegment = BTreeMap<PathBuf, Vec<(u64, Bytes)>>;
 
 /// The writes to files that still exist. `dir` is the state log's directory.
-fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Writes> {
-    let (data, mut writes) = (disk::parent(dir)?, Writes::new());
-    for name in FILES {
+fn read(disk: &dyn Disk, dir: &Path) -> io::Result<WritesBySegment> {
+    let (data, mut writes) = (disk::parent(dir)?, WritesBySegment::new());
+    for name in FILE_NAMES {
         let bytes = disk::read_if_file(disk, &dir.join(name))?.unwrap_or_default();
         file::decode(bytes, |path, pos, bytes| {
             if Path::new(path)
@@ -51,7 +51,7 @@ pub(in crate::statelog) fn replay(io: &Io, dir: &Path) -> io::Result<()> {
     if !writes.is_empty() {
         tracing::info!(segments = writes.len(), "replayed the write-ahead log");
     }
-    for path in FILES.map(|name| dir.join(name)) {
+    for path in FILE_NAMES.map(|name| dir.join(name)) {
         // Empty the file durably first. A power loss could undo the unsynced removal, and old writes would be replayed after a
         // truncation.
         if disk.is_file(&path)? {

@@ -1,0 +1,120 @@
+//! Detects files that are removed, moved or replaced under a running node, before a restart would.
+//!
+//! | missing | action |
+//! |---|---|
+//! | the active segment | rewritten from the open file |
+//! | a sealed segment | marked as damaged, then fetched from another replica |
+//! | a copy of the state log | both copies are rewritten |
+//! | the identity, the formation record, the version mark | rewritten as last read |
+//! | the whole data directory | the process exits: the moved directory is consistent, and further writes would not be |
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::consensus::groups::Groups;
+use crate::datadir::FORMATION;
+use crate::disk::{Io, moved_away, offloaded, read_if_file};
+use crate::{identity, version_mark};
+
+/// How often to check that the data directory and the files in active use still exist.
+const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Sealed segments are checked only once in this many rounds.
+const SEALED_CHECK_EVERY_ROUNDS: u64 = 5;
+
+/// The last seen contents of the files that only start-up reads. The node never removes them, so a missing one is rewritten.
+#[derive(Default)]
+struct StartupFiles([Option<Bytes>; 3]);
+
+impl StartupFiles {
+    const FILE_NAMES: [&str; 3] = [identity::FILE_NAME, FORMATION, version_mark::FILE_NAME];
+
+    fn restore_missing(&mut self, io: &Io, data: &Path) {
+        for (name, held) in Self::FILE_NAMES.into_iter().zip(&mut self.0) {
+            let path = data.join(name);
+            let there = match read_if_file(io.disk.as_ref(), &path) {
+                Ok(there) => there,
+                // A read error does not prove that the file is gone.
+                Err(_) => continue,
+            };
+            if let (None, Some(bytes)) = (&there, &*held) {
+                tracing::error!(
+                    path = %path.display(),
+                    "the file was removed or moved and is being rewritten; leave the files of a running node alone"
+                );
+                if let Err(error) = io.replace_file(None, &path, &[bytes]) {
+                    tracing::warn!(path = %path.display(), %error, "could not rewrite the missing file");
+                }
+                continue;
+            }
+            *held = there;
+        }
+    }
+}
+
+impl Groups {
+    /// Checks periodically for removed or moved files and restores them. Runs until the node stops; spawn it once.
+    pub async fn watch_names(self: Arc<Self>) {
+        let mut small = self.restore_startup_files(StartupFiles::default()).await;
+        for look in 1_u64.. {
+            tokio::time::sleep(FILE_CHECK_INTERVAL).await;
+            let io = self.io().clone();
+            let has_lost_home = offloaded(self.io(), move || io.has_lost_home()).await;
+            if has_lost_home.unwrap_or(false) {
+                self.io().fatal(None, &moved_away(&self.data_dir));
+                return;
+            }
+            small = self.restore_startup_files(small).await;
+            self.check_log_files(look.is_multiple_of(SEALED_CHECK_EVERY_ROUNDS))
+                .await;
+        }
+    }
+
+    async fn restore_startup_files(&self, mut small: StartupFiles) -> StartupFiles {
+        let (io, data) = (self.io().clone(), self.data_dir.clone());
+        let kept = offloaded(self.io(), move || {
+            small.restore_missing(&io, &data);
+            small
+        });
+        kept.await.unwrap_or_default()
+    }
+
+    async fn check_log_files(&self, sealed_too: bool) {
+        let state = Arc::clone(&self.state_log);
+        let journals: Vec<_> = self.all().iter().map(|g| Arc::clone(g.journal())).collect();
+        let looked = offloaded(self.io(), move || {
+            state.keep_names();
+            let mut nameless = Vec::new();
+            for journal in journals {
+                let lost = journal.writes_without_name();
+                let vanished = match lost {
+                    // If the active segment was removed, sealed ones may have been too.
+                    Ok(lost) if lost || sealed_too => journal.mark_vanished(),
+                    _ => Ok(0),
+                };
+                if let Err(error) = vanished {
+                    tracing::warn!(group = journal.group(), %error, "the segments' files could not be listed");
+                }
+                match lost {
+                    Ok(true) => nameless.push(journal),
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(group = journal.group(), %error, "could not check the active segment's file");
+                    }
+                }
+            }
+            nameless
+        });
+        for journal in looked.await.unwrap_or_default() {
+            // This queues after writes that may be waiting for disk space. The timeout keeps it from delaying the other
+            // checks.
+            let named = tokio::time::timeout(FILE_CHECK_INTERVAL, journal.name_again());
+            if let Ok(Err(error)) = named.await {
+                // A failed write has ended the process, or the journal is closed.
+                tracing::debug!(group = journal.group(), %error, "could not restore the active segment's file");
+            }
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Frees space on a full disk by trimming what the leader has trimmed.
+//!
+//! A follower with a full disk accepts no batches, so it never reaches a trim entry that follows them in the log. It
+//! asks the leader for its start offset instead. The trim up to there is committed, so the follower may perform it
+//! early, as far as it has applied the log.
+//!
+//! A write that is blocked on disk space also blocks the trim or reset queued after it. Such a replica is reopened
+//! without those entries, which it never acknowledged.
+//!
+//! Logs of state machines are skipped: they are small, and snapshots compact them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::consensus::group::Group;
+use crate::consensus::groups::Groups;
+use crate::consensus::repair::sources::RepairReadMode;
+use crate::disk::offloaded;
+
+/// A trim is a few small writes. One that takes longer than this may be queued after a write that waits for disk space.
+const TRIM_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Group {
+    /// Whether this is a running follower on a full disk whose log a trim could shorten.
+    pub(super) fn trim_could_free_space(&self) -> bool {
+        self.is_out_of_space()
+            && !self.has_state_machine
+            && !self.is_leader()
+            && !self.has_stopped()
+    }
+}
+
+impl Groups {
+    /// Trims the log towards the leader's start offset. True if that made progress or should be retried at once.
+    pub(super) async fn free_space_by_trim(&self, group: &Arc<Group>) -> bool {
+        let journal = Arc::clone(group.journal());
+        let forgotten = offloaded(self.io(), move || journal.remove_trimmed_sidecars()).await;
+        if let Ok(Err(error)) = forgotten {
+            tracing::warn!(group = group.id(), %error, "could not free space on a full disk");
+        }
+        let Some(leader) = group.leader().filter(|leader| *leader != self.node_id) else {
+            return false;
+        };
+        // Read at `u64::MAX` to get only the leader's start offset, without batches.
+        let answer = self
+            .repair_sources(group)
+            .read(leader, u64::MAX, RepairReadMode::ConfirmLeader)
+            .await;
+        let Some(answer) = answer.ok().filter(|answer| answer.is_confirmed_leader) else {
+            return false;
+        };
+        let journal = group.journal();
+        if answer.start_offset <= journal.start_offset() {
+            return false;
+        }
+        if journal.is_waiting_for_disk_space() {
+            return self.reopen_dropping_blocked_writes(group).await;
+        }
+        let upto = answer.start_offset.min(group.commit_offset());
+        if upto <= journal.start_offset() {
+            return false;
+        }
+        match tokio::time::timeout(TRIM_TIMEOUT, journal.trim(upto)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => {
+                tracing::warn!(group = group.id(), %error, "a log on a full disk could not be trimmed");
+                return false;
+            }
+            // Probably queued after a write that waits for disk space. The next attempt detects that.
+            Err(_) => return true,
+        }
+        tracing::info!(
+            group = group.id(),
+            upto,
+            "the disk is full: trimming to the leader's start offset"
+        );
+        group.snapshot_task.wake();
+        true
+    }
+
+    /// Reopens the replica, dropping the writes that wait for disk space. True on success.
+    async fn reopen_dropping_blocked_writes(&self, group: &Arc<Group>) -> bool {
+        tracing::info!(
+            group = group.id(),
+            "the disk is full and its leader has trimmed the log: reopening the replica without its blocked writes"
+        );
+        match self.close_for_repair(group).await {
+            Ok(()) => true,
+            Err(reason) => {
+                tracing::warn!(group = group.id(), %reason, "a replica on a full disk did not open");
+                false
+            }
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! Log compaction: takes a snapshot when one is due, then purges the entries that it covers.
+//!
+//! One task per replica. It runs when a trim is applied or the state has grown, and once at start-up to finish
+//! interrupted work: a snapshot without its purge, or a purge without its record.
+//!
+//! openraft purges only up to the last snapshot that its core knows, so the task waits for that. [`super::machine`]
+//! decides how far to purge. openraft defers a purge while a lagging follower still needs the entries.
+
+use std::time::Duration;
+
+use openraft::errors::Fatal;
+use tokio::task::JoinHandle;
+
+use super::group::GroupRaft;
+use super::machine::GroupMachine;
+use super::snapshot::SnapshotPosition;
+use super::types::{TypeConfig, log_id};
+
+/// How long to wait for a snapshot to be built, and then for openraft's core to report it.
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
+/// The most snapshots in one run. More than one is needed only if the log grows as fast as they are written.
+const SNAPSHOTS_PER_RUN: usize = 4;
+
+/// The handle of a replica's snapshot task. Dropping it aborts the task.
+pub(super) struct SnapshotTaskHandle {
+    task: JoinHandle<()>,
+    machine: GroupMachine,
+}
+
+impl SnapshotTaskHandle {
+    /// Wakes the task, for example after the start offset has advanced.
+    pub(super) fn wake(&self) {
+        self.machine.wake_snapshot_task();
+    }
+}
+
+impl Drop for SnapshotTaskHandle {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+/// Spawns the snapshot task, which runs once immediately.
+pub(super) fn spawn(raft: GroupRaft, machine: GroupMachine) -> SnapshotTaskHandle {
+    machine.wake_snapshot_task();
+    let keeper = SnapshotTask {
+        raft,
+        machine: machine.clone(),
+    };
+    SnapshotTaskHandle {
+        task: tokio::spawn(keeper.run()),
+        machine,
+    }
+}
+
+struct SnapshotTask {
+    raft: GroupRaft,
+    machine: GroupMachine,
+}
+
+impl SnapshotTask {
+    /// Runs until openraft's core stops.
+    async fn run(self) {
+        loop {
+            self.machine.wait_for_snapshot_wake().await;
+            if self.snapshot_and_purge().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn snapshot_and_purge(&self) -> Result<(), Fatal<TypeConfig>> {
+        for _ in 0..SNAPSHOTS_PER_RUN {
+            if !self.machine.wants_snapshot() {
+                break;
+            }
+            let mut built = self.machine.watch_newest_snapshot();
+            built.mark_unchanged();
+            self.raft.trigger().snapshot().await?;
+            // openraft ignores the trigger while another snapshot is being built. The next iteration then triggers again.
+            let _ = tokio::time::timeout(SNAPSHOT_TIMEOUT, built.changed()).await;
+        }
+        match self.machine.purge_target() {
+            Some(target) => self.purge(target).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn purge(&self, target: SnapshotPosition) -> Result<(), Fatal<TypeConfig>> {
+        let journal = self.machine.journal();
+        if journal.purged().is_some_and(|purged| purged >= target.pos) {
+            return Ok(());
+        }
+        let wanted = Some(log_id(target.pos));
+        let known = self.raft.wait(Some(SNAPSHOT_TIMEOUT));
+        let known = known.metrics(|m| m.snapshot >= wanted, "the core knows the snapshot");
+        if known.await.is_err() {
+            // The next run tries again, or ends the task if the core has stopped.
+            return Ok(());
+        }
+        if self.machine.has_state_machine() && journal.trim(target.next_offset).await.is_err() {
+            // The journal has already reported its failure.
+            return Ok(());
+        }
+        self.raft.trigger().purge_log(target.pos.index).await
+    }
+}

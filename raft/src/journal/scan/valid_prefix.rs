@@ -1,0 +1,257 @@
+//! The valid prefix of a segment: where it ends, its sparse index, and what comes after it.
+
+use std::io;
+
+use bytes::Bytes;
+use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch, whole_frames};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::disk::{DiskFile, ReadAheadBuffer};
+use crate::journal::integrity::damage::{BadRange, DamageKind};
+use crate::journal::position_resolver::batch_index_at;
+use crate::journal::scan::reader::SegmentReader;
+use crate::journal::segment::{IndexEntry, Segment, SegmentName, index_push};
+use crate::statelog::{GroupState, Marks};
+
+/// How thoroughly a scan verifies batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScanDepth {
+    /// Only headers, and that offsets and timestamps are continuous. Enough to index a file that was synced.
+    Headers,
+    /// All checksums too, for data that may be torn or corrupt.
+    Full,
+}
+
+/// A segment's valid prefix, and what follows it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ValidPrefix {
+    /// The length of the valid prefix in bytes.
+    pub end_byte: u64,
+    /// The offset after the last valid batch.
+    pub next_offset: u64,
+    /// The last valid batch.
+    pub last: Option<IndexEntry>,
+    /// The sparse index of the valid batches.
+    pub index: Vec<IndexEntry>,
+    /// Timestamp of the first batch.
+    pub first_timestamp_us: Option<u64>,
+    /// Why the bytes after the valid prefix are invalid; `None` if there are none, or only zeros.
+    pub invalid_reason: Option<String>,
+    /// Whether the invalid batch was written in full and corrupted later; see [`is_corrupted_after_write`]. Set only by [`ScanDepth::Full`].
+    pub corrupted_after_write: bool,
+    /// Whether any valid batch is from an idempotent producer. Set only by [`ScanDepth::Full`].
+    pub has_idempotent_batch: bool,
+    /// Whether a different batch is in the place of the last synced one. Set only by [`walk_log`].
+    pub foreign: bool,
+    /// How many valid batches there are.
+    pub batches: u64,
+    /// XXH3-64 of the valid batches. Computed only by [`ScanDepth::Full`].
+    pub xxh3: u64,
+    pub file_len: u64,
+}
+
+impl ValidPrefix {
+    /// The range from the end of the valid prefix to `to_offset`.
+    pub fn bad_range(&self, segment: &Segment, to_offset: u64) -> BadRange {
+        let (kind, found) = match &self.invalid_reason {
+            Some(found) => (DamageKind::Bytes, found.clone()),
+            None => (DamageKind::Missing, "the batches end".to_owned()),
+        };
+        BadRange {
+            from_byte: self.end_byte,
+            from_offset: self.next_offset,
+            ..BadRange::from_segment_start(
+                segment.path(),
+                segment.name.base_offset..to_offset,
+                kind,
+                found,
+            )
+        }
+    }
+}
+
+/// Scans a segment up to the first invalid batch. `index_of` gets each batch's lowest possible Raft index and its header, and
+/// returns the actual index, or an error that ends the scan.
+pub fn walk_segment(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    check: ScanDepth,
+    mut index_of: impl FnMut(u64, &BatchHeader) -> Result<u64, String>,
+) -> io::Result<ValidPrefix> {
+    let mut reader = SegmentReader::new(file, Some(name), Some(group))?;
+    let (mut hash, file_len) = (Xxh3::new(), reader.file_len());
+    let mut walked = ValidPrefix {
+        next_offset: name.base_offset,
+        file_len,
+        ..ValidPrefix::default()
+    };
+    walked.invalid_reason = loop {
+        let next = match check {
+            ScanDepth::Headers => reader.next_header()?,
+            ScanDepth::Full => reader.next_batch()?.map(|batch| {
+                walked.has_idempotent_batch |= batch.producer().is_some();
+                hash.update(batch.parts().0);
+                hash.update(batch.parts().1);
+                *batch.header()
+            }),
+        };
+        let header = match next {
+            Ok(header) => header,
+            Err(_) if reader.window.is_zero(walked.end_byte, file_len)? => break None,
+            Err(found) => {
+                walked.corrupted_after_write = check == ScanDepth::Full
+                    && is_corrupted_after_write(&mut reader.window, group, file_len, &walked)?;
+                break Some(found);
+            }
+        };
+        let from = walked.last.map_or(name.first_index, |last| last.index + 1);
+        match index_of(from, &header) {
+            Ok(index) => extend_prefix(&mut walked, index, &header),
+            Err(found) => break Some(found),
+        }
+    };
+    walked.xxh3 = hash.digest();
+    Ok(walked)
+}
+
+/// Walks a segment and compares it with the state log: its control entries, and its hash of the last synced batch. The active
+/// segment has no digest, so only that hash distinguishes it from an older copy or another log's segment.
+pub fn walk_log(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    kept: &GroupState,
+    check: ScanDepth,
+) -> io::Result<ValidPrefix> {
+    let (synced, mut foreign) = (kept.marks.synced_offset, false);
+    let walked = walk_segment(file, group, name, check, |from, header| {
+        if header.base_offset < synced && header.next_offset() >= Some(synced) {
+            let found = hash_of_header(&header.encode());
+            foreign = kept.marks.last_header.is_some_and(|hash| hash != found);
+        }
+        batch_index_at(&kept.controls, from, header.base_offset)
+    })?;
+    Ok(ValidPrefix { foreign, ..walked })
+}
+
+/// Walks the headers of the batches that begin below `offset`: finds the byte and the index at which to truncate.
+pub fn walk_below(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    kept: &GroupState,
+    offset: u64,
+) -> io::Result<ValidPrefix> {
+    walk_segment(file, group, name, ScanDepth::Headers, |from, header| {
+        if header.base_offset >= offset {
+            return Err("after the truncation point".to_owned());
+        }
+        batch_index_at(&kept.controls, from, header.base_offset)
+    })
+}
+
+/// Computes [`ValidPrefix::foreign`] from the hash of the last synced batch alone, ignoring control entries.
+pub fn is_foreign(
+    file: &dyn DiskFile,
+    group: u64,
+    name: SegmentName,
+    marks: Marks,
+) -> io::Result<bool> {
+    let kept = GroupState {
+        marks,
+        ..GroupState::default()
+    };
+    // In full: a batch whose header was changed is corrupt, not foreign.
+    Ok(marks.last_header.is_some() && walk_log(file, group, name, &kept, ScanDepth::Full)?.foreign)
+}
+
+fn extend_prefix(walked: &mut ValidPrefix, index: u64, header: &BatchHeader) {
+    let spot = IndexEntry {
+        index,
+        offset: header.base_offset,
+        pos: walked.end_byte,
+        timestamp_us: header.base_timestamp,
+    };
+    index_push(&mut walked.index, spot);
+    walked.first_timestamp_us.get_or_insert(spot.timestamp_us);
+    walked.end_byte += header.batch_length;
+    walked.next_offset = header.next_offset().unwrap_or(u64::MAX);
+    walked.last = Some(spot);
+    walked.batches += 1;
+}
+
+/// The hash by which the state log identifies the last synced batch. The header is enough, since its checksum covers the
+/// frames.
+pub fn hash_of_header(header: &[u8]) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&header[..HEADER_LEN.min(header.len())])
+}
+
+/// The smallest unit that a disk writes atomically, in bytes. Larger sector sizes are multiples of it.
+const SECTOR_BYTES: u64 = 512;
+
+/// The length of a batch header's fields. The rest of the header is zeros.
+const HEADER_FIELDS_LEN: u64 = 52;
+
+/// A batch that ends in this many zeros counts as unfinished even if they fill no sector: not every file system tears writes at
+/// sector boundaries.
+const TORN_WRITE_TRAILING_ZEROS: usize = 16;
+
+/// Whether the invalid bytes after the valid prefix are corruption, which may have hit an acknowledged batch, and not a torn
+/// write.
+///
+/// A batch's space holds zeros until it is written. A power loss leaves each sector either old or new, and a killed process
+/// leaves whole pages. So the bytes are corruption if:
+/// * every sector of the batch, and its end, has a nonzero byte; or
+/// * all the frames that the header counts are intact, whatever length it states; or
+/// * they begin with neither zeros nor a batch of this log.
+///
+/// A corrupt batch that contains runs of zeros may be mistaken for a torn write, but never the reverse.
+fn is_corrupted_after_write(
+    window: &mut ReadAheadBuffer<'_>,
+    group: u64,
+    file_len: u64,
+    walked: &ValidPrefix,
+) -> io::Result<bool> {
+    let pos = walked.end_byte;
+    let front = window.get(pos, HEADER_LEN, HEADER_LEN)?;
+    let Ok(header) = BatchHeader::decode(front) else {
+        return Ok(false);
+    };
+    // If either field matches, this was a batch of this log at this position.
+    let is_own = header.partition_id == group || header.base_offset == walked.next_offset;
+    let (len, has_length) = match BatchHeader::decode_checked(front) {
+        Ok(header) => (header.batch_length.min(file_len - pos), true),
+        Err(_) => (HEADER_FIELDS_LEN, false),
+    };
+    let bytes = window.get(pos, usize::try_from(len).map_err(io::Error::other)?, 0)?;
+    // An intact batch in the wrong place is an old one or another partition's, and does not count as corruption.
+    let is_whole = StampedBatch::verify(Bytes::copy_from_slice(bytes), header.partition_id).is_ok();
+    if has_length && is_own && !is_whole {
+        let blob = bytes.get(HEADER_LEN..).unwrap_or_default();
+        if whole_frames(blob, header.message_count).is_some() {
+            // All frames are intact, so this is corruption unless the header's first sector was never written. Its zeros would
+            // pass `is_own` for group 0 or offset 0.
+            let in_first_sector = HEADER_FIELDS_LEN.min(SECTOR_BYTES - pos % SECTOR_BYTES) as usize;
+            return Ok(bytes[..in_first_sector].iter().any(|byte| *byte != 0));
+        }
+        if header.batch_length > file_len - pos {
+            return Ok(false);
+        }
+    }
+    let bytes = match is_own {
+        true => bytes,
+        false => &bytes[..bytes.len().min(HEADER_FIELDS_LEN as usize)],
+    };
+    let end = &bytes[bytes.len().saturating_sub(TORN_WRITE_TRAILING_ZEROS)..];
+    let has_end = end.iter().any(|byte| *byte != 0);
+    Ok(!is_whole && has_end && no_sector_is_zero(bytes, pos))
+}
+
+/// Whether no sector of these bytes, which lie at `pos` of their file, is all zeros.
+fn no_sector_is_zero(bytes: &[u8], pos: u64) -> bool {
+    let first = usize::try_from(SECTOR_BYTES - pos % SECTOR_BYTES).unwrap_or(0);
+    let (first, others) = bytes.split_at(first.min(bytes.len()));
+    let mut sectors = std::iter::once(first).chain(others.chunks(SECTOR_BYTES as usize));
+    sectors.all(|sector| sector.iter().any(|byte| *byte != 0))
+}

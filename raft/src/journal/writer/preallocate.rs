@@ -1,0 +1,97 @@
+//! Preallocates the active segment with zeros, so that the sync of a small append changes no metadata.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{Journal, Segment};
+use crate::disk::{DiskFile, OpenMode, SpaceLevel, is_no_space};
+
+/// Preallocate only while group commits average less than this. For larger ones the metadata sync is relatively cheap, and
+/// writing every byte twice would cost more than it saves.
+const PREALLOCATE_BELOW_COMMIT_BYTES: u64 = 256 << 10;
+
+/// One preallocation covers this many average group commits, rounded up to [`PREALLOCATION_UNIT_BYTES`]. An append may have to wait for the
+/// zeros' sync, so it is kept small.
+const PREALLOCATED_COMMITS: u64 = 32;
+const PREALLOCATION_UNIT_BYTES: u64 = 64 << 10;
+
+/// Zeros are written in pieces of this size, so that the writer waits for one piece at most.
+const ZERO_CHUNK_BYTES: usize = 128 << 10;
+
+static ZEROS: [u8; ZERO_CHUNK_BYTES] = [0; ZERO_CHUNK_BYTES];
+
+impl Journal {
+    /// Starts a preallocation job if at most half a step of zeros is left after the last batch.
+    pub(super) fn preallocate_if_needed(self: &Arc<Self>, segment: &Arc<Segment>) {
+        let group_bytes = self.inner.lock().write_queue.avg_group_commit_bytes;
+        if group_bytes >= PREALLOCATE_BELOW_COMMIT_BYTES {
+            return;
+        }
+        let step = (group_bytes * PREALLOCATED_COMMITS)
+            .next_multiple_of(PREALLOCATION_UNIT_BYTES)
+            .min(self.cfg.zero_step_bytes);
+        let segment_bytes = self.roll_settings().segment_bytes;
+        {
+            let mut extent = segment.preallocation.lock();
+            let left = extent.zeroed_end.saturating_sub(extent.claimed_end);
+            let busy = extent.job_running || extent.stopped;
+            // When disk space is low, leave it for data.
+            let short = self.io.space.level() != SpaceLevel::Enough;
+            let complete = extent.zeroed_end.max(extent.claimed_end) >= segment_bytes;
+            if step == 0 || busy || short || left > step / 2 || complete {
+                return;
+            }
+            extent.job_running = true;
+        }
+        let (journal, segment) = (Arc::clone(self), Arc::clone(segment));
+        self.io
+            .offload
+            .run(Box::new(move || journal.write_zeros(&segment, step)));
+    }
+
+    fn write_zeros(self: &Arc<Self>, segment: &Segment, step: u64) {
+        let from = {
+            let extent = segment.preallocation.lock();
+            extent.zeroed_end.max(extent.claimed_end)
+        };
+        let to = (from + step).min(self.roll_settings().segment_bytes.max(from));
+        // Use a separate handle. The kernel reports a failed write once per handle, and the writer's sync must see it too.
+        let Ok(file) = self.io.disk.open(&segment.path(), OpenMode::Write) else {
+            // Trimmed or dropped meanwhile.
+            segment.preallocation.lock().stop();
+            return;
+        };
+        match zero_range(file.as_ref(), segment, from, to) {
+            Ok(()) => {
+                let mut extent = segment.preallocation.lock();
+                extent.job_running = false;
+                extent.zeroed_end = extent.zeroed_end.max(to);
+            }
+            Err(error) => {
+                segment.preallocation.lock().stop();
+                if is_no_space(&error) {
+                    tracing::warn!(%error, "no disk space to preallocate the active segment");
+                } else {
+                    self.fail(&error.to_string(), Vec::new());
+                }
+            }
+        }
+    }
+}
+
+/// Writes zeros into a range, but never where the writer has claimed space.
+fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io::Result<()> {
+    let mut at = from;
+    while at < to {
+        let extent = segment.preallocation.lock();
+        if extent.stopped {
+            return Ok(());
+        }
+        at = at.max(extent.claimed_end);
+        let len = ZERO_CHUNK_BYTES
+            .min(usize::try_from(to.saturating_sub(at)).unwrap_or(ZERO_CHUNK_BYTES));
+        file.write_all_at(&[&ZEROS[..len]], at)?;
+        at += len as u64;
+    }
+    file.sync_data()
+}

@@ -1,0 +1,84 @@
+//! Small writes that are synced together with those of other journals, by the node's write-ahead log.
+//!
+//! For one group of writes, the write-ahead log's job replaces the journal's own writer job, so the queue's order is kept.
+
+use std::io;
+use std::sync::Arc;
+
+use super::{GroupCommit, Journal, JournalState, Work};
+use crate::statelog::wal::{UnsyncedWrite, WalOutcome};
+
+/// Above this, writing the bytes twice costs more than a sync.
+const MAX_WAL_WRITE_BYTES: u64 = 32 << 10;
+
+impl JournalState {
+    pub(super) fn has_small_write_next(&self) -> bool {
+        let queue = &self.write_queue;
+        queue.step_awaiting_space.is_none()
+            && queue.unsynced_bytes <= MAX_WAL_WRITE_BYTES
+            && matches!(queue.work.front(), Some(Work::Write { .. }))
+    }
+
+    fn next_small_group_commit(&mut self) -> Option<GroupCommit> {
+        let Work::Write {
+            segment,
+            pos,
+            batch,
+        } = self
+            .write_queue
+            .work
+            .pop_front_if(|work| matches!(work, Work::Write { .. }))?
+        else {
+            return None;
+        };
+        Some(self.collect_group_commit(segment, pos, batch, MAX_WAL_WRITE_BYTES))
+    }
+}
+
+impl Journal {
+    /// Hands the writer job to the write-ahead log if that is in use and the next step is a small write. Returns whether it
+    /// did.
+    pub(super) fn submit_to_wal(self: &Arc<Self>) -> bool {
+        let shares = self.state_log.wal.is_in_use() && self.inner.lock().has_small_write_next();
+        if shares {
+            let journal = Arc::clone(self);
+            self.state_log
+                .wal
+                .submit(Box::new(move || journal.write_unsynced()));
+        }
+        shares
+    }
+
+    fn write_unsynced(self: Arc<Self>) -> Option<UnsyncedWrite> {
+        let Some(run) = self.inner.lock().next_small_group_commit() else {
+            self.resume_writer();
+            return None;
+        };
+        let (run, file) = self.write(run)?;
+        let parts = run
+            .batches
+            .iter()
+            .flat_map(|batch| <[_; 2]>::from(batch.parts()));
+        Some(UnsyncedWrite {
+            group: self.group,
+            path: run.segment.path(),
+            file: Arc::downgrade(&file),
+            pos: run.pos,
+            parts: parts.cloned().collect(),
+            done: Box::new(move |outcome| {
+                let synced = match outcome {
+                    WalOutcome::Durable => Ok(()),
+                    WalOutcome::Failed => Err(io::Error::other("the write-ahead log has failed")),
+                    WalOutcome::Declined => {
+                        return Arc::clone(&self.io.offload).run(Box::new(move || {
+                            self.handle_sync_result(run, file.sync_data());
+                            self.run_writer();
+                        }));
+                    }
+                };
+                self.handle_sync_result(run, synced);
+                self.resume_writer();
+            }),
+        })
+    }
+}

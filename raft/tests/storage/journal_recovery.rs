@@ -6,7 +6,9 @@ use crate::journal_support::*;
 use imprint_proto::batch::split_batches;
 use imprint_raft::disk::sim::{Call, Loss, SimDisk};
 use imprint_raft::disk::{Disk, OpenMode};
-use imprint_raft::journal::{BadRange, Journal, JournalConfig, OpenError, StateLog};
+use imprint_raft::journal::{
+    BadRange, ControlKind, Journal, JournalConfig, NewEntry, OpenError, StateLog,
+};
 
 /// Nine batches behind a blank, in several segments; marks only as far as control entries make them.
 fn filled(disk: &SimDisk) -> Storage {
@@ -466,4 +468,18 @@ fn q_segments_of_an_unknown_group_are_no_log() {
         files + 2,
         "only the other state log came"
     );
+}
+
+#[test]
+fn ao_a_committed_trim_raises_the_log_start_offset() {
+    let disk = SimDisk::new();
+    let storage = filled_one(&disk);
+    let (pos, kind) = (at(1, 10), ControlKind::Trim { upto: 6 });
+    append_ok(&storage.journal, vec![NewEntry::Control { pos, kind }]);
+    let storage = reopen(&disk, storage).unwrap();
+    assert_eq!(storage.journal.start_offset(), 0, "not committed yet");
+    storage.journal.note_committed(pos);
+    storage.state.flush_lazy();
+    let storage = reopen(&disk, storage).unwrap();
+    assert_eq!(storage.journal.start_offset(), 6);
 }

@@ -33,6 +33,8 @@ fn every_row_of_the_table_has_a_test_of_its_letter() {
         .collect();
     let without: Vec<_> = rows.iter().filter(|row| !named.contains(*row)).collect();
     assert!(rows.len() >= 39, "{rows:?}");
+    let distinct: BTreeSet<_> = rows.iter().collect();
+    assert_eq!(distinct.len(), rows.len(), "a letter is repeated: {rows:?}");
     assert!(without.is_empty(), "rows without a test: {without:?}");
 }
 

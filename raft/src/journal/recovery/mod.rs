@@ -28,7 +28,6 @@
 //! | n | the recorded commit position is after the last entry | lowered to the last entry |
 //! | o | files that are not segments | left alone |
 //! | p | segments that are both trimmed and purged | their deletion is finished |
-//! | r | a committed trim entry above the log start offset | the log start offset rises to it, durably |
 //! | q | segments of a Raft group that is not in the state log | inconsistent: they are unusable without votes and control entries |
 //! | r | zeros where the last batches were, `E >= S` | good: the log ends where they begin |
 //! | s | a corrupt range, then valid batches up to `S` or beyond | corrupt, as d; a rescue fetches that range and keeps the rest |
@@ -53,6 +52,7 @@
 //! | al | `B`, `E >= S`, but `B` was written in full and changed later, or can't result from an unfinished write | as d: it may have been acknowledged before the synced offset was recorded |
 //! | am | a foreign file has a segment's name: renamed, copied, empty inside another segment's range, put back after the log's end, another log's, a directory, a dangling link | quarantined, if names or digests reveal it or the journal doesn't open with it; the other rows then apply to any missing data |
 //! | an | the active segment is valid but has another batch in place of the last synced one: an older copy, or another log's | quarantined, as am; its offsets are then missing, and are fetched |
+//! | ao | a committed trim entry above the log start offset | the log start offset rises to it, durably |
 //!
 //! [`verdict`] decides the rows about the active segment, for `log check` too.
 //!

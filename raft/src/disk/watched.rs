@@ -305,6 +305,10 @@ impl Disk for WatchedDisk {
         self.inner.lock(path)
     }
 
+    fn lock_to_read(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {
+        self.inner.lock_to_read(path)
+    }
+
     fn space(&self, path: &Path) -> io::Result<Space> {
         self.inner.space(path)
     }
@@ -433,6 +437,17 @@ mod tests {
         let disk = WatchedDisk::over(Arc::new(sim.clone()), Arc::clone(&clock) as _);
         disk.create_dir_all(Path::new("/d")).expect("made");
         (sim, disk, clock)
+    }
+
+    #[test]
+    fn a_lock_to_read_writes_nothing() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("lock");
+        let disk = WatchedDisk::over(Arc::new(RealDisk), Arc::new(SystemClock));
+        assert!(disk.lock_to_read(&path).is_err(), "the file is not created");
+        disk.open(&path, OpenMode::CreateNew).expect("made");
+        let _lock = disk.lock_to_read(&path).expect("not locked yet");
+        assert_eq!(disk.file_len(&path).expect("readable"), 0);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! The producer: batches messages and stores each once. [`Producer`] documents the guarantees.
 //!
 //! ```text
-//! send ─▶ accumulator (one per partition): open batch ─▶ full ones ─▶ courier: flight, stream ─▶ leader
-//!  ▲                                                              │
-//!  └────────────── ack (one per batch, read by its messages) ◀────┘
+//! send ─▶ accumulator (one per partition): open batch ─▶ ready batches ─▶ sender: in flight, stream ─▶ leader
+//!  ▲                                                                                                    │
+//!  └────────────── ack (one per batch, read by its messages) ◀──────────────────────────────────────────┘
 //! ```
 //!
 //! * `router`: chooses a message's accumulator, and replaces all accumulators when the topic is re-created.

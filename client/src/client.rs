@@ -274,6 +274,7 @@ impl Client {
             linearizable: options.linearizable,
             at_node: options.at_node,
             isolation: self.isolation.into(),
+            packed: false,
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

@@ -123,6 +123,7 @@ impl Client {
             max_bytes: options.max_bytes,
             at_node: options.at_node,
             isolation: self.isolation.into(),
+            packed: false,
             idle_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX).max(1),
         };
         let plan = Plan {

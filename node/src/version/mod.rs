@@ -89,6 +89,8 @@ pub(crate) const EPOCH_BASES: &str = "epoch-bases";
 pub(crate) const RESTORE: &str = "restore";
 /// Larger limits on producers, transactional ids and consumer groups, each set by an entry in the log that it applies to.
 pub(crate) const CAPACITY: &str = "capacity";
+/// One frame may stand for a span of offsets, and hold their records compressed.
+pub(crate) const PACKED_BATCHES: &str = "packed-batches";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -175,6 +177,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "larger, configurable limits on producers, transactional ids and consumer groups",
+    },
+    Feature {
+        name: PACKED_BATCHES,
+        since: 4,
+        always: true,
+        about: "a compressed batch is replicated, stored and fetched compressed",
     },
 ];
 

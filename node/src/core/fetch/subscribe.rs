@@ -56,6 +56,7 @@ impl Fetch {
             linearizable: false,
             at_node: request.at_node,
             isolation: request.isolation,
+            packed: request.packed,
         };
         loop {
             let slot = answers.slot().await?;

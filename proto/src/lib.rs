@@ -2,7 +2,7 @@
 //!
 //! * [`batch`]: the one layout messages travel and rest in, from the producer's builder through
 //!   admission and stamping to the follower's check.
-//! * [`envelope`] and [`frame`]: what nodes say to each other, and how it is framed on a connection.
+//! * [`envelope`](mod@envelope) and [`frame`]: what nodes say to each other, and how it is framed on a connection.
 //! * [`kafka`]: Kafka's requests and record batches.
 //! * [`v1`]: the generated gRPC contract with clients and operators.
 //! * [`ids`] and [`limits`]: the positions and the bounds that all of the above share.

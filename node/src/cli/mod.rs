@@ -2,7 +2,7 @@
 //!
 //! * stdout is data, stderr is diagnostics. Nothing but what was asked for goes to stdout, and nothing that
 //!   moves goes to a stderr that is not a terminal.
-//! * The exit status says what happened ([`exit::ExitStatus`]); an error is one line with the stable
+//! * The exit status says what happened (`exit::ExitStatus`); an error is one line with the stable
 //!   reason, followed by a hint where there is one.
 //! * A reader that goes away (`| head`) ends a command quietly.
 //!

@@ -24,7 +24,7 @@
 //! | a seed has another seed list, or two seeds have one node id | waits and reports the conflict |
 //! | a seed is unreachable or does not resolve | waits: bootstrap needs every seed once |
 //!
-//! Members and their volumes change in the record as the controller decides: see [`members`]. This module knows
+//! Members and their volumes change in the record as the controller decides: see `members`. This module knows
 //! nothing else of the controller's state.
 
 mod answers;

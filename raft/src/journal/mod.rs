@@ -3,7 +3,7 @@
 //! One task appends. It assigns indexes, offsets and timestamps under a short lock, and the entries are readable from memory at
 //! once. One job at a time per journal, run through [`crate::disk::Offload`], writes what is queued, syncs once and calls back.
 //! Appends that arrive meanwhile share the next sync (group commit). Small appends of several journals share one too; see
-//! [`crate::statelog::wal`].
+//! `statelog::wal`.
 //!
 //! Writes reach the disk in this order, each step synced before the next:
 //! 1. the data before a control entry, the control entry, the data after it;

@@ -1,0 +1,60 @@
+//! Prints a crate's public items, one per line. The argument is the crate's rustdoc JSON.
+//!
+//! Blanket, auto-trait and derived impls are left out. A re-exported module or type has a line for each path, and its members are
+//! listed under the first.
+
+use public_api::{Builder, PublicItem, tokens::Token};
+use std::{collections::HashSet, error::Error};
+
+fn main() -> Result<(), Box<dyn Error>> {
+    let json = std::env::args()
+        .nth(1)
+        .ok_or("usage: list-public-api FILE")?;
+    let api = Builder::from_rustdoc_json(json)
+        .omit_blanket_impls(true)
+        .omit_auto_trait_impls(true)
+        .omit_auto_derived_impls(true)
+        .build()?;
+    let mut trait_impls = HashSet::new();
+    let mut listed = HashSet::new();
+    for item in api.items() {
+        let has = |token: Token| item.tokens().any(|other| *other == token);
+        let is_impl = item.tokens().take(3).any(|token| token.text() == "impl");
+        let is_trait_impl = is_impl && has(Token::Keyword("for".into()));
+        if is_trait_impl {
+            trait_impls.insert(item.id());
+        }
+        // A trait fixes the signatures of its methods, and the methods of a plain impl name their type.
+        let is_implied = if is_impl {
+            !is_trait_impl && !has(Token::Symbol("<".into()))
+        } else {
+            has(Token::Kind("fn".into()))
+                && item.parent_id().is_some_and(|id| trait_impls.contains(&id))
+        };
+        let name = render(item, 0);
+        if !is_implied && listed.insert((item.parent_id(), item.id(), name)) {
+            println!("{}", render(item, usize::from(!is_impl)));
+        }
+    }
+    Ok(())
+}
+
+/// Keeps the first `full_paths` paths. The others lose their modules if they lead into Imprint, `core` or `alloc`, so that moving a type
+/// does not change every signature that uses it.
+fn render(item: &PublicItem, full_paths: usize) -> String {
+    let tokens: Vec<&str> = item.tokens().map(Token::text).collect();
+    let mut line = String::new();
+    let mut paths = 0;
+    for path in tokens.chunk_by(|a, b| *a == "::" || *b == "::") {
+        let mut shown = path;
+        if let [root, "::", rest @ ..] = path
+            && (root.starts_with("imprint_") || ["core", "alloc"].contains(root))
+        {
+            paths += 1;
+            let last = &path[path.len() - 1..];
+            shown = if paths <= full_paths { rest } else { last };
+        }
+        line.extend(shown.iter().copied());
+    }
+    line
+}

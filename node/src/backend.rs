@@ -14,6 +14,7 @@ use imprint_proto::{
     ids::{GroupId, NodeId, ReplicaId},
     v1::AbortedTransaction,
 };
+use imprint_raft::consensus::Machine;
 pub use imprint_raft::consensus::ReplicationProgress;
 pub use imprint_raft::journal::ProducerRefusal;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -336,7 +337,7 @@ pub struct OpenReplica {
 pub enum LogState {
     /// Nothing: they are messages.
     Messages,
-    /// They change the state of consumer groups or of transactions, whose snapshots keep the log short.
+    /// They are the commands of an internal topic's state machine, whose snapshots keep the log short.
     Groups,
 }
 
@@ -359,6 +360,22 @@ pub trait Replicas: Send + Sync {
     /// Opens a replica of a Raft group that exists, so it never initializes one.
     async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
         self.open(replica).await
+    }
+    /// As [`Replicas::open`], with the replica's state machine. By default the implementation makes its own.
+    async fn open_with(
+        &self,
+        replica: OpenReplica,
+        _machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError> {
+        self.open(replica).await
+    }
+    /// The same for [`Replicas::join`].
+    async fn join_with(
+        &self,
+        replica: OpenReplica,
+        _machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError> {
+        self.join(replica).await
     }
     /// Declares that the log of the replica about to be opened begins at `offset`, as a restored partition's may.
     fn set_first_offset(&self, _group: GroupId, _offset: u64) {}

@@ -33,6 +33,7 @@ pub mod node;
 mod panic_exit;
 pub mod permits;
 mod private_file;
+mod replicated;
 pub mod request;
 mod request_context;
 pub mod retention;

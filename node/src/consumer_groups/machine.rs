@@ -1,26 +1,35 @@
-//! The Raft state machine of consumer groups, and the coordinator's in-memory state.
+//! Makes the state of consumer groups a replicated state machine. The public types here are views of the host's.
 
 use super::{
-    Answer, Command, GroupsState, Refusal,
+    Answer, Command, GROUPS_PARTITIONS, GROUPS_TOPIC, GroupsState, Refusal,
     classic::{self, ClassicCommand},
     limits, pending,
-    proposals::Proposals,
-    records::GroupsRecord,
-    sessions::{SessionClock, Sessions},
+    sessions::{SessionClock, Sessions, TICK},
 };
 use crate::{
-    controller::command::{CommandError, CommandRecord},
+    controller::{
+        self, CreateTopic,
+        command::{CommandError, CommandRecord},
+    },
     failure::Reason,
+    replicated::{self, Creation, ShardMachine, StateMachine},
+    version::CONSUMER_GROUPS,
 };
 use bytes::Bytes;
-use imprint_proto::{batch::StampedBatch, envelope, ids::GroupId};
-use parking_lot::{Mutex, RwLock};
+use imprint_proto::{
+    batch::StampedBatch,
+    envelope::{self, EnvelopeError},
+    ids::GroupId,
+};
+use imprint_raft::consensus::Machine as _;
+use parking_lot::Mutex;
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 use tokio::sync::watch;
 
@@ -35,123 +44,123 @@ pub struct Lag {
     pub age_ms: u64,
 }
 
-/// The groups of one log on this node: their state, and while this node leads the log, what coordinating takes.
+/// The queue of commands of one partition of `@groups`.
+pub type Proposals = replicated::Proposals<Answer>;
+
+/// The coordinator's in-memory state.
 #[derive(Debug, Default)]
-pub struct Shard {
-    state: RwLock<GroupsState>,
-    /// Counts what heartbeats may wait for: changes of members and shares, and of who leads.
-    changes: watch::Sender<u64>,
-    /// When members were heard; `None`: this node doesn't coordinate.
-    pub(crate) sessions: Mutex<Option<Sessions>>,
-    /// One question at a time whether this node leads.
-    pub(crate) confirming: tokio::sync::Mutex<()>,
-    pub(crate) proposals: Proposals,
-    /// As last looked at, while this node coordinates.
-    pub(crate) lags: Mutex<Arc<[Lag]>>,
-    /// The partitions of groups that `lags` has no room for.
-    pub(crate) lags_omitted: AtomicU64,
+pub(crate) struct Local {
+    /// `None` unless this node is the coordinator.
+    pub sessions: Mutex<Option<Sessions>>,
+    /// Allows one leadership check at a time.
+    pub confirming: tokio::sync::Mutex<()>,
+    /// As last measured.
+    pub lags: Mutex<Arc<[Lag]>>,
+    /// The partitions of groups that `lags` omits.
+    pub lags_omitted: AtomicU64,
 }
+
+/// One partition of `@groups` on this node.
+#[derive(Debug, Default)]
+pub struct Shard(Arc<replicated::Shard<GroupsState>>);
 
 impl Shard {
     /// Looks at the state. Nothing else is applied meanwhile, so it must be short.
     pub fn read<T>(&self, look: impl FnOnce(&GroupsState) -> T) -> T {
-        look(&self.state.read())
+        self.0.read(look)
     }
 
-    /// Follows changes of members, shares and leadership.
+    /// Follows changes of members, assignments and leadership.
     pub fn watch(&self) -> watch::Receiver<u64> {
-        self.changes.subscribe()
-    }
-
-    /// Has everybody who waits look again.
-    pub(crate) fn tell(&self) {
-        self.changes
-            .send_modify(|count| *count = count.wrapping_add(1));
-    }
-
-    /// This node doesn't coordinate any more: what it knew of members is void.
-    pub(crate) fn retire(&self) {
-        if self.sessions.lock().take().is_some() {
-            *self.lags.lock() = Arc::default();
-            self.lags_omitted.store(0, Ordering::Relaxed);
-            self.tell();
-        }
+        self.0.watch()
     }
 }
 
 /// All shards of a node.
 #[derive(Debug, Default)]
 pub struct Shards {
-    by_group: Mutex<HashMap<GroupId, Arc<Shard>>>,
     pub clock: SessionClock,
-    pub(crate) transactions: crate::transactions::Shards,
+    /// Those of every internal topic.
+    pub(crate) hosted: replicated::Shards,
 }
 
 impl Shards {
     /// The shard of a log, made when its replica is opened or asked for first.
     pub fn of(&self, log: GroupId) -> Arc<Shard> {
-        Arc::clone(self.by_group.lock().entry(log).or_default())
+        Arc::new(Shard(self.hosted.of(log)))
     }
 
     /// The state machine for a replica of that log.
     pub fn machine(&self, log: GroupId) -> GroupsMachine {
-        GroupsMachine {
-            shard: self.of(log),
-            begun: false,
-        }
+        GroupsMachine(ShardMachine::new(self.hosted.of(log)))
     }
 
     pub fn forget(&self, log: GroupId) {
-        let shard = self.by_group.lock().remove(&log);
-        if let Some(shard) = shard {
-            shard.retire();
-        }
+        self.hosted.forget(log);
     }
 
     /// The name, member count and generation of the groups that this node coordinates, at most `max` per partition of
     /// `@groups`, and how many were omitted.
     pub(crate) fn memberships(&self, max: usize) -> (Vec<(String, usize, u64)>, u64) {
-        let shards: Vec<_> = self.by_group.lock().values().cloned().collect();
+        let shards = self.hosted.all::<GroupsState>();
         let (mut shown, mut omitted) = (Vec::new(), 0);
         for shard in shards
             .iter()
             .filter(|shard| shard.sessions.lock().is_some())
         {
-            let state = shard.state.read();
-            omitted += state.groups().len().saturating_sub(max) as u64;
-            for (name, group) in state.groups_by_activity().into_iter().take(max) {
-                shown.push((
-                    name.clone(),
-                    group.member_count(),
-                    group.current_generation(),
-                ));
-            }
+            shard.read(|state| {
+                omitted += state.groups().len().saturating_sub(max) as u64;
+                for (name, group) in state.groups_by_activity().into_iter().take(max) {
+                    shown.push((
+                        name.clone(),
+                        group.member_count(),
+                        group.current_generation(),
+                    ));
+                }
+            });
         }
         (shown, omitted)
     }
 
     /// The partitions of groups that [`Shards::lags`] omits.
     pub(crate) fn lags_omitted(&self) -> u64 {
-        let shards = self.by_group.lock();
+        let shards = self.hosted.all::<GroupsState>();
         shards
-            .values()
+            .iter()
             .map(|shard| shard.lags_omitted.load(Ordering::Relaxed))
             .sum()
     }
 
     /// How far the groups that this node coordinates are behind.
     pub fn lags(&self) -> Vec<Arc<[Lag]>> {
-        let shards = self.by_group.lock();
+        let shards = self.hosted.all::<GroupsState>();
         shards
-            .values()
+            .iter()
             .map(|shard| Arc::clone(&shard.lags.lock()))
             .collect()
     }
 }
 
-impl GroupsState {
-    /// Applies a command of any kind. Also says whether waiting requests must look at the state again.
-    fn apply_encoded(
+impl StateMachine for GroupsState {
+    const TOPIC: &'static str = GROUPS_TOPIC;
+    const FEATURE: &'static str = CONSUMER_GROUPS;
+    const TICK: Duration = TICK;
+    const BATCHES: bool = true;
+
+    type Answer = Answer;
+    type Local = Local;
+
+    fn creation(settings: BTreeMap<String, String>) -> Creation {
+        Creation::Command(controller::Command::CreateGroupsTopic(CreateTopic {
+            name: GROUPS_TOPIC.to_owned(),
+            partitions: GROUPS_PARTITIONS,
+            replication: 0,
+            settings,
+            token: [0; 16],
+        }))
+    }
+
+    fn apply_command(
         &mut self,
         command: Bytes,
         stamp_us: u64,
@@ -178,72 +187,59 @@ impl GroupsState {
             }
         })
     }
+
+    fn unsupported(message: String) -> Answer {
+        Answer::new(Err(Refusal::new(Reason::Unsupported, message)))
+    }
+
+    fn encode_answers(answers: Vec<Answer>) -> Bytes {
+        Answer::encode_all(&answers)
+    }
+
+    fn decode_answers(reply: Bytes) -> Result<Vec<Answer>, String> {
+        Answer::decode_all(reply).map_err(|error| error.to_string())
+    }
+
+    fn snapshot(&self) -> Bytes {
+        envelope::encode_checked(&self.to_record())
+    }
+
+    fn restore(snapshot: Bytes) -> Result<Self, EnvelopeError> {
+        envelope::decode_checked(snapshot).map(Self::from_record)
+    }
+
+    fn resign(local: &Local) -> bool {
+        let was_coordinator = local.sessions.lock().take().is_some();
+        if was_coordinator {
+            *local.lags.lock() = Arc::default();
+            local.lags_omitted.store(0, Ordering::Relaxed);
+        }
+        was_coordinator
+    }
 }
 
 /// Applies committed commands to a shard's state.
 #[derive(Debug)]
-pub struct GroupsMachine {
-    shard: Arc<Shard>,
-    /// Until then the shard shows what the machine before this one left.
-    begun: bool,
-}
+pub struct GroupsMachine(ShardMachine<GroupsState>);
 
 impl GroupsMachine {
     /// A machine in its first state, which shows in the same shard once something was applied.
     pub fn anew(&self) -> Self {
-        Self {
-            shard: Arc::clone(&self.shard),
-            begun: false,
-        }
+        Self(self.0.anew())
     }
 
     /// Applies every command of a batch; gives an answer for each.
     pub fn apply_batch(&mut self, batch: &StampedBatch) -> Bytes {
-        let stamp = batch.base_timestamp();
-        let mut answers = Vec::new();
-        let mut is_news = false;
-        let mut state = self.shard.state.write();
-        if !std::mem::replace(&mut self.begun, true) {
-            *state = GroupsState::default();
-        }
-        for frame in batch.frames() {
-            let command = Bytes::copy_from_slice(frame.payload);
-            answers.push(match state.apply_encoded(command, stamp) {
-                Ok((answer, wakes_waiters)) => {
-                    is_news |= wakes_waiters;
-                    answer
-                }
-                // Every node that can't read it refuses it alike; nothing is changed.
-                Err(error) => {
-                    tracing::error!(%error, "the log of consumer groups holds a command that this binary can't read");
-                    Answer::new(Err(Refusal::new(Reason::Unsupported, error.to_string())))
-                }
-            });
-        }
-        drop(state);
-        if is_news {
-            self.shard.tell();
-        }
-        Answer::encode_all(&answers)
+        self.0.apply(batch)
     }
 
     /// The whole state as versioned bytes.
     pub fn encode_state(&self) -> Bytes {
-        let record = match self.begun {
-            true => self.shard.state.read().to_record(),
-            false => GroupsState::default().to_record(),
-        };
-        envelope::encode_checked(&record)
+        self.0.snapshot()
     }
 
     /// Replaces the state.
     pub fn restore_state(&mut self, snapshot: Bytes) -> Result<(), String> {
-        let record: GroupsRecord = envelope::decode_checked(snapshot)
-            .map_err(|error| format!("the snapshot of consumer groups can't be read: {error}"))?;
-        let state = GroupsState::from_record(record);
-        *self.shard.state.write() = state;
-        self.begun = true;
-        self.shard.tell();
-        Ok(())
+        self.0.restore(snapshot)
     }
 }

@@ -44,7 +44,6 @@ mod native;
 mod offsets;
 mod packed;
 pub(crate) mod pending;
-mod proposals;
 mod records;
 mod sessions;
 mod state;
@@ -53,6 +52,7 @@ mod state;
 mod tests;
 
 pub use crate::controller::GROUPS_TOPIC;
+pub use crate::replicated::NotProposed;
 pub use command::{
     Answer, Command, CommitOffsets, DeleteGroup, FollowTopics, JoinGroup, LeaveGroup, NewOffset,
     Refusal, ReleasePartitions, TopicFacts, TopicOffsets, TopicSlots,
@@ -60,10 +60,8 @@ pub use command::{
 pub(crate) use command::{AnswersRecord, GroupAnswerRecord, RefusalRecord};
 pub use group::{Committed, Group, Member, Slot, Topic, unknown_member};
 pub(crate) use limits::GroupLimits;
-pub use machine::{GroupsMachine, Lag, Shard, Shards};
+pub use machine::{GroupsMachine, Lag, Proposals, Shard, Shards};
 pub(crate) use membership::Protocol;
-pub(crate) use proposals::Log;
-pub use proposals::{NotProposed, Proposals};
 pub(crate) use records::{
     CommittedRecord, GroupRecord, GroupTopicRecord, GroupsRecord, MemberRecord, PackedTopicRecord,
     SlotRecord,

@@ -229,12 +229,22 @@ pub fn batch_of(
     commands: &[Bytes],
     timestamp_us: u64,
 ) -> Result<AdmittedBatch, CommandError> {
+    batch_with_id(log, commands, 0, timestamp_us)
+}
+
+/// As [`batch_of`], with this message id in every frame.
+pub(crate) fn batch_with_id(
+    log: GroupId,
+    commands: &[Bytes],
+    id: u128,
+    timestamp_us: u64,
+) -> Result<AdmittedBatch, CommandError> {
     let limits = BatchLimits::default();
     let failed = |error: &dyn std::fmt::Display| CommandError::Batch(error.to_string());
     let mut builder = BatchBuilder::new(limits);
     for command in commands {
         let message = Message {
-            id: 0,
+            id,
             origin_timestamp_us: timestamp_us,
             payload: command,
             headers: &[],

@@ -37,6 +37,7 @@ pub mod version_step;
 mod versions;
 mod volumes;
 
+pub(crate) use command::batch_with_id;
 pub use command::{
     Answer, Command, CommandError, CreateTopic, MoveVersion, NameProducer, ProducerGrant,
     ReplaceVolume, SwitchFeature, UpdateTopic, Verdict, batch_for, batch_of,

@@ -31,6 +31,7 @@ pub(crate) mod operations;
 mod produce;
 mod reach;
 mod released;
+pub(crate) mod replicated;
 mod routing;
 pub(crate) mod stalls;
 mod streams;
@@ -103,7 +104,7 @@ pub struct CoreParts {
     pub versions: Arc<VersionBoard>,
     /// Room on every node's disk.
     pub room: Arc<RoomBoard>,
-    /// The state of consumer groups, as far as it is kept here.
+    /// The state of the internal topics that have replicas here.
     pub shards: Arc<Shards>,
     /// Partitions may remember producers whose ids the controller would give out again: all nodes may have been put back from copies,
     /// made one after the other.

@@ -12,7 +12,7 @@ use super::{
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, LeaderCall, linearize_failure},
+        leader::{Effect, linearize_failure},
         lookup::Found,
         query::questions,
     },
@@ -140,16 +140,10 @@ impl Verifier {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         let place = self.coordinator_of(query, context).await?;
-        let call = LeaderCall {
-            group: place.group(),
-            nodes: &place.nodes(),
-            context,
-            op: Op::VerifyTransaction,
-            effect: Effect::Reads,
-            body: &|| envelope::encode(query),
-        };
+        let op = (Op::VerifyTransaction, Effect::Reads);
+        let local = |_| self.verify_here(query, context);
         self.router
-            .at_leader(call, |_| self.verify_here(query, context), Ok)
+            .ask_leader(&place, op, &|| envelope::encode(query), local, context)
             .await
     }
 
@@ -161,11 +155,12 @@ impl Verifier {
     ) -> Result<Bytes, Failure> {
         let log = self.coordinator_of(query, context).await?.group();
         let replica = self.node.open_replica(log)?;
+        // Taken first: the shard of a replica that is removed after the check would be empty.
+        let shard = self.shards.hosted.of::<TransactionsState>(log);
         replica
             .linearize(context.deadline)
             .await
             .map_err(linearize_failure)?;
-        let shard = self.shards.transactions.of(log);
         if self.node.access.is_required() && query.marker_number.is_none() {
             let id = shard.read(|state| state.id_of_producer(query.producer.id));
             let id = id.ok_or_else(|| query.refusal())?;

@@ -5,13 +5,14 @@ use super::{Addresses, NodeError, VERSION, replication::bootstrap_delay};
 use crate::{
     config::{HostPort, NodeConfig},
     controller::{Answer, Command, ControllerMachine, NodeRecord, Verdict},
-    core::{CONTROLLER, Core, coordinator},
+    core::{CONTROLLER, Core, replicated::INTERNAL_TOPICS},
     formation::{Formation, FormationRecord, Formed},
     forward::{ForwardReply, internal::Op, wire},
     listener::kafka::registered_name,
     request_context::CallContext,
     tasks::{membership, reconciler, retention, version},
 };
+use futures_util::future::join_all;
 use imprint_proto::{envelope, ids::NodeId};
 use imprint_raft::causes::with_causes;
 use imprint_raft::consensus::{GroupSpec, Groups, OpenGroupError};
@@ -156,20 +157,13 @@ impl Boot {
         };
         let moves = Box::pin(driver.run());
         let versions = version::run(Arc::clone(&self.core));
-        let transactions = Box::pin(crate::core::transactions::driver::run(Arc::clone(
-            &self.core,
-        )));
-        let groups = coordinator::driver::run(
-            Arc::clone(&self.core.coordinator),
-            self.config.forget_groups_after,
-        );
+        let coordinators = INTERNAL_TOPICS.map(|topic| (topic.driver)(&self.core, &self.config));
         let (.., registered) = tokio::join!(
             moves,
             reconcile,
             retain,
             versions,
-            groups,
-            transactions,
+            join_all(coordinators),
             self.register()
         );
         registered

@@ -20,7 +20,6 @@ mod storage;
 use crate::{
     cluster_time::{ClockCollector, ClusterClock},
     config::{HostPort, NodeConfig, Settings},
-    consumer_groups::Shards,
     core::{Core, CoreParts},
     disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
@@ -210,7 +209,6 @@ impl Node {
             NewGroupsError::Marker { .. } => NodeError::DataDir(error.to_string()),
         })?;
         let (machine, view) = crate::controller::ControllerMachine::new();
-        let shards = Arc::new(Shards::default());
         let parts = CoreParts {
             node_id: config.node_id,
             limits: config.limits.clone(),
@@ -221,9 +219,8 @@ impl Node {
                 state: Arc::clone(&storage.state),
                 io: seams.io.clone(),
                 peers: Arc::clone(&peers),
-                shards: Arc::clone(&shards),
             }),
-            shards,
+            shards: Arc::default(),
             peers: Arc::new(peers::RaftPeers {
                 table: Arc::clone(&peers),
                 election_timeout_min: config.raft.election_timeout_min,

@@ -11,14 +11,15 @@
 //! [`plan`] is a pure function; its actions are retried until they succeed.
 
 use crate::{
-    backend::{LogState, OpenReplica, Replicas},
-    controller::{ControllerState, PartitionRecord},
-    core::{CONTROLLER, Core},
+    backend::{LogState, OpenReplica, ReplicaError, Replicas},
+    controller::{ControllerState, PartitionRecord, TopicRecord},
+    core::{CONTROLLER, Core, replicated::InternalTopic},
     request_context::CallContext,
     version::{MEMBERSHIP, REPLICATION_COMPRESSION, feature},
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::ids::{GroupId, NodeId, ReplicaId};
+use imprint_raft::consensus::{Machine, NoMachine};
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
@@ -193,17 +194,16 @@ async fn apply(core: &Core, state: &ControllerState, segment_bytes: u64, may_cre
     }
     let compress = state.versions.is_on(REPLICATION_COMPRESSION);
     core.parts.peers.compress_replication(compress);
-    core.parts.shards.transactions.follow(state);
     let replicas = &core.parts.replicas;
-    let partitions: BTreeMap<u64, &PartitionRecord> = state
+    let partitions: BTreeMap<u64, (&TopicRecord, &PartitionRecord)> = state
         .partitions()
-        .map(|(_, p)| (p.partition_id, p))
+        .map(|(topic, partition)| (partition.partition_id, (&**topic, partition)))
         .collect();
     let mut clean = true;
     // Groups whose stored replica is not the one in this state, which is older or could not remove it.
     let mut occupied = BTreeSet::new();
     for (group, replica) in replicas.replica_ids() {
-        let Some(partition) = partitions.get(&group) else {
+        let Some((_, partition)) = partitions.get(&group) else {
             continue;
         };
         if partition
@@ -265,7 +265,7 @@ fn reassign(replicas: &dyn Replicas, partition: &PartitionRecord) {
 async fn open(
     core: &Core,
     state: &ControllerState,
-    partition: &PartitionRecord,
+    (topic, partition): (&TopicRecord, &PartitionRecord),
     mut replica: OpenReplica,
 ) -> bool {
     let (replicas, node, group) = (
@@ -278,17 +278,18 @@ async fn open(
     }
     let is_added = state.is_adding(partition, node);
     let opening = async {
+        let machine = machine_of(core, topic, group)?;
         if !is_added && !state.sections.moves.moved.contains(&group.0) {
             replica
                 .members
                 .retain(|_, (at, _)| !state.is_adding(partition, at.0));
-            return replicas.open(replica).await;
+            return replicas.open_with(replica, machine).await;
         }
         let first_new = state.sections.roster.replaced_at.get(&node);
         if first_new.map_or(is_added, |first| replica.replica.0 >= *first) {
             replicas.skip_renewal(group).await?;
         }
-        replicas.join(replica).await
+        replicas.join_with(replica, machine).await
     };
     let opened = opening.await;
     reassign(replicas, partition);
@@ -298,6 +299,21 @@ async fn open(
             tracing::error!(group = group.0, %error, "could not open a partition's replica");
             false
         }
+    }
+}
+
+fn machine_of(
+    core: &Core,
+    topic: &TopicRecord,
+    group: GroupId,
+) -> Result<Box<dyn Machine>, ReplicaError> {
+    match InternalTopic::named(&topic.name) {
+        Some(internal) => Ok((internal.machine)(&core.parts.shards.hosted, group)),
+        None if topic.is_internal() => Err(ReplicaError(format!(
+            "this binary has no state machine for topic {:?}",
+            topic.name
+        ))),
+        None => Ok(Box::new(NoMachine)),
     }
 }
 

@@ -1,122 +1,86 @@
-//! The Raft state machine of `@transactions`, and the coordinator's view of it.
+//! Makes the transaction state a replicated state machine.
 
-use super::{TransactionCommand, TransactionsRecord, TransactionsState};
+use super::{PARTITIONS, ProducerEpoch, TransactionsState};
 use crate::{
-    controller::{ControllerState, TRANSACTIONS_TOPIC},
+    controller::{
+        CommandError, CreateTransactionsTopic, TRANSACTIONS_TOPIC, mutation::Mutation as _,
+    },
     failure::{Failure, Reason},
     forward::ForwardReply,
+    replicated::{self, Creation, StateMachine},
+    version::TRANSACTIONS,
 };
 use bytes::Bytes;
-use imprint_proto::{batch::StampedBatch, envelope, ids::GroupId};
-use imprint_raft::consensus::Machine;
-use parking_lot::{Mutex, RwLock};
+use imprint_proto::envelope::{self, EnvelopeError};
+use parking_lot::Mutex;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    time::Duration,
 };
-use tokio::sync::watch;
 
 /// One partition of `@transactions` on this node.
+pub(crate) type Shard = replicated::Shard<TransactionsState>;
+
+/// The coordinator's in-memory state.
 #[derive(Debug, Default)]
-pub(crate) struct Shard {
-    state: RwLock<TransactionsState>,
-    /// The producer id and number of transactions whose markers are committed, until the state says so too. Receivers are
-    /// also notified when the state changes.
-    pub marked: watch::Sender<BTreeSet<(u64, u64)>>,
+pub(crate) struct Local {
+    /// The producer id and number of transactions whose markers are committed, until the state says so too.
+    pub marked: Mutex<BTreeSet<(u64, u64)>>,
 }
 
-impl Shard {
-    /// Nothing is applied meanwhile, so `look` must be short.
-    pub fn read<T>(&self, look: impl FnOnce(&TransactionsState) -> T) -> T {
-        look(&self.state.read())
+impl StateMachine for TransactionsState {
+    const TOPIC: &'static str = TRANSACTIONS_TOPIC;
+    const FEATURE: &'static str = TRANSACTIONS;
+    const TICK: Duration = Duration::from_millis(200);
+    /// A node of logical version 3 applies only the first command of an entry.
+    const BATCHES: bool = false;
+
+    type Answer = Result<ProducerEpoch, Failure>;
+    type Local = Local;
+
+    fn creation(settings: BTreeMap<String, String>) -> Creation {
+        let create = CreateTransactionsTopic {
+            partitions: PARTITIONS,
+            settings,
+        };
+        Creation::Mutation(create.to_command())
     }
 
-    fn change<T>(&self, change: impl FnOnce(&mut TransactionsState) -> T) -> T {
-        let result = change(&mut self.state.write());
-        self.marked.send_modify(|_| {});
-        result
-    }
-}
-
-/// A shard for each partition of `@transactions`; those without a local replica stay empty.
-#[derive(Debug, Default)]
-pub(crate) struct Shards(Mutex<BTreeMap<GroupId, Arc<Shard>>>);
-
-impl Shards {
-    pub fn of(&self, log: GroupId) -> Arc<Shard> {
-        Arc::clone(self.0.lock().entry(log).or_default())
+    fn apply_command(
+        &mut self,
+        command: Bytes,
+        stamp_us: u64,
+    ) -> Result<(Self::Answer, bool), CommandError> {
+        let command = envelope::decode_checked(command)?;
+        Ok((self.apply(&command, stamp_us), true))
     }
 
-    /// Learns which Raft groups are partitions of `@transactions`. Call it before opening their replicas.
-    pub fn follow(&self, state: &ControllerState) {
-        let topic = state.topics.get(TRANSACTIONS_TOPIC);
-        for partition in topic.iter().flat_map(|topic| &topic.partitions) {
-            self.of(GroupId(partition.partition_id));
-        }
+    fn unsupported(message: String) -> Self::Answer {
+        Err(Failure::new(Reason::Unsupported, message))
     }
 
-    /// The state machine for a replica, if `log` is a partition of `@transactions`.
-    pub fn machine(&self, log: GroupId) -> Option<TransactionsMachine> {
-        let shard = Arc::clone(self.0.lock().get(&log)?);
-        Some(TransactionsMachine {
-            shard,
-            begun: false,
-        })
-    }
-}
-
-/// Applies committed commands to a shard. Each batch holds one.
-#[derive(Debug, Default)]
-pub(crate) struct TransactionsMachine {
-    shard: Arc<Shard>,
-    /// Until then the shard shows what an earlier replica left.
-    begun: bool,
-}
-
-impl Machine for TransactionsMachine {
-    fn fresh(&self) -> Box<dyn Machine> {
-        Box::new(Self {
-            shard: Arc::clone(&self.shard),
-            begun: false,
+    fn encode_answers(mut answers: Vec<Self::Answer>) -> Bytes {
+        answers.pop().map_or_else(Bytes::new, |answer| {
+            let reply = ForwardReply(answer.map(|producer| envelope::encode(&producer)));
+            reply.encode().concat().into()
         })
     }
 
-    fn apply(&mut self, batch: &StampedBatch) -> Bytes {
-        let payload = batch
-            .frames()
-            .next()
-            .map(|frame| Bytes::copy_from_slice(frame.payload));
-        let command = envelope::decode_checked::<TransactionCommand>(payload.unwrap_or_default());
-        let is_first = !std::mem::replace(&mut self.begun, true);
-        let result = self.shard.change(|state| {
-            if is_first {
-                *state = TransactionsState::default();
-            }
-            let command =
-                command.map_err(|error| Failure::new(Reason::Unsupported, error.to_string()))?;
-            state.apply(&command, batch.base_timestamp())
-        });
-        ForwardReply(result.map(|producer| envelope::encode(&producer)))
-            .encode()
-            .concat()
-            .into()
+    fn decode_answers(reply: Bytes) -> Result<Vec<Self::Answer>, String> {
+        let reply = ForwardReply::decode(reply).map_err(|error| error.to_string())?;
+        let decode = |producer| envelope::decode(producer).map_err(Failure::outcome_unknown);
+        Ok(vec![reply.0.and_then(decode)])
     }
 
     fn snapshot(&self) -> Bytes {
-        match self.begun {
-            true => self
-                .shard
-                .read(|state| envelope::encode_checked(state.record())),
-            false => envelope::encode_checked(&TransactionsRecord::default()),
-        }
+        envelope::encode_checked(self.record())
     }
 
-    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        let record = envelope::decode_checked(snapshot)
-            .map_err(|error| format!("the snapshot of transactions can't be read: {error}"))?;
-        self.shard
-            .change(|state| *state = TransactionsState::from_record(record));
-        self.begun = true;
-        Ok(())
+    fn restore(snapshot: Bytes) -> Result<Self, EnvelopeError> {
+        envelope::decode_checked(snapshot).map(Self::from_record)
+    }
+
+    fn resign(local: &Local) -> bool {
+        !std::mem::take(&mut *local.marked.lock()).is_empty()
     }
 }

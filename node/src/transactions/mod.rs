@@ -27,7 +27,7 @@ pub(crate) use command::{
     AbortOpen, Action, AddParticipants, Complete, End, Expire, Init, Participant, ProducerEpoch,
     TransactionCommand,
 };
-pub(crate) use machine::{Shard, Shards};
+pub(crate) use machine::Shard;
 pub(crate) use state::{Phase, Transaction, TransactionsRecord, TransactionsState, not_found};
 
 /// Of `@transactions`.

@@ -4,7 +4,7 @@ use super::replication::SURVEY_TIMEOUT;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output;
-use crate::controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::core::replicated::InternalTopic;
 use crate::escape;
 use futures_util::{StreamExt, stream};
 use imprint_client::{Admin, ClientError, Code, v1};
@@ -124,10 +124,9 @@ async fn describe_all(
         .await?
         .into_iter()
         .map(|topic| topic.name);
-    let mut described =
-        stream::iter(topics.chain([GROUPS_TOPIC, TRANSACTIONS_TOPIC].map(str::to_owned)))
-            .map(|topic| async move { (admin.describe_partitions(&topic).await, topic) })
-            .buffered(TOPICS_AT_ONCE);
+    let mut described = stream::iter(topics.chain(InternalTopic::names()))
+        .map(|topic| async move { (admin.describe_partitions(&topic).await, topic) })
+        .buffered(TOPICS_AT_ONCE);
     let mut all = Vec::new();
     while let Some((partitions, topic)) = described.next().await {
         match partitions {

@@ -6,7 +6,7 @@
 use crate::cli::context::Context;
 use crate::cli::dial;
 use crate::cli::exit::CliError;
-use crate::controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC};
+use crate::core::replicated::InternalTopic;
 use futures_util::{StreamExt, stream};
 use imprint_client::{Admin, ClientError, Code, v1};
 use std::collections::{HashMap, HashSet};
@@ -122,9 +122,7 @@ impl CatchUp {
     /// Checks every partition, internal ones too, and returns the first problem.
     async fn check_all(&mut self, admin: &Admin) -> Result<Option<String>, ClientError> {
         let topics = admin.list_topics().await?.into_iter();
-        let names = topics
-            .map(|topic| topic.name)
-            .chain([GROUPS_TOPIC, TRANSACTIONS_TOPIC].map(str::to_owned));
+        let names = topics.map(|topic| topic.name).chain(InternalTopic::names());
         let mut described = stream::iter(names)
             .map(|name| async move { (admin.describe_partitions(&name).await, name) })
             .buffered(TOPICS_AT_ONCE);

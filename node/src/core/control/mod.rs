@@ -86,7 +86,7 @@ impl Control {
         Box::pin(self.mutate_encoded(M::FEATURE, mutation.to_command(), context)).await
     }
 
-    async fn mutate_encoded(
+    pub(super) async fn mutate_encoded(
         &self,
         feature: &str,
         command: Bytes,

@@ -17,7 +17,6 @@ use crate::{
         },
     },
     failure::{Failure, Reason},
-    forward::internal::Op,
     request_context::CallContext,
 };
 use bytes::Bytes;
@@ -59,11 +58,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<NodeId, Failure> {
         let place = self.group_place_or_make(group, context).await?;
-        let nodes = place.nodes();
-        let state = self
-            .router
-            .describe_at_leader(place.group(), &nodes, context, Op::Describe);
-        Ok(NodeId(state.await?.leader))
+        self.router.find_leader(&place, context).await
     }
 
     /// The group's partition of `@groups`, if this node leads it.

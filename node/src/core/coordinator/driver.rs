@@ -5,9 +5,8 @@
 
 use super::{Coordinator, lags, members::facts, seat::Seat};
 use crate::{
-    consumer_groups::{Command, DeleteGroup, FollowTopics, GROUPS_TOPIC, Group, GroupLimits, TICK},
+    consumer_groups::{Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, TICK},
     controller::ControllerState,
-    core::routing::lookup::{Found, all_partitions},
     retention::is_expired,
     version::CAPACITY,
 };
@@ -16,43 +15,32 @@ use futures_util::future::join_all;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// One piece of this work may take so long before it is left to the next turn.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Between two looks for groups that nobody uses any more.
+/// For one step of this work, which is then left to the next tick.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Between searches for idle groups.
 const FORGET_EVERY: Duration = Duration::from_secs(60);
 /// Topics in one command.
 const TOPICS_PER_COMMAND: usize = 1000;
 
-/// Until the node stops taking calls. `forget_after`: how long a group is kept that nobody uses.
-pub async fn run(coordinator: Arc<Coordinator>, forget_after: Duration) {
-    let mut stopping = coordinator.node.stopping();
-    let mut states = coordinator.node.controller.clone();
-    let work = async {
-        let used = states
-            .wait_for(|state| state.topics.contains_key(GROUPS_TOPIC))
-            .await;
-        let topic = used
-            .ok()
-            .and_then(|state| state.topics.get(GROUPS_TOPIC).cloned());
-        let places = topic.as_ref().map(all_partitions).unwrap_or_default();
-        let turns = places
-            .iter()
-            .map(|place| coordinate(&coordinator, place, forget_after));
-        let looks = places
-            .iter()
-            .map(|place| lags::measure(&coordinator, place));
-        tokio::join!(tick(&coordinator), join_all(turns), join_all(looks));
+/// Runs until the node stops. `forget_after` is how long an idle group is kept.
+pub async fn run(service: Arc<Coordinator>, forget_after: Duration) {
+    let (service, started) = (&*service, Instant::now());
+    let beside = async {
+        let partitions = service.host.wait_partitions::<GroupsState>().await;
+        let measure = partitions.iter().map(|one| lags::measure(service, one));
+        tokio::join!(run_clock(service), join_all(measure));
     };
+    let lead = |coordinator| lead(service, coordinator, started, forget_after);
     tokio::select! {
         biased;
-        _ = stopping.wait_for(|stopping| *stopping) => {}
-        () = work => {}
+        () = service.host.drive(lead) => {}
+        () = beside => {}
     }
 }
 
-async fn tick(coordinator: &Coordinator) {
+async fn run_clock(service: &Coordinator) {
     loop {
-        coordinator.shards.clock.tick();
+        service.shards.clock.tick();
         tokio::time::sleep(TICK).await;
     }
 }
@@ -64,60 +52,50 @@ struct Done {
     forgot: Instant,
 }
 
-/// Looks after one log of groups, as long as this node leads it.
-async fn coordinate(coordinator: &Coordinator, place: &Found, forget_after: Duration) {
+/// Drives one partition of `@groups` while this node leads it.
+async fn lead(service: &Coordinator, first: Seat, started: Instant, forget_after: Duration) {
     let mut done = Done {
         topics: None,
-        forgot: Instant::now(),
+        forgot: started,
     };
-    let limits = GroupLimits::of(&coordinator.node.settings);
-    loop {
+    let limits = GroupLimits::of(&service.node.settings);
+    while let Some(coordinator) = service.host.renew(&first) {
+        if coordinator.is_warm() || coordinator.take(Instant::now() + TIMEOUT).await.is_ok() {
+            let tick = Tick {
+                service,
+                coordinator,
+            };
+            tick.set_limits(limits).await;
+            tick.expire().await;
+            tick.follow(&mut done).await;
+            if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
+                tick.forget(forget_after).await;
+                done.forgot = Instant::now();
+                // A transaction's commit can bring a deleted topic's offsets to a group without members.
+                done.topics = None;
+            }
+        }
         tokio::time::sleep(TICK).await;
-        let Some(replica) = coordinator.node.replica(place.group()) else {
-            continue;
-        };
-        let seat = coordinator.seat(place.group(), replica);
-        if !seat.log.replica.is_leader() {
-            seat.shard.retire();
-            done.topics = None;
-            continue;
-        }
-        if !seat.is_warm() && seat.take(Instant::now() + PATIENCE).await.is_err() {
-            continue;
-        }
-        let turn = Turn {
-            coordinator,
-            seat: &seat,
-        };
-        turn.set_limits(limits).await;
-        turn.expire().await;
-        turn.follow(&mut done).await;
-        if done.forgot.elapsed() >= FORGET_EVERY.min(forget_after / 10) {
-            turn.forget(forget_after).await;
-            done.forgot = Instant::now();
-            // A transaction's commit can bring a deleted topic's offsets to a group without members.
-            done.topics = None;
-        }
     }
 }
 
-struct Turn<'a> {
-    coordinator: &'a Coordinator,
-    seat: &'a Seat,
+struct Tick<'a> {
+    service: &'a Coordinator,
+    coordinator: Seat,
 }
 
-impl Turn<'_> {
-    /// What fails is tried again at the next turn, perhaps by another node.
+impl Tick<'_> {
+    /// What fails is tried again at the next tick, perhaps by another node.
     async fn propose(&self, commands: Vec<Command>) -> bool {
         self.propose_encoded(commands.iter().map(Command::encode).collect())
             .await
     }
 
     async fn propose_encoded(&self, commands: Vec<Bytes>) -> bool {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         let proposals = commands
             .into_iter()
-            .map(|command| self.seat.propose_encoded(command, deadline));
+            .map(|command| self.coordinator.propose_encoded(command, deadline));
         let results = join_all(proposals).await;
         results.iter().all(|result| match result {
             Ok(_) => true,
@@ -130,8 +108,11 @@ impl Turn<'_> {
 
     /// Writes this node's limits to the log, if others apply there.
     async fn set_limits(&self, limits: GroupLimits) {
-        if self.coordinator.node.controller().versions.is_on(CAPACITY)
-            && self.seat.shard.read(|state| state.limits() != Some(limits))
+        if self.service.node.controller().versions.is_on(CAPACITY)
+            && self
+                .coordinator
+                .shard
+                .read(|state| state.limits() != Some(limits))
         {
             self.propose_encoded(vec![limits.encode()]).await;
         }
@@ -139,8 +120,8 @@ impl Turn<'_> {
 
     /// Takes out members that were silent for too long.
     async fn expire(&self) {
-        let shard = &self.seat.shard;
-        let now_ms = self.coordinator.shards.clock.now_ms();
+        let shard = &self.coordinator.shard;
+        let now_ms = self.service.shards.clock.now_ms();
         let commands = {
             let mut sessions = shard.sessions.lock();
             let Some(sessions) = sessions.as_mut() else {
@@ -153,8 +134,8 @@ impl Turn<'_> {
 
     /// Tells groups what became of their topics.
     async fn follow(&self, done: &mut Done) {
-        let shard = &self.seat.shard;
-        let (topics, changes) = (self.coordinator.node.controller(), *shard.watch().borrow());
+        let shard = &self.coordinator.shard;
+        let (topics, changes) = (self.service.node.controller(), *shard.watch().borrow());
         let known = done.topics.as_ref();
         let known = known.filter(|(state, _)| has_same_topics(state, &topics));
         if known.is_some_and(|(_, seen)| *seen == changes) {
@@ -174,11 +155,8 @@ impl Turn<'_> {
     /// Forgets groups that have had neither a member nor a commit for long.
     async fn forget(&self, after: Duration) {
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        let now = self
-            .coordinator
-            .retention
-            .now(self.coordinator.clock.as_ref());
-        let dead = self.seat.shard.read(|state| {
+        let now = self.service.retention.now(self.service.clock.as_ref());
+        let dead = self.coordinator.shard.read(|state| {
             let groups = state.groups().iter();
             let dead = groups.filter(|(_, group)| {
                 group.member_count() == 0 && is_expired(group.active_us, after_us, now)

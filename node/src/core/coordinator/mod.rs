@@ -29,18 +29,19 @@ pub(crate) use check::MAX_METADATA_BYTES;
 
 use super::{
     CoreParts,
-    control::{Control, refusal},
+    control::Control,
     local::LocalNode,
+    replicated::Host,
     routing::{
         Router,
-        leader::{Effect, LeaderCall},
+        leader::Effect,
         lookup::{Found, all_partitions},
     },
 };
 use crate::{
     backend::Replica,
-    consumer_groups::{GROUPS_PARTITIONS, GROUPS_TOPIC, Shards, partition_of, unknown_member},
-    controller::{Command, ControllerState, CreateTopic, TopicRecord, Verdict, settings},
+    consumer_groups::{GROUPS_TOPIC, GroupsState, Shards, partition_of, unknown_member},
+    controller::{ControllerState, TopicRecord},
     failure::{Failure, Reason},
     forward::{internal::Op, ops::GroupCallRecord},
     request_context::CallContext,
@@ -53,11 +54,9 @@ use imprint_proto::{envelope, v1};
 use imprint_raft::seams::{Clock, Entropy};
 use prost::Message;
 use seat::refused;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// Snapshots keep the groups' logs short, and only whole segments can go.
-const SEGMENT_BYTES: u64 = 8 << 20;
 /// The pause before a call whose outcome is unknown is made once more.
 const AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Between two questions of a heartbeat that may not wait on the other node.
@@ -65,6 +64,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
 /// Serves consumer group requests, as the group coordinator or by forwarding to it.
 pub(crate) struct Coordinator {
+    host: Host,
     node: Arc<LocalNode>,
     router: Arc<Router>,
     control: Arc<Control>,
@@ -83,6 +83,7 @@ impl Coordinator {
         retention: &Arc<RetentionState>,
     ) -> Arc<Self> {
         Arc::new(Self {
+            host: Host::new(parts, node, router, control),
             node: Arc::clone(node),
             router: Arc::clone(router),
             control: Arc::clone(control),
@@ -289,11 +290,7 @@ impl Coordinator {
         if !self.node.controller().topics.contains_key(GROUPS_TOPIC) {
             self.control.need_feature(CONSUMER_GROUPS, context).await?;
         }
-        match self.router.find_topic(GROUPS_TOPIC, context).await {
-            Ok(topic) => Ok(Some(topic)),
-            Err(failure) if failure.reason == Reason::TopicNotFound => Ok(None),
-            Err(failure) => Err(failure),
-        }
+        self.host.topic::<GroupsState>(context).await
     }
 
     /// Where a group's state lies; `None` if no group was ever used.
@@ -334,26 +331,7 @@ impl Coordinator {
         &self,
         context: &CallContext,
     ) -> Result<Arc<TopicRecord>, Failure> {
-        if let Some(topic) = self.node.controller().topics.get(GROUPS_TOPIC) {
-            return Ok(Arc::clone(topic));
-        }
-        self.control.wait_all_registered(context).await?;
-        let mut settings = BTreeMap::new();
-        settings::write_out_roll(&mut settings, SEGMENT_BYTES);
-        let command = Command::CreateGroupsTopic(CreateTopic {
-            name: GROUPS_TOPIC.to_owned(),
-            partitions: GROUPS_PARTITIONS,
-            replication: 0,
-            settings,
-            token: [0; 16],
-        });
-        let answer = self.control.repeatable_command(&command, context).await?;
-        let topic = match (answer.verdict, answer.topic.clone()) {
-            (Verdict::Done, Some(topic)) => Arc::new(topic),
-            _ => return Err(refusal(answer)),
-        };
-        self.router.wait_usable(&topic, context).await?;
-        Ok(topic)
+        self.host.topic_or_create::<GroupsState>(context).await
     }
 
     /// Has the coordinator carry a call out.
@@ -364,7 +342,6 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<A, Failure> {
         let until = Instant::now() + call.wait().min(self.node.limits().max_wait);
-        let nodes = place.nodes();
         let body = || {
             let call = call.until(until);
             envelope::encode(&GroupCallRecord {
@@ -374,23 +351,19 @@ impl Coordinator {
             })
         };
         let may_repeat = !matches!(call, GroupCall::Delete(_));
-        let ask = LeaderCall {
-            group: place.group(),
-            nodes: &nodes,
-            context,
-            op: Op::Group,
-            effect: match may_repeat {
-                true => Effect::Repeats,
-                false => Effect::Writes,
-            },
-            body: &body,
+        let effect = match may_repeat {
+            true => Effect::Repeats,
+            false => Effect::Writes,
         };
         loop {
             let local = |replica: Arc<dyn Replica>| {
                 let call = call.until(until);
                 async move { self.carry_out_call(place, replica, call, context).await }
             };
-            let result = self.router.at_leader(ask, local, Ok).await;
+            let result = self
+                .router
+                .ask_leader(place, (Op::Group, effect), &body, local, context)
+                .await;
             let failure = match result {
                 Ok(answer) => return A::decode(answer).map_err(Failure::internal),
                 Err(failure) => failure,

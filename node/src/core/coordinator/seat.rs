@@ -3,12 +3,12 @@
 use super::Coordinator;
 use crate::{
     backend::Replica,
-    consumer_groups::{Answer, CONFIRM_EVERY, Command, Log, NotProposed, Refusal, Sessions, Shard},
-    core::routing::leader::{linearize_failure, propose_failure, unknown_outcome},
+    consumer_groups::{Answer, CONFIRM_EVERY, Command, GroupsState, Refusal, Sessions},
+    core::{replicated::Leader, routing::leader::linearize_failure},
     failure::{Failure, Reason},
 };
 use bytes::Bytes;
-use imprint_proto::ids::{GroupId, NodeId};
+use imprint_proto::ids::GroupId;
 use std::sync::Arc;
 use tokio::time::Instant;
 
@@ -17,24 +17,12 @@ const MAX_COMMAND_BYTES: usize = 4_000_000;
 const _: () =
     assert!(MAX_COMMAND_BYTES as u64 + 1024 < imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES);
 
-/// One log of groups on this node.
-pub(super) struct Seat {
-    pub log: Log,
-    pub shard: Arc<Shard>,
-    pub node: NodeId,
-}
+/// One partition of `@groups` on this node.
+pub(super) type Seat = Leader<GroupsState>;
 
 impl Coordinator {
     pub(super) fn seat(&self, log: GroupId, replica: Arc<dyn Replica>) -> Seat {
-        Seat {
-            shard: self.shards.of(log),
-            node: self.node.node_id(),
-            log: Log {
-                id: log,
-                replica,
-                clock: Arc::clone(&self.clock),
-            },
-        }
+        self.host.at(log, replica)
     }
 }
 
@@ -72,7 +60,7 @@ impl Seat {
     pub async fn confirm(&self, deadline: Instant) -> Result<(), Failure> {
         let replica = &self.log.replica;
         if !replica.is_leader() {
-            self.shard.retire();
+            self.shard.resign();
             let message = format!(
                 "node {} is not the coordinator of this consumer group",
                 self.node
@@ -121,14 +109,7 @@ impl Seat {
             );
             return Err(Failure::new(Reason::GroupLimit, message));
         }
-        let answer = self.shard.proposals.propose(&self.log, command);
-        let answer = match tokio::time::timeout_at(deadline, answer).await {
-            Ok(Ok(answer)) => answer.map_err(not_proposed)?,
-            Ok(Err(_)) => return Err(Failure::outcome_unknown("the node is stopping")),
-            Err(_) => {
-                return Err(unknown_outcome("the deadline passed".into(), true));
-            }
-        };
+        let answer = self.propose_batched(command, deadline).await?;
         match answer.done.clone() {
             Ok(()) => Ok(answer),
             Err(refusal) => Err(refused(refusal)),
@@ -138,11 +119,4 @@ impl Seat {
 
 pub(super) fn refused(refusal: Refusal) -> Failure {
     Failure::new(refusal.reason, refusal.text)
-}
-
-fn not_proposed(error: NotProposed) -> Failure {
-    match error {
-        NotProposed::Log(error) => propose_failure(error),
-        NotProposed::Overloaded => Failure::new(Reason::OverloadedBytes, error.to_string()),
-    }
 }

@@ -11,6 +11,7 @@ use crate::{
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
     core::all_partitions,
     metrics::StreamKind,
+    transactions::TransactionsState,
 };
 use imprint_proto::{ids::GroupId, limits::MAX_PRODUCER_NAMES};
 
@@ -132,7 +133,7 @@ impl Health {
     fn transaction_capacities(&self) -> [Option<Capacity>; 2] {
         let logs = self.local_partitions(TRANSACTIONS_TOPIC).into_iter();
         let bytes = logs.map(|log| {
-            let shard = self.shards.transactions.of(log);
+            let shard = self.shards.hosted.of::<TransactionsState>(log);
             shard.read(|state| counts((state.retained_bytes(), state.new_id_limit())))
         });
         let replicas = self.node.replicas.open_groups().into_iter();

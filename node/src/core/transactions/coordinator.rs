@@ -1,30 +1,32 @@
 //! Finds a transactional id's coordinator, and proposes commands there.
 
 use super::{
-    Leader, Transactions,
+    Transactions,
     calls::{Act, TransactionRequest},
+    propose,
 };
 use crate::{
     consumer_groups::partition_of,
-    controller::{ControllerState, CreateTransactionsTopic, TRANSACTIONS_TOPIC, settings},
+    controller::{ControllerState, TRANSACTIONS_TOPIC, settings},
     core::routing::lookup::{Found, check_not_internal, partition_in},
     failure::{Failure, Reason, Subreason},
-    forward::{ForwardReply, internal::Op},
     request_context::CallContext,
     transactions::{
         Action, AddParticipants, PARTITIONS, Participant, ProducerEpoch, Shard, Transaction,
-        TransactionCommand, not_found,
+        TransactionCommand, TransactionsState, not_found,
     },
     version::CAPACITY,
 };
-use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+    v1,
+};
 use imprint_raft::consensus::RESERVE_COMMAND_ID;
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const MAX_ID_BYTES: usize = 1024;
-/// Snapshots keep the log short, and only whole segments are deleted.
-const SEGMENT_BYTES: u64 = 8 << 20;
 /// How long a request waits for markers before the client is told to retry.
 const MARKER_WAIT: Duration = Duration::from_secs(1);
 
@@ -60,23 +62,8 @@ impl Transactions {
 
     /// Creates `@transactions` if this is the cluster's first transactional id.
     pub(super) async fn create_topic(&self, context: &CallContext) -> Result<(), Failure> {
-        if self
-            .node
-            .controller()
-            .topics
-            .contains_key(TRANSACTIONS_TOPIC)
-        {
-            return Ok(());
-        }
-        self.node.check_formed()?;
-        self.control.wait_all_registered(context).await?;
-        let mut settings = BTreeMap::new();
-        settings::write_out_roll(&mut settings, SEGMENT_BYTES);
-        let create = CreateTransactionsTopic {
-            partitions: PARTITIONS,
-            settings,
-        };
-        self.control.mutate(create, context).await.map(drop)
+        let topic = self.host.topic_or_create::<TransactionsState>(context);
+        topic.await.map(drop)
     }
 
     /// The partition of `@transactions` that holds an id.
@@ -102,11 +89,7 @@ impl Transactions {
         check_id(id)?;
         self.create_topic(context).await?;
         let place = self.place(id, context).await?;
-        let nodes = place.nodes();
-        let state = self
-            .router
-            .describe_at_leader(place.group(), &nodes, context, Op::Describe);
-        Ok(NodeId(Box::pin(state).await?.leader))
+        self.router.find_leader(&place, context).await
     }
 
     /// For each named partition, whether it accepts transactions.
@@ -170,31 +153,32 @@ impl Transactions {
         action: Action,
         context: &CallContext,
     ) -> Result<ProducerEpoch, Failure> {
-        let leader = self.leader(self.place(id, context).await?.group())?;
+        let log = self.place(id, context).await?.group();
         let act = Act::new(id.to_owned(), action);
-        Box::pin(self.act_here(&leader, &act, context)).await
+        Box::pin(self.act_here(log, &act, context)).await
     }
 
     pub(super) async fn act_here(
         &self,
-        leader: &Leader,
+        log: GroupId,
         act: &Act,
         context: &CallContext,
     ) -> Result<ProducerEpoch, Failure> {
-        let (id, shard) = (&act.id, self.shards.transactions.of(leader.log));
+        let coordinator = self.coordinator(log)?;
+        let (id, shard) = (&act.id, &coordinator.shard);
         let is_init = matches!(act.action, Action::Init(_));
         let needs_id =
             shard.read(|state| state.get(id).map_or(is_init, Transaction::is_at_last_epoch));
         let command = TransactionCommand {
             id: id.clone(),
             action: act.action.clone(),
-            term: leader.replica.epoch(),
+            term: coordinator.log.replica.epoch(),
             spare_producer_id: match needs_id {
                 true => Some(self.new_producer_id(id, context).await?),
                 false => None,
             },
             marked: match act.action {
-                Action::Add(_) => wait_marked(&shard, id, context).await.unwrap_or(None),
+                Action::Add(_) => wait_marked(shard, id, context).await.unwrap_or(None),
                 _ => None,
             },
             max_state_bytes: self
@@ -213,24 +197,15 @@ impl Transactions {
             }
             _ => 0,
         };
-        let reply = self
-            .propose(
-                leader,
-                &envelope::encode_checked(&command),
-                message_id,
-                context,
-            )
-            .await?;
-        let producer = ForwardReply::decode(reply)
-            .map_err(Failure::outcome_unknown)?
-            .0?;
+        let command = envelope::encode_checked(&command);
+        let producer = propose(&coordinator, command, message_id, context).await??;
         if act.wait_for_markers {
-            wait_marked(&shard, id, context).await?;
+            wait_marked(shard, id, context).await?;
         } else if is_init {
             // The new producer should see its predecessor's outcome. If this takes long, its first Add waits instead.
-            let _ = wait_marked(&shard, id, context).await;
+            let _ = wait_marked(shard, id, context).await;
         }
-        envelope::decode(producer).map_err(Failure::outcome_unknown)
+        Ok(producer)
     }
 
     /// An unused producer id that maps to the same coordinator as `id`.
@@ -272,10 +247,10 @@ async fn wait_marked(
     context: &CallContext,
 ) -> Result<Option<(u64, u64)>, Failure> {
     let until = Instant::now() + MARKER_WAIT.min(context.left() / 2);
-    let mut marked = shard.marked.subscribe();
+    let mut changes = shard.watch();
     loop {
         let unmarked = shard.read(|state| state.get(id).and_then(Transaction::unmarked));
-        if unmarked.is_none_or(|transaction| marked.borrow().contains(&transaction)) {
+        if unmarked.is_none_or(|transaction| shard.marked.lock().contains(&transaction)) {
             return Ok(unmarked);
         }
         if Instant::now() >= until {
@@ -284,6 +259,6 @@ async fn wait_marked(
                 "the transaction is decided, but not every partition has its marker yet",
             ));
         }
-        let _ = timeout_at(until, marked.changed()).await;
+        let _ = timeout_at(until, changes.changed()).await;
     }
 }

@@ -4,38 +4,35 @@
 //! All of it follows from the replicated state, so a new coordinator resumes it, and a deposed one repeats it harmlessly.
 
 use super::{
-    Transactions,
+    Coordinator, Transactions,
     calls::{Act, TransactionRequest, WriteMarker},
 };
 use crate::{
-    controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
+    controller::GROUPS_TOPIC,
     core::{
         Core,
-        routing::{
-            lookup::{all_partitions, partition_in},
-            query::QUESTIONS_AT_A_TIME,
-        },
+        routing::{lookup::partition_in, query::QUESTIONS_AT_A_TIME},
     },
     failure::Failure,
+    replicated::StateMachine as _,
     request_context::CallContext,
     retention::is_expired,
-    transactions::{AbortOpen, Action, Complete, Expire, Participant, Shard, Transaction},
+    transactions::{
+        AbortOpen, Action, Complete, Expire, Participant, Transaction, TransactionsState,
+    },
 };
 use futures_util::{
     StreamExt,
-    future::{BoxFuture, join_all},
+    future::BoxFuture,
     stream::{self, FuturesUnordered},
 };
 use imprint_proto::ids::GroupId;
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Between checks of leadership and timeouts.
-const TICK: Duration = Duration::from_millis(200);
 /// Between searches for idle ids, and the most that one search expires.
 const EXPIRE_EVERY: Duration = Duration::from_secs(60);
 const EXPIRE_AT_ONCE: usize = 1000;
@@ -47,36 +44,17 @@ const BACKOFF: Duration = Duration::from_millis(100);
 const ADD_HEAD_START: Duration = Duration::from_millis(5);
 
 /// Runs until the node stops. Nothing happens before the cluster's first transactional id.
-pub(crate) async fn run(core: Arc<Core>) {
-    let mut states = core.node.controller.clone();
-    let work = async {
-        let used = states
-            .wait_for(|state| state.topics.contains_key(TRANSACTIONS_TOPIC))
-            .await;
-        let places = used
-            .ok()
-            .and_then(|state| state.topics.get(TRANSACTIONS_TOPIC).map(all_partitions));
-        let mut drivers = Vec::new();
-        for place in places.unwrap_or_default() {
-            let (log, transactions) = (place.group(), &*core.transactions);
-            let shard = transactions.shards.transactions.of(log);
-            drivers.push(Box::pin(
-                Driver {
-                    core: &core,
-                    transactions,
-                    log,
-                    shard,
-                }
-                .run(),
-            ));
-        }
-        join_all(drivers).await;
+pub(crate) async fn run(core: &Core) {
+    let transactions = &*core.transactions;
+    let lead = |coordinator| {
+        let driver = Driver {
+            core,
+            transactions,
+            coordinator,
+        };
+        driver.lead()
     };
-    tokio::select! {
-        biased;
-        _ = core.node.stopped() => {}
-        () = work => {}
-    }
+    transactions.host.drive(lead).await;
 }
 
 /// Work on one transactional id. The number is a transaction's, or for `Expire` the time of the last use.
@@ -94,27 +72,18 @@ type FirstSeen = BTreeMap<(u64, u64), Instant>;
 struct Driver<'a> {
     core: &'a Core,
     transactions: &'a Transactions,
-    log: GroupId,
-    shard: Arc<Shard>,
+    coordinator: Coordinator,
 }
 
 impl Driver<'_> {
-    async fn run(self) {
-        loop {
-            self.lead().await;
-            self.shard.marked.send_replace(BTreeSet::new());
-            sleep(TICK).await;
-        }
-    }
-
-    /// Returns when this node does not lead.
-    async fn lead(&self) {
-        let mut changes = self.shard.marked.subscribe();
+    /// Returns when this node no longer leads.
+    async fn lead(self) {
+        let mut changes = self.coordinator.shard.watch();
         let (mut jobs, mut running) = (FuturesUnordered::new(), BTreeSet::new());
         let (mut tick, mut expiry) = (Instant::now(), Instant::now() + EXPIRE_EVERY);
         let mut seen = FirstSeen::new();
-        while self.transactions.leader(self.log).is_ok() {
-            let mut due: Vec<_> = self.shard.read(|state| {
+        while self.transactions.host.renew(&self.coordinator).is_some() {
+            let mut due: Vec<_> = self.coordinator.shard.read(|state| {
                 state
                     .decided()
                     .map(|(id, decided)| (id.clone(), Job::Complete(decided.number)))
@@ -122,7 +91,7 @@ impl Driver<'_> {
             });
             let now = Instant::now();
             if now >= tick {
-                tick = now + TICK;
+                tick = now + TransactionsState::TICK;
                 due.extend(self.timed_out(&mut seen));
             }
             if now >= expiry {
@@ -149,7 +118,7 @@ impl Driver<'_> {
     fn timed_out(&self, seen: &mut FirstSeen) -> Vec<(String, Job)> {
         let now_us = self.transactions.clock.expiry_micros().unwrap_or(0);
         let (before, mut due) = (std::mem::take(seen), Vec::new());
-        self.shard.read(|state| {
+        self.coordinator.shard.read(|state| {
             for (id, open) in state.open() {
                 let key = (open.producer.id, open.number);
                 let since = before.get(&key).copied().unwrap_or_else(Instant::now);
@@ -172,7 +141,7 @@ impl Driver<'_> {
             .settings
             .duration("transactions.forget_after");
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
-        self.shard.read(|state| {
+        self.coordinator.shard.read(|state| {
             let idle = state.record().ids.iter().filter(|(_, last)| {
                 !last.is_unfinished() && is_expired(last.updated_us, after_us, now)
             });
@@ -204,16 +173,18 @@ impl Driver<'_> {
     }
 
     async fn act(&self, id: &str, action: Action) -> Result<(), Failure> {
-        let leader = self.transactions.leader(self.log)?;
         let act = Act::new(id.to_owned(), action);
         let context = CallContext::node(ATTEMPT);
-        Box::pin(self.transactions.act_here(&leader, &act, &context))
-            .await
-            .map(drop)
+        Box::pin(
+            self.transactions
+                .act_here(self.coordinator.log.id, &act, &context),
+        )
+        .await
+        .map(drop)
     }
 
     fn decided(&self, id: &str, number: u64) -> Option<Transaction> {
-        self.shard.read(|state| {
+        self.coordinator.shard.read(|state| {
             state
                 .get(id)
                 .filter(|known| known.number == number && known.unmarked().is_some())
@@ -237,9 +208,9 @@ impl Driver<'_> {
             marked.extend(written.into_iter().flatten());
             if marked.len() == decided.participants.len() {
                 let producer_id = decided.marker.id;
-                self.shard
-                    .marked
-                    .send_if_modified(|all| all.insert((producer_id, number)));
+                let shard = &self.coordinator.shard;
+                shard.marked.lock().insert((producer_id, number));
+                shard.notify();
                 if decided.committed {
                     sleep(ADD_HEAD_START).await;
                 }
@@ -251,9 +222,7 @@ impl Driver<'_> {
                     Some(_) => self.act(id, complete).await,
                     None => Ok(()),
                 };
-                self.shard
-                    .marked
-                    .send_if_modified(|all| all.remove(&(producer_id, number)));
+                shard.marked.lock().remove(&(producer_id, number));
                 return recorded;
             }
             sleep(BACKOFF).await;
@@ -277,7 +246,7 @@ impl Driver<'_> {
             producer: decided.marker,
             number: decided.number,
             committed: decided.committed,
-            coordinator_term: self.core.node.replica(self.log)?.epoch(),
+            coordinator_term: self.core.node.replica(self.coordinator.log.id)?.epoch(),
             for_offsets: participant.topic == GROUPS_TOPIC,
         });
         let context = CallContext::node(ATTEMPT);

@@ -1,7 +1,7 @@
 //! Describes transactional ids, for operators and metrics.
 
 use super::{
-    Leader, Transactions,
+    Transactions,
     calls::{InspectTransactions, TransactionRequest},
 };
 use crate::{
@@ -10,12 +10,15 @@ use crate::{
         leader::linearize_failure,
         lookup::{Found, all_partitions},
     },
-    failure::{Failure, Reason},
+    failure::Failure,
     request_context::CallContext,
-    transactions::{Phase, Transaction, not_found},
+    transactions::{Phase, Transaction, TransactionsState, not_found},
 };
 use bytes::Bytes;
-use imprint_proto::v1::{self, TransactionState};
+use imprint_proto::{
+    ids::GroupId,
+    v1::{self, TransactionState},
+};
 use prost::Message;
 use std::{ops::Bound, time::Duration};
 
@@ -41,12 +44,9 @@ impl Transactions {
         count: u32,
         context: &CallContext,
     ) -> Result<Descriptions, Failure> {
-        let places = match Box::pin(self.router.find_topic(TRANSACTIONS_TOPIC, context)).await {
-            Err(failure) if failure.reason == Reason::TopicNotFound => Vec::new(),
-            topic => all_partitions(&topic?),
-        };
+        let topic = self.host.topic::<TransactionsState>(context).await?;
         let mut all = Vec::new();
-        for place in &places {
+        for place in &topic.as_ref().map(all_partitions).unwrap_or_default() {
             all.extend(self.inspect(place, after, Some(count), context).await?);
         }
         all.sort_by(|a, b| a.transactional_id.cmp(&b.transactional_id));
@@ -66,8 +66,9 @@ impl Transactions {
     /// The ages of the unfinished transactions that this node coordinates.
     pub fn open_ages(&self) -> Vec<Duration> {
         let (now_us, mut ages) = (self.clock.now_micros(), Vec::new());
-        for place in self.led() {
-            self.shards.transactions.of(place.group()).read(|state| {
+        let led = self.led().into_iter();
+        for coordinator in led.filter_map(|place| self.coordinator(place.group()).ok()) {
+            coordinator.shard.read(|state| {
                 let unfinished = state.open().chain(state.decided());
                 ages.extend(
                     unfinished.map(|(_, one)| {
@@ -87,7 +88,7 @@ impl Transactions {
             .get(TRANSACTIONS_TOPIC)
             .map(all_partitions)
             .unwrap_or_default();
-        places.retain(|place| self.leader(place.group()).is_ok());
+        places.retain(|place| self.coordinator(place.group()).is_ok());
         places
     }
 
@@ -108,41 +109,39 @@ impl Transactions {
 
     pub(super) async fn inspect_here(
         &self,
-        leader: &Leader,
+        log: GroupId,
         query: &InspectTransactions,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
-        leader
+        let coordinator = self.coordinator(log)?;
+        coordinator
+            .log
             .replica
             .linearize(context.deadline)
             .await
             .map_err(linearize_failure)?;
-        let transactions =
-            self.shards
-                .transactions
-                .of(leader.log)
-                .read(|state| match query.following {
-                    Some(count) => {
-                        let after = state
-                            .record()
-                            .ids
-                            .range::<String, _>((Bound::Excluded(&query.id), Bound::Unbounded));
-                        after
-                            .take(count as usize)
-                            .map(|(id, latest)| self.summary(id, latest))
-                            .collect()
-                    }
-                    None => Vec::from_iter(state.get(&query.id).map(|latest| {
-                        let partitions = latest.participants.values().map(|one| v1::PartitionRef {
-                            topic: one.topic.clone(),
-                            partition: one.partition,
-                        });
-                        v1::TransactionDescription {
-                            partitions: partitions.collect(),
-                            ..self.summary(&query.id, latest)
-                        }
-                    })),
+        let transactions = coordinator.shard.read(|state| match query.following {
+            Some(count) => {
+                let after = state
+                    .record()
+                    .ids
+                    .range::<String, _>((Bound::Excluded(&query.id), Bound::Unbounded));
+                after
+                    .take(count as usize)
+                    .map(|(id, latest)| self.summary(id, latest))
+                    .collect()
+            }
+            None => Vec::from_iter(state.get(&query.id).map(|latest| {
+                let partitions = latest.participants.values().map(|one| v1::PartitionRef {
+                    topic: one.topic.clone(),
+                    partition: one.partition,
                 });
+                v1::TransactionDescription {
+                    partitions: partitions.collect(),
+                    ..self.summary(&query.id, latest)
+                }
+            })),
+        });
         Ok(v1::ListTransactionsResponse {
             transactions,
             next_page_token: String::new(),

@@ -17,31 +17,26 @@ use super::{
     control::Control,
     local::LocalNode,
     produce::Produce,
+    replicated::{Host, Leader},
     routing::{
         Router,
-        leader::{Effect, LeaderCall, propose_failure},
+        leader::{Effect, propose_failure},
         lookup::Found,
         query::questions,
     },
     verifier::Verifier,
 };
 use crate::{
-    backend::Replica,
-    consumer_groups::Shards,
-    failure::{Failure, Reason, Subreason},
+    failure::{Failure, Subreason},
     forward::internal::Op,
+    replicated::StateMachine,
     request_context::CallContext,
-    transactions::Action,
+    transactions::{Action, TransactionsState},
 };
 use bytes::Bytes;
 use calls::{TransactionCall, TransactionRequest};
 use futures_util::future::BoxFuture;
-use imprint_proto::{
-    batch::{AdmittedBatch, BatchBuilder, Message},
-    envelope,
-    ids::GroupId,
-    limits::BatchLimits,
-};
+use imprint_proto::{envelope, ids::GroupId};
 use imprint_raft::seams::Clock;
 use std::{sync::Arc, time::Duration};
 
@@ -49,21 +44,17 @@ use std::{sync::Arc, time::Duration};
 pub(crate) struct Transactions {
     node: Arc<LocalNode>,
     router: Arc<Router>,
-    control: Arc<Control>,
+    host: Host,
     produce: Arc<Produce>,
     pub(super) verifier: Verifier,
-    shards: Arc<Shards>,
     clock: Arc<dyn Clock>,
     /// The settings of these names in `transactions`.
     max_timeout: Duration,
     max_state_bytes: u64,
 }
 
-/// A local replica that leads, as far as it knows.
-struct Leader {
-    log: GroupId,
-    replica: Arc<dyn Replica>,
-}
+/// A partition of `@transactions` that this node leads.
+type Coordinator = Leader<TransactionsState>;
 
 impl Transactions {
     pub(super) fn new(
@@ -76,10 +67,9 @@ impl Transactions {
         Arc::new(Self {
             node: Arc::clone(node),
             router: Arc::clone(router),
-            control: Arc::clone(control),
+            host: Host::new(parts, node, router, control),
             produce: Arc::clone(produce),
             verifier: Verifier::new(parts, node, router),
-            shards: Arc::clone(&parts.shards),
             clock: Arc::clone(&parts.clock),
             max_timeout: node.settings.duration("transactions.max_timeout"),
             max_state_bytes: node.settings.size("transactions.max_state_bytes"),
@@ -103,16 +93,10 @@ impl Transactions {
             request,
         };
         Box::pin(async move {
-            let at_leader = LeaderCall {
-                group: place.group(),
-                nodes: &place.nodes(),
-                context,
-                op: Op::Transaction,
-                effect,
-                body: &|| envelope::encode(&call),
-            };
+            let (op, body) = ((Op::Transaction, effect), || envelope::encode(&call));
+            let local = |_| self.serve(&call, context);
             self.router
-                .at_leader(at_leader, |_| self.serve(&call, context), Ok)
+                .ask_leader(place, op, &body, local, context)
                 .await
         })
     }
@@ -124,66 +108,39 @@ impl Transactions {
         context: &'a CallContext,
     ) -> BoxFuture<'a, Result<Bytes, Failure>> {
         Box::pin(async move {
-            let (leader, context) = (
-                &self.leader(GroupId(call.partition_id))?,
-                &questions(context),
-            );
+            let (log, context) = (GroupId(call.partition_id), &questions(context));
             match &call.request {
-                TransactionRequest::Act(act) => Ok(envelope::encode(
-                    &self.act_here(leader, act, context).await?,
-                )),
-                TransactionRequest::Inspect(query) => {
-                    self.inspect_here(leader, query, context).await
+                TransactionRequest::Act(act) => {
+                    Ok(envelope::encode(&self.act_here(log, act, context).await?))
                 }
+                TransactionRequest::Inspect(query) => self.inspect_here(log, query, context).await,
                 TransactionRequest::Mark(marker) => self
-                    .mark_here(leader, marker, context)
+                    .mark_here(log, marker, context)
                     .await
                     .map(|()| Bytes::new()),
                 TransactionRequest::Stage(stage) => self
-                    .stage_here(leader, stage, context)
+                    .stage_here(log, stage, context)
                     .await
                     .map(|()| Bytes::new()),
             }
         })
     }
 
-    fn leader(&self, log: GroupId) -> Result<Leader, Failure> {
-        match self.node.replica(log) {
-            Some(replica) if replica.is_leader() => Ok(Leader { log, replica }),
-            replica => {
-                let message = format!(
-                    "node {} does not lead Raft group {log}",
-                    self.node.node_id()
-                );
-                Err(Failure::new(Reason::NotLeader, message)
-                    .with_leader(replica.and_then(|replica| replica.leader())))
-            }
-        }
+    fn coordinator(&self, log: GroupId) -> Result<Coordinator, Failure> {
+        self.host.leader(log)
     }
+}
 
-    /// Commits a state machine command and returns the reply.
-    async fn propose(
-        &self,
-        leader: &Leader,
-        command: &[u8],
-        message_id: u128,
-        context: &CallContext,
-    ) -> Result<Bytes, Failure> {
-        let limits = BatchLimits::default();
-        let mut builder = BatchBuilder::new(limits);
-        let message = Message {
-            id: message_id,
-            origin_timestamp_us: self.clock.now_micros(),
-            payload: command,
-            headers: &[],
-        };
-        builder.push(message).map_err(|error| {
-            Subreason::TransactionLimit.failure(format!("the request is too large: {error}"))
-        })?;
-        let bytes = builder.build().map_err(Failure::internal)?.into_bytes();
-        let batch = AdmittedBatch::admit(bytes, leader.log.0, &limits)
-            .map_err(|(error, _)| Failure::internal(error))?;
-        let proposed = leader.replica.propose(batch, None, context.deadline).await;
-        Ok(proposed.map_err(propose_failure)?.reply)
-    }
+/// Commits a command in a log entry of its own, so that its message id decides whether a full disk accepts it.
+async fn propose<S: StateMachine>(
+    leader: &Leader<S>,
+    command: Bytes,
+    message_id: u128,
+    context: &CallContext,
+) -> Result<S::Answer, Failure> {
+    let batch = leader.log.batch(&[command], message_id).map_err(|error| {
+        Subreason::TransactionLimit.failure(format!("the request is too large: {error}"))
+    })?;
+    let answer = leader.log.commit_one::<S>(batch, context.deadline).await;
+    answer.map_err(propose_failure)
 }

@@ -1,12 +1,13 @@
 //! A participant's side: appends markers, and in `@groups` also pending offsets.
 
 use super::{
-    Leader, Transactions,
+    Transactions,
     calls::{TransactionRequest, WriteMarker, WriteOffsets},
+    propose,
 };
 use crate::{
     consumer_groups::{
-        Answer,
+        Answer, GroupsState,
         pending::{AnyCommit, OffsetsMarker, StageOffsets},
     },
     core::{
@@ -17,8 +18,7 @@ use crate::{
     request_context::CallContext,
     transactions::ProducerEpoch,
 };
-use bytes::Bytes;
-use imprint_proto::batch::Marker;
+use imprint_proto::{batch::Marker, ids::GroupId};
 use imprint_raft::consensus::RESERVE_COMMAND_ID;
 
 impl Transactions {
@@ -36,17 +36,15 @@ impl Transactions {
 
     pub(super) async fn stage_here(
         &self,
-        leader: &Leader,
+        log: GroupId,
         write: &WriteOffsets,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let ticket = self
-            .shards
-            .of(leader.log)
-            .read(|state| state.pending.markers);
+        let leader = self.host.leader::<GroupsState>(log)?;
+        let ticket = leader.shard.read(|state| state.pending.markers);
         let query = VerifyTransaction {
             producer: write.producer,
-            partition_id: leader.log.0,
+            partition_id: log.0,
             marker_number: None,
         };
         let number = self.verifier.verify(&query, context).await?.number;
@@ -55,12 +53,12 @@ impl Transactions {
             ticket,
             commit: write.commit.clone(),
         };
-        group_result(self.propose(leader, &command.encode(), 0, context).await?)
+        group_result(propose(&leader, command.encode(), 0, context).await?)
     }
 
     pub(super) async fn mark_here(
         &self,
-        leader: &Leader,
+        log: GroupId,
         write: &WriteMarker,
         context: &CallContext,
     ) -> Result<(), Failure> {
@@ -72,32 +70,33 @@ impl Transactions {
             for_offsets,
         } = *write;
         if for_offsets {
+            let leader = self.host.leader::<GroupsState>(log)?;
             let command = OffsetsMarker {
                 transaction: (producer.id, number),
                 committed,
             };
             return group_result(
-                self.propose(leader, &command.encode(), RESERVE_COMMAND_ID, context)
-                    .await?,
+                propose(&leader, command.encode(), RESERVE_COMMAND_ID, context).await?,
             );
         }
+        let replica = self.host.leading_replica(log)?;
         let mut marker = Marker::abort(producer.id, producer.epoch, number);
         (marker.committed, marker.coordinator_term) = (committed, coordinator_term);
-        let batch = marker.batch(leader.log.0, self.clock.now_micros());
+        let batch = marker.batch(log.0, self.clock.now_micros());
         let batch = batch.ok_or_else(|| {
             Failure::internal(format!("a marker has the invalid epoch {}", producer.epoch))
         })?;
         let batch = self
             .verifier
-            .verify_batch(batch, leader.replica.as_ref(), context)
+            .verify_batch(batch, replica.as_ref(), context)
             .await?;
-        let proposed = leader.replica.propose(batch, None, context.deadline).await;
+        let proposed = replica.propose(batch, None, context.deadline).await;
         proposed.map(drop).map_err(propose_failure)
     }
 }
 
-fn group_result(reply: Bytes) -> Result<(), Failure> {
-    let answers = Answer::decode_all(reply).map_err(Failure::outcome_unknown)?;
-    let done = answers.into_iter().try_for_each(|answer| answer.done);
-    done.map_err(|refusal| Failure::new(refusal.reason, refusal.text))
+fn group_result(answer: Answer) -> Result<(), Failure> {
+    answer
+        .done
+        .map_err(|refusal| Failure::new(refusal.reason, refusal.text))
 }

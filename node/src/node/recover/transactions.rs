@@ -15,8 +15,9 @@ use super::{
     outcome::{Ending, History, OpenBatches, Outcome},
 };
 use crate::{
-    consumer_groups::{self, pending::OffsetsMarker},
+    consumer_groups::{GroupsState, pending::OffsetsMarker},
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, batch_of},
+    replicated::{Shard, ShardMachine},
     transactions::{self, AbortOpen, Action, Expire, Phase, Transaction, TransactionCommand},
 };
 use bytes::Bytes;
@@ -292,9 +293,10 @@ impl Search<'_> {
     }
 
     async fn find_pending(&mut self, at: usize, log: &Survivor) -> io::Result<()> {
-        let (shards, group) = (consumer_groups::Shards::default(), self.kept(at).group());
-        log.replay(Box::new(shards.machine(group))).await?;
-        let pending = shards.of(group).read(|state| state.pending.clone());
+        let shard = Arc::<Shard<GroupsState>>::default();
+        log.replay(Box::new(ShardMachine::new(Arc::clone(&shard))))
+            .await?;
+        let pending = shard.read(|state| state.pending.clone());
         for (producer_id, number) in pending.recent {
             self.saw(producer_id, 0, number);
         }
@@ -305,17 +307,14 @@ impl Search<'_> {
     }
 
     async fn read_decisions(&mut self, at: usize, log: &Survivor) -> io::Result<()> {
-        let (shards, group) = (transactions::Shards::default(), self.kept(at).group());
-        shards.follow(&self.recovery.state);
-        let machine = shards.machine(group);
-        let machine = machine.ok_or_else(|| io::Error::other("it is not a coordinator's log"))?;
+        let shard = Arc::<transactions::Shard>::default();
         let recorder = Recorder {
-            machine: Box::new(machine),
-            shard: shards.of(group),
+            machine: Box::new(ShardMachine::new(Arc::clone(&shard))),
+            shard: Arc::clone(&shard),
             histories: Arc::clone(&self.histories),
         };
         log.replay(Box::new(recorder)).await?;
-        shards.of(group).read(|state| {
+        shard.read(|state| {
             for orphan in &mut self.found.orphans {
                 let id = orphan.transactional_id.take();
                 orphan.transactional_id = id.or(state.id_of_producer(orphan.producer_id));

@@ -2,15 +2,19 @@
 
 use super::{RaftReplica, bootstrap_delay, damaged_range};
 use crate::{
-    backend::{DownReplica, LogState, OpenReplica, Replica, ReplicaError, Replicas},
-    consumer_groups::{GroupsMachine, Shards},
+    backend::{DownReplica, OpenReplica, Replica, ReplicaError, Replicas},
+    consumer_groups::GroupsMachine,
+    controller::ControllerMachine,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
-use imprint_proto::ids::{GroupId, NodeId};
+use imprint_proto::{
+    batch::StampedBatch,
+    ids::{GroupId, NodeId},
+};
 use imprint_raft::{
     causes::with_causes,
-    consensus::{self, GroupSpec, Groups, NoMachine, OpenGroupError},
+    consensus::{GroupSpec, Groups, Machine, OpenGroupError},
     disk::Io,
     rpc::PeerTable,
     statelog::StateLog,
@@ -23,8 +27,6 @@ pub(in crate::node) struct RaftReplicas {
     pub state: Arc<StateLog>,
     pub io: Io,
     pub peers: Arc<PeerTable>,
-    /// Where the state of consumer groups is seen.
-    pub shards: Arc<Shards>,
 }
 
 #[async_trait]
@@ -63,12 +65,25 @@ impl Replicas for RaftReplicas {
     }
 
     async fn open(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        let delay = bootstrap_delay(replica.preferred);
-        self.start(replica, Some(delay)).await
+        let message = format!("Raft group {} was given no state machine", replica.group);
+        Err(ReplicaError(message))
     }
 
-    async fn join(&self, replica: OpenReplica) -> Result<(), ReplicaError> {
-        self.start(replica, None).await
+    async fn open_with(
+        &self,
+        replica: OpenReplica,
+        machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError> {
+        let delay = bootstrap_delay(replica.preferred);
+        self.start(replica, machine, Some(delay)).await
+    }
+
+    async fn join_with(
+        &self,
+        replica: OpenReplica,
+        machine: Box<dyn Machine>,
+    ) -> Result<(), ReplicaError> {
+        self.start(replica, machine, None).await
     }
 
     fn set_first_offset(&self, group: GroupId, offset: u64) {
@@ -98,6 +113,7 @@ impl RaftReplicas {
     async fn start(
         &self,
         replica: OpenReplica,
+        machine: Box<dyn Machine>,
         bootstrap_delay: Option<Duration>,
     ) -> Result<(), ReplicaError> {
         let members = replica.members.into_iter();
@@ -106,13 +122,7 @@ impl RaftReplicas {
             replica_id: replica.replica.0,
             members: members.map(|(id, node)| (id.0, node)).collect(),
             bootstrap_delay,
-            machine: match replica.state {
-                LogState::Messages => Box::new(NoMachine),
-                LogState::Groups => match self.shards.transactions.machine(replica.group) {
-                    Some(machine) => Box::new(machine),
-                    None => Box::new(self.shards.machine(replica.group)),
-                },
-            },
+            machine,
             segment_bytes: replica.roll.segment_bytes,
             segment_span_us: replica.roll.segment_span_us,
         };
@@ -124,38 +134,27 @@ impl RaftReplicas {
     }
 }
 
-impl consensus::Machine for crate::controller::ControllerMachine {
-    fn fresh(&self) -> Box<dyn consensus::Machine> {
-        Box::new(self.anew())
-    }
+/// Implements [`Machine`] by the public methods that these types have.
+macro_rules! impl_machine {
+    ($($machine:ty),*) => {$(
+        impl Machine for $machine {
+            fn fresh(&self) -> Box<dyn Machine> {
+                Box::new(self.anew())
+            }
 
-    fn apply(&mut self, batch: &imprint_proto::batch::StampedBatch) -> Bytes {
-        self.apply_batch(batch)
-    }
+            fn apply(&mut self, batch: &StampedBatch) -> Bytes {
+                self.apply_batch(batch)
+            }
 
-    fn snapshot(&self) -> Bytes {
-        self.encode_state()
-    }
+            fn snapshot(&self) -> Bytes {
+                self.encode_state()
+            }
 
-    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        self.restore_state(snapshot)
-    }
+            fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
+                self.restore_state(snapshot)
+            }
+        }
+    )*};
 }
 
-impl consensus::Machine for GroupsMachine {
-    fn fresh(&self) -> Box<dyn consensus::Machine> {
-        Box::new(self.anew())
-    }
-
-    fn apply(&mut self, batch: &imprint_proto::batch::StampedBatch) -> Bytes {
-        self.apply_batch(batch)
-    }
-
-    fn snapshot(&self) -> Bytes {
-        self.encode_state()
-    }
-
-    fn restore(&mut self, snapshot: Bytes) -> Result<(), String> {
-        self.restore_state(snapshot)
-    }
-}
+impl_machine!(ControllerMachine, GroupsMachine);

@@ -1,6 +1,6 @@
 //! Evicted transactional ids, and unfinished transactions, which only their coordinator exports.
 
-use crate::{controller::TRANSACTIONS_TOPIC, core::Core};
+use crate::{controller::TRANSACTIONS_TOPIC, core::Core, transactions::TransactionsState};
 use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{counter::ConstCounter, gauge::ConstGauge},
@@ -9,7 +9,7 @@ use std::{fmt, time::Duration};
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     let logs = core.health.local_partitions(TRANSACTIONS_TOPIC).into_iter();
-    let shards = logs.map(|log| core.parts.shards.transactions.of(log));
+    let shards = logs.map(|log| core.parts.shards.hosted.of::<TransactionsState>(log));
     let evicted: u64 = shards
         .map(|shard| shard.read(|state| state.record().evicted))
         .sum();

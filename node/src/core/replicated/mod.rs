@@ -1,0 +1,242 @@
+//! What every coordinator needs: creates an internal topic, routes to its leaders, proposes there and runs their drivers.
+//!
+//! The state machines' side is in [`crate::replicated`].
+
+mod table;
+
+pub(crate) use table::{INTERNAL_TOPICS, InternalTopic};
+
+use super::{
+    CoreParts,
+    control::{Control, refusal},
+    local::LocalNode,
+    routing::{
+        Router,
+        leader::{Effect, LeaderCall, propose_failure, unknown_outcome},
+        lookup::{Found, all_partitions},
+    },
+};
+use crate::{
+    backend::Replica,
+    consumer_groups::Shards,
+    controller::{TopicRecord, Verdict, settings},
+    failure::{Failure, Reason},
+    forward::internal::Op,
+    replicated::{Creation, Log, NotProposed, Shard, StateMachine},
+    request_context::CallContext,
+};
+use bytes::Bytes;
+use futures_util::future::join_all;
+use imprint_proto::ids::{GroupId, NodeId};
+use imprint_raft::seams::Clock;
+use std::{collections::BTreeMap, sync::Arc};
+use tokio::time::{Instant, sleep, timeout_at};
+
+/// Snapshots keep the logs short, and only whole segments are deleted.
+const SEGMENT_BYTES: u64 = 8 << 20;
+
+/// A node's access to the internal topics.
+pub(super) struct Host {
+    node: Arc<LocalNode>,
+    router: Arc<Router>,
+    control: Arc<Control>,
+    shards: Arc<Shards>,
+    clock: Arc<dyn Clock>,
+}
+
+/// The local replica of an internal topic's partition, as its leader uses it. Leadership may end at any time.
+pub(super) struct Leader<S: StateMachine> {
+    pub log: Log,
+    pub shard: Arc<Shard<S>>,
+    pub node: NodeId,
+}
+
+impl Host {
+    pub fn new(
+        parts: &CoreParts,
+        node: &Arc<LocalNode>,
+        router: &Arc<Router>,
+        control: &Arc<Control>,
+    ) -> Self {
+        Self {
+            node: Arc::clone(node),
+            router: Arc::clone(router),
+            control: Arc::clone(control),
+            shards: Arc::clone(&parts.shards),
+            clock: Arc::clone(&parts.clock),
+        }
+    }
+
+    /// `None` before the topic's first use.
+    pub async fn topic<S: StateMachine>(
+        &self,
+        context: &CallContext,
+    ) -> Result<Option<Arc<TopicRecord>>, Failure> {
+        match Box::pin(self.router.find_topic(S::TOPIC, context)).await {
+            Err(failure) if failure.reason == Reason::TopicNotFound => Ok(None),
+            topic => topic.map(Some),
+        }
+    }
+
+    pub async fn topic_or_create<S: StateMachine>(
+        &self,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        if let Some(topic) = self.node.controller().topics.get(S::TOPIC) {
+            return Ok(Arc::clone(topic));
+        }
+        self.node.check_formed()?;
+        self.control.wait_all_registered(context).await?;
+        let mut settings = BTreeMap::new();
+        settings::write_out_roll(&mut settings, SEGMENT_BYTES);
+        match S::creation(settings) {
+            Creation::Mutation(command) => {
+                Box::pin(self.control.mutate_encoded(S::FEATURE, command, context)).await?;
+                Box::pin(self.router.find_topic(S::TOPIC, context)).await
+            }
+            Creation::Command(command) => {
+                let answer = self.control.repeatable_command(&command, context).await?;
+                let topic = match (answer.verdict, answer.topic.clone()) {
+                    (Verdict::Done, Some(topic)) => Arc::new(topic),
+                    _ => return Err(refusal(answer)),
+                };
+                self.router.wait_usable(&topic, context).await?;
+                Ok(topic)
+            }
+        }
+    }
+
+    /// Waits for the topic's first use. Empty if the controller's replica closes first.
+    pub async fn wait_partitions<S: StateMachine>(&self) -> Vec<Found> {
+        let mut states = self.node.controller.clone();
+        let created = states.wait_for(|state| state.topics.contains_key(S::TOPIC));
+        let state = created.await.ok();
+        let partitions = state.and_then(|state| state.topics.get(S::TOPIC).map(all_partitions));
+        partitions.unwrap_or_default()
+    }
+
+    /// Does not check that the replica leads.
+    pub fn at<S: StateMachine>(&self, log: GroupId, replica: Arc<dyn Replica>) -> Leader<S> {
+        Leader {
+            shard: self.shards.hosted.of(log),
+            node: self.node.node_id(),
+            log: Log {
+                id: log,
+                replica,
+                clock: Arc::clone(&self.clock),
+            },
+        }
+    }
+
+    /// Fails unless the local replica leads, as far as it knows.
+    pub fn leader<S: StateMachine>(&self, log: GroupId) -> Result<Leader<S>, Failure> {
+        Ok(self.at(log, self.leading_replica(log)?))
+    }
+
+    /// The same for a partition of any topic.
+    pub fn leading_replica(&self, log: GroupId) -> Result<Arc<dyn Replica>, Failure> {
+        match self.node.replica(log) {
+            Some(replica) if replica.is_leader() => Ok(replica),
+            replica => {
+                let node = self.node.node_id();
+                let message = format!("node {node} does not lead Raft group {log}");
+                let leader = replica.and_then(|replica| replica.leader());
+                Err(Failure::new(Reason::NotLeader, message).with_leader(leader))
+            }
+        }
+    }
+
+    /// A current handle on the same shard, if this node still leads. The replica may have been reopened meanwhile.
+    pub fn renew<S: StateMachine>(&self, leader: &Leader<S>) -> Option<Leader<S>> {
+        let current = self.leader::<S>(leader.log.id).ok();
+        current.filter(|current| Arc::ptr_eq(&current.shard, &leader.shard))
+    }
+
+    /// Runs `lead` for each partition that this node comes to lead, until the node stops. `lead` must return once
+    /// [`Host::renew`] fails. Nothing runs before the topic's first use.
+    pub async fn drive<S: StateMachine, F: Future<Output = ()>>(
+        &self,
+        lead: impl Fn(Leader<S>) -> F,
+    ) {
+        let work = async {
+            let mut drivers = Vec::new();
+            for partition in self.wait_partitions::<S>().await {
+                drivers.push(Box::pin(self.drive_partition(partition.group(), &lead)));
+            }
+            join_all(drivers).await;
+        };
+        tokio::select! {
+            biased;
+            _ = self.node.stopped() => {}
+            () = work => {}
+        }
+    }
+
+    async fn drive_partition<S: StateMachine, F: Future<Output = ()>>(
+        &self,
+        log: GroupId,
+        lead: &impl Fn(Leader<S>) -> F,
+    ) {
+        loop {
+            if let Ok(leader) = self.leader(log) {
+                lead(leader).await;
+            }
+            self.shards.hosted.of::<S>(log).resign();
+            sleep(S::TICK).await;
+        }
+    }
+}
+
+impl<S: StateMachine> Leader<S> {
+    /// Commits a command in one log entry with the others that are queued.
+    pub async fn propose_batched(
+        &self,
+        command: Bytes,
+        deadline: Instant,
+    ) -> Result<S::Answer, Failure> {
+        let answer = self.shard.proposals.propose::<S>(&self.log, command);
+        match timeout_at(deadline, answer).await {
+            Ok(Ok(Ok(answer))) => Ok(answer),
+            Ok(Ok(Err(NotProposed::Log(error)))) => Err(propose_failure(error)),
+            Ok(Ok(Err(NotProposed::Overloaded))) => Err(Failure::new(
+                Reason::OverloadedBytes,
+                format!("too many updates of {} are queued", S::TOPIC),
+            )),
+            Ok(Err(_)) => Err(Failure::outcome_unknown("the node is stopping")),
+            Err(_) => Err(unknown_outcome("the deadline passed".into(), true)),
+        }
+    }
+}
+
+impl Router {
+    /// Has a partition's leader serve a request: with `local` on this node, or else by forwarding `body`.
+    pub(super) async fn ask_leader<F: Future<Output = Result<Bytes, Failure>>>(
+        &self,
+        partition: &Found,
+        (op, effect): (Op, Effect),
+        body: &(dyn Fn() -> Bytes + Sync),
+        local: impl Fn(Arc<dyn Replica>) -> F,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        let call = LeaderCall {
+            group: partition.group(),
+            nodes: &partition.nodes(),
+            context,
+            op,
+            effect,
+            body,
+        };
+        self.at_leader(call, local, Ok).await
+    }
+
+    /// The node that leads a partition, by its own word.
+    pub(super) async fn find_leader(
+        &self,
+        partition: &Found,
+        context: &CallContext,
+    ) -> Result<NodeId, Failure> {
+        let nodes = partition.nodes();
+        let state = self.describe_at_leader(partition.group(), &nodes, context, Op::Describe);
+        Ok(NodeId(Box::pin(state).await?.leader))
+    }
+}

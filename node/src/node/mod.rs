@@ -163,13 +163,7 @@ impl Node {
             source: io::Error::other(error),
         })?;
         seams.net = tls.peer_net(seams.net);
-        let members = crate::core::founders(&config);
-        let clock = Arc::new(ClusterClock::new(config.node_id, members, seams.io.clock));
-        seams.io.clock = Arc::clone(&clock) as _;
-        let tails = settings.size("storage.tail_cache_total_bytes");
-        seams.io = seams
-            .io
-            .with_tail_budget(tails.max(config.storage.tail_cache_bytes));
+        let clock = prepare_io(&config, &settings, &mut seams);
         let storage = Storage::open(&config, &seams).await?;
         let bound = Bound::listen(&config, seams.net.as_ref()).await?;
         let kafka_endpoints = bind_kafka(&settings, seams.net.as_ref()).await?;
@@ -196,18 +190,7 @@ impl Node {
         peers.set_ping_hook(Arc::clone(&room) as _);
         // Set once, right here.
         let _ = formation_cell.set(Arc::clone(&formation));
-        let groups = Groups::new(
-            config.node_id,
-            groups_config(&config),
-            Arc::clone(&peers),
-            seams.io.clone(),
-            config.data_dir.clone(),
-            Arc::clone(&storage.state),
-        )
-        .map_err(|error| match error {
-            NewGroupsError::Timing(_) => NodeError::Replication(error.to_string()),
-            NewGroupsError::Marker { .. } => NodeError::DataDir(error.to_string()),
-        })?;
+        let groups = open_groups(&config, &seams, &peers, &storage)?;
         let (machine, view) = crate::controller::ControllerMachine::new();
         let parts = CoreParts {
             node_id: config.node_id,
@@ -241,35 +224,8 @@ impl Node {
             ids_may_repeat: storage.maybe_restored.into(),
         };
         let core = Core::with_settings(parts, &settings);
-        core.prepare_logins(&seams.io)
-            .map_err(|source| NodeError::Listen {
-                address: config
-                    .listeners
-                    .first()
-                    .map_or(&config.http, |first| &first.listen)
-                    .clone(),
-                purpose: "clients".to_owned(),
-                source,
-            })?;
-        let metrics = Arc::clone(core.metrics());
-        seams
-            .io
-            .watch
-            .observe_syncs(move |took| metrics.synced(took));
-        let io = seams.io.clone();
-        let repairs = Arc::clone(&groups);
-        let counts = Box::new(move || {
-            let mut counts = replication::disk_counts(&io);
-            counts.extend(replication::repair_counts(&repairs));
-            counts
-        });
-        let collector = NodeCollector::new(Arc::downgrade(&core), counts);
-        core.metrics().add_collector(Box::new(collector));
-        core.metrics()
-            .add_collector(Box::new(RpcCollector::new(&peers)));
-        core.metrics()
-            .add_collector(Box::new(ClockCollector(Arc::clone(&clock))));
-        core.metrics().add_collector(tls.collector());
+        prepare_logins(&core, &config, &seams.io)?;
+        register_metrics(&core, &groups, &peers, &clock, &tls, &seams.io);
         core.health.tls.get_or_init(|| tls.clone());
         let dispatcher = dispatch::NodeDispatcher {
             raft: RaftDispatcher::new(Arc::clone(&groups)),
@@ -297,34 +253,9 @@ impl Node {
             servers.spawn(Arc::clone(&kafka).serve(endpoint, close.subscribe()));
         }
         let (failed_tx, failed) = watch::channel(None);
-        let mut background = JoinSet::new();
-        background.spawn(Arc::clone(&groups).run());
-        background.spawn(Arc::clone(&groups).repair());
-        background.spawn(Arc::clone(&groups).prove());
-        background.spawn(Arc::clone(&groups).watch_names());
-        background.spawn(Arc::clone(&groups).scrub(Arc::clone(&storage.meta)));
-        let monitor = Monitor {
-            io: seams.io.clone(),
-            dir: config.data_dir.clone(),
-            floors: storage.floors,
-            core: Arc::clone(&core),
-            slow_sync: config.storage.slow_sync,
-        };
-        background.spawn(monitor.run());
-        background.spawn(crate::core::stalls::watch(Arc::clone(&core)));
-        background.spawn(storage::share_syncs(
-            Arc::clone(&storage.state),
-            Arc::clone(&core),
-            settings.size("storage.wal_bytes"),
-        ));
-        background.spawn(crate::tasks::leadership::run(Arc::clone(&core)));
-        background.spawn(Arc::clone(&core).keep_users_fresh());
+        let mut background = spawn_tasks(&config, &settings, &seams, &storage, &core, &groups);
         background.spawn(tls.clone().follow_files());
         background.spawn(clock.log_problems());
-        background.spawn(look_after_quarantine(
-            seams.io.clone(),
-            config.data_dir.clone(),
-        ));
         let boot = boot::Boot {
             config: config.clone(),
             addresses: bound.addresses.clone(),
@@ -360,6 +291,116 @@ impl Node {
             io: seams.io,
         })
     }
+}
+
+/// Replaces the machine's clock with cluster time, and sets the budget of the tail caches.
+fn prepare_io(config: &NodeConfig, settings: &Settings, seams: &mut Seams) -> Arc<ClusterClock> {
+    let members = crate::core::founders(config);
+    let clock = Arc::new(ClusterClock::new(
+        config.node_id,
+        members,
+        Arc::clone(&seams.io.clock),
+    ));
+    seams.io.clock = Arc::clone(&clock) as _;
+    let tails = settings.size("storage.tail_cache_total_bytes");
+    seams.io = seams
+        .io
+        .clone()
+        .with_tail_budget(tails.max(config.storage.tail_cache_bytes));
+    clock
+}
+
+fn open_groups(
+    config: &NodeConfig,
+    seams: &Seams,
+    peers: &Arc<PeerTable>,
+    storage: &Storage,
+) -> Result<Arc<Groups>, NodeError> {
+    Groups::new(
+        config.node_id,
+        groups_config(config),
+        Arc::clone(peers),
+        seams.io.clone(),
+        config.data_dir.clone(),
+        Arc::clone(&storage.state),
+    )
+    .map_err(|error| match error {
+        NewGroupsError::Timing(_) => NodeError::Replication(error.to_string()),
+        NewGroupsError::Marker { .. } => NodeError::DataDir(error.to_string()),
+    })
+}
+
+fn prepare_logins(core: &Arc<Core>, config: &NodeConfig, io: &Io) -> Result<(), NodeError> {
+    let first = config.listeners.first();
+    core.prepare_logins(io).map_err(|source| NodeError::Listen {
+        address: first.map_or(&config.http, |first| &first.listen).clone(),
+        purpose: "clients".to_owned(),
+        source,
+    })
+}
+
+fn register_metrics(
+    core: &Arc<Core>,
+    groups: &Arc<Groups>,
+    peers: &Arc<PeerTable>,
+    clock: &Arc<ClusterClock>,
+    tls: &NodeTls,
+    io: &Io,
+) {
+    let metrics = Arc::clone(core.metrics());
+    io.watch.observe_syncs(move |took| metrics.synced(took));
+    let io = io.clone();
+    let repairs = Arc::clone(groups);
+    let counts = Box::new(move || {
+        let mut counts = replication::disk_counts(&io);
+        counts.extend(replication::repair_counts(&repairs));
+        counts
+    });
+    let collector = NodeCollector::new(Arc::downgrade(core), counts);
+    core.metrics().add_collector(Box::new(collector));
+    core.metrics()
+        .add_collector(Box::new(RpcCollector::new(peers)));
+    core.metrics()
+        .add_collector(Box::new(ClockCollector(Arc::clone(clock))));
+    core.metrics().add_collector(tls.collector());
+}
+
+/// Starts the tasks that need no formed cluster.
+fn spawn_tasks(
+    config: &NodeConfig,
+    settings: &Settings,
+    seams: &Seams,
+    storage: &Storage,
+    core: &Arc<Core>,
+    groups: &Arc<Groups>,
+) -> JoinSet<()> {
+    let mut background = JoinSet::new();
+    background.spawn(Arc::clone(groups).run());
+    background.spawn(Arc::clone(groups).repair());
+    background.spawn(Arc::clone(groups).prove());
+    background.spawn(Arc::clone(groups).watch_names());
+    background.spawn(Arc::clone(groups).scrub(Arc::clone(&storage.meta)));
+    let monitor = Monitor {
+        io: seams.io.clone(),
+        dir: config.data_dir.clone(),
+        floors: storage.floors,
+        core: Arc::clone(core),
+        slow_sync: config.storage.slow_sync,
+    };
+    background.spawn(monitor.run());
+    background.spawn(crate::core::stalls::watch(Arc::clone(core)));
+    background.spawn(storage::share_syncs(
+        Arc::clone(&storage.state),
+        Arc::clone(core),
+        settings.size("storage.wal_bytes"),
+    ));
+    background.spawn(crate::tasks::leadership::run(Arc::clone(core)));
+    background.spawn(Arc::clone(core).keep_users_fresh());
+    background.spawn(look_after_quarantine(
+        seams.io.clone(),
+        config.data_dir.clone(),
+    ));
+    background
 }
 
 impl RunningNode {

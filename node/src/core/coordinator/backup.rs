@@ -6,9 +6,9 @@ use super::{
     Coordinator,
     calls::GroupCall,
     check,
+    leader::{GroupCoordinator, refused},
     members::facts,
     place_in,
-    seat::{Seat, refused},
 };
 use crate::{
     consumer_groups::{
@@ -46,11 +46,11 @@ impl Coordinator {
 
     pub(super) async fn export_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         context: &CallContext,
     ) -> Result<v1::ExportOffsetsResponse, Failure> {
-        seat.confirm(context.deadline).await?;
-        let groups = seat.shard.read(|state| {
+        coordinator.confirm(context.deadline).await?;
+        let groups = coordinator.shard.read(|state| {
             let groups = state.groups().iter().map(|(name, group)| v1::BackupGroup {
                 name: name.clone(),
                 topics: group
@@ -82,12 +82,16 @@ impl Coordinator {
 
     pub(super) async fn restore_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: v1::RestoreOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::RestoreOffsetsResponse, Failure> {
         let command = Box::pin(self.restore_command(request, &questions(context))).await?;
-        for result in seat.propose(&command, context.deadline).await?.offsets {
+        for result in coordinator
+            .propose(&command, context.deadline)
+            .await?
+            .offsets
+        {
             result.map_err(refused)?;
         }
         Ok(v1::RestoreOffsetsResponse {})

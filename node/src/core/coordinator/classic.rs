@@ -5,8 +5,8 @@
 
 use super::{
     Coordinator, check,
+    leader::{GroupCoordinator, refused},
     members::facts,
-    seat::{Seat, refused},
 };
 use crate::{
     consumer_groups::{
@@ -62,21 +62,22 @@ impl Coordinator {
     }
 
     /// The group's partition of `@groups`, if this node leads it.
-    pub(super) async fn local_seat(
+    pub(super) async fn local_coordinator(
         &self,
         group: &str,
         context: &CallContext,
-    ) -> Result<Seat, Failure> {
+    ) -> Result<GroupCoordinator, Failure> {
         check::any_group(group)?;
         let place = Box::pin(self.group_place(group, context)).await?;
-        let seat = place
-            .and_then(|place| Some(self.seat(place.group(), self.node.replica(place.group())?)));
-        let seat = seat.ok_or_else(|| {
+        let coordinator = place.and_then(|place| {
+            Some(self.coordinator_at(place.group(), self.node.replica(place.group())?))
+        });
+        let coordinator = coordinator.ok_or_else(|| {
             let message = format!("this node is not the coordinator of consumer group {group:?}");
             Failure::new(Reason::NotLeader, message)
         })?;
-        seat.take(context.deadline).await?;
-        Ok(seat)
+        coordinator.take(context.deadline).await?;
+        Ok(coordinator)
     }
 
     /// Issues the id with which a new member may join. Assignors sort by it, so it starts with a stable name.
@@ -86,12 +87,12 @@ impl Coordinator {
         name: &str,
         context: &CallContext,
     ) -> Result<String, Failure> {
-        let seat = self.local_seat(group, context).await?;
+        let coordinator = self.local_coordinator(group, context).await?;
         let mut random = [0; 16];
         self.entropy.fill(&mut random);
         let prefix = &name[..name.floor_char_boundary(ID_PREFIX_BYTES)];
         let id = format!("{prefix}-{}", hex::encode(random));
-        if let Some(sessions) = seat.shard.sessions.lock().as_mut() {
+        if let Some(sessions) = coordinator.shard.sessions.lock().as_mut() {
             sessions.issue(id.clone());
         }
         Ok(id)
@@ -104,22 +105,22 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<Joined, Failure> {
         check::classic_join(&join)?;
-        let seat = self.local_seat(&join.group, context).await?;
-        if let Some(sessions) = seat.shard.sessions.lock().as_mut() {
+        let coordinator = self.local_coordinator(&join.group, context).await?;
+        if let Some(sessions) = coordinator.shard.sessions.lock().as_mut() {
             join.is_new = sessions.redeem(&join.member_id);
         }
         let (name, id) = (join.group.clone(), join.member_id.clone());
         let instance_id = join.member.instance_id.clone();
         let mut deadline = context.deadline;
-        let mut delay = self.initial_delay(&seat, &join);
+        let mut delay = self.initial_delay(&coordinator, &join);
         loop {
             let command = ClassicCommand::Join(join.clone()).encode();
-            seat.propose_encoded(command, deadline).await?;
+            coordinator.propose_encoded(command, deadline).await?;
             if let Some(delay) = delay.take() {
-                seat.hear(&name, &id, self.shards.clock.now_ms());
+                coordinator.hear(&name, &id, self.shards.clock.now_ms());
                 tokio::time::sleep(delay).await;
             }
-            let completed = self.wait_for(&seat, &name, &id, |state| {
+            let completed = self.wait_for(&coordinator, &name, &id, |state| {
                 let group = state.classic_group(&name, &id)?;
                 Ok(match group.member(&id, &instance_id)?.waiting {
                     true => None,
@@ -137,9 +138,13 @@ impl Coordinator {
 
     /// How long an empty group's first member waits for its response. Members that join meanwhile start the next
     /// rebalance, which it then rejoins, so the first assignment covers them all.
-    fn initial_delay(&self, seat: &Seat, join: &ClassicJoin) -> Option<Duration> {
+    fn initial_delay(
+        &self,
+        coordinator: &GroupCoordinator,
+        join: &ClassicJoin,
+    ) -> Option<Duration> {
         let delay = self.node.settings.duration("kafka.initial_rebalance_delay");
-        let is_first = seat.shard.read(|state| {
+        let is_first = coordinator.shard.read(|state| {
             let group = state.group(&join.group);
             group.is_none_or(|group| group.member_count() == 0)
         });
@@ -161,8 +166,8 @@ impl Coordinator {
         assignments: BTreeMap<String, Bytes>,
         context: &CallContext,
     ) -> Result<Synced, Failure> {
-        let seat = self.local_seat(name, context).await?;
-        let checked = seat.shard.read(|state| {
+        let coordinator = self.local_coordinator(name, context).await?;
+        let checked = coordinator.shard.read(|state| {
             let group = state.classic_member(name, member)?;
             if protocol
                 .0
@@ -198,10 +203,11 @@ impl Coordinator {
                     .collect(),
                 assignments,
             });
-            seat.propose_encoded(sync.encode(), context.deadline)
+            coordinator
+                .propose_encoded(sync.encode(), context.deadline)
                 .await?;
         }
-        self.wait_for(&seat, name, &member.member_id, |state| {
+        self.wait_for(&coordinator, name, &member.member_id, |state| {
             let group = state.classic_member(name, member)?;
             let member = group.member(&member.member_id, &member.instance_id)?;
             match (group.assigned, group.preparing) {
@@ -224,12 +230,12 @@ impl Coordinator {
         member: &Identity,
         context: &CallContext,
     ) -> Result<(), Failure> {
-        let seat = self.local_seat(group, context).await?;
-        let phase = seat
+        let coordinator = self.local_coordinator(group, context).await?;
+        let phase = coordinator
             .shard
             .read(|state| state.classic_member(group, member).map(ClassicGroup::phase));
         let phase = phase.map_err(refused)?;
-        seat.hear(group, &member.member_id, self.shards.clock.now_ms());
+        coordinator.hear(group, &member.member_id, self.shards.clock.now_ms());
         match phase {
             Phase::Preparing => Err(refused(rebalancing())),
             _ => Ok(()),
@@ -244,8 +250,8 @@ impl Coordinator {
         command: ClassicCommand,
         context: &CallContext,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let seat = self.local_seat(group, context).await?;
-        let answer = seat.propose_encoded(command.encode(), context.deadline);
+        let coordinator = self.local_coordinator(group, context).await?;
+        let answer = coordinator.propose_encoded(command.encode(), context.deadline);
         let results = answer.await?.offsets.into_iter();
         Ok(results.map(|result| result.map_err(refused)).collect())
     }
@@ -253,15 +259,15 @@ impl Coordinator {
     /// Waits until the state has a response for a member, which cannot send heartbeats meanwhile.
     async fn wait_for<T>(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         group: &str,
         member: &str,
         response: impl Fn(&GroupsState) -> Result<Option<T>, Refusal>,
     ) -> Result<T, Failure> {
-        let mut changes = seat.shard.watch();
+        let mut changes = coordinator.shard.watch();
         loop {
-            let response = seat.shard.read(&response).map_err(refused)?;
-            seat.hear(group, member, self.shards.clock.now_ms());
+            let response = coordinator.shard.read(&response).map_err(refused)?;
+            coordinator.hear(group, member, self.shards.clock.now_ms());
             if let Some(response) = response {
                 return Ok(response);
             }
@@ -270,7 +276,7 @@ impl Coordinator {
                 failure = self.node.stopped() => return Err(failure),
                 _ = tokio::time::timeout(CONFIRM_EVERY, changes.changed()) => {}
             }
-            seat.take(Instant::now() + CONFIRM_TIMEOUT).await?;
+            coordinator.take(Instant::now() + CONFIRM_TIMEOUT).await?;
         }
     }
 }

@@ -21,7 +21,7 @@ impl Coordinator {
         offsets: Vec<(&str, ClassicOffset)>,
         context: &CallContext,
     ) -> Result<Vec<Result<(), Failure>>, Failure> {
-        let seat = self.local_seat(group, context).await?;
+        let coordinator = self.local_coordinator(group, context).await?;
         let (topics, results) = self.resolve_offsets(offsets, context).await?;
         if !topics.is_empty() {
             let commit = ClassicCommand::Commit(ClassicCommit {
@@ -29,10 +29,11 @@ impl Coordinator {
                 member: member.clone(),
                 topics,
             });
-            seat.propose_encoded(commit.encode(), context.deadline)
+            coordinator
+                .propose_encoded(commit.encode(), context.deadline)
                 .await?;
             if member.generation >= 0 {
-                seat.hear(group, &member.member_id, self.shards.clock.now_ms());
+                coordinator.hear(group, &member.member_id, self.shards.clock.now_ms());
             }
         }
         Ok(results)
@@ -72,9 +73,9 @@ impl Coordinator {
         context: &CallContext,
         read: impl FnOnce(&GroupsState) -> T,
     ) -> Result<T, Failure> {
-        let seat = self.local_seat(group, context).await?;
-        seat.confirm(context.deadline).await?;
-        Ok(seat.shard.read(read))
+        let coordinator = self.local_coordinator(group, context).await?;
+        coordinator.confirm(context.deadline).await?;
+        Ok(coordinator.shard.read(read))
     }
 
     /// Visits each group that this node coordinates.
@@ -87,9 +88,9 @@ impl Coordinator {
         for place in topic.as_ref().map(all_partitions).unwrap_or_default() {
             let replica = self.node.replica(place.group());
             if let Some(replica) = replica.filter(|replica| replica.is_leader()) {
-                let seat = self.seat(place.group(), replica);
-                seat.take(context.deadline).await?;
-                seat.shard.read(|state| {
+                let coordinator = self.coordinator_at(place.group(), replica);
+                coordinator.take(context.deadline).await?;
+                coordinator.shard.read(|state| {
                     state
                         .groups()
                         .iter()

@@ -3,7 +3,7 @@
 //!
 //! Nothing runs until the cluster's first consumer group is used.
 
-use super::{Coordinator, lags, members::facts, seat::Seat};
+use super::{Coordinator, lags, leader::GroupCoordinator, members::facts};
 use crate::{
     consumer_groups::{Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, TICK},
     controller::ControllerState,
@@ -53,7 +53,12 @@ struct Done {
 }
 
 /// Drives one partition of `@groups` while this node leads it.
-async fn lead(service: &Coordinator, first: Seat, started: Instant, forget_after: Duration) {
+async fn lead(
+    service: &Coordinator,
+    first: GroupCoordinator,
+    started: Instant,
+    forget_after: Duration,
+) {
     let mut done = Done {
         topics: None,
         forgot: started,
@@ -81,7 +86,7 @@ async fn lead(service: &Coordinator, first: Seat, started: Instant, forget_after
 
 struct Tick<'a> {
     service: &'a Coordinator,
-    coordinator: Seat,
+    coordinator: GroupCoordinator,
 }
 
 impl Tick<'_> {

@@ -1,6 +1,6 @@
 //! Lists, describes and deletes consumer groups.
 
-use super::{Coordinator, members::named, no_group, offsets::at_offset, seat::Seat};
+use super::{Coordinator, leader::GroupCoordinator, members::named, no_group, offsets::at_offset};
 use crate::{
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
     core::routing::{Router, lookup::Found, query::QUESTIONS_AT_A_TIME},
@@ -57,7 +57,7 @@ impl Coordinator {
     /// One part of the list: the groups of one log.
     pub(super) async fn list_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: &v1::ListGroupsRequest,
         _context: &CallContext,
     ) -> Result<v1::ListGroupsResponse, Failure> {
@@ -65,7 +65,7 @@ impl Coordinator {
             "" => Bound::Unbounded,
             token => Bound::Excluded(token),
         };
-        let groups = seat.shard.read(|state| {
+        let groups = coordinator.shard.read(|state| {
             let groups = state.groups().range::<str, _>((after, Bound::Unbounded));
             let groups = groups.take(request.page_size as usize);
             let groups = groups.map(|(name, group)| {
@@ -91,12 +91,12 @@ impl Coordinator {
 
     pub(super) async fn describe_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         name: &str,
         context: &CallContext,
     ) -> Result<v1::GroupDescription, Failure> {
         let now_ms = self.shards.clock.now_ms();
-        let described = seat.shard.read(|state| {
+        let described = coordinator.shard.read(|state| {
             let group = state.group(name)?;
             let partitions = group
                 .slots()
@@ -136,7 +136,7 @@ impl Coordinator {
             Some((description, topic_ids))
         });
         let (mut description, topic_ids) = described.ok_or_else(|| no_group(name))?;
-        if let Some(sessions) = seat.shard.sessions.lock().as_ref() {
+        if let Some(sessions) = coordinator.shard.sessions.lock().as_ref() {
             for member in &mut description.members {
                 member.last_heartbeat_ms = sessions.silence_ms(name, &member.member_id, now_ms);
             }
@@ -205,7 +205,7 @@ impl Coordinator {
 
     pub(super) async fn delete_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: v1::DeleteGroupRequest,
         context: &CallContext,
     ) -> Result<v1::DeleteGroupResponse, Failure> {
@@ -213,7 +213,7 @@ impl Coordinator {
             group: request.group,
             idle_since_us: None,
         });
-        seat.propose(&command, context.deadline).await?;
+        coordinator.propose(&command, context.deadline).await?;
         Ok(v1::DeleteGroupResponse {})
     }
 }

@@ -1,6 +1,6 @@
 //! Measures the lag of consumer groups, for the metrics and the console.
 
-use super::{Coordinator, inspect::Leaderless, seat::Seat};
+use super::{Coordinator, inspect::Leaderless, leader::GroupCoordinator};
 use crate::{
     consumer_groups::{GroupsState, Lag},
     core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
@@ -29,31 +29,32 @@ struct Position {
 }
 
 /// Runs apart from the coordinator's other work, since it may have to ask other nodes and to read from disks.
-pub(super) async fn measure(coordinator: &Coordinator, place: &Found) {
+pub(super) async fn measure(service: &Coordinator, place: &Found) {
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if let Some(replica) = coordinator.node.replica(place.group()) {
-            let seat = coordinator.seat(place.group(), replica);
-            if seat.is_warm() {
-                measure_once(coordinator, &seat).await;
+        if let Some(replica) = service.node.replica(place.group()) {
+            let coordinator = service.coordinator_at(place.group(), replica);
+            if coordinator.is_warm() {
+                measure_once(service, &coordinator).await;
             }
         }
     }
 }
 
-async fn measure_once(coordinator: &Coordinator, seat: &Seat) {
-    let max = coordinator.node.settings.integer("groups.max_series") as usize;
-    let (positions, omitted) = seat.shard.read(|state| positions(state, max));
+async fn measure_once(service: &Coordinator, coordinator: &GroupCoordinator) {
+    let max = service.node.settings.integer("groups.max_series") as usize;
+    let (positions, omitted) = coordinator.shard.read(|state| positions(state, max));
     let lookups: Vec<_> = positions
         .into_iter()
-        .map(|(position, groups)| lags_at(coordinator, position, groups))
+        .map(|(position, groups)| lags_at(service, position, groups))
         .collect();
     let found = stream::iter(lookups).buffer_unordered(QUESTIONS_AT_A_TIME);
     let lags: Vec<Lag> = found.concat().await;
     // Otherwise another node shows them.
-    if seat.is_warm() {
-        *seat.shard.lags.lock() = lags.into();
-        seat.shard
+    if coordinator.is_warm() {
+        *coordinator.shard.lags.lock() = lags.into();
+        coordinator
+            .shard
             .lags_omitted
             .store(omitted as u64, Ordering::Relaxed);
     }
@@ -83,7 +84,7 @@ fn positions(state: &GroupsState, max: usize) -> (BTreeMap<Position, Vec<Arc<str
 }
 
 /// Empty if the lag is unknown.
-async fn lags_at(coordinator: &Coordinator, position: Position, groups: Vec<Arc<str>>) -> Vec<Lag> {
+async fn lags_at(service: &Coordinator, position: Position, groups: Vec<Arc<str>>) -> Vec<Lag> {
     let partition = v1::GroupPartition {
         topic: position.topic.to_string(),
         partition: position.partition,
@@ -93,7 +94,7 @@ async fn lags_at(coordinator: &Coordinator, position: Position, groups: Vec<Arc<
     let mut context = CallContext::node(TIMEOUT);
     // A partition without a leader must not delay the figures of the others.
     context.patience = Some(Instant::now());
-    let found = coordinator
+    let found = service
         .with_lag(
             position.topic_id,
             partition,

@@ -2,7 +2,7 @@
 
 use super::{
     Coordinator, check,
-    seat::{Seat, refused},
+    leader::{GroupCoordinator, refused},
 };
 use crate::{
     consumer_groups::{
@@ -45,7 +45,7 @@ pub(super) fn named(name: &str, topic: &Topic, partition: u32) -> v1::TopicParti
 impl Coordinator {
     pub(super) async fn join_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: v1::JoinGroupRequest,
         context: &CallContext,
     ) -> Result<v1::GroupAssignment, Failure> {
@@ -66,19 +66,19 @@ impl Coordinator {
             client: request.client,
             topics: topics.into_values().collect(),
         });
-        seat.propose(&command, context.deadline).await?;
-        seat.hear(
+        coordinator.propose(&command, context.deadline).await?;
+        coordinator.hear(
             &request.group,
             &request.member_id,
             self.shards.clock.now_ms(),
         );
-        self.assignment(seat, &request.group, &request.member_id, context)
+        self.assignment(coordinator, &request.group, &request.member_id, context)
             .map_err(refused)
     }
 
     pub(super) async fn heartbeat_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: v1::GroupHeartbeatRequest,
         context: &CallContext,
     ) -> Result<v1::GroupAssignment, Failure> {
@@ -86,17 +86,17 @@ impl Coordinator {
         let mut until = Instant::now() + Duration::from_millis(u64::from(request.max_wait_ms));
         let latest = context.deadline.checked_sub(ANSWER_MARGIN);
         until = until.min(latest.unwrap_or(context.deadline));
-        let mut changes = seat.shard.watch();
+        let mut changes = coordinator.shard.watch();
         let mut stopping = self.node.stopping();
-        self.let_go(seat, &request, context).await?;
+        self.let_go(coordinator, &request, context).await?;
         loop {
             changes.borrow_and_update();
-            if !seat.is_warm() {
+            if !coordinator.is_warm() {
                 // Another node coordinates by now, and answers.
-                seat.confirm(context.deadline).await?;
+                coordinator.confirm(context.deadline).await?;
             }
             let answer = self
-                .assignment(seat, group, member, context)
+                .assignment(coordinator, group, member, context)
                 .map_err(refused)?;
             let third = Duration::from_millis(u64::from(answer.session_timeout_ms / 3));
             until = until.min(Instant::now() + third);
@@ -117,7 +117,7 @@ impl Coordinator {
     /// Notes the sign of life, and gives what the member has let go of to the next owners.
     async fn let_go(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: &v1::GroupHeartbeatRequest,
         context: &CallContext,
     ) -> Result<(), Failure> {
@@ -126,13 +126,13 @@ impl Coordinator {
             .map(|owned| (owned.topic.as_str(), owned.partition))
             .collect();
         let (name, member) = (&request.group, &request.member_id);
-        let partitions = seat.shard.read(|state| {
+        let partitions = coordinator.shard.read(|state| {
             let group = state.group(name).ok_or_else(|| unknown_member(member))?;
             let (number, _) = group.member(member)?;
             Ok(group.let_go(number, request.generation, &owned))
         });
         let partitions = partitions.map_err(refused)?;
-        seat.hear(name, member, self.shards.clock.now_ms());
+        coordinator.hear(name, member, self.shards.clock.now_ms());
         if partitions.is_empty() {
             return Ok(());
         }
@@ -142,7 +142,7 @@ impl Coordinator {
             generation: request.generation,
             partitions,
         });
-        match seat.propose(&command, context.deadline).await {
+        match coordinator.propose(&command, context.deadline).await {
             // The member's share has changed meanwhile: it hears so now, and says again what it has.
             Err(failure) if failure.reason == Reason::StaleGeneration => Ok(()),
             result => result.map(drop),
@@ -151,13 +151,13 @@ impl Coordinator {
 
     pub(super) async fn leave_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: v1::LeaveGroupRequest,
         context: &CallContext,
     ) -> Result<v1::LeaveGroupResponse, Failure> {
         let (name, member) = (&request.group, &request.member_id);
         let is_member = |group: &Group| group.member(member).is_ok();
-        if seat
+        if coordinator
             .shard
             .read(|state| state.group(name).is_some_and(is_member))
         {
@@ -165,7 +165,7 @@ impl Coordinator {
                 group: request.group,
                 member_ids: vec![request.member_id],
             });
-            seat.propose(&command, context.deadline).await?;
+            coordinator.propose(&command, context.deadline).await?;
         }
         Ok(v1::LeaveGroupResponse {})
     }
@@ -173,12 +173,12 @@ impl Coordinator {
     /// What a member is to read, as the state has it now.
     fn assignment(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         group: &str,
         member: &str,
         context: &CallContext,
     ) -> Result<v1::GroupAssignment, Refusal> {
-        let mut answer = seat.shard.read(|state| {
+        let mut answer = coordinator.shard.read(|state| {
             let group = state.group(group).ok_or_else(|| unknown_member(member))?;
             let (number, member) = group.member(member)?;
             let share = group

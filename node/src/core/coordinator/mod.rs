@@ -5,7 +5,7 @@
 //! ```
 //!
 //! A request is validated where it arrives and served by the leader of the `@groups` partition that stores the consumer
-//! group. `seat` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
+//! group. `leader` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
 //! work. The `classic` modules serve Kafka clients.
 //!
 //! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
@@ -18,10 +18,10 @@ mod classic_offsets;
 pub(crate) mod driver;
 mod inspect;
 mod lags;
+mod leader;
 mod members;
 mod offsets;
 mod pending;
-mod seat;
 #[cfg(test)]
 mod tests;
 
@@ -52,8 +52,8 @@ use bytes::Bytes;
 use calls::GroupCall;
 use imprint_proto::{envelope, v1};
 use imprint_raft::seams::{Clock, Entropy};
+use leader::refused;
 use prost::Message;
-use seat::refused;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
@@ -401,24 +401,41 @@ impl Coordinator {
         call: GroupCall,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
-        let seat = self.seat(place.group(), replica);
-        seat.take(context.deadline).await?;
+        let coordinator = self.coordinator_at(place.group(), replica);
+        coordinator.take(context.deadline).await?;
         match call {
-            GroupCall::Join(request) => encode(self.join_here(&seat, request, context).await),
+            GroupCall::Join(request) => {
+                encode(self.join_here(&coordinator, request, context).await)
+            }
             GroupCall::Heartbeat(request) => {
-                encode(self.heartbeat_here(&seat, request, context).await)
+                encode(self.heartbeat_here(&coordinator, request, context).await)
             }
-            GroupCall::Leave(request) => encode(self.leave_here(&seat, request, context).await),
-            GroupCall::Commit(request) => encode(self.commit_here(&seat, request, context).await),
-            GroupCall::Fetch(request) => encode(self.fetch_here(&seat, &request, context).await),
-            GroupCall::Describe(request) => {
-                encode(self.describe_here(&seat, &request.group, context).await)
+            GroupCall::Leave(request) => {
+                encode(self.leave_here(&coordinator, request, context).await)
             }
-            GroupCall::Seek(request) => encode(self.seek_here(Some(&seat), request, context).await),
-            GroupCall::Delete(request) => encode(self.delete_here(&seat, request, context).await),
-            GroupCall::Export(_) => encode(self.export_here(&seat, context).await),
-            GroupCall::Restore(request) => encode(self.restore_here(&seat, request, context).await),
-            GroupCall::List(request) => encode(self.list_here(&seat, &request, context).await),
+            GroupCall::Commit(request) => {
+                encode(self.commit_here(&coordinator, request, context).await)
+            }
+            GroupCall::Fetch(request) => {
+                encode(self.fetch_here(&coordinator, &request, context).await)
+            }
+            GroupCall::Describe(request) => encode(
+                self.describe_here(&coordinator, &request.group, context)
+                    .await,
+            ),
+            GroupCall::Seek(request) => {
+                encode(self.seek_here(Some(&coordinator), request, context).await)
+            }
+            GroupCall::Delete(request) => {
+                encode(self.delete_here(&coordinator, request, context).await)
+            }
+            GroupCall::Export(_) => encode(self.export_here(&coordinator, context).await),
+            GroupCall::Restore(request) => {
+                encode(self.restore_here(&coordinator, request, context).await)
+            }
+            GroupCall::List(request) => {
+                encode(self.list_here(&coordinator, &request, context).await)
+            }
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{
     Coordinator,
+    leader::{GroupCoordinator, refused},
     members::facts,
     no_group,
-    seat::{Seat, refused},
 };
 use crate::{
     consumer_groups::{Command, CommitOffsets, NewOffset, TopicOffsets},
@@ -35,7 +35,7 @@ struct Wanted {
 impl Coordinator {
     pub(super) async fn commit_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: v1::CommitOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::CommitOffsetsResponse, Failure> {
@@ -82,11 +82,11 @@ impl Coordinator {
             seek: false,
             topics: Vec::new(),
         };
-        self.note_offsets(seat, &to, wanted, &mut results, context)
+        self.note_offsets(coordinator, &to, wanted, &mut results, context)
             .await?;
         if !request.member_id.is_empty() {
             let now = self.shards.clock.now_ms();
-            seat.hear(&request.group, &request.member_id, now);
+            coordinator.hear(&request.group, &request.member_id, now);
         }
         let results = request.offsets.into_iter().zip(results).enumerate();
         Ok(v1::CommitOffsetsResponse {
@@ -154,7 +154,7 @@ impl Coordinator {
     /// Has offsets committed, and notes in `results` what came of each.
     async fn note_offsets(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         to: &CommitOffsets,
         wanted: Vec<Wanted>,
         results: &mut [Result<(), Failure>],
@@ -182,7 +182,7 @@ impl Coordinator {
                 ..to.clone()
             });
             commits.push(async move {
-                let answer = seat.propose(&command, context.deadline).await?;
+                let answer = coordinator.propose(&command, context.deadline).await?;
                 Ok::<_, Failure>((places.concat(), answer.offsets))
             });
         }
@@ -197,15 +197,15 @@ impl Coordinator {
 
     pub(super) async fn fetch_here(
         &self,
-        seat: &Seat,
+        coordinator: &GroupCoordinator,
         request: &v1::FetchOffsetsRequest,
         context: &CallContext,
     ) -> Result<v1::FetchOffsetsResponse, Failure> {
         // Whatever was acknowledged before is in the answer, whoever acknowledged it.
-        let confirmed = seat.log.replica.linearize(context.deadline).await;
+        let confirmed = coordinator.log.replica.linearize(context.deadline).await;
         confirmed.map_err(linearize_failure)?;
-        seat.wait_stable(request, context).await?;
-        let offsets = seat.shard.read(|state| {
+        coordinator.wait_stable(request, context).await?;
+        let offsets = coordinator.shard.read(|state| {
             let group = state.group(&request.group)?;
             let committed = |(topic, partition): (&str, u32)| {
                 let committed = group.committed(topic, partition)?;
@@ -232,10 +232,10 @@ impl Coordinator {
         Ok(v1::FetchOffsetsResponse { offsets })
     }
 
-    /// Creates the consumer group if needed. `seat` is `None` only for a dry run before the offsets topic exists.
+    /// Creates the consumer group if needed. `coordinator` is `None` only for a dry run before the offsets topic exists.
     pub(super) async fn seek_here(
         &self,
-        seat: Option<&Seat>,
+        coordinator: Option<&GroupCoordinator>,
         request: v1::SeekGroupRequest,
         context: &CallContext,
     ) -> Result<v1::SeekGroupResponse, Failure> {
@@ -262,15 +262,15 @@ impl Coordinator {
         let mut answers = Vec::with_capacity(places.len());
         let mut wanted = Vec::new();
         for (at, (topic, partition, place)) in places.into_iter().enumerate() {
-            let current = |seat: &Seat| {
-                seat.shard.read(|state| {
+            let current = |coordinator: &GroupCoordinator| {
+                coordinator.shard.read(|state| {
                     let group = state.group(&request.group);
                     let committed = group.and_then(|group| group.committed(&topic, partition));
                     let owned = group.is_some_and(|group| !group.can_seek(&topic, partition));
                     (owned, committed.map(|committed| committed.next_offset))
                 })
             };
-            let (owned, previous_offset) = seat.map(current).unwrap_or_default();
+            let (owned, previous_offset) = coordinator.map(current).unwrap_or_default();
             let mut next_offset = previous_offset.unwrap_or_default();
             match place {
                 Ok((found, place)) => {
@@ -301,7 +301,7 @@ impl Coordinator {
                 ..v1::SeekResult::default()
             });
         }
-        if let Some(seat) = seat
+        if let Some(coordinator) = coordinator
             && !request.dry_run
         {
             let to = CommitOffsets {
@@ -311,7 +311,7 @@ impl Coordinator {
                 seek: true,
                 topics: Vec::new(),
             };
-            self.note_offsets(seat, &to, wanted, &mut results, context)
+            self.note_offsets(coordinator, &to, wanted, &mut results, context)
                 .await?;
         }
         for (answer, result) in answers.iter_mut().zip(results) {

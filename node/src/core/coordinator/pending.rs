@@ -1,6 +1,6 @@
 //! Offsets in transactions: validates them, and makes fetches wait for them.
 
-use super::{Coordinator, check, members::facts, seat::Seat};
+use super::{Coordinator, check, leader::GroupCoordinator, members::facts};
 use crate::{
     consumer_groups::{CommitOffsets, NewOffset, TopicOffsets},
     core::routing::lookup::Found,
@@ -68,7 +68,7 @@ impl Coordinator {
     }
 }
 
-impl Seat {
+impl GroupCoordinator {
     /// Waits for the transactions that have offsets pending in the requested partitions, so that a new owner does not repeat
     /// their work. Later transactions don't matter: the previous owner is fenced by now.
     pub async fn wait_stable(

@@ -18,15 +18,19 @@ const _: () =
     assert!(MAX_COMMAND_BYTES as u64 + 1024 < imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES);
 
 /// One partition of `@groups` on this node.
-pub(super) type Seat = Leader<GroupsState>;
+pub(super) type GroupCoordinator = Leader<GroupsState>;
 
 impl Coordinator {
-    pub(super) fn seat(&self, log: GroupId, replica: Arc<dyn Replica>) -> Seat {
+    pub(super) fn coordinator_at(
+        &self,
+        log: GroupId,
+        replica: Arc<dyn Replica>,
+    ) -> GroupCoordinator {
         self.host.at(log, replica)
     }
 }
 
-impl Seat {
+impl GroupCoordinator {
     /// Makes sure that this node leads, by a word of a majority that isn't older than [`CONFIRM_EVERY`]. With the first one of a
     /// term everything that was committed before is visible here, and every member's session begins anew.
     pub async fn take(&self, deadline: Instant) -> Result<(), Failure> {
@@ -96,7 +100,7 @@ impl Seat {
         self.propose_encoded(command.encode(), deadline).await
     }
 
-    /// As [`Seat::propose`], for a command of any kind.
+    /// As [`GroupCoordinator::propose`], for a command of any kind.
     pub async fn propose_encoded(
         &self,
         command: Bytes,

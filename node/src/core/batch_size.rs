@@ -6,7 +6,7 @@
 //! Only leaders check sizes. Followers of every release accept batches up to [`CEILING_MAX_BATCH_BYTES`], which no setting exceeds.
 
 use crate::{
-    config::{Limits, Settings},
+    config::{Limits, Settings, keys},
     controller::settings::{self, TopicSettings},
     failure::{Failure, Reason},
 };
@@ -14,7 +14,6 @@ use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
 
 /// The default of `limits.partition_bytes`, `limits.max_poll_bytes` and `kafka.max_request_bytes`, so that such a batch fits them all.
 const DEFAULT_CEILING_BYTES: u64 = 16 << 20;
-const CEILING_SETTING: &str = "limits.max_topic_batch_bytes";
 
 const _: () = assert!(DEFAULT_CEILING_BYTES <= CEILING_MAX_BATCH_BYTES);
 
@@ -54,14 +53,14 @@ impl BatchSizes {
     pub fn new(limits: &Limits, settings: &Settings) -> Self {
         let default = SizeLimit {
             bytes: limits.max_batch_bytes.min(CEILING_MAX_BATCH_BYTES),
-            setting: "limits.max_batch_bytes",
+            setting: keys::LIMITS_MAX_BATCH_BYTES.path,
         };
         // An operator who chose only the one limit means it for all topics.
-        let bytes = match settings.size(CEILING_SETTING) {
+        let bytes = match settings.get(keys::LIMITS_MAX_TOPIC_BATCH_BYTES) {
             0 if default.bytes == DEFAULT_MAX_BATCH_BYTES => DEFAULT_CEILING_BYTES,
             bytes => bytes,
         };
-        let setting = CEILING_SETTING;
+        let setting = keys::LIMITS_MAX_TOPIC_BATCH_BYTES.path;
         let ceiling = match bytes > default.bytes {
             true => SizeLimit { bytes, setting },
             false => default,

@@ -87,25 +87,10 @@ pub fn find(path: &str) -> Option<&'static Key> {
 /// The declared name that is nearest to an unknown one, for the error message.
 pub fn nearest(path: &str) -> Option<&'static str> {
     KEYS.iter()
-        .map(|key| (edit_distance(key.path, path), key.path))
+        .map(|key| (strsim::levenshtein(key.path, path), key.path))
         .min()
         .filter(|(distance, _)| *distance <= 3)
         .map(|(_, path)| path)
-}
-
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, from) in a.chars().enumerate() {
-        let mut diagonal = row[0];
-        row[0] = i + 1;
-        for (j, to) in b.iter().enumerate() {
-            let substitute = diagonal + usize::from(from != *to);
-            diagonal = row[j + 1];
-            row[j + 1] = substitute.min(row[j] + 1).min(diagonal + 1);
-        }
-    }
-    row[b.len()]
 }
 
 #[cfg(test)]

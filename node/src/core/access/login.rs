@@ -12,6 +12,7 @@ use crate::{
         token::Token,
         users::Users,
     },
+    config::keys,
     core::Core,
     failure::{Failure, Reason, Subreason},
     request_context::CallContext,
@@ -38,11 +39,10 @@ use tokio::{
 const HASHERS: usize = 2;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 const LIMITED_RETRY_AFTER: Duration = Duration::from_millis(250);
-const PASSWORD_FILE: &str = "auth.admin_password_file";
 
 /// What checking passwords needs.
 pub(super) struct Passwords {
-    /// The first superuser's, from [`PASSWORD_FILE`].
+    /// The first superuser's, from `auth.admin_password_file`.
     from_file: OnceLock<PasswordRecord>,
     /// Where hashing runs; in place for a core without a node.
     io: OnceLock<Io>,
@@ -158,13 +158,16 @@ impl Core {
     pub(crate) fn prepare_logins(&self, io: &Io) -> io::Result<()> {
         let passwords = &self.node.access.passwords;
         passwords.io.get_or_init(|| io.clone());
-        let Some(path) = self.node.settings.text(PASSWORD_FILE) else {
+        let Some(path) = self.node.settings.get(keys::AUTH_ADMIN_PASSWORD_FILE) else {
             return Ok(());
         };
         let invalid = |problem: &dyn std::fmt::Display| {
-            io::Error::other(format!("{PASSWORD_FILE} {path}: {problem}"))
+            io::Error::other(format!(
+                "{} {path}: {problem}",
+                keys::AUTH_ADMIN_PASSWORD_FILE
+            ))
         };
-        let bytes = read_file(io.disk.as_ref(), Path::new(path)).map_err(|e| invalid(&e))?;
+        let bytes = read_file(io.disk.as_ref(), Path::new(&path)).map_err(|e| invalid(&e))?;
         let text = text_file::decode(&bytes).map_err(|e| invalid(&e))?;
         let text = text.trim_end_matches(['\r', '\n']);
         password::check(text).map_err(|failure| invalid(&failure.message))?;

@@ -27,7 +27,7 @@ use crate::{
         rights::{kind_name, right_name},
         users::Users,
     },
-    config::Settings,
+    config::{Settings, keys},
     controller::ControllerState,
     failure::{Failure, Subreason},
     request_context::CallContext,
@@ -54,10 +54,13 @@ pub(crate) struct Access {
 
 impl Access {
     pub(super) fn new(parts: &CoreParts, settings: &Settings) -> Self {
-        let superusers = settings.text("auth.admins").unwrap_or_default().split(',');
-        let superusers = superusers.map(str::trim).filter(|name| !name.is_empty());
+        let superusers = settings.get(keys::AUTH_ADMINS).unwrap_or_default();
+        let superusers = superusers
+            .split(',')
+            .map(str::trim)
+            .filter(|name| !name.is_empty());
         Self {
-            required: settings.flag("auth.required"),
+            required: settings.get(keys::AUTH_REQUIRED),
             superusers: superusers.map(str::to_owned).collect(),
             controller: parts.controller.clone(),
             clock: Arc::clone(&parts.clock),

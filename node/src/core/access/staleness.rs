@@ -2,7 +2,7 @@
 
 use super::Access;
 use crate::{
-    config::Settings,
+    config::{Settings, keys},
     core::Core,
     failure::{Failure, Reason},
 };
@@ -10,7 +10,6 @@ use parking_lot::Mutex;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-const SETTING: &str = "auth.max_staleness";
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
 pub(super) struct Staleness {
@@ -23,8 +22,8 @@ pub(super) struct Staleness {
 impl Staleness {
     /// `None` if the setting is off.
     pub fn of(settings: &Settings) -> Option<Self> {
-        let limit = settings.duration(SETTING);
-        (settings.flag("auth.required") && !limit.is_zero()).then(|| Self {
+        let limit = settings.get(keys::AUTH_MAX_STALENESS);
+        (settings.get(keys::AUTH_REQUIRED) && !limit.is_zero()).then(|| Self {
             limit,
             confirmed: Mutex::new(Instant::now()),
         })
@@ -37,7 +36,8 @@ impl Access {
         match &self.staleness {
             Some(Staleness { limit, confirmed }) if confirmed.lock().elapsed() > *limit => {
                 let message = format!(
-                    "this node has not reached the controller for over {limit:?} ({SETTING}), so it can't check users"
+                    "this node has not reached the controller for over {limit:?} ({}), so it can't check users",
+                    keys::AUTH_MAX_STALENESS
                 );
                 Err(Failure::new(Reason::NotReady, message))
             }

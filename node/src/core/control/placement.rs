@@ -2,6 +2,7 @@
 
 use super::Control;
 use crate::{
+    config::keys,
     controller::{ControllerState, maintenance::SetDownNodes},
     failure::Failure,
     request_context::CallContext,
@@ -15,7 +16,7 @@ const RACKS_WITHIN: Duration = Duration::from_secs(3);
 impl Control {
     /// Precedes every command that creates partitions.
     pub(crate) async fn prepare_placement(&self, context: &CallContext) -> Result<(), Failure> {
-        if self.node.settings.text("rack").is_some() {
+        if self.node.settings.get(keys::RACK).is_some() {
             let mut states = self.node.controller.clone();
             let known = states.wait_for(|state: &Arc<ControllerState>| {
                 let mut nodes = state.nodes.keys();

@@ -20,6 +20,7 @@ use super::{
     CoreParts, control::Control, disk_guard::DiskGuard, local::LocalNode, routing::Router,
     streams::StreamLimit, verifier::Verifier,
 };
+use crate::config::keys;
 use crate::permits::AppendBudgets;
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
@@ -71,7 +72,7 @@ impl Produce {
             streams: StreamLimit::new(node, parts.limits.send_streams),
             header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),
-            max_producers: u32::try_from(node.settings.integer("limits.max_producers"))
+            max_producers: u32::try_from(node.settings.get(keys::LIMITS_MAX_PRODUCERS))
                 .ok()
                 .and_then(NonZeroU32::new)
                 .unwrap_or(NonZeroU32::MAX),

@@ -4,6 +4,7 @@
 
 use super::Produce;
 use crate::{
+    controller::settings::{TimestampType, TopicSettings},
     core::{access::Direction, routing::lookup::Found},
     failure::{Failure, Reason},
     permits::AppendPermit,
@@ -57,10 +58,10 @@ impl From<RecordError> for Refused {
 impl Produce {
     /// What the topic demands of records.
     pub(super) fn policy(&self, found: &Found) -> ImportOptions {
-        let setting = |name: &str| found.topic.settings.get(name).map_or("", String::as_str);
+        let settings = TopicSettings::of(&found.topic.settings);
         let mut options = ImportOptions::new(found.group().0, self.node.batch_limits());
-        options.log_append_time = setting("timestamp_type") == "log_append_time";
-        options.require_keys = setting("cleanup_policy").contains("compact");
+        options.log_append_time = settings.timestamp_type == TimestampType::LogAppendTime;
+        options.require_keys = settings.cleanup_policy.compacts();
         options
     }
 

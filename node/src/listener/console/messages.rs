@@ -5,6 +5,7 @@
 use super::{forbidden, invalid};
 use crate::{
     access::{Resource, Right},
+    config::keys,
     core::{Core, Polled, access::Direction},
     failure::{Failure, Reason, Subreason},
     request_context::CallContext,
@@ -37,7 +38,7 @@ const FIELD_BYTES: usize = 4 << 10;
 const MAX_HEADERS: usize = 200;
 
 pub(super) fn is_enabled(core: &Core) -> bool {
-    core.node.settings.flag("console.messages")
+    core.node.settings.get(keys::CONSOLE_MESSAGES)
 }
 
 /// Returns the topic's partition count.

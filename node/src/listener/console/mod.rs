@@ -16,6 +16,7 @@ pub(super) use assets::page_for;
 
 use crate::{
     access::Principal,
+    config::keys,
     core::Core,
     failure::{Failure, Reason, Subreason},
     request_context::CallContext,
@@ -80,7 +81,7 @@ pub(super) fn routes() -> Vec<(&'static str, MethodRouter<Arc<Core>>)> {
 }
 
 pub(super) fn is_enabled(core: &Core) -> bool {
-    core.node.settings.flag("console.enabled")
+    core.node.settings.get(keys::CONSOLE_ENABLED)
 }
 
 async fn respond(core: Arc<Core>, endpoint: Endpoint, request: Parts) -> Response {

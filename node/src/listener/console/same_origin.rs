@@ -5,7 +5,7 @@
 //!   choose the `Host` header, which a node without authentication therefore checks.
 
 use super::forbidden;
-use crate::{core::Core, failure::Failure};
+use crate::{config::keys, core::Core, failure::Failure};
 use axum::http::{HeaderMap, header, uri::Authority};
 use std::net::IpAddr;
 
@@ -16,7 +16,11 @@ pub(super) fn check(core: &Core, headers: &HeaderMap) -> Result<(), Failure> {
     let authority = headers.get(header::HOST);
     let authority = authority.and_then(|host| Authority::try_from(host.as_bytes()).ok());
     let host = authority.as_ref().map_or("", Authority::host);
-    let listed = core.node.settings.text("console.hosts").unwrap_or_default();
+    let listed = core
+        .node
+        .settings
+        .get(keys::CONSOLE_HOSTS)
+        .unwrap_or_default();
     let mut names = listed.split(',').map(str::trim).chain(["localhost"]);
     if core.node.access.is_required()
         || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()

@@ -9,6 +9,7 @@ use super::{
     cut_off, throttle,
 };
 use crate::{
+    config::keys,
     core::{Core, Pipeline},
     failure::Failure,
     listener::accept::Accepted,
@@ -96,7 +97,7 @@ pub(super) async fn serve(connection: Arc<Connection>, stream: Accepted) {
 }
 
 fn idle_timeout(core: &Core) -> Duration {
-    core.node.settings.duration("kafka.idle_timeout")
+    core.node.settings.get(keys::KAFKA_IDLE_TIMEOUT)
 }
 
 fn report(connection: &Connection, result: Result<(), Closed>) {

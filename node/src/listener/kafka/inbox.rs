@@ -5,6 +5,7 @@
 
 use super::connection::Closed;
 use crate::{
+    config::keys,
     core::Core,
     permits::{Budget, Permit},
 };
@@ -46,8 +47,9 @@ impl Charge {
 
 impl Inbox {
     pub fn new(core: &Core) -> Self {
-        let size = |key| core.node.settings.size(key);
-        let configured = size("kafka.max_request_bytes").max(size("limits.max_topic_batch_bytes"));
+        let size = |key| core.node.settings.get::<u64>(key);
+        let configured =
+            size(keys::KAFKA_MAX_REQUEST_BYTES).max(size(keys::LIMITS_MAX_TOPIC_BATCH_BYTES));
         Self {
             max_request_bytes: configured.max(core.limits().max_batch_bytes),
             budget: Budget::new(core.limits().node_bytes),

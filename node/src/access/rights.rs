@@ -1,5 +1,6 @@
 //! What a user may be allowed to do, and to what.
 
+pub(crate) use crate::failure::kind_name;
 use crate::failure::{Failure, Reason};
 use imprint_proto::{
     envelope,
@@ -41,17 +42,6 @@ pub(crate) fn right_name(right: AclRight) -> &'static str {
         AclRight::Write => "write",
         AclRight::Create => "create",
         AclRight::Admin => "admin",
-    }
-}
-
-pub(crate) fn kind_name(kind: AclResource) -> &'static str {
-    match kind {
-        AclResource::Unspecified => "unknown",
-        AclResource::Cluster => "cluster",
-        AclResource::ClusterOnly => "cluster-only",
-        AclResource::Topic => "topic",
-        AclResource::Group => "group",
-        AclResource::TransactionalId => "transactional-id",
     }
 }
 

@@ -4,10 +4,21 @@
 //! `subreason` read that text.
 
 use super::{Failure, Reason, Subreason};
-use crate::access::rights::kind_name;
 use imprint_proto::v1::AclResource;
 
 const RESOURCE_FACT: &str = "resource";
+
+/// The name of a kind of resource, in a failure's facts and on the command line.
+pub(crate) fn kind_name(kind: AclResource) -> &'static str {
+    match kind {
+        AclResource::Unspecified => "unknown",
+        AclResource::Cluster => "cluster",
+        AclResource::ClusterOnly => "cluster-only",
+        AclResource::Topic => "topic",
+        AclResource::Group => "group",
+        AclResource::TransactionalId => "transactional-id",
+    }
+}
 
 /// The most precise reason of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ mod details;
 mod reason;
 mod subreason;
 
-pub(crate) use cause::{Argument, Cause};
+pub(crate) use cause::{Argument, Cause, kind_name};
 pub use reason::{Reason, reference};
 pub use subreason::Subreason;
 pub(crate) use subreason::catalog;

@@ -83,7 +83,7 @@ impl GroupConsumer {
     /// Takes over assigned partitions that were added to the topic after the member joined, so that the final commit includes
     /// their start offsets. Otherwise the next owner would find messages older than that commit, not recognize the partitions
     /// as new, and could skip those messages.
-    pub(super) async fn take_over_added_partitions(&mut self) {
+    pub(super) async fn take_over_new_topic_partitions(&mut self) {
         let share = self.member_state.borrow().clone();
         let is_new =
             |one| self.start_resolver.was_added_after_join(one) && !self.owned.contains_key(one);

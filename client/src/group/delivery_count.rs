@@ -57,7 +57,7 @@ pub(super) struct DeliveryCounter {
     offset: u64,
     count: u32,
     /// Below this offset, each message's count is committed before it is delivered.
-    deliver_alone_below: u64,
+    commit_count_first_below: u64,
     /// Whether the `open` flag has been committed.
     unreleased_flag_committed: bool,
     /// Whether the message at `offset` was delivered and has not failed.
@@ -70,7 +70,7 @@ impl DeliveryCounter {
         DeliveryCounter {
             offset: next,
             count: found.delivery_count,
-            deliver_alone_below: if found.is_unreleased {
+            commit_count_first_below: if found.is_unreleased {
                 next + MAX_UNCOMMITTED_DELIVERIES
             } else {
                 0
@@ -87,7 +87,7 @@ impl DeliveryCounter {
 
     /// Whether the message at `offset` may have crashed the previous owner, and so must be delivered alone.
     pub fn must_deliver_alone(&self, offset: u64) -> bool {
-        offset < self.deliver_alone_below
+        offset < self.commit_count_first_below
     }
 
     /// The metadata to commit before delivering the message at `offset`, if a commit is needed.

@@ -467,7 +467,7 @@ impl GroupConsumer {
     /// The final commit or the request to leave failed. As for [`commit`](GroupConsumer::commit), the offsets may have been
     /// committed; uncommitted messages are redelivered. A member that failed to leave is removed when its session times out.
     pub async fn close(mut self) -> Result<(), GroupError> {
-        self.take_over_added_partitions().await;
+        self.take_over_new_topic_partitions().await;
         let all: Vec<TopicPartition> = self.owned.keys().cloned().collect();
         let committed = self.release(all).await;
         self.tasks.clear();

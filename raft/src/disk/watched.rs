@@ -190,7 +190,7 @@ impl WatchedDisk {
         }
     }
 
-    /// The data directory, which must not be recreated or replaced once [`super::Io::has_home`] has set it.
+    /// The data directory, which must not be recreated or replaced once it is registered.
     pub(super) fn data_dir(&self) -> &Arc<OnceLock<DataDirIdentity>> {
         &self.data_dir
     }

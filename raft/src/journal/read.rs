@@ -1,7 +1,7 @@
 //! Reads entries from the tail cache, or else from segments.
 //!
-//! Checksums and offsets of everything from the disk are verified first. Corruption is an error, never a shorter answer. A
-//! reader keeps its segment's file open, so a concurrent trim does not affect it.
+//! Checksums and offsets of everything from the disk are verified first. A read that meets corruption, or finds no whole
+//! batch at its offset, fails. A reader keeps its segment's file open, so a concurrent trim does not affect it.
 
 use std::io;
 use std::sync::Arc;

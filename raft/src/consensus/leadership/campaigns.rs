@@ -4,7 +4,8 @@
 
 use crate::consensus::Groups;
 
-/// The most leaderless replicas whose election timers run at once. A paused timer that has expired fires when it resumes.
+/// The most leaderless replicas whose election timers run at once, not counting the controller and sole voters. A paused timer
+/// that has expired fires when it resumes.
 const MAX_RUNNING_ELECTION_TIMERS: usize = 48;
 /// The most pre-vote requests that a node has in flight.
 pub(crate) const MAX_PRE_VOTES_IN_FLIGHT: usize = 32;

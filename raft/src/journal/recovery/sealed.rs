@@ -84,7 +84,7 @@ impl Recovery<'_> {
         ))
     }
 
-    /// Records each sealed segment's file length. An unreadable one is marked as damaged (recovery row ac).
+    /// Records each sealed segment's file length. An unreadable one is marked as damaged.
     pub(super) fn load_sealed_lengths(&self, shape: &LogMetadata) -> std::io::Result<()> {
         for segment in shape.segments.iter().rev().skip(1) {
             let len = match self.disk.file_len(&segment.path()) {

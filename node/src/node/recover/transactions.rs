@@ -364,13 +364,15 @@ impl Search<'_> {
                 last_numbers.insert(marker.producer_id, marker.number);
             }
         });
+        // After a failed scan, the last marker that was read may not be the partition's last.
+        scanned?;
         let orphans = self.found.orphans.iter_mut();
         for orphan in orphans.filter(|orphan| orphan.partition == at) {
             if let Part::Batches(open) = &mut orphan.part {
                 open.after_number = last_numbers.get(&orphan.producer_id).copied().unwrap_or(0);
             }
         }
-        scanned
+        Ok(())
     }
 
     fn decide(&mut self) {

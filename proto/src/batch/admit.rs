@@ -12,7 +12,7 @@
 //! | 4 | the header's reserved bytes are zero |
 //! | 5 | there is at least one message, and no more than the limit |
 //! | 6 | the frames fill the bytes after the header (the blob) exactly |
-//! | 7 | each `offset_delta` is the frame's index |
+//! | 7 | each `offset_delta` is the frame's index, and no frame has the id that marks a packed batch |
 //! | 8 | each frame's checksum is right |
 //! | 9 | some frame has `timestamp_delta` 0 |
 //! | 10 | user headers are well formed and within the limits |
@@ -33,7 +33,7 @@ use super::header::{BatchHeader, ChecksumInput, first_nonzero_reserved_byte};
 use super::marker::{Marker, Ticket};
 use super::producer::{ProducerHeaderError, ProducerStamp, StampWithFlags, TRANSACTIONAL_FLAG};
 use super::user_headers::{self, HeadersError};
-use super::{BatchError, HEADER_LEN, StampedBatch, TilingError};
+use super::{BatchError, BatchPrefix, HEADER_LEN, PACKED_MESSAGE_ID, StampedBatch, TilingError};
 use crate::limits::BatchLimits;
 use bytes::Bytes;
 
@@ -56,7 +56,8 @@ pub enum AdmissionError {
     TooManyMessages { message_count: u32, limit: u32 },
     #[error(transparent)]
     Tiling(#[from] TilingError),
-    #[error("frame {index}: offset_delta is {found}, not the frame's index")]
+    /// If `found` equals `index`, the frame has [`PACKED_MESSAGE_ID`], which would make its `offset_delta` a span.
+    #[error("frame {index}: {}", describe_offset_delta(*.index, *.found))]
     OffsetDelta { index: u32, found: u32 },
     #[error("frame {index}: stored checksum {stored:#018x}, computed {computed:#018x}")]
     FrameChecksum {
@@ -84,6 +85,13 @@ pub enum AdmissionError {
     },
     #[error("frame 0: malformed producer")]
     Producer(#[source] ProducerHeaderError),
+}
+
+fn describe_offset_delta(index: u32, found: u32) -> String {
+    match found == index {
+        true => format!("message id {PACKED_MESSAGE_ID:#034x} is reserved for packed batches"),
+        false => format!("offset_delta is {found}, not the frame's index"),
+    }
 }
 
 impl AdmissionError {
@@ -128,6 +136,8 @@ pub struct AdmittedBatch {
     header: BatchHeader,
     blob: Bytes,
     checksum_input: ChecksumInput,
+    /// The header and checksum input that a packed batch had in plain form, if it was packed from that.
+    plain: Option<Box<(BatchHeader, ChecksumInput)>>,
     producer: Option<StampWithFlags>,
     ticket: Option<Ticket>,
     dedups_by_sequence_only: bool,
@@ -173,6 +183,7 @@ impl AdmittedBatch {
                     blob: bytes.slice(HEADER_LEN..),
                     checksum_input: seal,
                     producer,
+                    plain: None,
                     ticket: None,
                     dedups_by_sequence_only: false,
                     allows_any_first_sequence: false,
@@ -196,6 +207,7 @@ impl AdmittedBatch {
             blob: bytes.slice(HEADER_LEN..),
             checksum_input: seal,
             producer: None,
+            plain: None,
             ticket: None,
             dedups_by_sequence_only: false,
             allows_any_first_sequence: false,
@@ -220,10 +232,47 @@ impl AdmittedBatch {
             blob,
             checksum_input: seal,
             producer,
+            plain: None,
             ticket: None,
             dedups_by_sequence_only: true,
             allows_any_first_sequence: false,
         })
+    }
+
+    /// Makes this packed batch stand for `plain`, whose messages it holds: it passes the same checks at append, and is a retry
+    /// of whatever `plain` is a retry of.
+    #[must_use]
+    pub fn packed_from(self, plain: Self) -> Self {
+        assert!(self.is_packed() && !plain.is_packed());
+        assert_eq!((self.span(), self.producer), (plain.span(), plain.producer));
+        Self {
+            plain: Some(Box::new((plain.header, plain.checksum_input))),
+            ticket: plain.ticket,
+            dedups_by_sequence_only: plain.dedups_by_sequence_only,
+            allows_any_first_sequence: plain.allows_any_first_sequence,
+            ..self
+        }
+    }
+
+    /// The batch checksum that a native producer sent; `None` if the server wrote the frames from a Kafka producer's records.
+    pub fn sent_checksum(&self) -> Option<u64> {
+        let header = self.plain.as_ref().map_or(&self.header, |plain| &plain.0);
+        (!self.dedups_by_sequence_only).then_some(header.batch_checksum)
+    }
+
+    /// Whether this batch has the same messages as the one that is stored at this offset and timestamp with this
+    /// [`StampedBatch::retry_checksum`]. For a native producer it does not matter whether or how either was packed.
+    pub fn is_retry_of(&self, base_offset: u64, base_timestamp: u64, retry_checksum: u64) -> bool {
+        let as_plain = |(header, seal): &(BatchHeader, ChecksumInput)| {
+            seal.checksum_of_copy(&BatchHeader {
+                base_offset,
+                base_timestamp,
+                ..*header
+            })
+        };
+        self.checksum_at(base_offset, base_timestamp) == retry_checksum
+            || self.sent_checksum() == Some(retry_checksum)
+            || self.plain.as_deref().map(as_plain) == Some(retry_checksum)
     }
 
     /// Whether a recent batch with the same sequence range makes this one a duplicate, even if their bytes differ. True for
@@ -250,7 +299,17 @@ impl AdmittedBatch {
         &self.header
     }
 
-    /// Messages in the batch, at least 1.
+    /// The number of offsets and sequence numbers that the batch takes, at least 1.
+    pub fn span(&self) -> u32 {
+        BatchPrefix::of(self.header, &self.blob).span()
+    }
+
+    /// Whether the batch is one frame that stands for all of its messages.
+    pub fn is_packed(&self) -> bool {
+        BatchPrefix::of(self.header, &self.blob).is_packed()
+    }
+
+    /// Frames in the batch, at least 1. To count offsets, use [`AdmittedBatch::span`].
     pub fn message_count(&self) -> u32 {
         self.header.message_count
     }
@@ -264,7 +323,7 @@ impl AdmittedBatch {
         self.header.partition_id
     }
 
-    /// Iterates over the messages.
+    /// Iterates over the messages of a plain batch, or yields the one frame of a packed batch.
     pub fn frames(&self) -> FrameIter<'_> {
         FrameIter::new(&self.blob, self.header.message_count)
     }
@@ -297,8 +356,8 @@ impl AdmittedBatch {
         self.ticket
     }
 
-    /// The checksum that [`AdmittedBatch::stamp`] would give the batch at this offset and timestamp. It equals the checksum of
-    /// the batch stored there only if this one is a retry of it.
+    /// The checksum that [`AdmittedBatch::stamp`] would give the batch at this offset and timestamp. To recognize a retry, use
+    /// [`AdmittedBatch::is_retry_of`].
     pub fn checksum_at(&self, base_offset: u64, base_timestamp: u64) -> u64 {
         self.checksum_input.checksum_of_copy(&BatchHeader {
             base_offset,
@@ -320,10 +379,10 @@ impl AdmittedBatch {
         let mut header = self.header;
         header.base_offset = base_offset;
         header.base_timestamp = base_timestamp;
-        if header.next_offset().is_none() {
+        if BatchPrefix::of(header, &self.blob).checked().is_err() {
             let error = StampError::OffsetOverflow {
                 base_offset,
-                message_count: header.message_count,
+                message_count: self.span(),
             };
             return Err((error, self));
         }
@@ -448,7 +507,8 @@ impl LowestRuleViolation {
         frame: &FrameView<'_>,
         limits: &BatchLimits,
     ) -> Option<AdmissionError> {
-        if self.is_lower_rule(7) && frame.offset_delta != index {
+        let misplaced = frame.offset_delta != index || frame.id == PACKED_MESSAGE_ID;
+        if misplaced && self.is_lower_rule(7) {
             let found = frame.offset_delta;
             return Some(AdmissionError::OffsetDelta { index, found });
         }

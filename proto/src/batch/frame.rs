@@ -51,7 +51,8 @@ pub struct FrameView<'a> {
     pub checksum: u64,
     /// The message's id, chosen by the producer; zero is allowed.
     pub id: u128,
-    /// The message's offset relative to the batch's base offset. Equals the frame's index.
+    /// The message's offset relative to the batch's base offset. Equals the frame's index, except in a packed batch, where
+    /// it is the span less one.
     pub offset_delta: u32,
     /// Microseconds after the batch's origin timestamp.
     pub timestamp_delta: u32,

@@ -35,7 +35,7 @@ pub struct BatchHeader {
     pub batch_length: u64,
     /// XXH3-64 over the other fields and the frames' checksums.
     pub batch_checksum: u64,
-    /// The number of messages, one frame each.
+    /// The number of frames: one for each message, or 1 in a packed batch.
     pub message_count: u32,
 }
 
@@ -60,8 +60,8 @@ impl BatchHeader {
     }
 
     /// Reads and validates a header: the batch length is between the header's own and the hard maximum, the reserved bytes are
-    /// zero, there is at least one message, and the offsets don't overflow. That is enough to step from batch to batch; the
-    /// frames are not checked.
+    /// zero, there is at least one message, and the offsets don't overflow. The frames are not checked. To step from batch
+    /// to batch, use [`BatchPrefix`](super::BatchPrefix).
     ///
     /// # Errors
     /// The first of these checks that fails.
@@ -84,7 +84,8 @@ impl BatchHeader {
         if header.message_count == 0 {
             return Err(BatchError::NoMessages);
         }
-        if header.next_offset().is_none() {
+        let frames = u64::from(header.message_count);
+        if header.base_offset.checked_add(frames).is_none() {
             return Err(BatchError::OffsetOverflow {
                 base_offset: header.base_offset,
                 message_count: header.message_count,
@@ -113,7 +114,8 @@ impl BatchHeader {
         out
     }
 
-    /// The offset after the last message, or `None` if it overflows.
+    /// The offset after the last message of a plain batch, or `None` if it overflows. Wrong for a packed batch, whose span
+    /// only [`BatchPrefix`](super::BatchPrefix) knows.
     pub fn next_offset(&self) -> Option<u64> {
         self.base_offset.checked_add(u64::from(self.message_count))
     }

@@ -32,6 +32,7 @@ mod frame;
 mod header;
 pub(crate) mod marker;
 mod pieces;
+mod prefix;
 pub(crate) mod producer;
 mod stamp;
 pub mod user_headers;
@@ -42,6 +43,7 @@ pub use frame::{FrameIter, FrameView, TilingError, whole_frames};
 pub use header::BatchHeader;
 pub use marker::{Marker, Ticket, TransactionFilter};
 pub use pieces::batches_in;
+pub use prefix::{BatchPrefix, MAX_SPAN, PACKED_MESSAGE_ID, PREFIX_LEN};
 pub use producer::{
     MAX_PRODUCER_EPOCH, MAX_SEQUENCE, ProducerHeaderError, ProducerStamp, sequence_after,
     sequence_distance,

@@ -1,7 +1,7 @@
 //! Reassembles batches from the buffers that a read returns.
 
 use super::frame::Frames;
-use super::{BatchError, BatchHeader, HEADER_LEN, StampedBatch};
+use super::{BatchError, BatchHeader, BatchPrefix, HEADER_LEN, StampedBatch};
 use bytes::Bytes;
 
 /// Parses already verified batches from the concatenation of `pieces`. Copies only a header or blob that spans several pieces.
@@ -24,6 +24,7 @@ pub fn batches_in(pieces: &[Bytes]) -> Result<Vec<StampedBatch>, BatchError> {
         for frame in Frames::new(&blob, header.message_count) {
             frame?;
         }
+        BatchPrefix::of(header, &blob).checked()?;
         batches.push(StampedBatch::from_stamped(header, blob));
     }
     Ok(batches)

@@ -8,7 +8,7 @@ use super::frame::{FrameIter, Frames};
 use super::header::{BatchHeader, ChecksumInput};
 use super::marker::Marker;
 use super::producer::{CONTROL_FLAG, ProducerStamp, StampWithFlags, TRANSACTIONAL_FLAG};
-use super::{HEADER_LEN, TilingError};
+use super::{BatchPrefix, HEADER_LEN, TilingError};
 use bytes::Bytes;
 
 /// Why bytes are not a valid stamped batch.
@@ -59,7 +59,7 @@ pub enum BatchError {
 /// buffer; a vectored write joins them. The frames always fill the blob exactly.
 #[derive(Clone)]
 pub struct StampedBatch {
-    header: BatchHeader,
+    prefix: BatchPrefix,
     header_bytes: Bytes,
     blob: Bytes,
     /// Header and blob as one buffer, if they arrived that way.
@@ -77,7 +77,7 @@ impl Eq for StampedBatch {}
 /// Prints only the header: payloads may be large, and must not end up in log output.
 impl std::fmt::Debug for StampedBatch {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("StampedBatch").field(&self.header).finish()
+        f.debug_tuple("StampedBatch").field(self.header()).finish()
     }
 }
 
@@ -85,7 +85,7 @@ impl StampedBatch {
     /// Joins a final header with a blob whose structure is already validated.
     pub(super) fn from_stamped(header: BatchHeader, blob: Bytes) -> Self {
         Self {
-            header,
+            prefix: BatchPrefix::of(header, &blob),
             header_bytes: Bytes::copy_from_slice(&header.encode()),
             blob,
             contiguous_bytes: None,
@@ -99,7 +99,7 @@ impl StampedBatch {
     /// The first check that fails.
     pub fn verify(bytes: Bytes, partition_id: u64) -> Result<Self, BatchError> {
         let batch = Self::verify_unbound(bytes)?;
-        let found = batch.header.partition_id;
+        let found = batch.header().partition_id;
         if found != partition_id {
             return Err(BatchError::WrongPartition {
                 expected: partition_id,
@@ -124,7 +124,7 @@ impl StampedBatch {
     /// # Errors
     /// The first check that fails.
     pub fn from_contiguous(bytes: Bytes) -> Result<Self, BatchError> {
-        let header = decode_header_and_check_length(&bytes)?;
+        let header = *decode_prefix_and_check_length(&bytes)?.header();
         for frame in Frames::new(&bytes[HEADER_LEN..], header.message_count) {
             frame?;
         }
@@ -133,7 +133,7 @@ impl StampedBatch {
 
     fn from_checked(header: BatchHeader, bytes: Bytes) -> Self {
         Self {
-            header,
+            prefix: BatchPrefix::of(header, &bytes[HEADER_LEN..]),
             header_bytes: bytes.slice(..HEADER_LEN),
             blob: bytes.slice(HEADER_LEN..),
             contiguous_bytes: Some(bytes),
@@ -150,12 +150,17 @@ impl StampedBatch {
         expected_offset: u64,
         last_timestamp: u64,
     ) -> Result<(), BatchError> {
-        self.header.verify_chain(expected_offset, last_timestamp)
+        self.header().verify_chain(expected_offset, last_timestamp)
     }
 
     /// The decoded header.
     pub fn header(&self) -> &BatchHeader {
-        &self.header
+        self.prefix.header()
+    }
+
+    /// The header and the span.
+    pub fn prefix(&self) -> &BatchPrefix {
+        &self.prefix
     }
 
     /// Header bytes and blob, to write one after the other.
@@ -166,38 +171,51 @@ impl StampedBatch {
     /// Bytes of the batch, header included.
     #[expect(clippy::len_without_is_empty, reason = "a batch has at least a header")]
     pub fn len(&self) -> u64 {
-        self.header.batch_length
+        self.header().batch_length
     }
 
     pub fn partition_id(&self) -> u64 {
-        self.header.partition_id
+        self.header().partition_id
     }
 
     /// Offset of the first message.
     pub fn base_offset(&self) -> u64 {
-        self.header.base_offset
+        self.header().base_offset
     }
 
     /// Offset after the last message.
     pub fn next_offset(&self) -> u64 {
-        // Never saturates: a batch whose offsets overflow can't be constructed.
-        let count = u64::from(self.header.message_count);
-        self.header.base_offset.saturating_add(count)
+        self.prefix.next_offset()
+    }
+
+    /// The number of offsets that the batch takes, at least 1.
+    pub fn span(&self) -> u32 {
+        self.prefix.span()
+    }
+
+    /// Whether the batch is one frame that stands for all of its messages.
+    pub fn is_packed(&self) -> bool {
+        self.prefix.is_packed()
+    }
+
+    /// What [`AdmittedBatch::is_retry_of`](super::AdmittedBatch::is_retry_of) recognizes a retry of this batch by.
+    pub fn retry_checksum(&self) -> u64 {
+        self.header().batch_checksum
     }
 
     /// The append timestamp that the leader assigned, in microseconds.
     pub fn base_timestamp(&self) -> u64 {
-        self.header.base_timestamp
+        self.header().base_timestamp
     }
 
-    /// Messages in the batch, at least 1.
+    /// Frames in the batch, at least 1. To count offsets, use [`StampedBatch::span`].
     pub fn message_count(&self) -> u32 {
-        self.header.message_count
+        self.header().message_count
     }
 
-    /// Iterates over the messages.
+    /// Iterates over the messages of a plain batch, or yields the one frame of a packed batch.
     pub fn frames(&self) -> FrameIter<'_> {
-        FrameIter::new(&self.blob, self.header.message_count)
+        FrameIter::new(&self.blob, self.header().message_count)
     }
 
     /// The idempotent producer's id, epoch and first sequence; `None` if the batch has no producer header that this release can
@@ -258,8 +276,8 @@ impl BatchHeader {
     }
 }
 
-/// Decodes and validates the header, and checks that `bytes` has exactly the batch's length.
-fn decode_header_and_check_length(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
+/// Decodes and validates the header and the span, and checks that `bytes` has exactly the batch's length.
+fn decode_prefix_and_check_length(bytes: &[u8]) -> Result<BatchPrefix, BatchError> {
     let header = BatchHeader::decode_checked(bytes)?;
     let given = bytes.len() as u64;
     if header.batch_length != given {
@@ -268,13 +286,14 @@ fn decode_header_and_check_length(bytes: &[u8]) -> Result<BatchHeader, BatchErro
             given,
         });
     }
-    Ok(header)
+    BatchPrefix::of(header, &bytes[HEADER_LEN..]).checked()
 }
 
 /// Verifies the header, the frame structure, and the frame and batch checksums.
 pub(super) fn verify_batch(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput), BatchError> {
-    let header = decode_header_and_check_length(bytes)?;
-    let mut seal = verify_frames(&header, &bytes[HEADER_LEN..])?;
+    let prefix = decode_prefix_and_check_length(bytes)?;
+    let header = *prefix.header();
+    let mut seal = verify_frames(&prefix, &bytes[HEADER_LEN..])?;
     let computed = seal.checksum(&header);
     if computed != header.batch_checksum {
         return Err(BatchError::BatchChecksum {
@@ -285,11 +304,12 @@ pub(super) fn verify_batch(bytes: &[u8]) -> Result<(BatchHeader, ChecksumInput),
     Ok((header, seal))
 }
 
-fn verify_frames(header: &BatchHeader, blob: &[u8]) -> Result<ChecksumInput, BatchError> {
+fn verify_frames(prefix: &BatchPrefix, blob: &[u8]) -> Result<ChecksumInput, BatchError> {
+    let header = prefix.header();
     let mut seal = ChecksumInput::for_frames(header.message_count, blob.len());
     for (index, frame) in (0..).zip(Frames::new(blob, header.message_count)) {
         let frame = frame?;
-        if frame.offset_delta != index {
+        if frame.offset_delta != index && !prefix.is_packed() {
             let found = frame.offset_delta;
             return Err(BatchError::OffsetDelta { index, found });
         }

@@ -7,6 +7,7 @@ mod batch_build;
 mod batch_producer;
 mod batch_properties;
 mod batch_rules;
+mod batch_spans;
 mod batch_stamped;
 mod batch_vectors;
 mod envelope_declarations;

@@ -273,7 +273,7 @@ impl Group {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
-        let messages = batch.message_count();
+        let messages = batch.span();
         if let Some(known) = self.outcome_from_producer_state(&batch) {
             return known;
         }
@@ -294,7 +294,7 @@ impl Group {
         &self,
         batch: &AdmittedBatch,
     ) -> Option<Result<Proposed, ProposeError>> {
-        let messages = batch.message_count();
+        let messages = batch.span();
         match self.journal.judge_early(batch)? {
             Judgement::New => None,
             Judgement::Refused(why) => Some(Err(ProposeError::Producer(why))),

@@ -116,7 +116,7 @@ impl Lane {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Submitted, ProposeError> {
-        let messages = batch.message_count();
+        let messages = batch.span();
         let known = self.group.outcome_from_producer_state(&batch);
         if let Some(Ok(stored)) = known {
             // A committed duplicate takes no position in the pipeline, so later batches may follow.

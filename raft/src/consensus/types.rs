@@ -80,7 +80,7 @@ impl fmt::Display for AppRecord {
                 f,
                 "batch at offset {} of {} messages",
                 batch.base_offset(),
-                batch.message_count()
+                batch.span()
             ),
             AppRecord::Damaged => f.write_str("damaged batch"),
             AppRecord::Void(outcome) => write!(f, "void, {} bytes", outcome.len()),

@@ -171,7 +171,7 @@ impl StagingCursor<'_> {
         let stamped = batch.stamp(next, self.last_timestamp_us.max(time_us));
         Ok(stamped.map_err(|(_, batch)| VoidOutcome::OffsetOverflow {
             next,
-            message_count: batch.message_count(),
+            message_count: batch.span(),
         }))
     }
 }

@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::Arc;
 
-use imprint_proto::batch::{BatchHeader, HEADER_LEN};
+use imprint_proto::batch::{BatchHeader, BatchPrefix, PREFIX_LEN};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::config::ReadError;
@@ -43,6 +43,23 @@ pub(super) struct LocatedBatch {
     /// Byte position in the segment file.
     pub pos: u64,
     pub header: BatchHeader,
+    /// The offset after the batch.
+    pub next_offset: u64,
+}
+
+impl LocatedBatch {
+    pub fn at(pos: u64, prefix: &BatchPrefix) -> Self {
+        Self {
+            pos,
+            header: *prefix.header(),
+            next_offset: prefix.next_offset(),
+        }
+    }
+
+    /// The byte position after the batch.
+    pub fn end(&self) -> u64 {
+        self.pos + self.header.batch_length
+    }
 }
 
 impl Journal {
@@ -137,7 +154,8 @@ impl Journal {
             &mut ReadAheadBuffer::new(file.as_ref()),
             0,
             segment.name.base_offset,
-        )?;
+        )?
+        .header;
         segment.with(|body| body.first_timestamp_us = Some(header.base_timestamp));
         Ok(header.base_timestamp)
     }
@@ -153,12 +171,11 @@ impl Journal {
         let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         while offset < end {
-            let header = header_at(segment, &mut window, pos, offset)?;
-            if header.base_timestamp >= stamp_us {
+            let batch = header_at(segment, &mut window, pos, offset)?;
+            if batch.header.base_timestamp >= stamp_us {
                 return Ok(offset);
             }
-            pos += header.batch_length;
-            offset = header.next_offset().unwrap_or(u64::MAX);
+            (pos, offset) = (batch.end(), batch.next_offset);
         }
         Ok(end)
     }
@@ -213,8 +230,7 @@ impl Journal {
                 segment.len()
             } else {
                 let last = self.locate_offset(&segment, end_offset - 1);
-                let last = self.mark_damage_on_error(&segment, cuts, last)?;
-                last.pos + last.header.batch_length
+                self.mark_damage_on_error(&segment, cuts, last)?.end()
             };
             let mut own = Xxh3::new();
             let hashed = self.hash_segment(&segment, len, &mut [&mut whole, &mut own]);
@@ -304,7 +320,7 @@ impl Journal {
     ) -> Result<LocatedBatch, ReadError> {
         let spot = self.index_entry_before(segment, Seek::Index(index))?;
         let mut skip = self.inner.lock().batches_between(spot, index);
-        let mut enough = |_: &BatchHeader| {
+        let mut enough = |_: &LocatedBatch| {
             let here = skip == 0;
             skip = skip.saturating_sub(1);
             here
@@ -326,9 +342,7 @@ impl Journal {
         {
             (spot.offset, spot.pos) = (from, pos);
         }
-        self.scan_headers_until(segment, spot, &mut |header| {
-            header.next_offset().is_none_or(|next| next > offset)
-        })
+        self.scan_headers_until(segment, spot, &mut |batch| batch.next_offset > offset)
     }
 
     /// The byte position after the batch that ends at `offset`, and that batch's timestamp.
@@ -338,28 +352,34 @@ impl Journal {
         offset: u64,
     ) -> Result<(u64, u64), ReadError> {
         let last = self.locate_offset(segment, offset.saturating_sub(1))?;
-        Ok((
-            last.pos + last.header.batch_length,
-            last.header.base_timestamp,
-        ))
+        // No checksum was compared. A corrupt span must not move a truncation into the batches that are to be kept.
+        if last.next_offset != offset {
+            let found = format!("a batch ends at offset {}, not {offset}", last.next_offset);
+            return Err(corruption_error(
+                segment,
+                last.pos,
+                last.header.base_offset,
+                found,
+            ));
+        }
+        Ok((last.end(), last.header.base_timestamp))
     }
 
     fn scan_headers_until(
         &self,
         segment: &Arc<Segment>,
         spot: IndexEntry,
-        enough: &mut dyn FnMut(&BatchHeader) -> bool,
+        enough: &mut dyn FnMut(&LocatedBatch) -> bool,
     ) -> Result<LocatedBatch, ReadError> {
         let file = self.open_for_read(segment)?;
         let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut offset) = (spot.pos, spot.offset);
         loop {
-            let header = header_at(segment, &mut window, pos, offset)?;
-            if enough(&header) {
-                return Ok(LocatedBatch { pos, header });
+            let batch = header_at(segment, &mut window, pos, offset)?;
+            if enough(&batch) {
+                return Ok(batch);
             }
-            pos += header.batch_length;
-            offset = header.next_offset().unwrap_or(u64::MAX);
+            (pos, offset) = (batch.end(), batch.next_offset);
         }
     }
 }
@@ -392,12 +412,13 @@ pub(super) fn header_at(
     window: &mut ReadAheadBuffer<'_>,
     pos: u64,
     offset: u64,
-) -> Result<BatchHeader, ReadError> {
-    let bytes = window.get(pos, HEADER_LEN, HEADER_READ_AHEAD_BYTES)?;
-    let header = BatchHeader::decode_checked(bytes)
+) -> Result<LocatedBatch, ReadError> {
+    let bytes = window.get(pos, PREFIX_LEN, HEADER_READ_AHEAD_BYTES)?;
+    let prefix = BatchPrefix::decode_checked(bytes)
         .map_err(|e| corruption_error(segment, pos, offset, e.to_string()))?;
-    header
+    prefix
+        .header()
         .verify_chain(offset, 0)
         .map_err(|e| corruption_error(segment, pos, offset, e.to_string()))?;
-    Ok(header)
+    Ok(LocatedBatch::at(pos, &prefix))
 }

@@ -1,6 +1,6 @@
 //! Non-blocking reads from the page cache. Anything unusual falls back to the blocking read.
 
-use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
+use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 
 use super::Journal;
 use super::lookup::LocatedBatch;
@@ -33,20 +33,17 @@ impl Journal {
         } else {
             INDEX_STEP as usize
         };
-        let headers = file.read_cached(ahead + HEADER_LEN, spot.pos)?;
+        let headers = file.read_cached(ahead + PREFIX_LEN, spot.pos)?;
         let (mut skipped, mut base_offset) = (0, spot.offset);
-        let header = loop {
-            let header = BatchHeader::decode_checked(headers.get(skipped..)?).ok()?;
+        let first = loop {
+            let prefix = BatchPrefix::decode_checked(headers.get(skipped..)?).ok()?;
+            let header = prefix.header();
             header.verify_chain(base_offset, 0).ok()?;
-            base_offset = header.next_offset()?;
+            base_offset = prefix.next_offset();
             if base_offset > offset {
-                break header;
+                break LocatedBatch::at(spot.pos + skipped as u64, &prefix);
             }
             skipped = skipped.checked_add(usize::try_from(header.batch_length).ok()?)?;
-        };
-        let first = LocatedBatch {
-            pos: spot.pos + skipped as u64,
-            header,
         };
         let Some(run) = run.limited_to_budget(&first, budget) else {
             return Some(Vec::new());

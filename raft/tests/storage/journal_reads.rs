@@ -577,10 +577,12 @@ fn a_log_of_many_small_batches_finds_its_way_by_the_sparse_index() {
             let [StoredEntry::Data { pos, batch }] = entries.as_slice() else {
                 panic!("{entries:?}")
             };
-            assert_eq!(
-                (pos.index, batch.frames().next().unwrap().id >> 32),
-                (index, u128::from(index))
-            );
+            let frame = batch.frames().next().unwrap();
+            let tag = match batch.is_packed() {
+                true => u64::from_le_bytes(frame.payload[..8].try_into().unwrap()),
+                false => (frame.id >> 32) as u64,
+            };
+            assert_eq!((pos.index, tag), (index, index));
             let read = journal
                 .read_stamped(batch.next_offset() - 1, u64::MAX, 0)
                 .unwrap();

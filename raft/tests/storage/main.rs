@@ -15,6 +15,7 @@ mod journal_recovery_damage;
 mod journal_resources;
 mod journal_roll;
 mod journal_space;
+mod journal_spans;
 mod journal_statelog;
 mod journal_strangers;
 mod journal_support;

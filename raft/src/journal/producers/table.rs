@@ -82,7 +82,7 @@ impl BatchMetadata {
     /// Whether `batch`, which has this sequence range, is a retry of this one. `later` counts the producer's batches after it.
     fn is_retried_by(&self, batch: &AdmittedBatch, later: usize) -> bool {
         batch.matches_by_sequence() && later < KAFKA_RETRY_WINDOW
-            || batch.checksum_at(self.base_offset, self.timestamp_us) == self.checksum
+            || batch.is_retry_of(self.base_offset, self.timestamp_us, self.checksum)
     }
 }
 
@@ -112,10 +112,10 @@ impl ProducedBatch {
             epoch: stamp.epoch,
             batch: BatchMetadata {
                 first_sequence: stamp.first_sequence,
-                message_count: batch.message_count(),
+                message_count: batch.span(),
                 base_offset: batch.base_offset(),
                 timestamp_us: batch.base_timestamp(),
-                checksum: batch.header().batch_checksum,
+                checksum: batch.retry_checksum(),
             },
             role: match batch.is_transactional() {
                 true => batch
@@ -193,7 +193,7 @@ impl Producer {
         batch: &AdmittedBatch,
         unseen: usize,
     ) -> Judgement {
-        let (first, messages) = (stamp.first_sequence, batch.message_count());
+        let (first, messages) = (stamp.first_sequence, batch.span());
         let ends = self.batches.front().zip(self.batches.back());
         let Some((oldest, last)) = ends.filter(|_| stamp.epoch == self.epoch) else {
             return match (stamp.epoch >= self.epoch, first) {

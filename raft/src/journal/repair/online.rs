@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::disk::{OpenMode, ReadAheadBuffer};
 use crate::journal::config::ReadError;
 use crate::journal::integrity::damage::DamageKind;
-use crate::journal::lookup::{LocatedBatch, corruption_error, header_at};
+use crate::journal::lookup::{corruption_error, header_at};
 use crate::journal::position_resolver::{PositionResolver, batch_index_at};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::read::{ReadBudget, SegmentRead};
@@ -198,17 +198,15 @@ impl Journal {
         let file = self.open_for_read(segment)?;
         let mut window = ReadAheadBuffer::new(file.as_ref());
         let (mut pos, mut from, mut index) = (spot.pos, spot.offset, spot.index);
-        let header = loop {
-            let header = header_at(segment, &mut window, pos, from)?;
-            let next = header.next_offset().unwrap_or(u64::MAX);
-            if next > offset {
-                break header;
+        let first = loop {
+            let batch = header_at(segment, &mut window, pos, from)?;
+            if batch.next_offset > offset {
+                break batch;
             }
-            pos += header.batch_length;
-            from = next;
+            (pos, from) = (batch.end(), batch.next_offset);
             index = self.batch_position(segment, index + 1, from, pos)?.index;
         };
-        let batches = self.read_batches_from(run, below, &LocatedBatch { pos, header })?;
+        let batches = self.read_batches_from(run, below, &first)?;
         let mut placed = Vec::with_capacity(batches.len());
         for batch in batches {
             let at = self.batch_position(segment, index, batch.base_offset(), pos)?;

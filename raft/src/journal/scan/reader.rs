@@ -7,7 +7,7 @@ use std::io;
 use std::ops::Range;
 
 use bytes::Bytes;
-use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch};
+use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, PREFIX_LEN, StampedBatch};
 
 use crate::disk::{DiskFile, ReadAheadBuffer, SCAN_CHUNK_BYTES, scan_len};
 use crate::journal::SegmentName;
@@ -74,7 +74,7 @@ struct ExpectedBatch {
 }
 
 impl ExpectedBatch {
-    fn check(&self, header: &BatchHeader) -> Result<(), String> {
+    fn check_header(&self, header: &BatchHeader) -> Result<(), String> {
         if let Some(group) = self.group.filter(|group| *group != header.partition_id) {
             let found = header.partition_id;
             return Err(format!("batch of partition {found}, expected {group}"));
@@ -83,8 +83,12 @@ impl ExpectedBatch {
             self.offset.unwrap_or(header.base_offset),
             self.min_timestamp_us,
         );
-        chained.map_err(|error| error.to_string())?;
-        let (next, end) = (header.next_offset().unwrap_or(u64::MAX), self.end_offset);
+        chained.map_err(|error| error.to_string())
+    }
+
+    fn check(&self, prefix: &BatchPrefix) -> Result<(), String> {
+        self.check_header(prefix.header())?;
+        let (next, end) = (prefix.next_offset(), self.end_offset);
         if next > end {
             return Err(format!(
                 "a batch ends at offset {next}, the segment at {end}"
@@ -93,14 +97,14 @@ impl ExpectedBatch {
         Ok(())
     }
 
-    /// Whether these bytes could be the header of a later batch.
+    /// Whether these bytes could be the prefix of a later batch.
     fn could_be_later_header(&self, bytes: &[u8]) -> bool {
         // Runs for every byte of a corrupt range, so a cheap test comes first: the padding is zero, the message count is not.
         bytes[HEADER_LEN - 1] == 0
             && !matches!(bytes[48..52], [0, 0, 0, 0])
-            && BatchHeader::decode_checked(bytes).is_ok_and(|header| {
-                let offset = self.offset.max(Some(header.base_offset));
-                Self { offset, ..*self }.check(&header).is_ok()
+            && BatchPrefix::decode_checked(bytes).is_ok_and(|prefix| {
+                let offset = self.offset.max(Some(prefix.header().base_offset));
+                Self { offset, ..*self }.check(&prefix).is_ok()
             })
     }
 }
@@ -195,24 +199,21 @@ impl<'a> SegmentReader<'a> {
     /// Skips one piece before `offset`. Returns whether there was one.
     fn skip_before(&mut self, offset: u64) -> io::Result<bool> {
         Ok(match self.header_at(self.pos, self.expected)? {
-            Ok(header) => {
-                header.next_offset().is_some_and(|next| next <= offset)
-                    && self.next_header()?.is_ok()
-            }
+            Ok(prefix) => prefix.next_offset() <= offset && self.next_header()?.is_ok(),
             Err(_) => self.expected.offset <= Some(offset) && self.next_piece()?.is_some(),
         })
     }
 
     /// Steps over the next batch if its header is valid.
-    pub(crate) fn next_header(&mut self) -> ScanResult<BatchHeader> {
-        let header = self.header_at(self.pos, self.expected)?;
-        Ok(header.inspect(|header| self.advance_past(header)))
+    pub(crate) fn next_header(&mut self) -> ScanResult<BatchPrefix> {
+        let prefix = self.header_at(self.pos, self.expected)?;
+        Ok(prefix.inspect(|prefix| self.advance_past(prefix)))
     }
 
     /// Steps over the next batch if all of it is valid.
     pub(crate) fn next_batch(&mut self) -> ScanResult<StampedBatch> {
         let batch = self.batch_at(self.pos, self.expected)?;
-        Ok(batch.inspect(|batch| self.advance_past(batch.header())))
+        Ok(batch.inspect(|batch| self.advance_past(batch.prefix())))
     }
 
     /// The next piece, or `None` at the end of the file.
@@ -231,11 +232,12 @@ impl<'a> SegmentReader<'a> {
         }))
     }
 
-    fn advance_past(&mut self, header: &BatchHeader) {
+    fn advance_past(&mut self, prefix: &BatchPrefix) {
+        let header = prefix.header();
         self.pos += header.batch_length;
         debug_assert!(self.pos <= self.file_len);
         self.expected.group = Some(header.partition_id);
-        self.expected.offset = header.next_offset();
+        self.expected.offset = Some(prefix.next_offset());
         self.expected.min_timestamp_us = header.base_timestamp;
     }
 
@@ -244,27 +246,31 @@ impl<'a> SegmentReader<'a> {
         self.window.get(pos, len, ahead)
     }
 
-    fn header_at(&mut self, pos: u64, expected: ExpectedBatch) -> ScanResult<BatchHeader> {
+    fn header_at(&mut self, pos: u64, expected: ExpectedBatch) -> ScanResult<BatchPrefix> {
         let left = self.file_len.saturating_sub(pos);
         if left == 0 {
             return Ok(Err("the file ends early".to_owned()));
         }
-        let bytes = self.bytes_at(pos, HEADER_LEN)?;
-        if bytes.iter().all(|byte| *byte == 0) {
+        let bytes = self.bytes_at(pos, PREFIX_LEN)?;
+        if bytes.iter().take(HEADER_LEN).all(|byte| *byte == 0) {
             return Ok(Err("zeros instead of a batch".to_owned()));
         }
-        let header = BatchHeader::decode_checked(bytes).map_err(|error| error.to_string());
-        Ok(header.and_then(|header| match header.batch_length {
-            len if len > left => Err(format!(
-                "a batch of {len} bytes, the file ends after {left} of them"
-            )),
-            _ => expected.check(&header).map(|()| header),
-        }))
+        let prefix = BatchPrefix::decode_checked(bytes).map_err(|error| error.to_string());
+        Ok(
+            prefix.and_then(|prefix| match prefix.header().batch_length {
+                len if len > left => Err(format!(
+                    "a batch of {len} bytes, the file ends after {left} of them"
+                )),
+                _ => expected.check(&prefix).map(|()| prefix),
+            }),
+        )
     }
 
     fn batch_at(&mut self, pos: u64, expected: ExpectedBatch) -> ScanResult<StampedBatch> {
         let len = match self.header_at(pos, expected)? {
-            Ok(header) => usize::try_from(header.batch_length).map_err(io::Error::other)?,
+            Ok(prefix) => {
+                usize::try_from(prefix.header().batch_length).map_err(io::Error::other)?
+            }
             Err(found) => return Ok(Err(found)),
         };
         let bytes = Bytes::copy_from_slice(self.bytes_at(pos, len)?);
@@ -302,18 +308,30 @@ impl<'a> SegmentReader<'a> {
     /// Position and offset of the batch that a corrupt batch's header points to, if that one is valid. Trying this first keeps a
     /// batch inside a message's payload from being taken for one of the log.
     fn batch_after_corrupt_one(&mut self) -> io::Result<Option<(u64, u64)>> {
-        match self.header_at(self.pos, self.expected)? {
-            Ok(header) => self.probe_batch_at(self.pos + header.batch_length, header.next_offset()),
-            Err(_) => Ok(None),
+        let bytes = self.bytes_at(self.pos, HEADER_LEN)?;
+        let Ok(header) = BatchHeader::decode_checked(bytes) else {
+            return Ok(None);
+        };
+        if self.expected.check_header(&header).is_err() {
+            return Ok(None);
         }
+        let next = self.probe_batch_at(self.pos + header.batch_length)?;
+        // The span of a batch with one frame is in that frame, which may be the corrupt part.
+        let frames = u64::from(header.message_count);
+        Ok(
+            next.filter(|(_, offset)| match offset.checked_sub(header.base_offset) {
+                Some(span) => span == frames || frames == 1 && span > 1,
+                None => false,
+            }),
+        )
     }
 
     /// Position and offset of the first valid batch at or after the current position.
     fn find_next_valid_batch(&mut self) -> io::Result<Option<(u64, u64)>> {
         let (mut from, expected) = (self.pos, self.expected);
         let is_header = |bytes: &[u8]| expected.could_be_later_header(bytes);
-        while let Some(pos) = self.window.find(from, HEADER_LEN, is_header)? {
-            if let Some(found) = self.probe_batch_at(pos, None)? {
+        while let Some(pos) = self.window.find(from, PREFIX_LEN, is_header)? {
+            if let Some(found) = self.probe_batch_at(pos)? {
                 return Ok(Some(found));
             }
             from = pos + 1;
@@ -321,11 +339,11 @@ impl<'a> SegmentReader<'a> {
         Ok(None)
     }
 
-    fn probe_batch_at(&mut self, pos: u64, offset: Option<u64>) -> io::Result<Option<(u64, u64)>> {
+    fn probe_batch_at(&mut self, pos: u64) -> io::Result<Option<(u64, u64)>> {
         let batch = self.batch_at(
             pos,
             ExpectedBatch {
-                offset,
+                offset: None,
                 ..self.expected
             },
         )?;

@@ -3,7 +3,7 @@
 use std::io;
 
 use bytes::Bytes;
-use imprint_proto::batch::{BatchHeader, HEADER_LEN, StampedBatch, whole_frames};
+use imprint_proto::batch::{BatchHeader, BatchPrefix, HEADER_LEN, StampedBatch, whole_frames};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::disk::{DiskFile, ReadAheadBuffer};
@@ -70,14 +70,14 @@ impl ValidPrefix {
     }
 }
 
-/// Scans a segment up to the first invalid batch. `index_of` gets each batch's lowest possible Raft index and its header, and
+/// Scans a segment up to the first invalid batch. `index_of` gets each batch's lowest possible Raft index and its prefix, and
 /// returns the actual index, or an error that ends the scan.
 pub fn walk_segment(
     file: &dyn DiskFile,
     group: u64,
     name: SegmentName,
     check: ScanDepth,
-    mut index_of: impl FnMut(u64, &BatchHeader) -> Result<u64, String>,
+    mut index_of: impl FnMut(u64, &BatchPrefix) -> Result<u64, String>,
 ) -> io::Result<ValidPrefix> {
     let mut reader = SegmentReader::new(file, Some(name), Some(group))?;
     let (mut hash, file_len) = (Xxh3::new(), reader.file_len());
@@ -93,11 +93,11 @@ pub fn walk_segment(
                 walked.has_idempotent_batch |= batch.producer().is_some();
                 hash.update(batch.parts().0);
                 hash.update(batch.parts().1);
-                *batch.header()
+                *batch.prefix()
             }),
         };
-        let header = match next {
-            Ok(header) => header,
+        let prefix = match next {
+            Ok(prefix) => prefix,
             Err(_) if reader.window.is_zero(walked.end_byte, file_len)? => break None,
             Err(found) => {
                 walked.corrupted_after_write = check == ScanDepth::Full
@@ -106,8 +106,8 @@ pub fn walk_segment(
             }
         };
         let from = walked.last.map_or(name.first_index, |last| last.index + 1);
-        match index_of(from, &header) {
-            Ok(index) => extend_prefix(&mut walked, index, &header),
+        match index_of(from, &prefix) {
+            Ok(index) => extend_prefix(&mut walked, index, &prefix),
             Err(found) => break Some(found),
         }
     };
@@ -125,8 +125,9 @@ pub fn walk_log(
     check: ScanDepth,
 ) -> io::Result<ValidPrefix> {
     let (synced, mut foreign) = (kept.marks.synced_offset, false);
-    let walked = walk_segment(file, group, name, check, |from, header| {
-        if header.base_offset < synced && header.next_offset() >= Some(synced) {
+    let walked = walk_segment(file, group, name, check, |from, prefix| {
+        let header = prefix.header();
+        if header.base_offset < synced && prefix.next_offset() >= synced {
             let found = hash_of_header(&header.encode());
             foreign = kept.marks.last_header.is_some_and(|hash| hash != found);
         }
@@ -143,7 +144,8 @@ pub fn walk_below(
     kept: &GroupState,
     offset: u64,
 ) -> io::Result<ValidPrefix> {
-    walk_segment(file, group, name, ScanDepth::Headers, |from, header| {
+    walk_segment(file, group, name, ScanDepth::Headers, |from, prefix| {
+        let header = prefix.header();
         if header.base_offset >= offset {
             return Err("after the truncation point".to_owned());
         }
@@ -166,7 +168,8 @@ pub fn is_foreign(
     Ok(marks.last_header.is_some() && walk_log(file, group, name, &kept, ScanDepth::Full)?.foreign)
 }
 
-fn extend_prefix(walked: &mut ValidPrefix, index: u64, header: &BatchHeader) {
+fn extend_prefix(walked: &mut ValidPrefix, index: u64, prefix: &BatchPrefix) {
+    let header = prefix.header();
     let spot = IndexEntry {
         index,
         offset: header.base_offset,
@@ -176,7 +179,7 @@ fn extend_prefix(walked: &mut ValidPrefix, index: u64, header: &BatchHeader) {
     index_push(&mut walked.index, spot);
     walked.first_timestamp_us.get_or_insert(spot.timestamp_us);
     walked.end_byte += header.batch_length;
-    walked.next_offset = header.next_offset().unwrap_or(u64::MAX);
+    walked.next_offset = prefix.next_offset();
     walked.last = Some(spot);
     walked.batches += 1;
 }

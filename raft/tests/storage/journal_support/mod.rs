@@ -6,6 +6,7 @@ pub mod beside;
 pub mod draw;
 pub mod history;
 pub mod names;
+pub mod packed;
 pub mod recovery;
 
 use std::io;
@@ -120,13 +121,17 @@ pub fn cut(
     }
 }
 
-/// A batch of `count` messages of `len` bytes each, told apart by `tag`.
+/// A batch of `count` messages of `len` bytes each, told apart by `tag`. Several messages with an odd tag are packed, into as
+/// many bytes, so every test's log has both kinds.
 pub fn batch(tag: u64, count: u32, len: usize) -> AdmittedBatch {
     batch_for(GROUP, tag, count, len)
 }
 
 /// As [`batch`], for another group.
 pub fn batch_for(group: u64, tag: u64, count: u32, len: usize) -> AdmittedBatch {
+    if count > 1 && tag % 2 == 1 {
+        return packed::batch(group, tag, count, len);
+    }
     let mut builder = BatchBuilder::new(BatchLimits::default());
     for n in 0..count {
         let payload = vec![tag as u8; len];

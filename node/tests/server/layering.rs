@@ -1,4 +1,4 @@
-//! No product crate has a dependency cycle between its top-level modules.
+//! No product crate has a dependency cycle between its top-level modules, and no Kafka handler bypasses the rights checks.
 //!
 //! Dependencies are read from the paths in the source. Comments, tests and hidden re-exports of former paths don't count.
 
@@ -127,4 +127,33 @@ fn a_cycle_is_found_through_use_trees_relative_paths_and_re_exports() {
     }
     let expected = [("a", "b"), ("b", "c"), ("c", "a")].map(|(a, b)| (a.into(), b.into()));
     assert_eq!(cycles(dependencies(src.path())), Edges::from(expected));
+}
+
+/// The name and product code of each file below a path, without white space.
+fn code_below(path: &Path) -> Vec<(String, String)> {
+    let Ok(entries) = fs::read_dir(path) else {
+        let name = path.file_name().expect("a name").to_string_lossy();
+        let code = statements(path).concat().split_whitespace().collect();
+        return vec![(name.into(), code)];
+    };
+    entries
+        .flat_map(|entry| code_below(&entry.expect("listed").path()))
+        .collect()
+}
+
+#[test]
+fn kafka_handlers_reach_coordinators_only_through_a_rights_check() {
+    let handlers = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/listener/kafka");
+    let mut files = code_below(&handlers);
+    files.retain(|(name, _)| name != "call.rs" && name != "partitions.rs");
+    assert!(!files.is_empty());
+    // These name no consumer group or transactional id. Lists are filtered by `Call::sees`.
+    let exempt = [".visit_groups(", ".list_local(", ".check_timeout("];
+    for (name, code) in files {
+        for direct in ["core.coordinator", "core.transactions", ".authorize("] {
+            let mut uses = code.split(direct).skip(1);
+            let is_checked = uses.all(|rest| exempt.iter().any(|call| rest.starts_with(call)));
+            assert!(is_checked, "{name} uses {direct}: go through `Call`");
+        }
+    }
 }

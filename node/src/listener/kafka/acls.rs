@@ -123,8 +123,7 @@ async fn find(
 }
 
 async fn grant(call: &Call, creation: &AclCreation, context: &CallContext) -> Result<(), Failure> {
-    call.core
-        .authorize(context, Right::Admin, Resource::Cluster)?;
+    call.require(Right::Admin, Resource::Cluster)?;
     if creation.operation == IDEMPOTENT_WRITE && creation.permission_type == ALLOW {
         return Ok(());
     }

@@ -1,9 +1,13 @@
-//! What a handler knows beside its request.
+//! What a handler knows beside its request, and the rights checks through which it gets a topic, a consumer group or a
+//! transactional id. Partitions come from [`super::partitions::Named::find`], and [`Core::call`] checks for itself.
 
 use super::{Server, registered_name, sasl::Sasl};
 use crate::{
+    access::{Resource, Right},
     config::HostPort,
-    core::Core,
+    controller::TopicRecord,
+    core::{Core, coordinator::Coordinator, transactions::Transactions},
+    failure::Failure,
     listener::accept::Accepted,
     request_context::{CallContext, Caller},
 };
@@ -73,6 +77,33 @@ impl Call {
 
     pub fn context_for(&self, timeout: Duration) -> CallContext {
         self.connection.caller.lock().context(timeout)
+    }
+
+    /// The topic, if it exists.
+    pub fn topic(&self, right: Right, name: &str) -> Result<Option<Arc<TopicRecord>>, Failure> {
+        self.require(right, Resource::Topic(name))?;
+        Ok(self.core.controller().topics.get(name).cloned())
+    }
+
+    /// The coordinator, for requests about this consumer group.
+    pub fn group(&self, right: Right, name: &str) -> Result<&Coordinator, Failure> {
+        self.require(right, Resource::Group(name))?;
+        Ok(&self.core.coordinator)
+    }
+
+    /// The coordinator, for requests about this transactional id.
+    pub fn transactions(&self, right: Right, id: &str) -> Result<&Transactions, Failure> {
+        self.require(right, Resource::TransactionalId(id))?;
+        Ok(&self.core.transactions)
+    }
+
+    pub fn require(&self, right: Right, resource: Resource<'_>) -> Result<(), Failure> {
+        self.core.authorize(&self.context(), right, resource)
+    }
+
+    /// Whether a list may show the resource. A denial is not logged.
+    pub fn sees(&self, resource: Resource<'_>) -> bool {
+        self.core.may(&self.context(), Right::Describe, resource)
     }
 
     /// Host and port of a node, on the listener that the client came in on.

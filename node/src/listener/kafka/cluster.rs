@@ -149,13 +149,10 @@ async fn all_topics(call: &Call) -> Vec<Resolved> {
 }
 
 fn visible_topics(call: &Call) -> Vec<Arc<TopicRecord>> {
-    let (state, context) = (call.core.controller(), call.context());
+    let state = call.core.controller();
     let users = state.topics.values().filter(|topic| !topic.is_internal());
     users
-        .filter(|topic| {
-            call.core
-                .may(&context, Right::Describe, Resource::Topic(&topic.name))
-        })
+        .filter(|topic| call.sees(Resource::Topic(&topic.name)))
         .cloned()
         .collect()
 }
@@ -202,12 +199,12 @@ async fn named_topics(
                 .get(&topic.topic_id)
                 .cloned()
                 .ok_or(ResponseError::UnknownTopicId),
-            Some(name) => match look_up(core, name, &context) {
+            Some(name) => match look_up(call, name) {
                 Err(ResponseError::UnknownTopicOrPartition) if !is_current => {
                     Err(ResponseError::LeaderNotAvailable)
                 }
                 Err(ResponseError::UnknownTopicOrPartition) if auto_create => {
-                    create(core, name, &context).await
+                    create(call, name, &context).await
                 }
                 found => found,
             },
@@ -223,29 +220,22 @@ async fn named_topics(
     resolved
 }
 
-fn look_up(
-    core: &Core,
-    name: &str,
-    context: &CallContext,
-) -> Result<Arc<TopicRecord>, ResponseError> {
-    let allowed = core.authorize(context, Right::Describe, Resource::Topic(name));
-    allowed.map_err(|failure| errors::error(&failure))?;
+fn look_up(call: &Call, name: &str) -> Result<Arc<TopicRecord>, ResponseError> {
+    let topic = call.topic(Right::Describe, name);
+    let topic = topic.map_err(|failure| errors::error(&failure))?;
     settings::check_name(name).map_err(|_| ResponseError::InvalidTopicException)?;
-    core.controller()
-        .topics
-        .get(name)
-        .cloned()
-        .ok_or(ResponseError::UnknownTopicOrPartition)
+    topic.ok_or(ResponseError::UnknownTopicOrPartition)
 }
 
 async fn create(
-    core: &Core,
+    call: &Call,
     name: &str,
     context: &CallContext,
 ) -> Result<Arc<TopicRecord>, ResponseError> {
     if context.left().is_zero() {
         return Err(ResponseError::LeaderNotAvailable);
     }
+    let core = &call.core;
     let request = v1::CreateTopicRequest {
         name: name.to_owned(),
         partitions: core.node.settings.integer("kafka.default_partitions") as u32,
@@ -258,7 +248,7 @@ async fn create(
             return Err(error);
         }
     }
-    look_up(core, name, context).map_err(|_| ResponseError::LeaderNotAvailable)
+    look_up(call, name).map_err(|_| ResponseError::LeaderNotAvailable)
 }
 
 async fn describe_topic(

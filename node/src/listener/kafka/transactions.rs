@@ -10,7 +10,6 @@ use crate::{
     controller::is_internal,
     core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
     failure::{Failure, Reason, Subreason},
-    request_context::CallContext,
     transactions::{Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::v1::{self, TransactionState};
@@ -73,18 +72,9 @@ fn producer(id: ProducerId, epoch: i16) -> ProducerEpoch {
     }
 }
 
-fn authorized(call: &Call, id: &str) -> Result<CallContext, Failure> {
-    let context = call.context();
-    call.core
-        .authorize(&context, Right::Write, Resource::TransactionalId(id))?;
-    Ok(context)
-}
-
 async fn act(call: &Call, id: &str, action: Action) -> Result<ProducerEpoch, Failure> {
-    call.core
-        .transactions
-        .act_locally(id, action, &authorized(call, id)?)
-        .await
+    let transactions = call.transactions(Right::Write, id)?;
+    transactions.act_locally(id, action, &call.context()).await
 }
 
 /// InitProducerId with a transactional id.
@@ -149,7 +139,8 @@ pub(super) async fn add_partitions(
 /// Adds all partitions, or none and returns a code for each.
 async fn add_all(call: &Call, request: &AddPartitionsToTxnRequest) -> Result<Vec<i16>, Failure> {
     let id = request.v3_and_below_transactional_id.as_str();
-    let (context, mut names) = (authorized(call, id)?, Vec::new());
+    let transactions = call.transactions(Right::Write, id)?;
+    let (context, mut names) = (call.context(), Vec::new());
     for topic in &request.v3_and_below_topics {
         names.extend(
             topic
@@ -158,17 +149,10 @@ async fn add_all(call: &Call, request: &AddPartitionsToTxnRequest) -> Result<Vec
                 .map(|index| (bounded(&topic.name), index.cast_unsigned())),
         );
     }
-    let results = call
-        .core
-        .transactions
-        .find_participants(&names, &context)
-        .await?;
+    let results = transactions.find_participants(&names, &context).await?;
     let (mut found, mut codes) = (Vec::new(), Vec::new());
     for ((topic, _), result) in names.iter().zip(results) {
-        let result = call
-            .core
-            .authorize(&context, Right::Write, Resource::Topic(topic))
-            .and(result);
+        let result = call.topic(Right::Write, topic).and(result);
         codes.push(
             result
                 .as_ref()
@@ -204,21 +188,12 @@ pub(super) async fn add_offsets(
 ) -> AddOffsetsToTxnResponse {
     let (id, group) = (request.transactional_id.as_str(), request.group_id.as_str());
     let added = async {
-        let context = authorized(call, id)?;
-        call.core
-            .authorize(&context, Right::Read, Resource::Group(group))?;
-        let place = call
-            .core
-            .coordinator
-            .offsets_partition(group, &context)
-            .await?;
+        call.transactions(Right::Write, id)?;
+        let (coordinator, context) = (call.group(Right::Read, group)?, call.context());
+        let partition = coordinator.offsets_partition(group, &context).await?;
         let producer = producer(request.producer_id, request.producer_epoch);
-        act(
-            call,
-            id,
-            Transactions::add_action(producer, &[place], Some(call.connection.id)),
-        )
-        .await
+        let add = Transactions::add_action(producer, &[partition], Some(call.connection.id));
+        act(call, id, add).await
     };
     let failure = added.await.err();
     AddOffsetsToTxnResponse::default()
@@ -256,9 +231,7 @@ pub(super) async fn commit_offsets(
 ) -> TxnOffsetCommitResponse {
     let (mut topics, mut offsets) = (Vec::new(), Vec::new());
     for topic in &request.topics {
-        let allowed =
-            call.core
-                .authorize(&call.context(), Right::Read, Resource::Topic(&topic.name));
+        let allowed = call.topic(Right::Read, &topic.name).map(drop);
         let mut result = TxnOffsetCommitResponseTopic::default().with_name(topic.name.clone());
         for partition in &topic.partitions {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
@@ -306,11 +279,11 @@ async fn stage(
     request: &TxnOffsetCommitRequest,
     offsets: Vec<(&str, ClassicOffset)>,
 ) -> Result<Vec<Result<(), Failure>>, Failure> {
-    let (core, group) = (&call.core, request.group_id.as_str());
-    let context = authorized(call, &request.transactional_id)?;
-    core.authorize(&context, Right::Read, Resource::Group(group))?;
-    let place = core.coordinator.offsets_partition(group, &context).await?;
-    let (topics, results) = core.coordinator.resolve_offsets(offsets, &context).await?;
+    let (context, group) = (call.context(), request.group_id.as_str());
+    let transactions = call.transactions(Right::Write, &request.transactional_id)?;
+    let coordinator = call.group(Right::Read, group)?;
+    let partition = coordinator.offsets_partition(group, &context).await?;
+    let (topics, results) = coordinator.resolve_offsets(offsets, &context).await?;
     if !topics.is_empty() {
         let member = groups::identity(
             &request.member_id,
@@ -322,13 +295,9 @@ async fn stage(
             member,
             topics,
         });
-        core.transactions
-            .stage_offsets(
-                &place,
-                producer(request.producer_id, request.producer_epoch),
-                commit,
-                &context,
-            )
+        let producer = producer(request.producer_id, request.producer_epoch);
+        transactions
+            .stage_offsets(&partition, producer, commit, &context)
             .await?;
     }
     Ok(results)
@@ -352,13 +321,7 @@ pub(super) async fn list(
         let (state, producer_id) = (state_name(one.state()), one.producer_id.cast_signed());
         let is_wanted = (states.is_empty() || states.contains(state))
             && (producers.is_empty() || producers.contains(&producer_id));
-        if is_wanted
-            && call.core.may(
-                &context,
-                Right::Describe,
-                Resource::TransactionalId(&one.transactional_id),
-            )
-        {
+        if is_wanted && call.sees(Resource::TransactionalId(&one.transactional_id)) {
             let listed = list_transactions_response::TransactionState::default()
                 .with_transactional_id(TransactionalId(one.transactional_id.into()))
                 .with_producer_id(ProducerId(producer_id))

@@ -99,8 +99,7 @@ async fn configs_of(
         let (settings, replication) = topic(call, resource_type, name, context).await?;
         return Ok(settings::topic_configs(&call.core, &settings, replication));
     }
-    call.core
-        .authorize(context, Right::Describe, Resource::Cluster)?;
+    call.require(Right::Describe, Resource::Cluster)?;
     let own = call.core.node_id().0.to_string();
     match name {
         // The cluster's dynamic defaults.
@@ -151,7 +150,7 @@ impl Alter<'_> {
     ) -> Result<(), Failure> {
         let (core, context) = (&self.call.core, &self.context);
         let (current, _) = topic(self.call, resource_type, name, context).await?;
-        core.authorize(context, Right::Admin, Resource::Topic(name))?;
+        self.call.topic(Right::Admin, name)?;
         let Change { mut set, unset } = change(&current)?;
         settings::lower_to_ceiling(core, &mut set);
         if set.is_empty() && unset.is_empty() {

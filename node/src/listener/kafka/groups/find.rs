@@ -1,7 +1,7 @@
 //! FindCoordinator.
 
 use crate::{
-    access::{Resource, Right},
+    access::Right,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
     request_context::CallContext,
@@ -88,14 +88,12 @@ async fn coordinator(
 ) -> Result<NodeId, Failure> {
     match key_type {
         GROUP_KEY => {
-            call.core
-                .authorize(context, Right::Describe, Resource::Group(key))?;
-            Box::pin(call.core.coordinator.find_coordinator(key, context)).await
+            let coordinator = call.group(Right::Describe, key)?;
+            Box::pin(coordinator.find_coordinator(key, context)).await
         }
         TRANSACTION_KEY => {
-            call.core
-                .authorize(context, Right::Describe, Resource::TransactionalId(key))?;
-            Box::pin(call.core.transactions.find_coordinator(key, context)).await
+            let transactions = call.transactions(Right::Describe, key)?;
+            Box::pin(transactions.find_coordinator(key, context)).await
         }
         other => Err(Failure::field(
             Reason::InvalidArgument,

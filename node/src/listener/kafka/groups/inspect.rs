@@ -24,13 +24,12 @@ pub(crate) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsR
         .iter()
         .map(|state| state.to_lowercase())
         .collect();
-    let may_describe = |resource: Resource<'_>| call.core.may(&context, Right::Describe, resource);
-    let sees_all = may_describe(Resource::Cluster);
+    let sees_all = call.sees(Resource::Cluster);
     let visit = |name: &str, group: &Group| {
         let summary = group.membership().summary();
         let (state, protocol_type) = (summary.state, summary.protocol_type);
         let is_wanted = states.is_empty() || states.contains(&state.to_lowercase());
-        if is_wanted && (sees_all || may_describe(Resource::Group(name))) {
+        if is_wanted && (sees_all || call.sees(Resource::Group(name))) {
             let listed = ListedGroup::default().with_group_id(GroupId(text(name)));
             groups.push(
                 listed
@@ -57,13 +56,9 @@ pub(crate) async fn describe(
     request.groups.retain(|name| seen.insert(name.clone()));
     for name in request.groups {
         let found = async {
-            call.core
-                .authorize(&context, Right::Describe, Resource::Group(&name))?;
             let read = |state: &GroupsState| state.group(&name).map(described);
-            call.core
-                .coordinator
-                .read_state(&name, &context, read)
-                .await
+            let coordinator = call.group(Right::Describe, &name)?;
+            coordinator.read_state(&name, &context, read).await
         };
         let group = match found.await {
             Ok(Some(group)) => group,

@@ -2,11 +2,10 @@
 
 use super::{code_of, error_code, identity, non_empty};
 use crate::{
-    access::{Resource, Right},
+    access::Right,
     consumer_groups::classic::{ClassicCommand, ClassicJoin, ClassicLeave, ClassicMember},
     failure::{Failure, Reason},
     listener::kafka::Call,
-    request_context::CallContext,
 };
 use kafka_protocol::{
     ResponseError,
@@ -20,14 +19,6 @@ use kafka_protocol::{
 
 /// How much of a client id is stored for DescribeGroups.
 const CLIENT_ID_BYTES: usize = 256;
-
-/// The context of a request that needs the right to consume in the group.
-pub(super) fn member_context(call: &Call, group: &str) -> Result<CallContext, Failure> {
-    let context = call.context();
-    call.core
-        .authorize(&context, Right::Read, Resource::Group(group))?;
-    Ok(context)
-}
 
 fn rebalance_error(failure: &Failure) -> i16 {
     match failure.reason {
@@ -45,8 +36,8 @@ pub(crate) async fn join(call: &Call, request: JoinGroupRequest) -> JoinGroupRes
 }
 
 async fn try_join(call: &Call, request: &JoinGroupRequest) -> Result<JoinGroupResponse, Failure> {
-    let (coordinator, group) = (&call.core.coordinator, request.group_id.as_str());
-    let context = member_context(call, group)?;
+    let (context, group) = (call.context(), request.group_id.as_str());
+    let coordinator = call.group(Right::Read, group)?;
     let instance_id = request.group_instance_id.as_deref();
     let member_id = match request.member_id.as_str() {
         "" => {
@@ -117,7 +108,7 @@ fn member(call: &Call, request: &JoinGroupRequest) -> ClassicMember {
 }
 
 pub(crate) async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupResponse {
-    let group = request.group_id.as_str();
+    let (context, group) = (call.context(), request.group_id.as_str());
     let member = identity(
         &request.member_id,
         request.group_instance_id.as_deref(),
@@ -132,9 +123,7 @@ pub(crate) async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupRes
         .map(|one| (one.member_id.to_string(), one.assignment))
         .collect();
     let synced = async {
-        let context = member_context(call, group)?;
-        call.core
-            .coordinator
+        call.group(Right::Read, group)?
             .classic_sync(group, &member, protocol, assignments, &context)
             .await
     };
@@ -148,16 +137,14 @@ pub(crate) async fn sync(call: &Call, request: SyncGroupRequest) -> SyncGroupRes
 }
 
 pub(crate) async fn heartbeat(call: &Call, request: HeartbeatRequest) -> HeartbeatResponse {
-    let group = request.group_id.as_str();
+    let (context, group) = (call.context(), request.group_id.as_str());
     let member = identity(
         &request.member_id,
         request.group_instance_id.as_deref(),
         request.generation_id,
     );
     let result = async {
-        let context = member_context(call, group)?;
-        call.core
-            .coordinator
+        call.group(Right::Read, group)?
             .classic_heartbeat(group, &member, &context)
             .await
     };
@@ -177,12 +164,9 @@ pub(crate) async fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroup
             .collect(),
     };
     let results = async {
-        let context = member_context(call, &leave.group)?;
-        let (group, leave) = (leave.group.clone(), ClassicCommand::Leave(leave));
-        call.core
-            .coordinator
-            .propose_each(&group, leave, &context)
-            .await
+        let (group, leave) = (request.group_id.as_str(), ClassicCommand::Leave(leave));
+        let (coordinator, context) = (call.group(Right::Read, group)?, call.context());
+        coordinator.propose_each(group, leave, &context).await
     };
     let response = LeaveGroupResponse::default();
     match results.await {

@@ -1,6 +1,6 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete.
 
-use super::{code_of, error_code, identity, members::member_context, text};
+use super::{code_of, error_code, identity, text};
 use crate::{
     access::{Resource, Right},
     consumer_groups::{
@@ -33,10 +33,10 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Partitions by topic. Repetitions are dropped, so that a small request cannot cause a huge response.
 type Partitions = BTreeMap<TopicName, BTreeSet<i32>>;
 
-fn topic_code(call: &Call, context: &CallContext, right: Right, topic: &str) -> i16 {
+fn topic_code(call: &Call, right: Right, topic: &str) -> i16 {
     match topic.len() > MAX_TOPIC_NAME_BYTES as usize {
         true => ResponseError::UnknownTopicOrPartition.code(),
-        false => code_of(&call.core.authorize(context, right, Resource::Topic(topic))),
+        false => code_of(&call.topic(right, topic)),
     }
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn commit_offsets(
 ) -> OffsetCommitResponse {
     let (mut topics, mut offsets) = (Vec::new(), Vec::new());
     for topic in &request.topics {
-        let refused = topic_code(call, &call.context(), Right::Read, &topic.name);
+        let refused = topic_code(call, Right::Read, &topic.name);
         let partitions = topic.partitions.iter().map(|partition| {
             let metadata = partition.committed_metadata.as_deref().unwrap_or_default();
             let code = match metadata.len() > MAX_METADATA_BYTES {
@@ -72,21 +72,18 @@ pub(crate) async fn commit_offsets(
                 .with_partitions(partitions.collect()),
         );
     }
-    let group = request.group_id.as_str();
+    let (context, group) = (call.context(), request.group_id.as_str());
     let member = identity(
         &request.member_id,
         request.group_instance_id.as_deref(),
         request.generation_id_or_member_epoch,
     );
-    let results = match member_context(call, group) {
-        Ok(context) => {
-            call.core
-                .coordinator
-                .classic_commit(group, &member, offsets, &context)
-                .await
-        }
-        Err(failure) => Err(failure),
+    let results = async {
+        call.group(Right::Read, group)?
+            .classic_commit(group, &member, offsets, &context)
+            .await
     };
+    let results = results.await;
     let partitions = topics.iter_mut().flat_map(|topic| &mut topic.partitions);
     for (at, partition) in partitions.filter(|one| one.error_code == 0).enumerate() {
         partition.error_code = match &results {
@@ -170,14 +167,11 @@ async fn fetch_group(
             .collect();
         if wants_all {
             wanted = all_committed(state, group);
-            wanted.retain(|topic, _| {
-                call.core
-                    .may(context, Right::Describe, Resource::Topic(topic))
-            });
+            wanted.retain(|topic, _| call.sees(Resource::Topic(topic)));
         }
         let controller = call.core.controller();
         by_topic(&wanted, |topic, index| {
-            match topic_code(call, context, Right::Describe, topic) {
+            match topic_code(call, Right::Describe, topic) {
                 0 if pending.contains(&(topic, index)) => {
                     no_offset(ResponseError::UnstableOffsetCommit.code())
                 }
@@ -187,11 +181,8 @@ async fn fetch_group(
             }
         })
     };
-    let topics = match call
-        .core
-        .authorize(context, Right::Describe, Resource::Group(group))
-    {
-        Ok(()) => call.core.coordinator.read_state(group, context, read).await,
+    let topics = match call.group(Right::Describe, group) {
+        Ok(coordinator) => coordinator.read_state(group, context, read).await,
         Err(failure) => Err(failure),
     };
     let code = code_of(&topics);
@@ -274,7 +265,7 @@ pub(crate) async fn delete_offsets(
     let controller = call.core.controller();
     let (mut topics, mut deleted) = (Vec::new(), Vec::new());
     for topic in request.topics {
-        let refused = topic_code(call, &context, Right::Read, &topic.name);
+        let refused = topic_code(call, Right::Read, &topic.name);
         let count = controller
             .topics
             .get(topic.name.as_str())
@@ -302,17 +293,13 @@ pub(crate) async fn delete_offsets(
         deleted.push(slots);
     }
     let results = async {
-        call.core
-            .authorize(&context, Right::Admin, Resource::Group(group))?;
+        let coordinator = call.group(Right::Admin, group)?;
         let delete = DeleteOffsets {
             group: group.to_owned(),
             topics: deleted,
         };
         let delete = ClassicCommand::DeleteOffsets(delete);
-        call.core
-            .coordinator
-            .propose_each(group, delete, &context)
-            .await
+        coordinator.propose_each(group, delete, &context).await
     };
     let results = match results.await {
         Ok(results) => results,

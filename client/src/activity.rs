@@ -7,7 +7,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, Join, ReadBuf, ReadHalf, WriteHalf};
 use tokio::time::Instant;
 
 /// How a server began its latest connection.
@@ -71,19 +71,21 @@ impl Activity {
     }
 
     /// Wraps a new connection.
-    pub fn observe(self: Arc<Self>, stream: BoxStream) -> Observed {
+    pub fn observe(self: Arc<Self>, stream: BoxStream) -> Join<Observed, WriteHalf<BoxStream>> {
         *self.greeting.lock() = Greeting::Other;
-        Observed {
+        let (stream, writer) = tokio::io::split(stream);
+        let reader = Observed {
             stream,
             activity: self,
             greeted: false,
-        }
+        };
+        tokio::io::join(reader, writer)
     }
 }
 
-/// A connection that reports its reads to an [`Activity`].
+/// The read half of a connection, which reports to an [`Activity`].
 pub(crate) struct Observed {
-    stream: BoxStream,
+    stream: ReadHalf<BoxStream>,
     activity: Arc<Activity>,
     greeted: bool,
 }
@@ -109,35 +111,5 @@ impl AsyncRead for Observed {
             }
         }
         Poll::Ready(Ok(()))
-    }
-}
-
-impl AsyncWrite for Observed {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
     }
 }

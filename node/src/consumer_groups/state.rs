@@ -268,9 +268,11 @@ impl GroupsState {
             return Answer::new(Err(refusal));
         }
         let mut room = self.room(&commit.group);
+        // Limits are set from logical version 4. Earlier commits replay as they were applied: a re-created topic stays unassigned.
+        let always_rebalances = self.limits.is_some();
         let offsets = self.change_or_make(&commit.group, |group| {
             let outside = !matches!(by, By::Member(..));
-            let grows = outside && topics.iter().any(|topic| group.is_outgrown_by(topic));
+            let grows = topics.iter().any(|topic| group.is_outgrown_by(topic));
             let touched = group.note_topics(if outside { &topics[..] } else { &[] });
             let mut results = Vec::new();
             for topic in &commit.topics {
@@ -283,7 +285,7 @@ impl GroupsState {
                     results.push(result);
                 }
             }
-            if grows {
+            if outside && (grows || always_rebalances) {
                 // The group knows the new partitions now, so no later command would assign them.
                 group.settle(touched);
             } else if outside {

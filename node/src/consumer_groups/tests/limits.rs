@@ -99,3 +99,33 @@ fn packing_changes_no_answer_and_no_offset() {
     }
     assert!(packed > 100, "{packed}");
 }
+
+/// The loads after a non-member commits to a re-created topic, before any `Follow` has announced the new topic.
+fn loads_after_early_commit(mut state: GroupsState, gone: &[u64]) -> Vec<usize> {
+    joined(&mut state, "a", "", 4);
+    joined(&mut state, "b", "", 4);
+    let_go(&mut state);
+    let follow = FollowTopics {
+        group: "g".into(),
+        topics: Vec::new(),
+        gone: gone.to_vec(),
+    };
+    state.apply(&Command::Follow(follow), 1);
+    let mut early = commit("g", 4, 0, 1);
+    if let Command::Commit(early) = &mut early {
+        early.topics[0].topic.topic_id = 2;
+    }
+    assert_eq!(state.apply(&early, 1).done, Ok(()));
+    assert_eq!(state.group("g").unwrap().topics["t"].topic_id, 2);
+    loads(&state)
+}
+
+#[test]
+fn a_commit_by_a_non_member_to_a_re_created_topic_rebalances() {
+    // With and without a `Follow` for the deletion.
+    for gone in [&[1][..], &[]] {
+        assert_eq!(loads_after_early_commit(limited(), gone), [2, 2]);
+        let replayed = loads_after_early_commit(GroupsState::default(), gone);
+        assert_eq!(replayed, [0, 0], "the old rule");
+    }
+}

@@ -150,7 +150,7 @@ reasons! {
     NotOwner = 49, "NOT_OWNER", FailedPrecondition, No;
     /// The consumer group has members; only an empty one can be deleted.
     GroupHasMembers = 50, "GROUP_HAS_MEMBERS", FailedPrecondition, No;
-    /// The offset is above the partition's commit point; the details give the valid range.
+    /// The offset is above the partition's high watermark; the details give the valid range.
     CommitOutOfRange = 51, "COMMIT_OUT_OF_RANGE", OutOfRange, No;
     /// The consumer group has already committed a later offset; only a seek can rewind it.
     CommitBehind = 52, "COMMIT_BEHIND", FailedPrecondition, No;

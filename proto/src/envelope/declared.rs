@@ -34,7 +34,7 @@ impl DeclarationFault {
         match self {
             Self::CompatAboveVersion => "compat is newer than version",
             Self::SinceAboveVersion => "a field is from a version that the type has not reached",
-            Self::OutOfOrder => "a field stands behind one of a later version: append fields",
+            Self::OutOfOrder => "a field comes after one of a later version: append fields",
             Self::NoDefault => "a field that came later needs a default",
             Self::NoComment => "a field that came later needs a comment on its default's meaning",
         }

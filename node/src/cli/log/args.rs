@@ -9,7 +9,7 @@ use std::path::PathBuf;
 #[derive(Debug, Args)]
 #[command(after_help = "\
 A data directory holds `identity` and `formation` (the node's identity), `state/a.log` and `state/b.log` (two copies of the state \
-log: votes, control entries and marks of all Raft groups), `groups/GROUP/*.seg` (the messages), `meta/` (the metadata store) and \
+log: votes, control entries and synced offsets of all Raft groups), `groups/GROUP/*.seg` (the messages), `meta/` (the metadata store) and \
 `quarantine/` (data set aside by repairs). docs/on-disk.md specifies the formats.
 
 These commands need no cluster and also work on a copy of a directory. Only `repair` without --dry-run writes.
@@ -71,7 +71,7 @@ pub struct InspectArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Cross-checks identity, formation, both copies of the state log, each Raft group's segments (checksums, offsets and indexes against \
-the control entries, file names, the synced mark against the log end), digests, damage marks, snapshots, quarantine/ and foreign \
+the control entries, file names, the synced offset against the log end), digests, damage records, snapshots, quarantine/ and foreign \
 files. Nothing is written.
 
 Verdicts: `ok`; `note`, for information; `mends`, repaired automatically at the next start (a torn tail after a crash, one bad copy \
@@ -100,7 +100,7 @@ pub struct CheckArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Checks DIR, then makes the safe repairs: restores one copy of the state log from the other, finishes interrupted truncations, \
-truncates torn tails, rebuilds unreadable digests, removes damage marks that a full check disproves, and sets aside foreign files and \
+truncates torn tails, rebuilds unreadable digests, removes damage records that a full check disproves, and sets aside foreign files and \
 a metadata store that does not open. Log data is moved to quarantine/, never deleted. A second run changes nothing.
 
 Damage to synced data is best left to a running node, which fetches the data from another replica. --from reads it from a copy of \

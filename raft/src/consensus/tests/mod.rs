@@ -12,6 +12,7 @@ mod lost_ends;
 mod pacing;
 mod power;
 mod producers;
+mod refusals;
 mod renewal;
 mod repair;
 mod replication;

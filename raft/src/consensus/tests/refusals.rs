@@ -1,0 +1,28 @@
+//! A transaction refusal crosses [`ProposeError::Refused`] as text, and must come out as it went in.
+
+use super::super::{ProposeError, group::to_propose_result, types::Applied};
+use crate::journal::{TransactionRefusal, VoidOutcome};
+
+fn text_of(outcome: VoidOutcome) -> String {
+    match to_propose_result(1, 1, Applied::Voided(outcome.encode())) {
+        Err(ProposeError::Refused(text)) => text,
+        other => panic!("{outcome:?} gave {other:?}"),
+    }
+}
+
+#[test]
+fn every_transaction_refusal_is_recognised_from_its_text() {
+    use TransactionRefusal::{NotTransactional, TooManyOpen, Unconfirmed};
+    // A new variant does not compile until it is listed here.
+    let all = std::iter::successors(Some(Unconfirmed), |refusal| match refusal {
+        Unconfirmed => Some(NotTransactional),
+        NotTransactional => Some(TooManyOpen),
+        TooManyOpen => None,
+    });
+    for refusal in all {
+        let text = text_of(refusal.into());
+        assert_eq!(TransactionRefusal::of_text(&text), Some(refusal));
+    }
+    let unknown = text_of(VoidOutcome::Other { kind: 1000 });
+    assert_eq!(TransactionRefusal::of_text(&unknown), None);
+}

@@ -396,7 +396,7 @@ impl DiskFile for WatchedFile {
     }
 
     fn keep_room(&self, pos: u64, bytes: u64) -> io::Result<()> {
-        self.track_mutation("keep room", || self.inner.keep_room(pos, bytes))
+        self.track_mutation("preallocate", || self.inner.keep_room(pos, bytes))
     }
 
     fn id(&self) -> io::Result<FileId> {

@@ -378,14 +378,14 @@ impl DamageMap {
             Ok(record) if record.group == group => record.ranges.into_iter().map(range).collect(),
             Ok(_) => Vec::new(),
             Err(error) => {
-                tracing::warn!(path = %path.display(), error, "a damage mark can't be read: the whole segment is treated as damaged");
+                tracing::warn!(path = %path.display(), error, "a damage record can't be read: the whole segment is treated as damaged");
                 vec![range(RangeRecord {
                     from_byte: 0,
                     to_byte: None,
                     from_offset: name.base_offset,
                     to_offset: u64::MAX,
                     kind: DamageKind::Bytes.to_code(),
-                    found: format!("the segment's damage mark can't be read: {error}"),
+                    found: format!("the segment's damage record can't be read: {error}"),
                 })]
             }
         }
@@ -558,7 +558,7 @@ impl Journal {
     pub(in crate::journal) fn save_damaged_ranges(&self, path: &Path, base: u64) {
         let disk = self.io.disk.as_ref();
         if let Err(error) = self.damage.save(disk, path, base, self.group) {
-            tracing::warn!(path = %path.display(), %error, "a damage mark can't be written");
+            tracing::warn!(path = %path.display(), %error, "a damage record can't be written");
         }
     }
 

@@ -124,7 +124,10 @@ impl Checker<'_> {
             Err(_) => (0, false),
         };
         let says = match stored {
-            Ok(_) => format!("marks {ranges} range(s) of {} as damaged", name.base_offset),
+            Ok(_) => format!(
+                "records {ranges} range(s) of {} as damaged",
+                name.base_offset
+            ),
             Err(error) => format!("can't be read, so the whole segment counts as damaged: {error}"),
         };
         if !fully_good {
@@ -177,7 +180,7 @@ impl Checker<'_> {
                     self.push(whole(known, *name, &digest, DamageKind::Missing, found));
                 }
                 Sidecar::DamagedRanges if known.by_state && name.base_offset >= start => {
-                    let found = "marks a segment that is missing";
+                    let found = "records damage in a segment that is missing";
                     self.push(known.item("mark", &path, Verdict::Note, found));
                 }
                 _ => self.unfinished(Some(known.log.group), &path),

@@ -9,5 +9,6 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<ProducerRecord>(),
         Kind::of::<crate::batch::marker::MarkerRecord>(),
         Kind::of::<crate::kafka::extra::KafkaExtra>(),
+        Kind::of::<crate::batch::packed::PackedRecord>(),
     ]
 }

@@ -27,6 +27,9 @@ pub const CEILING_MAX_BATCH_BYTES: u64 = 64 * MIB;
 /// The least that `max_batch_bytes` may be set to: the header and one frame with an empty payload.
 pub const FLOOR_MAX_BATCH_BYTES: u64 = (HEADER_LEN + FRAME_HEADER_LEN) as u64;
 
+/// Bytes that the records of a packed Kafka batch may decompress to. Bounds the time that one batch takes to check.
+pub const DEFAULT_MAX_INFLATED_BYTES: u64 = 128 * MIB;
+
 /// Messages of a batch. Bounds what is kept per frame while a batch is admitted (8 bytes each).
 pub const DEFAULT_MAX_MESSAGES: u32 = 1_000_000;
 

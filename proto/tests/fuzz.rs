@@ -11,6 +11,8 @@ mod envelope;
 mod frame;
 #[path = "targets/kafka.rs"]
 mod kafka;
+#[path = "targets/packed.rs"]
+mod packed;
 
 use common::{from_hex, model, vector, vector_bytes};
 use imprint_corpus::memory::{Counting, peak_of};
@@ -132,5 +134,52 @@ fn damaged_and_expanding_kafka_records() {
         let ((), held) = peak_of(|| kafka::records(&bomb));
         // LZ4 needs two buffers of its largest block, 4 MiB.
         assert!(held < 9 << 20, "{codec:?} held {held}");
+    }
+}
+
+#[test]
+fn damaged_packed_batches() {
+    use common::kafka::{CODECS, batch, samples};
+    let records: Vec<_> = samples().into_iter().cycle().take(16).collect();
+    let produced = CODECS.map(|codec| batch(&records, codec).to_vec());
+    target::run("pack", &produced, 10_000, packed::pack);
+    let mut stored = packed::native_specimens();
+    stored.extend(produced.iter().map(|bytes| packed::kafka_specimen(bytes)));
+    target::run("expand", &stored, 20_000, |input| {
+        let ((), held) = peak_of(|| packed::expand(input));
+        // One piece, and LZ4's buffers for its largest block.
+        assert!(held < 20 << 20, "held {held}");
+    });
+}
+
+#[test]
+fn packing_holds_a_record_at_a_time() {
+    use common::kafka::{Codec, Record, batch};
+    use imprint_proto::kafka::{ImportOptions, PackOptions, RecordBatch, RecordError};
+    let zeros = |bytes| Record {
+        value: Some(vec![0; bytes]),
+        ..Record::default()
+    };
+    let options = ImportOptions::new(3, BatchLimits::default());
+    let pack = |records: &RecordBatch, max_inflated_bytes| {
+        let mut packing = PackOptions::default();
+        packing.max_inflated_bytes = max_inflated_bytes;
+        let (packed, held) = peak_of(|| records.pack(&options, &packing));
+        let reserved = records.pack_reservation(&options.limits, &packing);
+        (packed.map(|batch| batch.span()), held as u64, reserved)
+    };
+    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+        let many = RecordBatch::parse(&batch(&vec![zeros(64 << 10); 256], codec)).unwrap();
+        let (span, held, reserved) = pack(&many, 32 << 20);
+        assert_eq!(span, Ok(256));
+        assert!(held <= reserved, "{codec:?} held {held} of {reserved}");
+        // Unframed snappy is one block.
+        assert!(
+            codec == Codec::Snappy || held < 9 << 20,
+            "{codec:?} held {held}"
+        );
+        let (refused, held, reserved) = pack(&many, 1 << 20);
+        assert_eq!(refused, Err(RecordError::Inflated { limit: 1 << 20 }));
+        assert!(held <= reserved, "{codec:?} held {held}");
     }
 }

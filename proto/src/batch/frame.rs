@@ -59,7 +59,7 @@ pub struct FrameView<'a> {
     pub payload: &'a [u8],
     /// The undecoded block of user headers; see [`user_headers::iter`].
     pub user_headers: &'a [u8],
-    checksummed_bytes: &'a [u8],
+    pub(super) checksummed_bytes: &'a [u8],
 }
 
 impl<'a> FrameView<'a> {

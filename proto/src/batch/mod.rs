@@ -31,6 +31,7 @@ mod build;
 mod frame;
 mod header;
 pub(crate) mod marker;
+pub(crate) mod packed;
 mod pieces;
 mod prefix;
 pub(crate) mod producer;
@@ -42,6 +43,7 @@ pub use build::{BatchBuilder, BuildError, Message, ProducerBatch};
 pub use frame::{FrameIter, FrameView, TilingError, whole_frames};
 pub use header::BatchHeader;
 pub use marker::{Marker, Ticket, TransactionFilter};
+pub use packed::{Codec, Encoding, Expansion, PACKED_HEADER_KEY, Packed, PackedError};
 pub use pieces::batches_in;
 pub use prefix::{BatchPrefix, MAX_SPAN, PACKED_MESSAGE_ID, PREFIX_LEN};
 pub use producer::{

@@ -161,7 +161,7 @@ impl ProducerStamp {
 }
 
 /// The encoded length of the producer header, key included.
-pub(super) fn header_len() -> usize {
+pub(crate) fn header_len() -> usize {
     UserHeader::new(PRODUCER_HEADER_KEY, HeaderValue::Raw(&[0; VALUE_LEN])).encoded_len()
 }
 

@@ -200,7 +200,9 @@ impl StampedBatch {
 
     /// What [`AdmittedBatch::is_retry_of`](super::AdmittedBatch::is_retry_of) recognizes a retry of this batch by.
     pub fn retry_checksum(&self) -> u64 {
-        self.header().batch_checksum
+        let packed = self.packed().ok().flatten();
+        let sent = packed.and_then(|packed| packed.plain_checksum());
+        sent.unwrap_or(self.header().batch_checksum)
     }
 
     /// The append timestamp that the leader assigned, in microseconds.

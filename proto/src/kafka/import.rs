@@ -7,19 +7,19 @@ use super::extra::{EXTRA_HEADER, KafkaExtra};
 use super::wire::{Reader, put_nullable, put_varint};
 use super::{
     CODEC, CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, MAGIC, MAX_REPORTED_RECORDS, RECORDS_AT,
-    RecordError, TRANSACTIONAL, compression,
+    RecordError, TRANSACTIONAL,
 };
 use crate::batch::{
-    AdmittedBatch, FRAME_HEADER_LEN, HEADER_LEN, PRODUCER_HEADER_KEY, ProducerStamp,
-    assemble::Assembler, producer::ProducerRecord,
+    AdmittedBatch, Codec, FRAME_HEADER_LEN, HEADER_LEN, PRODUCER_HEADER_KEY, ProducerStamp,
+    assemble::{Assembler, FrameSink, HEADER_OVERHEAD, Measure},
+    packed::{InflateError, Inflater},
+    producer::ProducerRecord,
 };
 use crate::{envelope, limits::BatchLimits};
 use bytes::Bytes;
 
 /// Header names that could pose as a key, a producer or an extra.
 const RESERVED_PREFIX: &[u8] = b"imprint.";
-/// Stored bytes of a header beside its name and value.
-const HEADER_OVERHEAD: usize = 10;
 /// Enough for the producer header and a small extra.
 const FIRST_FRAME_RESERVE: usize = 128;
 
@@ -49,11 +49,12 @@ impl ImportOptions {
 /// A record batch with a valid header and CRC. Its records have not been read.
 #[derive(Clone, Debug)]
 pub struct RecordBatch {
-    attributes: i16,
+    pub(super) header: [u8; RECORDS_AT],
+    pub(super) attributes: i16,
     base_timestamp: i64,
-    producer: Option<ProducerRecord>,
-    count: u32,
-    records: Bytes,
+    pub(super) producer: Option<ProducerRecord>,
+    pub(super) count: u32,
+    pub(super) records: Bytes,
 }
 
 impl RecordBatch {
@@ -98,6 +99,7 @@ impl RecordBatch {
             ));
         }
         Ok(Self {
+            header: *bytes.first_chunk().ok_or(Truncated)?,
             attributes,
             base_timestamp,
             producer,
@@ -124,6 +126,15 @@ impl RecordBatch {
         self.attributes & CODEC != 0
     }
 
+    pub(super) fn codec(&self) -> Result<Option<Codec>, RecordError> {
+        match self.attributes & CODEC {
+            0 => Ok(None),
+            number => Codec::from_number(number as u8)
+                .map(Some)
+                .ok_or(RecordError::Codec(number)),
+        }
+    }
+
     /// The bytes to reserve before [`RecordBatch::admit`]: about the stored size, or the limit where that is unknown.
     pub fn reservation(&self, limits: &BatchLimits) -> u64 {
         if self.is_compressed() {
@@ -142,9 +153,15 @@ impl RecordBatch {
     pub fn admit(&self, options: &ImportOptions) -> Result<AdmittedBatch, RecordError> {
         let limit = options.limits.batch_bytes();
         // A frame is longer than its record, so records beyond the limit need not be decompressed.
-        let records = match self.attributes & CODEC {
-            0 => self.records.clone(),
-            codec => compression::decompress(codec, &self.records, limit)?.into(),
+        let records = match self.codec()? {
+            None => self.records.clone(),
+            Some(codec) => Inflater::new(codec, self.records.clone(), limit)
+                .and_then(|inflater| inflater.read_all(0))
+                .map_err(|error| match error {
+                    InflateError::TooLarge { limit } => RecordError::TooLarge { limit },
+                    other => other.into(),
+                })?
+                .into(),
         };
         let (origin_us, bytes) = self.survey(&records, options)?;
         let mut out = Assembler::with_capacity(self.count, bytes.min(limit as usize));
@@ -198,7 +215,7 @@ impl RecordBatch {
     }
 
     #[inline]
-    fn next_record<'a>(
+    pub(super) fn next_record<'a>(
         &self,
         rest: &mut Reader<'a>,
         index: u32,
@@ -233,18 +250,18 @@ fn read_producer(
     }
 }
 
-fn check_fits(out: &Assembler, more: usize, limit: u64) -> Result<(), RecordError> {
-    if out.batch_length() + more as u64 > limit {
+fn check_fits(out: &impl FrameSink, more: usize, limit: u64) -> Result<(), RecordError> {
+    if out.length() + more as u64 > limit {
         return Err(RecordError::TooLarge { limit });
     }
     Ok(())
 }
 
 /// A record whose headers have not been read.
-struct Record<'a> {
+pub(super) struct Record<'a> {
     index: u32,
-    timestamp_ms: i64,
-    key: Option<&'a [u8]>,
+    pub timestamp_ms: i64,
+    pub key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     header_count: usize,
     headers: Reader<'a>,
@@ -270,7 +287,8 @@ impl<'a> Record<'a> {
         })
     }
 
-    fn time_us(&self) -> Option<u64> {
+    #[inline]
+    pub fn time_us(&self) -> Option<u64> {
         u64::try_from(self.timestamp_ms).ok()?.checked_mul(1000)
     }
 
@@ -282,15 +300,25 @@ impl<'a> Record<'a> {
         FRAME_HEADER_LEN + self.value.map_or(0, <[u8]>::len) + key + headers
     }
 
+    /// Bytes of the frame that [`Record::write`] writes. Checks the headers as that does.
+    #[inline]
+    pub fn frame_len(&self, origin_us: u64, log_append_time: bool) -> Result<u64, RecordError> {
+        let mut measure = Measure::default();
+        self.write(&mut measure, origin_us, log_append_time, u64::MAX)?;
+        Ok(measure.length())
+    }
+
     /// Begins the record's frame and adds its headers.
-    fn write(
+    pub fn write(
         &self,
-        out: &mut Assembler,
+        out: &mut impl FrameSink,
         origin_us: u64,
         log_append_time: bool,
         limit: u64,
     ) -> Result<(), RecordError> {
-        let (delta, timestamp_ms) = match self.time_us().map(|time| u32::try_from(time - origin_us))
+        let (delta, timestamp_ms) = match self
+            .time_us()
+            .map(|time| u32::try_from(time.wrapping_sub(origin_us)))
         {
             Some(Ok(delta)) => (delta, None),
             Some(Err(_)) => (u32::MAX, Some(self.timestamp_ms)),
@@ -323,7 +351,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the headers that belong in the extra.
-    fn write_headers(&self, out: &mut Assembler, limit: u64) -> Result<Vec<u8>, RecordError> {
+    fn write_headers(&self, out: &mut impl FrameSink, limit: u64) -> Result<Vec<u8>, RecordError> {
         let malformed = || RecordError::Record { index: self.index };
         let (mut headers, mut displaced) = (self.headers, Vec::new());
         for position in 0..self.header_count {

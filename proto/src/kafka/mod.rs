@@ -1,23 +1,31 @@
 //! The Kafka protocol's bytes: a check in front of the request decoder, and the mapping between record batches and stored batches.
 //!
 //! ```text
-//! Produce: RecordBatch::parse ─▶ RecordBatch::admit ─▶ AdmittedBatch
-//! Fetch:   StampedBatch ─▶ render
+//! Produce: RecordBatch::parse ─▶ RecordBatch::pack or admit ─▶ AdmittedBatch
+//! Fetch:   StampedBatch ─▶ verbatim, or StampedBatch::expand ─▶ render
 //! ```
 //!
-//! One record batch becomes exactly one stored batch, so it commits atomically. The mapping loses nothing but the compression:
-//! what a frame cannot express goes into one more header, the *extra*. `docs/on-disk.md` has the table.
+//! One record batch becomes exactly one stored batch, so it commits atomically. A packed batch holds it verbatim. A plain
+//! batch has a frame per record and loses nothing but the compression: what a frame cannot express goes into one more header,
+//! the *extra*. `docs/on-disk.md` has the table.
 
-mod compression;
 pub(crate) mod extra;
 mod import;
+mod pack;
+mod pieces;
 mod render;
 pub mod requests;
+mod stream;
+mod verbatim;
 mod wire;
 
 pub use extra::{EXTRA_HEADER, ExtraBuilder};
 pub use import::{ImportOptions, RecordBatch};
+pub use pack::PackOptions;
+pub(crate) use pieces::Pieces;
+pub(crate) use render::highest_time;
 pub use render::{render, timestamps};
+pub use verbatim::{Verbatim, max_timestamp, record_times, verbatim};
 
 use crate::batch::ProducerHeaderError;
 
@@ -32,7 +40,7 @@ const MAGIC: u8 = 2;
 /// Positions in a record batch.
 const LENGTH_COVERS: usize = 12;
 const CRC_COVERS: usize = 21;
-const RECORDS_AT: usize = 61;
+pub(crate) const RECORDS_AT: usize = 61;
 
 /// Bits of a record batch's attributes.
 const CODEC: i16 = 0b111;
@@ -58,6 +66,8 @@ pub enum RecordError {
         "uncompressed and in its stored layout, the batch exceeds {limit} bytes (max_batch_bytes)"
     )]
     TooLarge { limit: u64 },
+    #[error("decompressed, the records exceed {limit} bytes")]
+    Inflated { limit: u64 },
     #[error("{count} records, the limit is {limit}")]
     TooManyRecords { count: u32, limit: u32 },
     #[error("invalid record batch: {0}")]

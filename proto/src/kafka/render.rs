@@ -1,6 +1,6 @@
-//! From a stored batch to an uncompressed record batch.
+//! From a plain batch to an uncompressed record batch.
 //!
-//! Any stored batch can be rendered. A native producer may have written any header, so nothing about the extra is assumed.
+//! Any plain batch can be rendered. A native producer may have written any header, so nothing about the extra is assumed.
 
 use super::extra::{EXTRA_HEADER, KafkaExtra};
 use super::wire::{Reader, nullable_len, put_nullable, put_varint, varint_len};
@@ -9,11 +9,11 @@ use super::{
     TRANSACTIONAL,
 };
 use crate::batch::{
-    FrameView, HeaderKind, Marker, PRODUCER_HEADER_KEY, StampedBatch, user_headers,
+    FrameIter, FrameView, HeaderKind, Marker, PRODUCER_HEADER_KEY, StampedBatch, user_headers,
 };
 use bytes::BufMut;
 
-/// Appends `batch` to `out` as a record batch.
+/// Appends a plain `batch` to `out` as a record batch. For a packed one, see [`verbatim`](super::verbatim()).
 pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     let start = out.len();
     out.resize(start + RECORDS_AT, 0);
@@ -25,7 +25,7 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
         let is_plain = frame.user_headers.is_empty();
         let extra = if is_plain { None } else { extra_of(&frame) };
         let extra = extra.as_ref();
-        let time = create_time(batch, &frame, extra);
+        let time = create_time(batch.header().origin_timestamp, &frame, extra);
         let time_delta = time.wrapping_sub(*first_time.get_or_insert(time));
         max_time = max_time.max(time);
         if let Some(marker) = &marker {
@@ -70,14 +70,25 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     seal(&mut out[start..], batch.base_offset(), leader_epoch);
 }
 
-/// The offset of each record, and its timestamp as a Kafka consumer sees it.
+/// The offset of each record of a plain batch, and its timestamp as a Kafka consumer sees it.
 pub fn timestamps(batch: &StampedBatch) -> impl Iterator<Item = (u64, i64)> + '_ {
-    let append_time = log_append_time(batch);
+    let (append_time, origin_us) = (log_append_time(batch), batch.header().origin_timestamp);
     batch.frames().map(move |frame| {
-        let time =
-            append_time.unwrap_or_else(|| create_time(batch, &frame, extra_of(&frame).as_ref()));
+        let time = append_time
+            .unwrap_or_else(|| create_time(origin_us, &frame, extra_of(&frame).as_ref()));
         (frame.offset(batch.base_offset()), time)
     })
+}
+
+/// The highest of the frames' own timestamps, and whether consumers get the server's time instead.
+pub(crate) fn highest_time(frames: FrameIter<'_>, origin_us: u64) -> (i64, bool) {
+    let flagged = has_log_append_time(frames.clone());
+    let times = frames.map(|frame| create_time(origin_us, &frame, extra_of(&frame).as_ref()));
+    (times.max().unwrap_or(-1), flagged)
+}
+
+pub(super) fn server_time(batch: &StampedBatch) -> i64 {
+    (batch.base_timestamp() / 1000) as i64
 }
 
 /// Fills in the fields up to the CRC.
@@ -128,12 +139,16 @@ fn extra_of(frame: &FrameView<'_>) -> Option<KafkaExtra> {
 }
 
 fn log_append_time(batch: &StampedBatch) -> Option<i64> {
-    let flagged = extra_of(&batch.frames().next()?)?.log_append_time;
-    flagged.then_some((batch.base_timestamp() / 1000) as i64)
+    has_log_append_time(batch.frames()).then(|| server_time(batch))
 }
 
-fn create_time(batch: &StampedBatch, frame: &FrameView<'_>, extra: Option<&KafkaExtra>) -> i64 {
-    let stored = frame.origin_timestamp(batch.header().origin_timestamp) / 1000;
+fn has_log_append_time(mut frames: FrameIter<'_>) -> bool {
+    let extra = frames.next().and_then(|first| extra_of(&first));
+    extra.is_some_and(|extra| extra.log_append_time)
+}
+
+fn create_time(origin_us: u64, frame: &FrameView<'_>, extra: Option<&KafkaExtra>) -> i64 {
+    let stored = frame.origin_timestamp(origin_us) / 1000;
     extra
         .and_then(|extra| extra.timestamp_ms)
         .unwrap_or(stored as i64)

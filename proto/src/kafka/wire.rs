@@ -56,6 +56,17 @@ impl<'a> Reader<'a> {
         Some((value >> 1) as i64 ^ -((value & 1) as i64))
     }
 
+    /// As [`Reader::varint`], but `None` unless it is encoded as [`put_varint`] would.
+    #[inline]
+    pub fn shortest_varint(&mut self) -> Option<i64> {
+        let before = self.0;
+        let value = self.varint()?;
+        match before[..before.len() - self.0.len()] {
+            [_, .., 0] | [_, _, _, _, _, _, _, _, _, 2..=u8::MAX] => None,
+            _ => Some(value),
+        }
+    }
+
     /// A byte string, which is null if its length is -1.
     #[inline]
     pub fn nullable(&mut self) -> Option<Option<&'a [u8]>> {

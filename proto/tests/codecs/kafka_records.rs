@@ -10,13 +10,13 @@ use imprint_proto::kafka::{ImportOptions, RecordBatch, RecordError, render, time
 use imprint_proto::limits::BatchLimits;
 use proptest::{collection::vec, option, prelude::*, sample::select, test_runner::RngSeed};
 
-const SERVER_TIME_US: u64 = 1_800_000_000_123_456;
+pub const SERVER_TIME_US: u64 = 1_800_000_000_123_456;
 
-fn options() -> ImportOptions {
+pub fn options() -> ImportOptions {
     ImportOptions::new(3, BatchLimits::default())
 }
 
-fn store(bytes: &Bytes, options: &ImportOptions) -> Result<StampedBatch, RecordError> {
+pub fn store(bytes: &Bytes, options: &ImportOptions) -> Result<StampedBatch, RecordError> {
     let stamped = RecordBatch::parse(bytes)?
         .admit(options)?
         .stamp(0, SERVER_TIME_US)
@@ -24,7 +24,7 @@ fn store(bytes: &Bytes, options: &ImportOptions) -> Result<StampedBatch, RecordE
     Ok(StampedBatch::verify(stamped.to_contiguous(), 3).unwrap())
 }
 
-fn rendered(batch: &StampedBatch) -> Bytes {
+pub fn rendered(batch: &StampedBatch) -> Bytes {
     let mut out = Vec::new();
     render(batch, 0, &mut out);
     out.into()
@@ -54,7 +54,7 @@ fn native(headers: &[UserHeader<'_>]) -> StampedBatch {
         .unwrap()
 }
 
-fn any_record() -> impl Strategy<Value = Record> {
+pub fn any_record() -> impl Strategy<Value = Record> {
     let bytes = || {
         option::of(prop_oneof![
             vec(any::<u8>(), 0..3),

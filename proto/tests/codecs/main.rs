@@ -17,4 +17,5 @@ mod envelope_vectors;
 mod envelopes;
 mod frame;
 mod kafka_records;
+mod packed;
 mod shared_bytes;

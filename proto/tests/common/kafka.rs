@@ -39,7 +39,7 @@ fn nullable(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend(bytes.unwrap_or_default());
 }
 
-fn compress(codec: Codec, plain: &[u8]) -> (i16, Vec<u8>) {
+pub fn compress(codec: Codec, plain: &[u8]) -> (i16, Vec<u8>) {
     let snappy = |block: &[u8]| snap::raw::Encoder::new().compress_vec(block).unwrap();
     match codec {
         Codec::None => (0, plain.to_vec()),
@@ -67,8 +67,8 @@ fn compress(codec: Codec, plain: &[u8]) -> (i16, Vec<u8>) {
     }
 }
 
-/// A batch at offset 0 and leader epoch 0, of producer 7 in epoch 1 from sequence 300.
-pub fn batch(records: &[Record], codec: Codec) -> Bytes {
+/// The uncompressed records.
+pub fn encoded(records: &[Record]) -> Vec<u8> {
     let mut plain = Vec::new();
     for (index, record) in records.iter().enumerate() {
         let mut out = vec![0];
@@ -86,7 +86,17 @@ pub fn batch(records: &[Record], codec: Codec) -> Bytes {
         }
         nullable(&mut plain, Some(&out));
     }
-    let (attributes, compressed) = compress(codec, &plain);
+    plain
+}
+
+/// A batch at offset 0 and leader epoch 0, of producer 7 in epoch 1 from sequence 300.
+pub fn batch(records: &[Record], codec: Codec) -> Bytes {
+    let (attributes, compressed) = compress(codec, &encoded(records));
+    batch_of(records, attributes, compressed)
+}
+
+/// The header of [`batch`], before any bytes.
+pub fn batch_of(records: &[Record], attributes: i16, compressed: Vec<u8>) -> Bytes {
     let mut out = vec![0; 21];
     out[16] = 2;
     out.put_i16(attributes);

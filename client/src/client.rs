@@ -10,6 +10,7 @@ use crate::error::ClientError;
 use crate::liveness::Liveness;
 use crate::options::{ClientOptions, Isolation, RetryUnknown};
 use crate::pool::{Channel, Pool};
+use crate::reading::BatchForm;
 use crate::retry::Repeat;
 use crate::routes::{PartitionKey, Routes, Want};
 use crate::security::Security;
@@ -249,6 +250,7 @@ impl Client {
     }
 
     /// Fetches whole batches from one partition. Unlike a [`Consumer`](crate::Consumer), this does not verify or decode them.
+    /// The server expands packed batches, so all are plain.
     ///
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` if the position is outside the log; [`ClientError::offsets`] gives the valid range.
@@ -257,6 +259,34 @@ impl Client {
     /// errors](ClientError#common-errors).
     pub async fn poll(
         &self,
+        topic: &str,
+        partition: u32,
+        position: Position,
+        options: PollOptions,
+    ) -> Result<v1::PollResponse, ClientError> {
+        self.poll_as(BatchForm::Plain, topic, partition, position, options)
+            .await
+    }
+
+    /// As [`Client::poll`], but packed batches arrive as they are stored.
+    /// [`StampedBatch::expand`](imprint_proto::batch::StampedBatch::expand) gives their messages.
+    ///
+    /// # Errors
+    /// As [`Client::poll`].
+    pub async fn poll_stored(
+        &self,
+        topic: &str,
+        partition: u32,
+        position: Position,
+        options: PollOptions,
+    ) -> Result<v1::PollResponse, ClientError> {
+        self.poll_as(BatchForm::Stored, topic, partition, position, options)
+            .await
+    }
+
+    pub(crate) async fn poll_as(
+        &self,
+        form: BatchForm,
         topic: &str,
         partition: u32,
         position: Position,
@@ -274,7 +304,7 @@ impl Client {
             linearizable: options.linearizable,
             at_node: options.at_node,
             isolation: self.isolation.into(),
-            packed: false,
+            packed: form == BatchForm::Stored,
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

@@ -16,6 +16,14 @@ const ROUND_TRIPS: u32 = 3;
 /// Longest time for all of them, with the connection.
 const ROUND_TRIPS_WITHIN: Duration = Duration::from_secs(1);
 
+/// How a read asks for packed batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BatchForm {
+    /// Expanded by the server.
+    Plain,
+    Stored,
+}
+
 /// Replies of one partition that come by themselves, one after the other.
 #[derive(Debug)]
 pub(crate) struct Subscription {
@@ -111,6 +119,7 @@ impl Client {
     /// the log that takes `idle`, as does every further one without anything new.
     pub(crate) async fn subscribe(
         &self,
+        form: BatchForm,
         partition: &TopicPartition,
         position: Position,
         options: PollOptions,
@@ -123,7 +132,7 @@ impl Client {
             max_bytes: options.max_bytes,
             at_node: options.at_node,
             isolation: self.isolation.into(),
-            packed: false,
+            packed: form == BatchForm::Stored,
             idle_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX).max(1),
         };
         let plan = Plan {

@@ -6,6 +6,8 @@
 mod failover;
 #[path = "against_fakes/groups.rs"]
 mod groups;
+#[path = "against_fakes/packed.rs"]
+mod packed;
 #[path = "against_fakes/producing.rs"]
 mod producing;
 #[path = "against_fakes/reading.rs"]

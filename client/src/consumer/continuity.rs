@@ -52,7 +52,7 @@ impl ContinuityCheck {
             ..PollOptions::default()
         };
         let position = Position::Offset(last_offset);
-        let polled = client.poll(&partition.topic, partition.partition, position, options);
+        let polled = client.poll_stored(&partition.topic, partition.partition, position, options);
         if let Ok(Ok(reply)) = timeout(BEST_EFFORT_CALL_TIMEOUT, polled).await
             && let Ok(batch) = StampedBatch::verify(reply.batches, partition_id)
         {

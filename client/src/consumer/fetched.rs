@@ -100,8 +100,8 @@ impl Fetched {
             .filter(|record| self.requested_range.contains(&record.offset))
     }
 
-    /// The batches as stored, without transaction markers and without transactions that the isolation level hides. The first
-    /// and last may extend beyond the requested offset range.
+    /// The batches, with packed ones expanded, and without transaction markers and transactions that the isolation level hides.
+    /// The first and last may extend beyond the requested offset range.
     pub fn batches(&self) -> &[StampedBatch] {
         &self.batches
     }

@@ -11,7 +11,7 @@ use super::{ReadFrom, ReadOptions};
 use crate::client::{Client, PollOptions, Position, is_cut_off};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
-use crate::reading::Subscription;
+use crate::reading::{BatchForm, Subscription};
 use crate::retry::{self, Next, Repeat};
 use imprint_proto::v1;
 use std::sync::Arc;
@@ -112,6 +112,7 @@ pub(super) struct PartitionFetcher {
     /// The client's connection count when the last call began.
     connection_count_at_last_call: u64,
     reconnected: bool,
+    form: BatchForm,
 }
 
 impl PartitionFetcher {
@@ -130,12 +131,24 @@ impl PartitionFetcher {
             replica_lost_leader: false,
             connection_count_at_last_call: 0,
             reconnected: false,
+            form: BatchForm::Stored,
         }
     }
 
     /// Whether the server process may have changed since the last call of this method.
     pub fn take_reconnected(&mut self) -> bool {
         std::mem::take(&mut self.reconnected)
+    }
+
+    /// This partition's part of the consumer's buffer.
+    pub fn max_bytes(&self) -> u64 {
+        self.shared.poll_options().max_bytes.into()
+    }
+
+    /// Has the server expand packed batches from the next fetch on. False if it was already asked to.
+    pub fn ask_for_plain_batches(&mut self) -> bool {
+        self.close();
+        std::mem::replace(&mut self.form, BatchForm::Plain) == BatchForm::Stored
     }
 
     /// Ends the subscription, if any. The next fetch starts a new one.
@@ -292,7 +305,7 @@ impl PartitionFetcher {
             let idle = options.max_wait.min(KEEPALIVE_INTERVAL);
             let subscribed = self
                 .client
-                .subscribe(&self.partition, position, options, idle)
+                .subscribe(self.form, &self.partition, position, options, idle)
                 .await;
             match subscribed {
                 Ok(subscription) => {
@@ -313,8 +326,10 @@ impl PartitionFetcher {
             }
         }
         let TopicPartition { topic, partition } = &self.partition;
-        let polled = self.client.poll(topic, *partition, position, options).await;
-        polled.map(Some)
+        let polled = self
+            .client
+            .poll_as(self.form, topic, *partition, position, options);
+        polled.await.map(Some)
     }
 }
 

@@ -4,6 +4,7 @@
 //! a partition with a backlog cannot starve the others. If the consumer is slow to take a reply, the reader closes its
 //! subscription, which frees buffers on the server and on the shared connection.
 
+use super::backlog::Backlog;
 use super::continuity::ContinuityCheck;
 use super::fetched::{ReplyContext, split_and_verify};
 use super::fetcher::{PartitionFetcher, SharedReadState};
@@ -63,6 +64,8 @@ pub(super) struct Reader {
     assignment: Assignment,
     reader_id: u64,
     source: PartitionFetcher,
+    /// The rest of the last reply.
+    backlog: Option<Backlog>,
     last_read: LastRead,
     continuity: ContinuityCheck,
     /// A single permit, so that the consumer holds at most one reply of this partition.
@@ -82,6 +85,7 @@ impl Reader {
             client,
             assignment,
             reader_id: start,
+            backlog: None,
             last_read: LastRead::default(),
             continuity: ContinuityCheck::default(),
             fetch_permits: Arc::new(Semaphore::new(1)),
@@ -140,7 +144,32 @@ impl Reader {
         }
     }
 
+    /// The next part of the last reply, or the first of a new one.
     async fn fetch(&mut self) -> Result<Fetched, ConsumeError> {
+        loop {
+            let mut backlog = match self.backlog.take() {
+                Some(backlog) => backlog,
+                None => Backlog::new(self.fetch_reply().await?),
+            };
+            match backlog.next_part(self.source.max_bytes()) {
+                Ok(part) => {
+                    self.assignment.position = Position::Offset(part.next_offset);
+                    self.backlog = (!backlog.is_empty()).then_some(backlog);
+                    return Ok(part);
+                }
+                // Its checksums are right, so a later release may have written it. The server expands it or reports damage.
+                Err(error) => {
+                    tracing::warn!(partition = %self.assignment.partition, %error, "can't expand a batch");
+                    self.assignment.position = Position::Offset(backlog.position());
+                    if !self.source.ask_for_plain_batches() {
+                        return Err(backlog.damage());
+                    }
+                }
+            }
+        }
+    }
+
+    async fn fetch_reply(&mut self) -> Result<Fetched, ConsumeError> {
         let fetched = match self.source.next(self.assignment.position).await {
             Ok(reply) => self.verify_reply(reply).await,
             Err(error) => self.handle_fetch_error(error).await,
@@ -191,7 +220,6 @@ impl Reader {
         }
         let filter = TransactionFilter::new(reply.aborted);
         batches.retain(|batch| filter.shows(batch));
-        self.assignment.position = Position::Offset(next_offset);
         Ok(Fetched {
             partition: self.assignment.partition.partition,
             start_offset: reply.start_offset,
@@ -273,7 +301,6 @@ impl Reader {
             OnTrimmed::Start => start,
             OnTrimmed::End => end.max(start),
         };
-        self.assignment.position = Position::Offset(next_offset);
         let until = self.assignment.end_offset.unwrap_or(u64::MAX);
         Ok(Fetched {
             partition: self.assignment.partition.partition,

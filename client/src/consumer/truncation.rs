@@ -84,7 +84,7 @@ impl LastRead {
             ..PollOptions::default()
         };
         let polled = client
-            .poll(topic, partition, Position::Offset(last), options)
+            .poll_stored(topic, partition, Position::Offset(last), options)
             .await;
         match polled {
             Ok(reply) => Ok(reply.epochs.first().is_some_and(|one| one.epoch == epoch)),

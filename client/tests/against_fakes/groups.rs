@@ -6,7 +6,7 @@ use std::ops::Range;
 
 /// Writes down what it hears.
 #[derive(Default)]
-struct Heard(Mutex<Vec<String>>);
+pub struct Heard(Mutex<Vec<String>>);
 
 impl Heard {
     fn add(&self, what: &str, partitions: &[TopicPartition]) {
@@ -48,7 +48,7 @@ impl GroupEvents for Heard {
 }
 
 /// A server with so many messages and partitions, and a group that gives all of them to whoever joins.
-async fn group_of(
+pub async fn group_of(
     partitions: u32,
     messages: u64,
 ) -> (Fake, Client, Arc<Mutex<Log>>, GroupOptions, Arc<Heard>) {
@@ -73,17 +73,17 @@ async fn group_of(
     (server, client, log, options, heard)
 }
 
-async fn join(client: &Client, options: &GroupOptions) -> GroupConsumer {
+pub async fn join(client: &Client, options: &GroupOptions) -> GroupConsumer {
     let joined = client.group_consumer("g", &["t"], options.clone()).await;
     joined.unwrap()
 }
 
-async fn offset(group: &mut GroupConsumer) -> u64 {
+pub async fn offset(group: &mut GroupConsumer) -> u64 {
     let next = tokio::time::timeout(PATIENCE, group.next()).await;
     next.expect("a message").unwrap().offset
 }
 
-fn committed(log: &Mutex<Log>, partition: u32) -> Option<u64> {
+pub fn committed(log: &Mutex<Log>, partition: u32) -> Option<u64> {
     let log = log.lock().unwrap();
     log.groups.committed.get(&partition).map(|(next, _)| *next)
 }

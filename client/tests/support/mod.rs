@@ -57,6 +57,10 @@ pub struct Log {
     pub nodes: Vec<v1::NodeStatus>,
     /// The node whose replica gives nothing and has not heard of a leader.
     pub cut_off: Option<u64>,
+    /// Packed batches that were expanded for a reader.
+    pub expanded_batches: u32,
+    /// Packed batches are served in an encoding that this release does not know.
+    pub later_encoding: bool,
 }
 
 /// One fake server.
@@ -273,16 +277,26 @@ impl Service {
         }
     }
 
-    fn read(&self, from: u64, max_bytes: u32) -> (Bytes, u64) {
-        let (mut bytes, mut next) = (BytesMut::new(), from);
-        for batch in &self.log().batches {
+    fn read(&self, from: u64, request: &v1::PollRequest) -> (Bytes, u64) {
+        let (mut bytes, mut next, mut log) = (BytesMut::new(), from, self.log());
+        for batch in log.batches.clone() {
             if batch.next_offset() <= from {
                 continue;
             }
-            if !bytes.is_empty() && bytes.len() as u64 + batch.len() > u64::from(max_bytes) {
+            if !bytes.is_empty() && bytes.len() as u64 + batch.len() > u64::from(request.max_bytes)
+            {
                 break;
             }
-            bytes.extend_from_slice(&batch.to_contiguous());
+            if batch.is_packed() && !request.packed {
+                log.expanded_batches += 1;
+                for piece in batch.expand(from) {
+                    bytes.extend_from_slice(&piece.unwrap().to_contiguous());
+                }
+            } else if batch.is_packed() && log.later_encoding {
+                bytes.extend_from_slice(&reading::in_a_later_encoding(&batch));
+            } else {
+                bytes.extend_from_slice(&batch.to_contiguous());
+            }
             next = batch.next_offset();
         }
         (bytes.freeze(), next)
@@ -304,7 +318,7 @@ impl Service {
         let cut_off = self.log().cut_off == Some(self.0.node_id);
         let (batches, next_offset) = match cut_off {
             true => (Bytes::new(), from),
-            false => self.read(from, request.max_bytes),
+            false => self.read(from, request),
         };
         let epochs = self.log().epochs_of(from, next_offset);
         Ok(v1::PollResponse {

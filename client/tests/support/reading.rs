@@ -9,6 +9,8 @@ use tonic::codegen::BoxStream;
 use tonic::{Code, Response, Status};
 
 use imprint_client::v1;
+use imprint_proto::batch::{HEADER_LEN, PACKED_HEADER_KEY, StampedBatch, user_headers};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// How subscriptions behave.
 #[derive(Default)]
@@ -95,6 +97,7 @@ pub(super) fn subscribe(
         partition: request.partition,
         position: request.position,
         max_bytes: request.max_bytes,
+        packed: request.packed,
         ..v1::PollRequest::default()
     };
     let idle = Duration::from_millis(request.idle_ms.into());
@@ -128,4 +131,20 @@ pub(super) fn subscribe(
         }
     });
     Ok(Response::new(Box::pin(ReceiverStream::new(answers))))
+}
+
+/// A packed batch with another encoding's number, and right checksums.
+pub(super) fn in_a_later_encoding(batch: &StampedBatch) -> Vec<u8> {
+    let headers = batch.frames().next().unwrap().user_headers;
+    let envelope = user_headers::find(headers, PACKED_HEADER_KEY)
+        .unwrap()
+        .value;
+    let mut bytes = batch.to_contiguous().to_vec();
+    let encoding_at = bytes.len() - envelope.len() + imprint_proto::envelope::HEADER_LEN;
+    bytes[encoding_at] = 99;
+    let of_frame = xxh3_64(&bytes[HEADER_LEN + 8..]).to_le_bytes();
+    bytes[HEADER_LEN..HEADER_LEN + 8].copy_from_slice(&of_frame);
+    let of_batch = xxh3_64(&[&bytes[..40], &bytes[48..52], &of_frame[..]].concat());
+    bytes[40..48].copy_from_slice(&of_batch.to_le_bytes());
+    bytes
 }

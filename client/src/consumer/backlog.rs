@@ -1,0 +1,89 @@
+//! A verified reply whose packed batches are not all expanded yet.
+//!
+//! A reply's size says little about its expansion. So it is passed on in parts, each expanded only when it is next.
+
+use super::{ConsumeError, Fetched};
+use imprint_proto::batch::{BatchError, Expansion, PackedError, StampedBatch};
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+pub(super) struct Backlog {
+    /// The reply without its batches. Its requested range begins where the next part does.
+    reply: Fetched,
+    stored: VecDeque<StampedBatch>,
+    /// The remaining pieces of the first stored batch.
+    expansion: Option<Expansion>,
+}
+
+impl Backlog {
+    pub fn new(mut reply: Fetched) -> Backlog {
+        Backlog {
+            stored: std::mem::take(&mut reply.batches).into(),
+            expansion: None,
+            reply,
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.stored.is_empty()
+    }
+
+    /// The first offset of the next part.
+    pub fn position(&self) -> u64 {
+        self.reply.requested_range.start
+    }
+
+    /// The error for a packed batch where only plain ones were asked for: its frame's `offset_delta` is not its index.
+    pub fn damage(&self) -> ConsumeError {
+        let found = self.stored.front().map_or(0, |batch| batch.span() - 1);
+        ConsumeError::Damaged {
+            partition: self.reply.partition,
+            offset: self.position(),
+            server: format!("node {}", self.reply.served_by),
+            error: Arc::new(BatchError::OffsetDelta { index: 0, found }),
+        }
+    }
+
+    /// The next part, all plain. It expands no batch that takes it above `max_bytes`, but has at least one piece.
+    pub fn next_part(&mut self, max_bytes: u64) -> Result<Fetched, PackedError> {
+        let from = self.position();
+        let (mut batches, mut bytes, mut cut_at) = (Vec::new(), 0, None);
+        while let Some(stored) = self.stored.front() {
+            if stored.is_packed() && bytes > 0 && bytes + stored.plain_length() > max_bytes {
+                cut_at = Some(stored.base_offset());
+                break;
+            }
+            let expansion = self.expansion.get_or_insert_with(|| stored.expand(from));
+            let piece = expansion.next().transpose()?;
+            cut_at = piece.as_ref().map(StampedBatch::next_offset);
+            cut_at.take_if(|end| *end == stored.next_offset());
+            bytes += piece.as_ref().map_or(0, StampedBatch::len);
+            batches.extend(piece);
+            if cut_at.is_some() {
+                break;
+            }
+            self.expansion = None;
+            self.stored.pop_front();
+        }
+        let mut part = Fetched {
+            batches,
+            ..self.reply.clone()
+        };
+        if let Some(cut_at) = cut_at {
+            part.next_offset = cut_at;
+            part.epochs.retain(|epoch| epoch.start_offset < cut_at);
+            self.skip_to(cut_at);
+        }
+        Ok(part)
+    }
+
+    fn skip_to(&mut self, offset: u64) {
+        self.reply.requested_range.start = offset;
+        let epochs = &mut self.reply.epochs;
+        let begun = epochs.partition_point(|epoch| epoch.start_offset <= offset);
+        epochs.drain(..begun.saturating_sub(1));
+        if let Some(first) = epochs.first_mut() {
+            first.start_offset = first.start_offset.max(offset);
+        }
+    }
+}

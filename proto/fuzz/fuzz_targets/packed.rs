@@ -5,7 +5,10 @@
 use libfuzzer_sys::fuzz_target;
 use std::sync::LazyLock;
 
-#[expect(dead_code, reason = "only the stable tests have a model of Kafka's batches")]
+#[expect(
+    dead_code,
+    reason = "only the stable tests have a model of Kafka's batches"
+)]
 #[path = "../../tests/targets/packed.rs"]
 mod target;
 

@@ -6,6 +6,7 @@
 //! client.
 
 use crate::failure::{Failure, Reason};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -127,6 +128,25 @@ impl Permit {
             }
         }
         self.bytes = bytes;
+    }
+
+    /// Keeps this permit for as long as `bytes`, a part of the buffer that it stands for, are in use.
+    pub(crate) fn lend(self: &Arc<Self>, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(Lent {
+            bytes,
+            _loan: Arc::clone(self),
+        })
+    }
+}
+
+struct Lent {
+    bytes: Bytes,
+    _loan: Arc<Permit>,
+}
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
     }
 }
 

@@ -13,8 +13,12 @@ use imprint_proto::{
     limits::BatchLimits,
     v1,
 };
-use std::sync::Arc;
+use imprint_raft::{disk::{Io, offloaded}, panics};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
+
+/// Compressing or expanding this many bytes takes about as long as handing the work to another thread.
+const MAX_INLINE_BYTES: u64 = 16 << 10;
 
 /// What every part of the core knows about the node that it runs on.
 pub(crate) struct LocalNode {
@@ -28,6 +32,8 @@ pub(crate) struct LocalNode {
     pub(super) cluster: Arc<dyn ClusterView>,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) controller: watch::Receiver<Arc<ControllerState>>,
+    /// Where long computations run; in place for a core without a node.
+    io: OnceLock<Io>,
     /// Set once, when the node stops accepting requests.
     stopping: watch::Sender<bool>,
 }
@@ -45,8 +51,28 @@ impl LocalNode {
             cluster: Arc::clone(&parts.cluster),
             peers: Arc::clone(&parts.peers),
             controller: parts.controller.clone(),
+            io: OnceLock::new(),
             stopping: watch::Sender::new(false),
         })
+    }
+
+    /// Called once, before any listener serves.
+    pub(crate) fn compute_on(&self, io: &Io) {
+        self.io.get_or_init(|| io.clone());
+    }
+
+    /// Runs work that passes over about `bytes`: off the runtime's threads, unless they are few.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        bytes: u64,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        match self.io.get().filter(|_| bytes > MAX_INLINE_BYTES) {
+            Some(io) => offloaded(io, panics::contain_blocking(work))
+                .await
+                .map_err(Failure::internal),
+            None => Ok(work()),
+        }
     }
 
     pub fn node_id(&self) -> NodeId {

@@ -41,6 +41,7 @@ mod verifier;
 #[doc(hidden)]
 pub use crate::request::Caller as StreamCaller;
 pub(crate) use fetch::{
+    expand::Form,
     locate::{Located, Lookup},
     multi::{Cursor, ReadLimits, Sink},
 };

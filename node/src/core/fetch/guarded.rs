@@ -63,6 +63,8 @@ impl Fetch {
                 given => given.into(),
             };
             request.max_bytes = u32::try_from(asked.min(most)).unwrap_or(u32::MAX);
+            // What is dropped below need not be expanded.
+            request.packed |= throttled;
             request.max_wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         }
         let mut polled = self.poll_in_pieces(request, context).await?;

@@ -3,12 +3,13 @@
 //! Each partition is read by Poll's rules, and each batch goes to its cursor's [`Sink`] once. While the response is below
 //! `min_bytes`, the read waits for any high watermark to move and continues where it stopped.
 
-use super::{Fetch, guarded::MAX_THROTTLE, isolation::visible_end, poll::Polled};
+use super::{Fetch, expand::Form, guarded::MAX_THROTTLE, isolation::visible_end, poll::Polled};
 use crate::{
     access::{Resource, Right},
     backend::LogOffsets,
     core::{Hosted, access::Direction},
     failure::{Failure, Reason},
+    permits::{Budget, Permit},
     request_context::CallContext,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -17,7 +18,7 @@ use imprint_proto::{
     v1::{self, Isolation},
 };
 use imprint_raft::planted::Bug;
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
 /// A waiting read is authorized again at least this often.
@@ -27,11 +28,20 @@ const SEARCH_BYTES: u64 = 256 << 10;
 
 /// Collects one partition's batches in the form that the client gets. All byte limits count that form.
 pub(crate) trait Sink {
+    /// The packed batches that it can take.
+    fn form(&self) -> Form;
     fn bytes(&self) -> usize;
-    /// Announces batches of this stored size.
+    /// Announces plain batches of this stored size.
     fn reserve(&mut self, stored_bytes: usize);
-    /// Adds a batch, unless the sink would then exceed `max_bytes`. `epochs` are those of the poll that read it.
-    fn push(&mut self, batch: &StampedBatch, epochs: &[v1::EpochRange], max_bytes: usize) -> bool;
+    /// Adds a batch, unless the sink would then exceed `max_bytes`. `epochs` are those of the poll that read it. With a `loan`, the sink
+    /// may refer to the batch's read buffer instead of copying.
+    fn push(
+        &mut self,
+        batch: &StampedBatch,
+        epochs: &[v1::EpochRange],
+        max_bytes: usize,
+        loan: Option<&Arc<Permit>>,
+    ) -> Result<bool, Failure>;
 }
 
 /// For the whole response.
@@ -133,11 +143,12 @@ impl Fetch {
                     continue;
                 }
                 let (offset, isolation) = (cursor.offset, cursor.isolation);
+                let (hosted, form) = (&cursor.hosted, cursor.sink.form());
                 let polled = self
-                    .read_hosted(&cursor.hosted, offset, space as u64, isolation, &context)
+                    .read_hosted_as(form, hosted, offset, space as u64, isolation, &context)
                     .await;
                 let read = polled.as_ref().map_or(0, Polled::bytes);
-                match polled.and_then(|polled| cursor.take(&polled, space, total)) {
+                match polled.and_then(|polled| cursor.take(&polled, space, total, &self.lent_budget)) {
                     Ok(0) => read_in_vain += read,
                     Ok(bytes) => total += bytes,
                     Err(failure) if failure.reason == Reason::OverloadedBytes => return,
@@ -172,9 +183,22 @@ impl Fetch {
         }
     }
 
-    /// Reads by Poll's rules, without waiting for new messages.
+    /// Reads stored batches by Poll's rules, without waiting for new messages.
     pub(super) async fn read_hosted(
         &self,
+        hosted: &Hosted,
+        offset: u64,
+        max_bytes: u64,
+        isolation: Isolation,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
+        self.read_hosted_as(Form::Stored, hosted, offset, max_bytes, isolation, context)
+            .await
+    }
+
+    async fn read_hosted_as(
+        &self,
+        form: Form,
         hosted: &Hosted,
         offset: u64,
         max_bytes: u64,
@@ -189,9 +213,10 @@ impl Fetch {
                 at: Some(v1::position::At::Offset(offset)),
             }),
             max_bytes: u32::try_from(max_bytes.max(1)).unwrap_or(u32::MAX),
+            packed: form == Form::Stored,
             ..Default::default()
         };
-        Box::pin(self.poll_in_pieces(request, context)).await
+        Box::pin(self.poll_as(form, request, context)).await
     }
 }
 
@@ -253,15 +278,21 @@ impl<S: Sink> Cursor<S> {
         polled: &Polled,
         space: usize,
         response_bytes: usize,
+        lent_budget: &Arc<Budget>,
     ) -> Result<usize, Failure> {
         let (head, start) = (&polled.head, self.sink.bytes());
-        self.sink.reserve(polled.bytes() as usize);
-        for batch in batches_in(&polled.batches).map_err(Failure::internal)? {
+        let batches = batches_in(&polled.batches).map_err(Failure::internal)?;
+        let plain = batches.iter().filter(|batch| !batch.is_packed());
+        let plain_bytes: u64 = plain.map(StampedBatch::len).sum();
+        self.sink.reserve(plain_bytes as usize);
+        let loan = (plain_bytes < polled.bytes()).then(|| lent_budget.take(polled.bytes()));
+        let loan = loan.flatten().map(Arc::new);
+        for batch in batches {
             let max_bytes = match response_bytes + self.sink.bytes() {
                 0 => usize::MAX,
                 _ => start + space,
             };
-            if !self.sink.push(&batch, &head.epochs, max_bytes) {
+            if !self.sink.push(&batch, &head.epochs, max_bytes, loan.as_ref())? {
                 break;
             }
             self.offset = batch.next_offset();

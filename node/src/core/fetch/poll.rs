@@ -1,8 +1,8 @@
 //! `Poll`: reads committed batches, with optional long polling.
 //!
 //! Any replica serves, only below its own commit point. The answer holds whole batches as they are
-//! stored, from the one that has the asked offset; nothing is cut or encoded again. What is damaged
-//! here is served by another replica, unless this one was asked for by name.
+//! stored, from the one that has the asked offset; only packed batches are expanded, unless the request sets `packed`.
+//! What is damaged here is served by another replica, unless this one was asked for by name.
 //!
 //! | requested offset | result |
 //! |---|---|
@@ -13,7 +13,7 @@
 //!
 //! A long poll costs a task and a few hundred bytes; it draws on the read budget only when there is something to read.
 
-use super::{Fetch, isolation};
+use super::{Fetch, expand::{self, Form}, isolation};
 use crate::{
     backend::{ReadBatches, ReadError, Replica},
     core::routing::{
@@ -100,7 +100,7 @@ pub struct Polled {
 }
 
 impl Polled {
-    /// The stored size of the batches.
+    /// The size of the batches.
     pub(super) fn bytes(&self) -> u64 {
         self.batches.iter().map(|piece| piece.len() as u64).sum()
     }
@@ -130,23 +130,34 @@ impl Fetch {
         request: v1::PollRequest,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
+        self.poll_as(Form::of(&request), request, context).await
+    }
+
+    /// This node's replica answers in `form`. Another node's goes by the request's `packed`.
+    pub(super) async fn poll_as(
+        &self,
+        form: Form,
+        request: v1::PollRequest,
+        context: &CallContext,
+    ) -> Result<Polled, Failure> {
         self.node.check_formed()?;
         let found = self
             .router
             .find(&request.topic, request.partition, context)
             .await?;
-        if let Some(node) = request.at_node {
-            return self.poll_at(NodeId(node), &found, request, context).await;
-        }
         let (found, request) = (&found, &request);
-        self.read_anywhere(found, context, |node| async move {
+        let poll_at = |node| async move {
             if node == self.node.node_id() {
-                self.poll_here(found, request, context).await
+                self.poll_here(found, request, form, context).await
             } else {
                 self.poll_there(node, request, context).await
             }
-        })
-        .await
+        };
+        if let Some(node) = request.at_node.map(NodeId) {
+            found.check_replica_at(node)?;
+            return poll_at(node).await;
+        }
+        self.read_anywhere(found, context, poll_at).await
     }
 
     /// Has this node's replica read if there is one, else another. What is damaged at one is read at the next.
@@ -201,20 +212,6 @@ impl Fetch {
                 None => self.router.read_target(found, tries),
             };
         }
-    }
-
-    async fn poll_at(
-        &self,
-        node: NodeId,
-        found: &Found,
-        request: v1::PollRequest,
-        context: &CallContext,
-    ) -> Result<Polled, Failure> {
-        found.check_replica_at(node)?;
-        if node == self.node.node_id() {
-            return self.poll_here(found, &request, context).await;
-        }
-        self.poll_there(node, &request, context).await
     }
 
     async fn poll_there(
@@ -290,13 +287,14 @@ impl Fetch {
         &self,
         found: &Found,
         request: &v1::PollRequest,
+        form: Form,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
         let replica = self.node.open_replica(found.group())?;
         if request.linearizable && !Bug::SkipReadIndex.is_planted() {
             self.confirm(found, replica.as_ref(), context).await?;
         }
-        let want = self.wanted(request, context);
+        let want = Wanted { form, ..self.wanted(request, context) };
         let (offset, (read, held, aborted)) = loop {
             let offset = isolation::resolve(request, replica.as_ref()).await?;
             // What comes next may still be from before the time that was asked for.
@@ -365,7 +363,8 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<(ReadBatches, Permit, Vec<v1::AbortedTransaction>), Failure> {
         self.check_within(found, replica, offset, context).await?;
-        let (mut read, held) = self.read_when_there(found, replica, offset, want).await?;
+        let stored = self.read_when_there(found, replica, offset, want).await?;
+        let (mut read, held) = self.expand(replica, offset, want, stored).await?;
         let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
         Ok((read, held, aborted))
     }
@@ -445,6 +444,7 @@ impl Fetch {
             .checked_sub(ANSWER_MARGIN)
             .unwrap_or(context.deadline);
         Wanted {
+            form: Form::of(request),
             isolation: request.isolation(),
             max_bytes,
             min_bytes: u64::from(request.min_bytes).min(max_bytes),
@@ -477,9 +477,8 @@ impl Fetch {
                 drop((read, held));
                 (read, held) = self.read_in_budget(replica, offset, below, want).await?;
             }
-            let bytes = byte_count(&read);
             let full = read.next_offset < below;
-            if bytes > 0 && (bytes >= want.min_bytes || full) {
+            if byte_count(&read) > 0 && (full || expand::is_enough(&read, want)?) {
                 return Ok((read, held));
             }
             tokio::select! {
@@ -543,10 +542,11 @@ fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
 }
 
 /// What a poll asks for, within the limits.
-struct Wanted {
+pub(super) struct Wanted {
+    pub form: Form,
     isolation: v1::Isolation,
-    max_bytes: u64,
-    min_bytes: u64,
+    pub max_bytes: u64,
+    pub min_bytes: u64,
     /// Waiting for more to read ends here.
     until: Instant,
     /// Waiting for room to read it into ends here.
@@ -554,7 +554,7 @@ struct Wanted {
 }
 
 impl Wanted {
-    async fn wait_for_budget<T>(&self, free: impl Future<Output = T>) -> Result<T, Failure> {
+    pub async fn wait_for_budget<T>(&self, free: impl Future<Output = T>) -> Result<T, Failure> {
         let message = "too many bytes of poll responses are in flight on this node";
         let in_time = tokio::time::timeout_at(self.latest, free).await;
         in_time.map_err(|_| Failure::new(Reason::OverloadedBytes, message))
@@ -570,7 +570,7 @@ pub(super) fn failed_read(error: ReadError, replica: &dyn Replica) -> Failure {
     }
 }
 
-fn byte_count(read: &ReadBatches) -> u64 {
+pub(super) fn byte_count(read: &ReadBatches) -> u64 {
     read.pieces.iter().map(|piece| piece.len() as u64).sum()
 }
 

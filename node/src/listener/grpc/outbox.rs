@@ -64,18 +64,6 @@ struct Shared {
     given: Option<Instant>,
 }
 
-/// A frame that refers to a read buffer.
-struct Lent {
-    bytes: Bytes,
-    _loan: Arc<Permit>,
-}
-
-impl AsRef<[u8]> for Lent {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
 /// What a slow client may hold, for how long, and who is told.
 pub(super) struct Patience {
     /// `None`: every frame is copied.
@@ -147,10 +135,8 @@ impl Shared {
             .pieces
             .front_mut()
             .filter(|piece| piece.len() >= FRAME_BYTES)?;
-        Some(Bytes::from_owner(Lent {
-            _loan: self.loan.clone()?,
-            bytes: piece.split_to(piece.len().min(LENT_FRAME_BYTES)),
-        }))
+        let loan = self.loan.as_ref()?;
+        Some(loan.lend(piece.split_to(piece.len().min(LENT_FRAME_BYTES))))
     }
 
     /// Fills a frame with what is there. Afterwards the frame is full, or nothing more is there now.

@@ -40,9 +40,9 @@ macro_rules! handlers {
                 ApiKey::Fetch => {
                     let request = decode(body, version)?;
                     Ok(Box::pin(async move {
-                        let response = fetch::fetch(&call, request).await;
-                        outcome::count(&call, key, response.first_error(), started);
-                        fetch_frame::encode(response, version, correlation_id)
+                        let fetched = fetch::fetch(&call, request).await;
+                        outcome::count(&call, key, fetched.response.first_error(), started);
+                        fetch_frame::encode(fetched, version, correlation_id)
                     }))
                 }
                 _ => refuse(RequestError::Unsupported { key: key as i16, version, correlation_id }),

@@ -1,23 +1,27 @@
-//! Fetch: a read of several partitions, rendered as record batches.
+//! Fetch: a read of several partitions, as record batches. A packed Kafka batch is sent as its producer wrote it, and any other is rendered.
 //!
 //! Fetch sessions are declined, so every request names all its partitions.
 
 use super::{
     Call,
+    api::Frame,
     call::millis,
     errors,
+    fetch_frame::{Fetched, Pieces},
     partitions::{Epochs, Named, broker_id},
     throttle,
 };
 use crate::{
     access::Right,
-    core::{Cursor, ReadLimits, Sink, access::Direction},
+    core::{Cursor, Form, ReadLimits, Sink, access::Direction},
+    failure::Failure,
+    permits::Permit,
     request_context::CallContext,
 };
 use imprint_proto::{
     batch::StampedBatch,
     ids::NodeId,
-    kafka::render,
+    kafka::{render, verbatim},
     v1::{EpochRange, Isolation},
 };
 use kafka_protocol::{
@@ -28,7 +32,7 @@ use kafka_protocol::{
         fetch_response::{AbortedTransaction, FetchableTopicResponse, PartitionData},
     },
 };
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 /// The first version whose clients may read from followers.
 const FOLLOWER_FETCH: i16 = 11;
@@ -47,34 +51,59 @@ type Slot = Result<Partition, ResponseError>;
 /// A partition's record batches.
 struct Records {
     epochs: Epochs,
-    rendered: Vec<u8>,
+    fetch_version: i16,
+    out: Pieces,
 }
 
 impl Sink for Records {
+    fn form(&self) -> Form {
+        let fetch_version = self.fetch_version;
+        Form::Kafka { fetch_version }
+    }
+
     fn bytes(&self) -> usize {
-        self.rendered.len()
+        self.out.bytes()
     }
 
     fn reserve(&mut self, stored_bytes: usize) {
-        self.rendered.reserve(stored_bytes);
+        self.out.tail.reserve(stored_bytes);
     }
 
-    fn push(&mut self, batch: &StampedBatch, epochs: &[EpochRange], max_bytes: usize) -> bool {
-        let before = self.rendered.len();
-        let epoch = self.epochs.at(epochs, batch.base_offset());
-        render(batch, epoch, &mut self.rendered);
-        let fits = self.rendered.len() <= max_bytes;
-        if !fits {
-            self.rendered.truncate(before);
+    fn push(
+        &mut self,
+        batch: &StampedBatch,
+        epochs: &[EpochRange],
+        max_bytes: usize,
+        loan: Option<&Arc<Permit>>,
+    ) -> Result<bool, Failure> {
+        let (epoch, out) = (self.epochs.at(epochs, batch.base_offset()), &mut self.out);
+        let Some(sent) = verbatim(batch, epoch, self.fetch_version).map_err(Failure::internal)?
+        else {
+            let before = out.tail.len();
+            render(batch, epoch, &mut out.tail);
+            let fits = out.bytes() <= max_bytes;
+            if !fits {
+                out.tail.truncate(before);
+            }
+            return Ok(fits);
+        };
+        if out.bytes() + sent.header.len() + sent.records.len() > max_bytes {
+            return Ok(false);
         }
-        fits
+        out.tail.extend_from_slice(&sent.header);
+        match loan {
+            Some(loan) => out.push(loan.lend(sent.records)),
+            None => out.tail.extend_from_slice(&sent.records),
+        }
+        Ok(true)
     }
 }
 
-pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
+pub(super) async fn fetch(call: &Call, request: FetchRequest) -> Fetched {
+    let (response, mut records) = (FetchResponse::default(), Vec::new());
     if request.session_epoch > 0 {
-        return FetchResponse::default()
-            .with_error_code(ResponseError::FetchSessionIdNotFound.code());
+        let response = response.with_error_code(ResponseError::FetchSessionIdNotFound.code());
+        return Fetched { response, records };
     }
     let (context, mut slots) = (call.context_for(ASK_TIMEOUT), Vec::new());
     for topic in &request.topics {
@@ -87,20 +116,21 @@ pub(super) async fn fetch(call: &Call, request: FetchRequest) -> FetchResponse {
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut slots);
         let partitions = partitions.map(|(wanted, slot)| {
-            let data = slot.and_then(respond).unwrap_or_else(|error| {
-                PartitionData::default()
-                    .with_error_code(error.code())
-                    .with_high_watermark(-1)
+            let (data, pieces) = slot.and_then(respond).unwrap_or_else(|error| {
+                let data = PartitionData::default().with_error_code(error.code());
+                (data.with_high_watermark(-1), Vec::new())
             });
+            records.push(pieces);
             data.with_partition_index(wanted.partition)
         });
         FetchableTopicResponse::default()
             .with_partitions(partitions.collect())
             .with_topic(topic.topic)
     });
-    FetchResponse::default()
+    let response = response
         .with_throttle_time_ms(throttle::pause_ms(call, Direction::Read))
-        .with_responses(topics.collect())
+        .with_responses(topics.collect());
+    Fetched { response, records }
 }
 
 pub(super) fn isolation(level: i8) -> Isolation {
@@ -140,7 +170,8 @@ async fn open(
         .await;
     let records = Records {
         epochs: Epochs::of(&call.core, &hosted.found),
-        rendered: Vec::new(),
+        fetch_version: call.version,
+        out: Pieces::default(),
     };
     let max_bytes = byte_count(wanted.partition_max_bytes);
     let isolation = isolation(request.isolation_level);
@@ -170,7 +201,7 @@ async fn read(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
         .await;
 }
 
-fn respond(Partition { cursor, redirect }: Partition) -> Result<PartitionData, ResponseError> {
+fn respond(Partition { cursor, redirect }: Partition) -> Result<(PartitionData, Frame), ResponseError> {
     if let Some(failure) = &cursor.failure {
         return Err(errors::read_error(failure));
     }
@@ -180,12 +211,11 @@ fn respond(Partition { cursor, redirect }: Partition) -> Result<PartitionData, R
             .with_first_offset(*first as i64)
             .with_producer_id((*producer as i64).into())
     });
-    Ok(PartitionData::default()
+    let data = PartitionData::default()
         .with_high_watermark(log.commit as i64)
         .with_last_stable_offset(stable as i64)
         .with_aborted_transactions(Some(aborted.collect()))
         .with_log_start_offset(log.start as i64)
-        .with_preferred_read_replica(redirect.map_or((-1).into(), broker_id))
-        // Without spare capacity, which the read budget does not count.
-        .with_records(Some(cursor.sink.rendered.into_boxed_slice().into())))
+        .with_preferred_read_replica(redirect.map_or((-1).into(), broker_id));
+    Ok((data, cursor.sink.out.finish()))
 }

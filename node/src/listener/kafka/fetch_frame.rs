@@ -13,53 +13,85 @@ const FLEXIBLE: i16 = 12;
 /// Fewer bytes of records are cheaper to copy than to write as a piece of their own.
 const MIN_PIECE_BYTES: usize = 4096;
 
+/// A response, with its records apart from it.
+pub(super) struct Fetched {
+    pub response: FetchResponse,
+    /// For each partition of the response, in order.
+    pub records: Vec<Frame>,
+}
+
+/// Output that refers to large buffers, and copies what is between them.
+#[derive(Default)]
+pub(super) struct Pieces {
+    closed: Frame,
+    closed_bytes: usize,
+    /// What follows the last piece.
+    pub tail: Vec<u8>,
+}
+
+impl Pieces {
+    pub fn bytes(&self) -> usize {
+        self.closed_bytes + self.tail.len()
+    }
+
+    pub fn push(&mut self, piece: Bytes) {
+        if piece.len() < MIN_PIECE_BYTES {
+            return self.tail.extend_from_slice(&piece);
+        }
+        self.closed_bytes += self.tail.len() + piece.len();
+        self.close_tail();
+        self.closed.push(piece);
+    }
+
+    pub fn finish(mut self) -> Frame {
+        self.close_tail();
+        self.closed
+    }
+
+    fn close_tail(&mut self) {
+        // Without spare capacity, which the read budget does not count.
+        let tail = take(&mut self.tail).into_boxed_slice();
+        self.closed.extend((!tail.is_empty()).then(|| tail.into()));
+    }
+}
+
 pub(super) fn encode(
-    mut response: FetchResponse,
+    Fetched { mut response, records }: Fetched,
     version: i16,
     correlation_id: i32,
 ) -> Result<Frame, Closed> {
-    // The first piece becomes the size.
-    let mut out = Encoder {
-        version,
-        pieces: vec![Bytes::new()],
-        fields: correlation_id.to_be_bytes().into(),
-    };
+    let (mut pieces, mut records) = (Pieces::default(), records.into_iter());
+    pieces.tail.put_i32(correlation_id);
+    let mut out = Encoder { version, pieces };
     out.close();
     let topics = take(&mut response.responses);
     out.open(&response, topics.len())?;
     for mut topic in topics {
         let partitions = take(&mut topic.partitions);
         out.open(&topic, partitions.len())?;
-        for mut partition in partitions {
-            let records = partition.records.take().unwrap_or_default();
-            out.open(&partition, records.len())?;
-            if records.len() < MIN_PIECE_BYTES {
-                out.fields.put(records);
-            } else {
-                out.pieces.extend([take(&mut out.fields).into(), records]);
+        for (partition, records) in partitions.iter().zip(&mut records) {
+            out.open(partition, records.iter().map(Bytes::len).sum())?;
+            for piece in records {
+                out.pieces.push(piece);
             }
             out.close();
         }
         out.close();
     }
     out.close();
-    out.pieces.push(out.fields.into());
-    let size = out.pieces.iter().map(Bytes::len).sum::<usize>() as u32;
-    out.pieces[0] = Bytes::copy_from_slice(&size.to_be_bytes());
-    Ok(out.pieces)
+    let size = Bytes::copy_from_slice(&(out.pieces.bytes() as u32).to_be_bytes());
+    Ok([size].into_iter().chain(out.pieces.finish()).collect())
 }
 
 struct Encoder {
     version: i16,
-    pieces: Frame,
-    /// What follows the last piece.
-    fields: Vec<u8>,
+    pieces: Pieces,
 }
 
 impl Encoder {
     /// Writes a level up to the content of its last field, which has this length.
     fn open(&mut self, emptied: &impl Encodable, length: usize) -> Result<(), Closed> {
-        let (fields, version) = (&mut self.fields, self.version);
+        let (fields, version) = (&mut self.pieces.tail, self.version);
         let encoded = emptied.encode(fields, version);
         encoded.map_err(|error| Closed::Encoding(format!("Fetch version {version}: {error}")))?;
         if version >= FLEXIBLE {
@@ -75,7 +107,7 @@ impl Encoder {
 
     /// Ends a level, or the header, with its count of tagged fields.
     fn close(&mut self) {
-        self.fields
+        self.pieces.tail
             .put_bytes(0, usize::from(self.version >= FLEXIBLE));
     }
 }

@@ -80,7 +80,7 @@ impl BatchSizes {
         }
     }
 
-    /// The limit on a Kafka batch once it is decompressed and in the stored layout. It exceeds the default only where the topic's
+    /// The limit on a Kafka batch in the stored layout, and on each record of a packed one. It exceeds the default only where the topic's
     /// limit does, so that other topics stay readable by every gRPC client.
     pub fn stored(&self, topic: &settings::Settings) -> SizeLimit {
         match self.of_topic(topic).bytes > self.default.bytes {

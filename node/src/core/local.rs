@@ -13,7 +13,10 @@ use imprint_proto::{
     limits::BatchLimits,
     v1,
 };
-use imprint_raft::{disk::{Io, offloaded}, panics};
+use imprint_raft::{
+    disk::{Io, offloaded},
+    panics,
+};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 

@@ -224,6 +224,7 @@ impl Node {
             ids_may_repeat: storage.maybe_restored.into(),
         };
         let core = Core::with_settings(parts, &settings);
+        core.node.compute_on(&seams.io);
         prepare_logins(&core, &config, &seams.io)?;
         register_metrics(&core, &groups, &peers, &clock, &tls, &seams.io);
         core.health.tls.get_or_init(|| tls.clone());
@@ -238,7 +239,7 @@ impl Node {
         let rpc = RpcServer::serve(bound.peer, Arc::new(dispatcher), Arc::clone(&peers));
         let close = watch::Sender::new(false);
         let connections = Arc::new(Semaphore::new(config.limits.max_connections));
-        let kafka = kafka::Server::new(&core, seams.io.clone(), Arc::clone(&connections));
+        let kafka = kafka::Server::new(&core, Arc::clone(&connections));
         let mut servers = serve_clients(
             &config,
             &core,

@@ -84,6 +84,8 @@ keys! {
         "Largest batch of a topic that sets no max_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.";
     LIMITS_MAX_TOPIC_BATCH_BYTES: u64 = "limits.max_topic_batch_bytes", size(256, 64 * MIB), "",
         "Largest batch that a topic's max_batch_bytes can allow; never below limits.max_batch_bytes. Default: 16MiB, or limits.max_batch_bytes if that was changed.";
+    LIMITS_MAX_INFLATED_BYTES: u64 = "limits.max_inflated_bytes", size(MIB, GIB), "128MiB",
+        "Largest Kafka batch once it is decompressed, if it is stored compressed. Also the memory that the decoders of all incoming batches share.";
     LIMITS_MAX_POLL_BYTES: u64 = "limits.max_poll_bytes", size(64 * KIB, 64 * MIB), "16MiB",
         "Maximum bytes of batches in one poll reply; a larger max_bytes is clamped to it.";
     LIMITS_DEFAULT_POLL_BYTES: u64 = "limits.default_poll_bytes", size(KIB, 64 * MIB), "1MiB",

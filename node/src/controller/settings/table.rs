@@ -7,6 +7,7 @@ use super::{
     row::{Kind, Range, choices, topic_settings},
 };
 use crate::version;
+use imprint_proto::batch::Codec;
 
 const HUNDRED_YEARS_MS: u64 = 36_500 * 86_400_000;
 /// Below this, no message with a key or a header fits.
@@ -58,6 +59,16 @@ topic_settings! {
         kafka: Some("cleanup.policy"),
         kafka_broker: Some("log.cleanup.policy"),
     }
+    COMPRESSION, compression: Compression {
+        kind: Kind::Choice(Compression::VALUES),
+        default: "uncompressed",
+        meaning: "With producer, which new topics start with, Kafka batches are stored and fetched as they were sent. With a codec, the leader also compresses batches that arrive uncompressed, native ones included.",
+        feature: Some(version::PACKED_BATCHES),
+        initial: Some("producer"),
+        kafka: Some("compression.type"),
+        kafka_broker: Some("compression.type"),
+        spared_by_alter_configs: true,
+    }
     TIMESTAMP_TYPE, timestamp_type: TimestampType {
         kind: Kind::Choice(TimestampType::VALUES),
         default: "create_time",
@@ -92,6 +103,28 @@ impl CleanupPolicy {
     }
 }
 
+choices!(Compression {
+    Uncompressed = "uncompressed",
+    Producer = "producer",
+    Gzip = "gzip",
+    Snappy = "snappy",
+    Lz4 = "lz4",
+    Zstd = "zstd",
+});
+
+impl Compression {
+    /// The codec for batches that arrive uncompressed.
+    pub fn codec(self) -> Option<Codec> {
+        match self {
+            Self::Uncompressed | Self::Producer => None,
+            Self::Gzip => Some(Codec::Gzip),
+            Self::Snappy => Some(Codec::Snappy),
+            Self::Lz4 => Some(Codec::Lz4),
+            Self::Zstd => Some(Codec::Zstd),
+        }
+    }
+}
+
 choices!(TimestampType {
     CreateTime = "create_time",
     LogAppendTime = "log_append_time",
@@ -101,7 +134,6 @@ choices!(TimestampType {
 pub(crate) const IGNORED_CONFIGS: &[&str] = &[
     "compression.gzip.level",
     "compression.lz4.level",
-    "compression.type",
     "compression.zstd.level",
     "delete.retention.ms",
     "file.delete.delay.ms",

@@ -63,6 +63,7 @@ impl Admin {
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
         self.need_features(&settings, &[], context).await?;
+        Box::pin(self.await_initial_features(context)).await;
         let is_on = |feature| self.node.controller().versions.is_on(feature);
         settings::write_out_initial(&mut settings, is_on);
         let mut token = [0; 16];
@@ -74,6 +75,19 @@ impl Admin {
             settings,
             token,
         }))
+    }
+
+    /// A new cluster reaches its logical version just after it has formed. Its first topics should start like all later ones.
+    async fn await_initial_features(&self, context: &CallContext) {
+        let mut brief = context.clone();
+        brief.deadline -= context.left() / 2;
+        let initial = settings::ROWS.iter().filter(|row| row.initial.is_some());
+        let features: Vec<_> = initial.filter_map(|row| row.feature).collect();
+        for feature in features {
+            if self.control.is_or_becomes_active(feature) {
+                _ = self.control.need_feature(feature, &brief).await;
+            }
+        }
     }
 
     fn replication_for(&self, requested: u32) -> u32 {

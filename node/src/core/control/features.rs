@@ -88,6 +88,10 @@ impl Control {
         Ok(())
     }
 
+    pub(crate) fn is_or_becomes_active(&self, name: &str) -> bool {
+        self.node.controller().versions.is_on(name) || self.is_on_its_way(name, None)
+    }
+
     /// Whether nothing holds a feature up that won't pass by itself. `lost` is a node that nothing will wait for.
     pub(super) fn is_on_its_way(&self, name: &str, lost: Option<NodeId>) -> bool {
         let Some(feature) = feature(name).filter(|feature| feature.always) else {

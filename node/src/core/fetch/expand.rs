@@ -70,7 +70,10 @@ impl Fetch {
             held.settle(memory);
         } else {
             // Never wait for the budget while holding a part of it.
-            let below = plan.batches.last().map_or(offset, |last| last.next_offset());
+            let below = plan
+                .batches
+                .last()
+                .map_or(offset, |last| last.next_offset());
             drop((plan, read, held));
             held = want.wait_for_budget(budget.take_when_free(claim)).await?;
             held.settle(memory);

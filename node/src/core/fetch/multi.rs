@@ -148,7 +148,9 @@ impl Fetch {
                     .read_hosted_as(form, hosted, offset, space as u64, isolation, &context)
                     .await;
                 let read = polled.as_ref().map_or(0, Polled::bytes);
-                match polled.and_then(|polled| cursor.take(&polled, space, total, &self.lent_budget)) {
+                match polled
+                    .and_then(|polled| cursor.take(&polled, space, total, &self.lent_budget))
+                {
                     Ok(0) => read_in_vain += read,
                     Ok(bytes) => total += bytes,
                     Err(failure) if failure.reason == Reason::OverloadedBytes => return,
@@ -183,7 +185,7 @@ impl Fetch {
         }
     }
 
-    /// Reads stored batches by Poll's rules, without waiting for new messages.
+    /// Reads plain batches by Poll's rules, without waiting for new messages.
     pub(super) async fn read_hosted(
         &self,
         hosted: &Hosted,
@@ -192,7 +194,7 @@ impl Fetch {
         isolation: Isolation,
         context: &CallContext,
     ) -> Result<Polled, Failure> {
-        self.read_hosted_as(Form::Stored, hosted, offset, max_bytes, isolation, context)
+        self.read_hosted_as(Form::Plain, hosted, offset, max_bytes, isolation, context)
             .await
     }
 
@@ -292,7 +294,10 @@ impl<S: Sink> Cursor<S> {
                 0 => usize::MAX,
                 _ => start + space,
             };
-            if !self.sink.push(&batch, &head.epochs, max_bytes, loan.as_ref())? {
+            if !self
+                .sink
+                .push(&batch, &head.epochs, max_bytes, loan.as_ref())?
+            {
                 break;
             }
             self.offset = batch.next_offset();

@@ -13,7 +13,11 @@
 //!
 //! A long poll costs a task and a few hundred bytes; it draws on the read budget only when there is something to read.
 
-use super::{Fetch, expand::{self, Form}, isolation};
+use super::{
+    Fetch,
+    expand::{self, Form},
+    isolation,
+};
 use crate::{
     backend::{ReadBatches, ReadError, Replica},
     core::routing::{
@@ -146,7 +150,7 @@ impl Fetch {
             .find(&request.topic, request.partition, context)
             .await?;
         let (found, request) = (&found, &request);
-        let poll_at = |node| async move {
+        let poll_at = |node: NodeId| async move {
             if node == self.node.node_id() {
                 self.poll_here(found, request, form, context).await
             } else {
@@ -294,7 +298,10 @@ impl Fetch {
         if request.linearizable && !Bug::SkipReadIndex.is_planted() {
             self.confirm(found, replica.as_ref(), context).await?;
         }
-        let want = Wanted { form, ..self.wanted(request, context) };
+        let want = Wanted {
+            form,
+            ..self.wanted(request, context)
+        };
         let (offset, (read, held, aborted)) = loop {
             let offset = isolation::resolve(request, replica.as_ref()).await?;
             // What comes next may still be from before the time that was asked for.

@@ -1,15 +1,19 @@
 //! Admission of a native batch, unary or streamed.
 //!
 //! Any node checks the size and the disk space (`find_for`). Only the leader reads the batch (`admit`). Unlike Kafka records,
-//! native messages need no key in a compacted topic.
+//! native messages need no key in a compacted topic, and are packed only if the topic names a codec.
 
 use super::Produce;
 use crate::{
-    controller::ControllerState,
+    controller::{
+        ControllerState, is_internal,
+        settings::{Compression, TopicSettings},
+    },
     core::routing::lookup::{Found, partition_in},
     failure::{Failure, Reason},
     permits::{AppendPermit, Wanted},
     request_context::CallContext,
+    version::PACKED_BATCHES,
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -39,6 +43,29 @@ impl Produce {
         Ok((found, limits))
     }
 
+    /// Checks the batch's layout and checksums, and compresses it if its topic says so.
+    pub(super) async fn admit(
+        &self,
+        batch: &Bytes,
+        found: &Found,
+        limits: &BatchLimits,
+    ) -> Result<AdmittedBatch, Failure> {
+        let batch = AdmittedBatch::admit_transactional(batch.clone(), found.group().0, limits)
+            .map_err(|(error, _)| admission_failure(&error))?;
+        let Some(codec) = self.compression(found).and_then(Compression::codec) else {
+            return Ok(batch);
+        };
+        let bytes = batch.batch_length();
+        Box::pin(self.node.compute(bytes, move || batch.compress(codec))).await
+    }
+
+    /// The topic's setting, or `None` if nothing may be packed there.
+    pub(super) fn compression(&self, found: &Found) -> Option<Compression> {
+        let is_active = self.node.controller().versions.is_on(PACKED_BATCHES);
+        (is_active && !is_internal(&found.topic.name))
+            .then(|| TopicSettings::of(&found.topic.settings).compression)
+    }
+
     /// Waits until the byte budgets allow a batch.
     pub(super) async fn reserve(
         &self,
@@ -58,16 +85,6 @@ pub(super) fn wanted<'a>(found: &Found, bytes: u64, context: &'a CallContext) ->
         bytes,
         connection: context.connection.as_ref(),
     }
-}
-
-/// Checks the batch's layout and checksums.
-pub(super) fn admit(
-    batch: &Bytes,
-    found: &Found,
-    limits: &BatchLimits,
-) -> Result<AdmittedBatch, Failure> {
-    AdmittedBatch::admit_transactional(batch.clone(), found.group().0, limits)
-        .map_err(|(error, _)| admission_failure(&error))
 }
 
 /// What a broken rule of the batch layout means for the caller.

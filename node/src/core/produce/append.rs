@@ -78,7 +78,7 @@ impl Produce {
             .verifier
             .verify_batch(batch, replica.as_ref(), context)
             .await?;
-        let (bytes, messages) = (batch.batch_length(), batch.message_count());
+        let (bytes, messages) = (batch.batch_length(), batch.span());
         let (expected, deadline) = (target.expected_offset, context.deadline);
         let proposed_at = Instant::now();
         let outcome: Outcome = match target.lane {

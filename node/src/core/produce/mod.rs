@@ -21,7 +21,7 @@ use super::{
     streams::StreamLimit, verifier::Verifier,
 };
 use crate::config::keys;
-use crate::permits::AppendBudgets;
+use crate::permits::{AppendBudgets, Budget};
 use imprint_raft::seams::{Clock, Entropy};
 use parking_lot::Mutex;
 use std::num::NonZeroU32;
@@ -42,6 +42,8 @@ pub(crate) struct Produce {
     entropy: Arc<dyn Entropy>,
     /// Bounds the bytes of batches in flight.
     pub(super) budgets: AppendBudgets,
+    /// Bounds what the decoders of compressed batches hold. Its limit is also that of one batch, decompressed.
+    inflate_budget: Arc<Budget>,
     streams: StreamLimit,
     /// When a misplaced producer header was last logged.
     header_warned: Mutex<Option<Instant>>,
@@ -69,6 +71,7 @@ impl Produce {
             clock: Arc::clone(&parts.clock),
             entropy: Arc::clone(&parts.entropy),
             budgets: AppendBudgets::new(parts.limits.node_bytes, parts.limits.partition_bytes),
+            inflate_budget: Budget::new(node.settings.get(keys::LIMITS_MAX_INFLATED_BYTES)),
             streams: StreamLimit::new(node, parts.limits.send_streams),
             header_warned: Mutex::default(),
             producer_ids: producers::ProducerIds::new(0..0),

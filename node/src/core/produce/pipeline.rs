@@ -23,7 +23,6 @@ use imprint_proto::{
     ids::GroupId,
     kafka::RecordBatch,
 };
-use imprint_raft::disk::Io;
 use parking_lot::Mutex;
 use std::{
     collections::HashMap,
@@ -67,7 +66,7 @@ impl Pipeline {
         }
     }
 
-    /// Admits a record batch and proposes it. Waits for the byte budgets, but not for the outcome. Decompresses on `io`'s pool.
+    /// Admits a record batch and proposes it. Waits for the byte budgets, but not for the outcome.
     ///
     /// # Errors
     /// The batch's header is invalid, so it has no place in a producer's sequence.
@@ -75,16 +74,13 @@ impl Pipeline {
         &mut self,
         found: &Found,
         records: &Bytes,
-        io: &Io,
         context: &CallContext,
     ) -> Result<Submission, Failure> {
         let records = RecordBatch::parse(records).map_err(|error| Refused::from(error).failure)?;
         let produce = Arc::clone(&self.produce);
         let (stamp, policy) = (records.producer(), produce.policy(found));
         let key = PartitionKey::of(&found.topic.name, found.index);
-        let admitted = produce
-            .admit_records(found, records, policy, io, context)
-            .await;
+        let admitted = produce.admit_records(found, records, policy, context).await;
         let (mut batch, permit) = match admitted {
             Ok(admitted) => admitted,
             Err(refused) => return Ok(self.refused(key, stamp, refused)),

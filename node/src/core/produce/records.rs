@@ -1,23 +1,26 @@
 //! Admission of a Kafka record batch: the topic's policy, the byte budgets and the write quota.
 //!
 //! The key rule and the timestamp type are applied while the records are converted, so that they are read only once.
+//!
+//! | the topic's `compression` | the batch is stored |
+//! |---|---|
+//! | `uncompressed` | plain; packed if that would exceed the limit |
+//! | `producer` | packed as it was sent, unless plain is no larger or some consumer would misread it |
+//! | a codec | the same, and compressed if it was not |
 
 use super::Produce;
 use crate::{
-    controller::settings::{TimestampType, TopicSettings},
-    core::{access::Direction, routing::lookup::Found},
+    controller::settings::{Compression, TimestampType, TopicSettings},
+    core::{access::Direction, batch_size::SizeLimit, routing::lookup::Found},
     failure::{Failure, Reason},
     permits::AppendPermit,
     request_context::CallContext,
 };
 use imprint_proto::{
     batch::AdmittedBatch,
-    kafka::{ImportOptions, RecordBatch, RecordError},
+    kafka::{ImportOptions, PackOptions, RecordBatch, RecordError},
 };
-use imprint_raft::{
-    disk::{Io, offloaded},
-    panics,
-};
+use tokio::time::timeout_at;
 
 /// Why a record batch was not admitted.
 pub(super) struct Refused {
@@ -71,30 +74,29 @@ impl Produce {
         found: &Found,
         records: RecordBatch,
         mut options: ImportOptions,
-        io: &Io,
         context: &CallContext,
     ) -> Result<(AdmittedBatch, AppendPermit), Refused> {
         let (node, topic) = (&self.node, &found.topic.settings);
         let sizes = node.batch_sizes;
         sizes.of_topic(topic).check("batch", records.sent_bytes())?;
-        let stored = sizes.stored(topic);
+        let (stored, compression) = (sizes.stored(topic), self.compression(found));
         // A compressed batch reserves its limit. The ceiling would fill a partition's budget, so only batches that need it get it.
-        let mut limit = match records.is_compressed() {
+        let mut limit = match records.is_compressed() && records.sent_bytes() < sizes.default.bytes
+        {
             true => sizes.default,
             false => stored,
         };
+        let mut packing = compression
+            .filter(|compression| *compression != Compression::Uncompressed)
+            .map(|compression| self.packing(compression));
         loop {
             options.limits = node.batch_limits_up_to(limit.bytes);
             let bytes = records.reservation(&options.limits);
             let mut permit = self.reserve(found, bytes, context).await?;
-            let admitted = if records.is_compressed() {
-                let records = records.clone();
-                let parse = panics::contain_blocking(move || records.admit(&options));
-                offloaded(io, parse).await.map_err(Failure::internal)?
-            } else {
-                records.admit(&options)
-            };
-            match admitted {
+            match self
+                .convert(records.clone(), options, packing, context)
+                .await?
+            {
                 Ok(batch) => {
                     permit.settle(batch.batch_length());
                     node.access
@@ -102,12 +104,62 @@ impl Produce {
                     return Ok((batch, permit));
                 }
                 Err(RecordError::TooLarge { .. }) if limit != stored => limit = stored,
+                Err(RecordError::TooLarge { .. }) if packing.is_none() && compression.is_some() => {
+                    packing = Some(self.packing(Compression::Producer));
+                }
                 Err(RecordError::TooLarge { .. }) => {
-                    let size = "too large uncompressed and in the stored layout";
+                    let size = "it, or one of its records, is too large in the stored layout";
                     return Err(limit.refusal("batch", size).into());
+                }
+                Err(RecordError::Inflated { .. }) => {
+                    let limit = SizeLimit {
+                        bytes: self.inflate_budget.limit(),
+                        setting: "limits.max_inflated_bytes",
+                    };
+                    return Err(limit.refusal("batch", "too large decompressed").into());
                 }
                 Err(error) => return Err(error.into()),
             }
         }
+    }
+
+    fn packing(&self, compression: Compression) -> PackOptions {
+        let mut packing = PackOptions::default();
+        packing.max_inflated_bytes = self.inflate_budget.limit();
+        packing.codec = compression.codec();
+        packing
+    }
+
+    /// Checks every record. The batch is plain without `packing`.
+    async fn convert(
+        &self,
+        records: RecordBatch,
+        options: ImportOptions,
+        packing: Option<PackOptions>,
+        context: &CallContext,
+    ) -> Result<Result<AdmittedBatch, RecordError>, Failure> {
+        let bytes = records.reservation(&options.limits);
+        let memory = packing.map_or(bytes, |how| records.pack_reservation(&options.limits, &how));
+        let uses_codec = records.is_compressed() || packing.is_some_and(|how| how.codec.is_some());
+        let convert = move || match packing {
+            Some(packing) => records.pack(&options, &packing),
+            None => records.admit(&options),
+        };
+        if !uses_codec {
+            return Ok(convert());
+        }
+        let free = self
+            .inflate_budget
+            .take_when_free(memory.saturating_sub(bytes));
+        let Ok(permit) = timeout_at(context.deadline, free).await else {
+            let message = "too many batches are being decompressed (limits.max_inflated_bytes)";
+            return Err(Failure::new(Reason::OverloadedBytes, message));
+        };
+        // The permit goes with the work, which continues if the client leaves.
+        let (converted, _permit) = self
+            .node
+            .compute(bytes, move || (convert(), permit))
+            .await?;
+        Ok(converted)
     }
 }

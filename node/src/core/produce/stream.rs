@@ -15,7 +15,6 @@
 
 use super::{
     Produce,
-    admission::admit,
     append::{Pending, Target, acknowledgement},
 };
 use crate::{
@@ -234,7 +233,7 @@ impl Reader {
         };
         let bytes = request.batch.len() as u64;
         let permit = self.produce.reserve(&found, bytes, &context).await?;
-        let batch = admit(&request.batch, &found, &limits)?;
+        let batch = self.produce.admit(&request.batch, &found, &limits).await?;
         let target = Target {
             found: &found,
             replica,

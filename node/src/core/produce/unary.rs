@@ -8,7 +8,7 @@
 
 use super::{
     Produce,
-    admission::{admit, wanted},
+    admission::wanted,
     append::{Target, acknowledgement},
 };
 use crate::{
@@ -74,7 +74,7 @@ impl Produce {
             );
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
-        let batch = admit(&request.batch, found, limits)?;
+        let batch = self.admit(&request.batch, found, limits).await?;
         let target = Target {
             found,
             replica,

@@ -201,7 +201,9 @@ async fn read(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
         .await;
 }
 
-fn respond(Partition { cursor, redirect }: Partition) -> Result<(PartitionData, Frame), ResponseError> {
+fn respond(
+    Partition { cursor, redirect }: Partition,
+) -> Result<(PartitionData, Frame), ResponseError> {
     if let Some(failure) = &cursor.failure {
         return Err(errors::read_error(failure));
     }

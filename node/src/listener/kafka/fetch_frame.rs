@@ -51,12 +51,17 @@ impl Pieces {
     fn close_tail(&mut self) {
         // Without spare capacity, which the read budget does not count.
         let tail = take(&mut self.tail).into_boxed_slice();
-        self.closed.extend((!tail.is_empty()).then(|| tail.into()));
+        if !tail.is_empty() {
+            self.closed.push(tail.into());
+        }
     }
 }
 
 pub(super) fn encode(
-    Fetched { mut response, records }: Fetched,
+    Fetched {
+        mut response,
+        records,
+    }: Fetched,
     version: i16,
     correlation_id: i32,
 ) -> Result<Frame, Closed> {
@@ -107,7 +112,8 @@ impl Encoder {
 
     /// Ends a level, or the header, with its count of tagged fields.
     fn close(&mut self) {
-        self.pieces.tail
+        self.pieces
+            .tail
             .put_bytes(0, usize::from(self.version >= FLEXIBLE));
     }
 }

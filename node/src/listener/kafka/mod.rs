@@ -32,7 +32,7 @@ pub(crate) use call::{Call, Connection};
 use super::accept;
 use crate::{config::HostPort, core::Core};
 use futures_util::StreamExt;
-use imprint_raft::{disk::Io, panics, seams::Listener};
+use imprint_raft::{panics, seams::Listener};
 use parking_lot::Mutex;
 use std::{
     sync::{Arc, atomic::AtomicU64},
@@ -62,7 +62,6 @@ pub(crate) struct Endpoint {
 /// What all Kafka listeners of a node share.
 pub(crate) struct Server {
     core: Arc<Core>,
-    io: Io,
     /// Shared with gRPC.
     connections: Arc<Semaphore>,
     next_connection: AtomicU64,
@@ -72,10 +71,9 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub fn new(core: &Arc<Core>, io: Io, connections: Arc<Semaphore>) -> Arc<Self> {
+    pub fn new(core: &Arc<Core>, connections: Arc<Semaphore>) -> Arc<Self> {
         Arc::new(Self {
             core: Arc::clone(core),
-            io,
             connections,
             next_connection: AtomicU64::new(1),
             warned: Mutex::default(),

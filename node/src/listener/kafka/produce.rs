@@ -107,7 +107,7 @@ async fn propose(
 ) -> Result<InFlight, Failure> {
     let (group, batch) = match named.find(call, Right::Write, context).await {
         Ok(found) => {
-            let batch = pipeline.submit(&found, &records, &call.server().io, context);
+            let batch = pipeline.submit(&found, &records, context);
             (Some(found.group()), batch.await?)
         }
         Err(failure) if errors::error(&failure).is_retriable() => {

@@ -37,7 +37,7 @@ async fn bad_requests_get_an_error_or_a_closed_connection_and_store_nothing() {
         control: true,
         ..record(0, b"v")
     }]);
-    let expanding = batch(&vec![record(0, b""); 90_000]);
+    let expanding = codecs::compressed(&batch(&[record(0, &vec![0; 5 << 20])]), Compression::Lz4);
     for (bytes, code) in [
         (flipped.into(), 2),
         (good.slice(..65), 2),

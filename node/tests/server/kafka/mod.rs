@@ -4,10 +4,12 @@ mod admin;
 mod bad_input;
 mod capacity;
 mod cluster;
+mod codecs;
 mod epochs;
 mod groups;
 mod log;
 mod oracle;
+mod packed;
 mod policy;
 mod producers;
 mod sizes;
@@ -262,11 +264,20 @@ pub fn batch(records: &[Record]) -> Bytes {
 
 pub fn records_in(partition: &PartitionData) -> Vec<Record> {
     assert_eq!(partition.error_code, 0);
-    let sets = RecordBatchDecoder::decode_all(&mut partition.records.clone().expect("not null"));
-    sets.expect("valid batches")
-        .into_iter()
-        .flat_map(|set| set.records)
-        .collect()
+    let (mut bytes, mut records) = (partition.records.clone().expect("not null"), Vec::new());
+    while !bytes.is_empty() {
+        records.extend(records_of(
+            &codecs::take_batch(&mut bytes).expect("a whole batch"),
+        ));
+    }
+    records
+}
+
+pub fn records_of(batch: &Bytes) -> Vec<Record> {
+    let crc = crc32c::crc32c(&batch[codecs::CRC_AT + 4..]).to_be_bytes();
+    assert_eq!(batch[codecs::CRC_AT..][..4], crc);
+    let decoded = RecordBatchDecoder::decode(&mut codecs::decompressed(batch));
+    decoded.expect("a valid batch").records
 }
 
 pub fn produce_request(topic: &str, partition: i32, batch: Bytes) -> ProduceRequest {

@@ -21,15 +21,15 @@ fn group() -> GroupId {
     GroupId("g".into())
 }
 
-struct Producer {
-    wire: Wire,
+pub(super) struct Producer {
+    pub wire: Wire,
     version: i16,
     id: ProducerId,
     epoch: i16,
 }
 
 impl Producer {
-    async fn init(broker: &Broker, version: i16) -> Self {
+    pub async fn init(broker: &Broker, version: i16) -> Self {
         let mut wire = broker.connect().await;
         let find = FindCoordinatorRequest::default()
             .with_key(id().0)
@@ -54,7 +54,7 @@ impl Producer {
         }
     }
 
-    async fn add(&mut self, partitions: &[i32]) -> Vec<i16> {
+    pub async fn add(&mut self, partitions: &[i32]) -> Vec<i16> {
         let topic = AddPartitionsToTxnTopic::default()
             .with_name(topic_name("t"))
             .with_partitions(partitions.to_vec());
@@ -79,15 +79,19 @@ impl Producer {
         .await
     }
 
-    async fn send(&mut self, sequence: i32, value: &str) -> (i16, i64) {
-        let record = Record {
+    pub fn record(&self, sequence: i32, value: &str) -> Record {
+        Record {
             transactional: true,
             producer_id: self.id.0,
             producer_epoch: self.epoch,
             sequence,
             ..record(1, value.as_bytes())
-        };
-        self.wire.produce("t", 0, batch(&[record])).await
+        }
+    }
+
+    async fn send(&mut self, sequence: i32, value: &str) -> (i16, i64) {
+        let records = batch(&[self.record(sequence, value)]);
+        self.wire.produce("t", 0, records).await
     }
 
     async fn add_offsets(&mut self) {
@@ -122,7 +126,7 @@ impl Producer {
             .with_committed(commit)
     }
 
-    async fn end(&mut self, commit: bool) -> i16 {
+    pub async fn end(&mut self, commit: bool) -> i16 {
         let request = self.end_request(commit);
         self.wire.call(self.version, &request).await.error_code
     }

@@ -152,7 +152,7 @@ impl Alter<'_> {
         let (current, _) = topic(self.call, resource_type, name, context).await?;
         self.call.topic(Right::Admin, name)?;
         let Change { mut set, unset } = change(&current)?;
-        settings::lower_to_ceiling(core, &mut set);
+        settings::fit_to_cluster(core, &mut set);
         if set.is_empty() && unset.is_empty() {
             return Ok(());
         }
@@ -253,7 +253,11 @@ fn increment(
         }
         match config.config_operation {
             SET => settings::insert(&mut change.set, name, value)?,
-            DELETE => change.unset.push(row.name.to_owned()),
+            // Kafka's default is what a new topic gets.
+            DELETE => match row.initial {
+                Some(initial) => _ = change.set.insert(row.name.to_owned(), initial.to_owned()),
+                None => change.unset.push(row.name.to_owned()),
+            },
             operation @ (APPEND | SUBTRACT) if matches!(row.kind, Kind::List(_)) => {
                 let given: Vec<_> = value
                     .unwrap_or_default()

@@ -4,11 +4,12 @@ use super::invalid;
 use crate::{
     config::keys,
     controller::settings::{
-        self, IGNORED_CONFIGS, Kind, MAX_BATCH_BYTES, ROWS, Row, SEGMENT_BYTES, Settings,
-        TopicSettings,
+        self, COMPRESSION, IGNORED_CONFIGS, Kind, MAX_BATCH_BYTES, ROWS, Row, SEGMENT_BYTES,
+        Settings, TopicSettings,
     },
     core::Core,
     failure::Failure,
+    version::PACKED_BATCHES,
 };
 use std::collections::BTreeMap;
 
@@ -89,8 +90,14 @@ pub(super) fn insert(
     Ok(())
 }
 
-/// Kafka accepts any `max.message.bytes`, and applications ask for far more than they send. The node's ceiling takes its place.
-pub(super) fn lower_to_ceiling(core: &Core, settings: &mut Settings) {
+/// Adapts what Kafka accepts, and the native call would refuse.
+///
+/// Applications ask for a `max.message.bytes` far above what they send, so the node's ceiling takes its place. `compression.type` is
+/// dropped while the cluster stays at a logical version without that setting.
+pub(super) fn fit_to_cluster(core: &Core, settings: &mut Settings) {
+    if !core.control.is_or_becomes_active(PACKED_BATCHES) {
+        settings.remove(COMPRESSION.name);
+    }
     let ceiling = core.node.batch_sizes.ceiling.bytes;
     if TopicSettings::of(settings).max_batch_bytes > Some(ceiling) {
         settings.insert(MAX_BATCH_BYTES.name.to_owned(), ceiling.to_string());
@@ -156,7 +163,6 @@ pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) 
         read_only: false,
     });
     let facts = [
-        fixed("compression.type", "uncompressed", Type::String),
         fixed("min.insync.replicas", replication / 2 + 1, Type::Int),
         fixed("unclean.leader.election.enable", false, Type::Boolean),
     ];

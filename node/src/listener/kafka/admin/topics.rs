@@ -84,7 +84,7 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
     for config in &topic.configs {
         settings::insert(&mut settings, &config.name, config.value.as_deref())?;
     }
-    settings::lower_to_ceiling(&call.core, &mut settings);
+    settings::fit_to_cluster(&call.core, &mut settings);
     Ok(v1::CreateTopicRequest {
         name: topic.name.to_string(),
         partitions: match topic.num_partitions {

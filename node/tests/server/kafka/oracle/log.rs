@@ -2,7 +2,7 @@
 
 use super::{
     producers::Producer,
-    requests::{self, TIMESTAMPS, some_records},
+    requests::{self, TIMESTAMPS, some_batch, some_records},
     side::Side,
 };
 use crate::kafka::{batch, fetch_request, produce_request, record, topic_name};
@@ -110,7 +110,7 @@ impl Log {
 
     async fn produce_plain(&mut self, side: &mut Side<'_>, partition: i32) {
         let count = side.within(1..5);
-        let request = self.request(partition, batch(&some_records(side, count)));
+        let request = self.request(partition, some_batch(&some_records(side, count)));
         // With a follower, Kafka's high watermark moves only some time after `acks=1`.
         let acks = if self.is_replicated {
             -1

@@ -63,7 +63,11 @@ impl Producer {
             epoch,
             sequence,
             count,
-            bytes: batch(&records),
+            bytes: if padding > 0 {
+                batch(&records)
+            } else {
+                super::requests::some_batch(&records)
+            },
         }
     }
 

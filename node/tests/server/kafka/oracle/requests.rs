@@ -1,7 +1,7 @@
 //! Requests that several scenarios send.
 
 use super::side::Side;
-use crate::kafka::{record, topic_name};
+use crate::kafka::{batch, codecs, record, records_of, topic_name};
 use bytes::Bytes;
 use kafka_protocol::{
     messages::{
@@ -21,7 +21,7 @@ use kafka_protocol::{
         *,
     },
     protocol::StrBytes,
-    records::{Record, RecordBatchDecoder},
+    records::{Compression, Record},
 };
 
 /// Operations of IncrementalAlterConfigs.
@@ -252,6 +252,17 @@ pub fn some_records(side: &Side, count: i32) -> Vec<Record> {
     (0..count).map(one).collect()
 }
 
+/// Half of these batches are compressed, as their first key decides. Not with zstd, which depends on the request's version.
+pub fn some_batch(records: &[Record]) -> Bytes {
+    let codec = match records[0].key.as_ref().and_then(|key| key.last()) {
+        Some(b'0' | b'1') => Compression::Gzip,
+        Some(b'2') => Compression::Snappy,
+        Some(b'3' | b'4') => Compression::Lz4,
+        _ => Compression::None,
+    };
+    codecs::compressed(&batch(records), codec)
+}
+
 /// The records of one partition in a Fetch response.
 #[derive(Debug)]
 #[expect(dead_code, reason = "read through Debug")]
@@ -267,6 +278,7 @@ struct Read {
 #[expect(dead_code, reason = "read through Debug")]
 struct Batch {
     bytes: usize,
+    codec: Compression,
     max_timestamp: i64,
     records: Vec<Record>,
 }
@@ -281,21 +293,16 @@ struct Fetched {
 /// Skips the batch that Kafka cuts off at a limit, as clients do.
 fn whole_batches(mut bytes: Bytes) -> Vec<Batch> {
     let mut batches = Vec::new();
-    while let Some(length) = bytes.get(8..12) {
-        let length = 12 + u32::from_be_bytes(length.try_into().expect("4 bytes")) as usize;
-        if length > bytes.len() {
-            break;
-        }
-        let mut batch = bytes.split_to(length);
+    while let Some(batch) = codecs::take_batch(&mut bytes) {
         let max_timestamp = i64::from_be_bytes(batch[35..43].try_into().expect("8 bytes"));
-        let mut sets = RecordBatchDecoder::decode_all(&mut batch).expect("a valid batch");
-        let mut records = sets.remove(0).records;
+        let mut records = records_of(&batch);
         // A marker's value is the coordinator's epoch.
         for marker in records.iter_mut().filter(|record| record.control) {
             marker.value = None;
         }
         batches.push(Batch {
-            bytes: length,
+            bytes: batch.len(),
+            codec: codecs::codec_of(&batch),
             max_timestamp,
             records,
         });

@@ -210,6 +210,14 @@ pub trait Replica: Send + Sync {
     fn staleness(&self) -> Option<Duration>;
     /// First offset stamped at or after that time, microseconds; the end if there is none.
     async fn offset_for_time(&self, timestamp_us: u64) -> Result<u64, ReadError>;
+    /// Advances a search of committed offsets by record time; `None` where the log has no index for it.
+    async fn step_by_record_time(
+        &self,
+        _offsets: std::ops::Range<u64>,
+        _target_ms: Option<i64>,
+    ) -> Option<imprint_raft::journal::TimeStep> {
+        None
+    }
     /// The segments that are stored, in order; a trimmed one may still be among them.
     fn segments(&self) -> Vec<SegmentSummary>;
     /// First offset of the segment that is written; `None` before the first message.

@@ -395,6 +395,10 @@ fn spawn_tasks(
         Arc::clone(core),
         settings.size("storage.wal_bytes"),
     ));
+    background.spawn(storage::index_record_times(
+        seams.io.clone(),
+        Arc::clone(core),
+    ));
     background.spawn(crate::tasks::leadership::run(Arc::clone(core)));
     background.spawn(Arc::clone(core).keep_users_fresh());
     background.spawn(look_after_quarantine(

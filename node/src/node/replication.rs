@@ -336,6 +336,16 @@ impl Replica for RaftReplica {
             .await
     }
 
+    async fn step_by_record_time(
+        &self,
+        offsets: std::ops::Range<u64>,
+        target_ms: Option<i64>,
+    ) -> Option<journal::TimeStep> {
+        let step =
+            self.off_runtime(move |journal| Ok(journal.step_by_record_time(offsets, target_ms)));
+        step.await.ok()?
+    }
+
     fn segments(&self) -> Vec<SegmentSummary> {
         let summary = |info: SegmentInfo| SegmentSummary {
             base_offset: info.base_offset,

@@ -11,7 +11,7 @@ use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
 use crate::tasks::disk_monitor::keep_reserve;
 use crate::version::{
-    EARLIEST, LATEST, SHARED_SYNCS,
+    EARLIEST, LATEST, RECORD_TIME_INDEX, SHARED_SYNCS,
     mark::{self, StartError},
 };
 use imprint_proto::ids::NodeId;
@@ -126,6 +126,15 @@ pub(super) async fn share_syncs(state: Arc<StateLog>, core: Arc<Core>, wal_bytes
         .is_ok()
     {
         state.share_syncs(wal_bytes, Arc::clone(&core.parts.entropy));
+    }
+}
+
+/// Enables the indexes of record times once no binary without them can start in this directory.
+pub(super) async fn index_record_times(io: Io, core: Arc<Core>) {
+    let mut states = core.parts.controller.clone();
+    let active = states.wait_for(|state| state.versions.is_on(RECORD_TIME_INDEX));
+    if active.await.is_ok() {
+        io.index_record_times();
     }
 }
 

@@ -87,6 +87,8 @@ pub(crate) const ACCESS_CONTROL: &str = "access-control";
 pub(crate) const EPOCH_BASES: &str = "epoch-bases";
 /// The controller's restore commands, and Raft logs that begin above offset 0.
 pub(crate) const RESTORE: &str = "restore";
+/// Sealed segments have an index of record times beside them.
+pub(crate) const RECORD_TIME_INDEX: &str = "record-time-index";
 /// Larger limits on producers, transactional ids and consumer groups, each set by an entry in the log that it applies to.
 pub(crate) const CAPACITY: &str = "capacity";
 /// One frame may stand for a span of offsets, and hold their records compressed.
@@ -183,6 +185,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "a compressed batch is replicated, stored and fetched compressed",
+    },
+    Feature {
+        name: RECORD_TIME_INDEX,
+        since: 4,
+        always: true,
+        about: "a search by record time uses an index on disk",
     },
 ];
 

@@ -196,6 +196,8 @@ pub struct Io {
     data_dir: Arc<OnceLock<DataDirIdentity>>,
     /// Set once the node has joined a cluster.
     cluster: Arc<OnceLock<ClusterMark>>,
+    /// Set by [`Io::index_record_times`].
+    time_indexes: Arc<OnceLock<()>>,
     /// Whether a write or sync has failed, and the callback that records the failure.
     failure_state: Arc<FailureState>,
 }
@@ -217,6 +219,7 @@ impl Io {
             space: Arc::default(),
             data_dir: home,
             cluster: Arc::default(),
+            time_indexes: Arc::default(),
             failure_state: Arc::default(),
         }
     }
@@ -246,6 +249,16 @@ impl Io {
     /// The cluster mark for this node's sidecar files; 0 before it has joined.
     pub fn cluster(&self) -> ClusterMark {
         self.cluster.get().copied().unwrap_or_default()
+    }
+
+    /// Has all journals write an index of record times beside each sealed segment, from now on. Call it only when no binary
+    /// that would leave those files behind can start in this directory.
+    pub fn index_record_times(&self) {
+        let _ = self.time_indexes.set(());
+    }
+
+    pub(crate) fn indexes_record_times(&self) -> bool {
+        self.time_indexes.get().is_some()
     }
 
     /// Replaces the cache of open segments, to set its limits.

@@ -15,10 +15,11 @@
 //! that finds the disk full waits instead; see `writer`.
 //!
 //! `pointers` and `log_metadata` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
-//! corruption later, `repair` replaces it with another replica's bytes, and `producers` deduplicates batches.
+//! corruption later, `repair` replaces it with another replica's bytes, `producers` deduplicates batches, and
+//! `time_index` finds them by record time.
 //!
 //! `inner` is locked briefly, and never during a callback or I/O. A segment's own locks are taken inside it. The journal must
-//! not know openraft, gRPC, or what messages mean.
+//! not know openraft, gRPC, or what messages mean apart from their times.
 
 mod append;
 mod config;
@@ -39,6 +40,7 @@ pub(crate) mod scan;
 pub(crate) mod segment;
 mod snapshot;
 mod tail_cache;
+pub(crate) mod time_index;
 pub(crate) mod transactions;
 mod truncate_and_trim;
 mod turn;
@@ -71,6 +73,7 @@ pub use repair::{Mend, MendError, Mended, OfferError, RepairBatch, Wanted};
 pub use scan::survey::{GoodRun, Pace, Piece};
 pub use segment::SegmentName;
 pub use snapshot::Cut;
+pub use time_index::TimeStep;
 pub use transactions::AbortedRange;
 pub use turn::{Row, Turn};
 pub use unknown_groups::{group_dir, set_aside_unknown_groups};

@@ -27,7 +27,7 @@ pub struct StampedRead {
 }
 
 impl StampedRead {
-    fn of(shape: &LogMetadata, offset: u64, batches: Vec<StampedBatch>) -> Self {
+    pub(super) fn of(shape: &LogMetadata, offset: u64, batches: Vec<StampedBatch>) -> Self {
         let next_offset = batches.last().map_or(offset, StampedBatch::next_offset);
         let first = batches.first().map_or(offset, StampedBatch::base_offset);
         Self {

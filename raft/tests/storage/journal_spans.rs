@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use imprint_proto::batch::{AdmittedBatch, HEADER_LEN, MAX_SPAN, PREFIX_LEN};
+use imprint_proto::batch::{
+    AdmittedBatch, BatchBuilder, Codec, HEADER_LEN, MAX_SPAN, Message, PREFIX_LEN, ProducerStamp,
+};
+use imprint_proto::limits::BatchLimits;
 use imprint_raft::disk::SimDisk;
 use imprint_raft::disk::sim::Loss;
-use imprint_raft::journal::{Journal, NewEntry, ReadError};
+use imprint_raft::journal::{Journal, Judgement, NewEntry, ProducerRefusal, ReadError};
 
 use crate::journal_support::packed::with_payload;
 use crate::journal_support::{
@@ -104,4 +107,62 @@ fn a_flipped_bit_in_a_span_costs_only_its_batch() {
         assert_holds(&journal, &bounds[3..]);
         assert_eq!(journal.read_stamped(0, u64::MAX, 0).unwrap().next_offset, 1);
     }
+}
+
+/// Twenty messages of an idempotent producer.
+fn sent(first_sequence: u32, tag: u8, codec: Option<Codec>) -> AdmittedBatch {
+    let mut builder = BatchBuilder::for_producer(BatchLimits::default());
+    for _ in 0..20 {
+        let payload = &[tag; 40];
+        builder
+            .push(Message {
+                payload,
+                ..Message::default()
+            })
+            .unwrap();
+    }
+    let stamp = ProducerStamp {
+        producer_id: 9,
+        epoch: 0,
+        first_sequence,
+    };
+    let bytes = builder.build_stamped(stamp).unwrap().into_bytes();
+    let plain = AdmittedBatch::admit(bytes, GROUP, &BatchLimits::default()).unwrap();
+    let batch = codec.into_iter().fold(plain, AdmittedBatch::compress);
+    assert_eq!(batch.is_packed(), codec.is_some());
+    batch
+}
+
+#[test]
+fn a_retry_matches_however_either_attempt_was_packed() {
+    let forms = [Some(Codec::Zstd), None, Some(Codec::Lz4)];
+    let disk = SimDisk::new();
+    let journal = open_sim(&disk, small()).journal;
+    append_ok(&journal, vec![blank(1, 0)]);
+    for (n, form) in (0_u32..).zip(forms) {
+        append_ok(
+            &journal,
+            vec![entry(u64::from(n) + 1, sent(20 * n, 1, form))],
+        );
+    }
+    assert_eq!(journal.next_offset(), 60);
+    let assert_judged = |journal: &Arc<Journal>| {
+        journal.note_committed(at(1, 3));
+        for (first, form) in [0, 20, 40]
+            .into_iter()
+            .flat_map(|first| forms.map(|form| (first, form)))
+        {
+            let retry = journal.judge_early(&sent(first, 1, form));
+            let Some(Judgement::Repeat(stored)) = retry else {
+                panic!("{first} as {form:?}: {retry:?}");
+            };
+            assert_eq!(stored.base_offset, u64::from(first));
+            let other = journal.judge_early(&sent(first, 2, form));
+            assert_eq!(other, Some(Judgement::Refused(ProducerRefusal::Reused)));
+        }
+    };
+    assert_judged(&journal);
+    drop(journal);
+    disk.crash(0, Loss::DropAll);
+    assert_judged(&open_sim(&disk, small()).journal);
 }

@@ -20,6 +20,7 @@ mod journal_statelog;
 mod journal_strangers;
 mod journal_support;
 mod journal_threads;
+mod journal_time_index;
 mod journal_torn_tails;
 mod journal_transactions;
 mod journal_unknown;

@@ -145,7 +145,7 @@ impl Fetch {
                 let (offset, isolation) = (cursor.offset, cursor.isolation);
                 let (hosted, form) = (&cursor.hosted, cursor.sink.form());
                 let polled = self
-                    .read_hosted_as(form, hosted, offset, space as u64, isolation, &context)
+                    .read_hosted(form, hosted, offset, space as u64, isolation, &context)
                     .await;
                 let read = polled.as_ref().map_or(0, Polled::bytes);
                 match polled
@@ -185,20 +185,8 @@ impl Fetch {
         }
     }
 
-    /// Reads plain batches by Poll's rules, without waiting for new messages.
+    /// Reads by Poll's rules, without waiting for new messages.
     pub(super) async fn read_hosted(
-        &self,
-        hosted: &Hosted,
-        offset: u64,
-        max_bytes: u64,
-        isolation: Isolation,
-        context: &CallContext,
-    ) -> Result<Polled, Failure> {
-        self.read_hosted_as(Form::Plain, hosted, offset, max_bytes, isolation, context)
-            .await
-    }
-
-    async fn read_hosted_as(
         &self,
         form: Form,
         hosted: &Hosted,

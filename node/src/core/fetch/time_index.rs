@@ -1,17 +1,26 @@
 //! Offsets by record time.
 //!
-//! Kafka searches by the records' timestamps, which are in no order, while the journal indexes server time. This index divides the
-//! committed log into spans and keeps the highest timestamp of each, so a search reads only the span that has its answer.
+//! Kafka searches by the records' timestamps, which are in no order. This index divides the committed log into spans and keeps
+//! the highest timestamp of each, so a search reads only the span that has its answer.
 //!
-//! It lives in memory and searches extend it as far as they need, so writes pay nothing. A search that is cancelled keeps its progress.
+//! It lives in memory and searches extend it as far as they need. A sealed segment becomes one span, from the journal's index
+//! on disk, which also narrows a search in it to one block. Other segments are scanned. A search that is cancelled keeps its
+//! progress.
 
-use super::{Fetch, locate::Located};
+use super::{Fetch, expand::Form, locate::Located};
 use crate::{
     core::Hosted,
     failure::{Failure, Reason},
+    permits::Permit,
     request_context::CallContext,
 };
-use imprint_proto::{batch::batches_in, ids::GroupId, kafka::timestamps, v1::Isolation};
+use imprint_proto::{
+    batch::{PackedError, StampedBatch, batches_in},
+    ids::GroupId,
+    kafka::{max_timestamp, record_times},
+    limits::DEFAULT_MAX_BATCH_BYTES,
+    v1::Isolation,
+};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::sync::Mutex;
 
@@ -114,6 +123,12 @@ impl Span {
         }
     }
 
+    /// Extends the span up to and including `offset`.
+    fn include(&mut self, offset: u64, timestamp: i64) {
+        self.offsets.end = offset + 1;
+        self.max_timestamp = self.max_timestamp.max(timestamp);
+    }
+
     fn extend(&mut self, next: &Self) {
         debug_assert_eq!(self.offsets.end, next.offsets.start);
         self.offsets.end = next.offsets.end;
@@ -147,35 +162,15 @@ impl Log<'_> {
     async fn read(&self, offsets: Range<u64>, target: Option<i64>) -> Scanned {
         // Reads from the tail cache never yield.
         tokio::task::yield_now().await;
-        let polled = self
-            .fetch
-            .read_hosted(
-                self.hosted,
-                offsets.start,
-                READ_BYTES,
-                Isolation::Uncommitted,
-                self.context,
-            )
-            .await?;
-        let (mut span, mut found) = (Span::empty(offsets.start), None);
-        for batch in batches_in(&polled.batches).map_err(Failure::internal)? {
-            span.bytes += batch.len();
-            for (offset, timestamp) in
-                timestamps(&batch).filter(|(offset, _)| offsets.contains(offset))
-            {
-                span.offsets.end = offset + 1;
-                span.max_timestamp = span.max_timestamp.max(timestamp);
-                if found.is_none() && target.is_some_and(|target| timestamp >= target) {
-                    let mut epochs = polled.head.epochs.iter();
-                    let epoch = epochs.rfind(|range| range.start_offset <= offset);
-                    found = Some(Located {
-                        offset,
-                        timestamp_ms: Some(timestamp),
-                        term: epoch.map(|range| range.epoch),
-                    });
-                }
-            }
-        }
+        let mut span = Span::empty(offsets.start);
+        let (chunk, mut held) = self.next_chunk(&mut span, offsets.end, target).await?;
+        let (inflated, memory) = chunk.inflation().map_err(unreadable)?;
+        held.settle(chunk.batches.iter().map(StampedBatch::len).sum::<u64>() + memory);
+        // The permit goes with the work, which continues if the search is cancelled.
+        let work = move || (chunk.examine(), held);
+        let (examined, _) = self.fetch.node.compute(inflated, work).await?;
+        let (examined, found) = examined.map_err(unreadable)?;
+        span.extend(&examined);
         if span.offsets.is_empty() {
             return Err(Failure::new(
                 Reason::NotReady,
@@ -184,6 +179,117 @@ impl Log<'_> {
         }
         Ok((span, found))
     }
+
+    /// Extends the empty `span` over what the index on disk rules out, and reads the batches after it.
+    async fn next_chunk(
+        &self,
+        span: &mut Span,
+        end: u64,
+        target: Option<i64>,
+    ) -> Result<(Chunk, Permit), Failure> {
+        let (fetch, from) = (self.fetch, span.offsets.start);
+        fetch.read_budget.wait_below_limit().await;
+        let step = self.hosted.replica.step_by_record_time(from..end, target);
+        let (mut batches, epochs, held) = match step.await {
+            Some(step) => {
+                span.extend(&Span {
+                    offsets: from..step.skipped_to,
+                    bytes: step.skipped_bytes,
+                    max_timestamp: step.skipped_max_ms.unwrap_or(-1),
+                });
+                let held = fetch.read_budget.take_anyway(0);
+                (step.block.batches, step.block.epochs, held)
+            }
+            None => {
+                let (form, isolation) = (Form::Stored, Isolation::Uncommitted);
+                let polled = fetch
+                    .read_hosted(form, self.hosted, from, READ_BYTES, isolation, self.context)
+                    .await?;
+                let batches = batches_in(&polled.batches).map_err(Failure::internal)?;
+                let epochs = polled.head.epochs.iter();
+                let epochs = epochs.map(|range| (range.epoch, range.start_offset));
+                (batches, epochs.collect(), polled.held)
+            }
+        };
+        let offsets = span.offsets.end..end;
+        batches.retain(|batch| batch.next_offset() > offsets.start && batch.base_offset() < end);
+        let chunk = Chunk {
+            batches,
+            epochs,
+            offsets,
+            target,
+        };
+        Ok((chunk, held))
+    }
+}
+
+/// Consecutive batches, of which the records in `offsets` are to be examined.
+struct Chunk {
+    batches: Vec<StampedBatch>,
+    /// The leader epochs, each with its first offset.
+    epochs: Vec<(u64, u64)>,
+    offsets: Range<u64>,
+    target: Option<i64>,
+}
+
+impl Chunk {
+    /// A packed batch's highest timestamp, if that makes decompressing it unnecessary.
+    fn summary(&self, batch: &StampedBatch) -> Result<Option<i64>, PackedError> {
+        let inside =
+            self.offsets.start <= batch.base_offset() && batch.next_offset() <= self.offsets.end;
+        if !batch.is_packed() || !inside {
+            return Ok(None);
+        }
+        let highest = max_timestamp(batch)?;
+        Ok(Some(highest).filter(|highest| self.target.is_none_or(|target| *highest < target)))
+    }
+
+    /// The most bytes that [`Chunk::examine`] decompresses, and the memory that it needs for that.
+    fn inflation(&self) -> Result<(u64, u64), PackedError> {
+        let (mut bytes, mut memory) = (0, 0);
+        for batch in &self.batches {
+            if let (Some(packed), None) = (batch.packed()?, self.summary(batch)?) {
+                let piece = packed.plain_length().min(DEFAULT_MAX_BATCH_BYTES);
+                bytes += packed.plain_length();
+                memory = u64::max(memory, packed.working_memory() + piece);
+            }
+        }
+        Ok((bytes, memory))
+    }
+
+    /// Goes through the records, up to the first at or after the target time.
+    fn examine(&self) -> Result<(Span, Option<Located>), PackedError> {
+        let mut span = Span::empty(self.offsets.start);
+        for batch in &self.batches {
+            span.bytes += batch.len();
+            if let Some(highest) = self.summary(batch)? {
+                span.include(batch.next_offset() - 1, highest);
+                continue;
+            }
+            for record in record_times(batch) {
+                let (offset, timestamp) = record?;
+                if !self.offsets.contains(&offset) {
+                    continue;
+                }
+                span.include(offset, timestamp);
+                if self.target.is_some_and(|target| timestamp >= target) {
+                    let epoch = self.epochs.iter().rfind(|(_, start)| *start <= offset);
+                    let found = Located {
+                        offset,
+                        timestamp_ms: Some(timestamp),
+                        term: epoch.map(|(epoch, _)| *epoch),
+                    };
+                    return Ok((span, Some(found)));
+                }
+            }
+        }
+        Ok((span, None))
+    }
+}
+
+fn unreadable(error: PackedError) -> Failure {
+    let message = format!("a packed batch can't be searched by time: {error}");
+    Failure::new(Reason::Corrupt, message)
 }
 
 #[cfg(test)]

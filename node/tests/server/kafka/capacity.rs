@@ -44,7 +44,7 @@ async fn metrics(broker: &Broker) -> String {
     crate::console::request(broker, "/metrics", "").await.1
 }
 
-async fn metric(broker: &Broker, series: &str) -> Option<u64> {
+pub async fn metric(broker: &Broker, series: &str) -> Option<u64> {
     let page = metrics(broker).await;
     let value = page.lines().find_map(|line| line.strip_prefix(series))?;
     value.trim().parse().ok()

@@ -14,6 +14,7 @@ mod policy;
 mod producers;
 mod sizes;
 mod slow_readers;
+mod time_index;
 mod transactions;
 
 use bytes::{Buf, Bytes};

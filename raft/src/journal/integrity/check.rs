@@ -1,7 +1,7 @@
 //! Verifies a sealed segment in full and compares it with its digest.
 //!
 //! Damage is marked, and an intact segment loses its marks. The first check after sealing runs in the background, reads from
-//! the page cache and writes the digest. Later checks bypass the cache.
+//! the page cache and writes the digest and the index of record times. Later checks bypass the cache.
 
 use std::io;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::scan::survey::{Pace, Piece, ScanTarget, SegmentScan, scan_segment_throttled};
 use crate::journal::scan::valid_prefix::ValidPrefix;
 use crate::journal::segment::Segment;
+use crate::journal::time_index::TimeBlocks;
 use crate::journal::{Journal, SegmentDigest};
 
 /// The result of verifying a sealed segment.
@@ -75,7 +76,20 @@ impl Journal {
     /// Verifies a whole sealed segment, bypassing the page cache, and marks any damage. `pace` throttles the reads. Blocks.
     pub fn check_segment(&self, base_offset: u64, pace: Pace<'_>) -> Result<Checked, CheckError> {
         let sealed = self.sealed_segment(base_offset)?;
-        self.check_sealed_segment(CheckSource::Device, &sealed, pace)
+        Ok(self
+            .check_sealed_segment(CheckSource::Device, &sealed, pace)?
+            .0)
+    }
+
+    /// As [`Journal::check_segment`], for the index of record times of an intact segment.
+    pub(in crate::journal) fn check_for_times(
+        &self,
+        base_offset: u64,
+    ) -> Result<Option<TimeBlocks>, CheckError> {
+        let sealed = self.sealed_segment(base_offset)?;
+        Ok(self
+            .check_sealed_segment(CheckSource::Device, &sealed, &mut |_| true)?
+            .1)
     }
 
     /// Lists a sealed segment's valid and damaged ranges, without marking any. Blocks; reads the whole segment.
@@ -83,7 +97,7 @@ impl Journal {
         let sealed = self.sealed_segment(base_offset)?;
         let (segment, end) = (&sealed.segment, sealed.end_offset);
         let surveyed =
-            self.scan_sealed_segment(CheckSource::Device, segment, end, &mut |_| true)?;
+            self.scan_sealed_segment(CheckSource::Device, segment, end, &mut |_| true, None)?;
         Ok(surveyed.pieces)
     }
 
@@ -95,7 +109,11 @@ impl Journal {
     }
 
     /// Reads a segment's digest file. An unreadable one counts as missing.
-    fn stored_digest(&self, segment: &Segment, end_offset: u64) -> Option<SealedDigest> {
+    pub(in crate::journal) fn stored_digest(
+        &self,
+        segment: &Segment,
+        end_offset: u64,
+    ) -> Option<SealedDigest> {
         let of = (self.group, segment.name.base_offset, end_offset);
         SealedDigest::read(
             self.io.disk.as_ref(),
@@ -257,25 +275,28 @@ impl Journal {
         })
     }
 
+    /// Also returns the index of record times, if the segment is intact and the node keeps such indexes.
     fn check_sealed_segment(
         &self,
         from: CheckSource,
         sealed: &SealedSegment,
         pace: Pace<'_>,
-    ) -> Result<Checked, CheckError> {
+    ) -> Result<(Checked, Option<TimeBlocks>), CheckError> {
         let SealedSegment {
             segment,
             end_offset,
             ..
         } = sealed;
         let end_offset = *end_offset;
-        let surveyed = match self.scan_sealed_segment(from, segment, end_offset, pace) {
-            Ok(surveyed) => surveyed,
-            Err(CheckError::Io(error)) if is_media_error(&error) => {
-                return self.mark_segment_lost(sealed, &error);
-            }
-            Err(error) => return Err(error),
-        };
+        let mut times = self.io.indexes_record_times().then(TimeBlocks::default);
+        let surveyed =
+            match self.scan_sealed_segment(from, segment, end_offset, pace, times.as_mut()) {
+                Ok(surveyed) => surveyed,
+                Err(CheckError::Io(error)) if is_media_error(&error) => {
+                    return Ok((self.mark_segment_lost(sealed, &error)?, None));
+                }
+                Err(error) => return Err(error),
+            };
         let base_offset = segment.name.base_offset;
         let disk = self.io.disk.as_ref();
         let known = SealedDigest::read(
@@ -306,15 +327,22 @@ impl Journal {
             known,
             damage.clone(),
         )?;
-        Ok(Checked {
+        let intact = found.filter(|_| damage.is_empty());
+        let times = times.zip(intact).map(|(times, digest)| TimeBlocks {
+            xxh3: digest.xxh3,
+            ..times
+        });
+        if let Some(times) = &times {
+            self.save_time_index(segment, sealed.change_count, times);
+        }
+        let checked = Checked {
             base_offset,
             end_offset,
             bytes: surveyed.file_len,
-            digest: found
-                .filter(|_| damage.is_empty())
-                .map(|digest| digest.as_segment_digest()),
+            digest: intact.map(|digest| digest.as_segment_digest()),
             damage,
-        })
+        };
+        Ok((checked, times))
     }
 
     fn scan_sealed_segment(
@@ -323,6 +351,7 @@ impl Journal {
         segment: &Segment,
         end_offset: u64,
         pace: Pace<'_>,
+        mut times: Option<&mut TimeBlocks>,
     ) -> Result<SegmentScan, CheckError> {
         let file = self.io.disk.open(&segment.path(), OpenMode::Read)?;
         if from == CheckSource::Device {
@@ -335,7 +364,11 @@ impl Journal {
             sealed: true,
         };
         let pace = |bytes| pace(bytes).then_some(()).ok_or(CheckError::Stopped);
-        scan_segment_throttled(file.as_ref(), &order, pace)
+        scan_segment_throttled(file.as_ref(), &order, pace, |pos, batch| {
+            if let Some(times) = &mut times {
+                times.push(pos, batch);
+            }
+        })
     }
 
     /// Marks a missing or unreadable segment as damaged, unless it was trimmed or replaced meanwhile.

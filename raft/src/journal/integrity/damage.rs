@@ -150,6 +150,8 @@ pub(crate) enum Sidecar {
     DamagedRanges,
     /// The segment's index of aborted transactions.
     AbortedIndex,
+    /// The sealed segment's index of record times.
+    TimeIndex,
     /// The replacement file that a repair is writing.
     RepairOutput,
     /// The temporary `.new` file of any other sidecar.
@@ -168,6 +170,7 @@ impl Sidecar {
             "digest" => Self::Digest,
             "damaged" => Self::DamagedRanges,
             "aborted" => Self::AbortedIndex,
+            "idx" => Self::TimeIndex,
             "mend" => Self::RepairOutput,
             _ => return None,
         };
@@ -181,6 +184,7 @@ impl Sidecar {
             Self::Digest => ".digest",
             Self::DamagedRanges => ".damaged",
             Self::AbortedIndex => ".aborted",
+            Self::TimeIndex => ".idx",
             Self::RepairOutput => ".mend",
             Self::Temporary => ".new",
         };
@@ -194,10 +198,10 @@ impl Sidecar {
         disk::remove_if_there(disk, &self.path(segment)).map(drop)
     }
 
-    /// Deletes the digest and the aborted-transaction index, which a change to the segment invalidates. The caller syncs the
-    /// directory.
+    /// Deletes the digest and the indexes, which a change to the segment invalidates. The caller syncs the directory.
     pub fn remove_derived(disk: &dyn Disk, segment: &Path) -> io::Result<()> {
         Self::AbortedIndex.remove(disk, segment)?;
+        Self::TimeIndex.remove(disk, segment)?;
         Self::Digest.remove(disk, segment)
     }
 

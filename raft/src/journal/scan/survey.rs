@@ -81,15 +81,16 @@ pub type Pace<'a> = &'a mut dyn FnMut(u64) -> bool;
 
 /// Verifies a whole segment, and lists its valid and damaged ranges. Blocks.
 pub(crate) fn scan_segment(file: &dyn DiskFile, order: &ScanTarget<'_>) -> io::Result<SegmentScan> {
-    scan_segment_throttled(file, order, |_| Ok(()))
+    scan_segment_throttled(file, order, |_| Ok(()), |_, _| {})
 }
 
 /// As [`scan_segment`]. `pace` is told how many bytes are about to be read, and may wait or end the survey. A search through corrupt
-/// bytes is charged afterwards.
+/// bytes is charged afterwards. `visit` gets each valid batch and its byte position.
 pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
     file: &dyn DiskFile,
     order: &ScanTarget<'_>,
     mut pace: impl FnMut(u64) -> Result<(), E>,
+    mut visit: impl FnMut(u64, &StampedBatch),
 ) -> Result<SegmentScan, E> {
     let mut reader = SegmentReader::resume(file, order.group, 0, order.offsets.clone(), 0)?;
     let (file_len, end) = (reader.file_len(), order.offsets.end);
@@ -123,6 +124,7 @@ pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
             Ok(batch) => {
                 hash.update(batch.parts().0);
                 hash.update(batch.parts().1);
+                visit(pos, &batch);
                 push_valid_batch(&mut pieces, pos, &batch);
                 (reader.position(), batch.next_offset())
             }

@@ -137,6 +137,7 @@ impl History {
                 (io, root.clone())
             }
         };
+        io.index_record_times();
         let state =
             StateLog::open(io.clone(), &data.join("state")).map_err(|e| format!("{e:?}"))?;
         let journal = Journal::open(
@@ -398,6 +399,16 @@ impl History {
             );
         }
         self.check();
+        let files = self.disk.files();
+        for index in files
+            .iter()
+            .filter(|path| path.extension().is_some_and(|end| end == "idx"))
+        {
+            assert!(
+                files.contains(&index.with_extension("")),
+                "{index:?} has no segment"
+            );
+        }
         if let Some(cut) = self.pending.take() {
             self.finish_install(cut);
         }

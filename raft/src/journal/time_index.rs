@@ -1,0 +1,253 @@
+//! `NAME.seg.idx`: the highest record time in each block of a sealed segment.
+//!
+//! Record times are the producers' and in no order, so a search takes the first segment, then the first block, whose maximum
+//! reaches its target, and reads only that block. Each block has its own maximum: a running one would be wrong after a trim.
+//!
+//! The file is a [`TimeSummary`], then [`TimeBlocks`], so that skipping a whole segment reads a few bytes. Both carry the
+//! segment's hash, and count only while its digest has the same one. Every full check of the segment writes the file if it is
+//! missing or differs, and a search that finds no usable one rebuilds it.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imprint_proto::batch::{StampedBatch, split_batches};
+use imprint_proto::envelope;
+use imprint_proto::kafka::max_timestamp;
+
+use super::Journal;
+use super::integrity::damage::Sidecar;
+use super::integrity::digest::SealedDigest;
+use super::read::StampedRead;
+use super::segment::{INDEX_STEP, Segment};
+use crate::disk::{OpenMode, read_if_file, replace_file};
+
+/// The maximum of a batch whose times can't be read. A segment that has one is searched without its index.
+const UNKNOWN: i64 = i64::MAX;
+
+imprint_proto::envelope! {
+    /// The start of an index file.
+    #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+    pub(crate) struct TimeSummary: version 0, compat 0 {
+        /// The hash in the segment's digest.
+        xxh3: u64,
+        /// The highest record time in the segment, in milliseconds.
+        max_time_ms: i64,
+    }
+}
+
+imprint_proto::envelope! {
+    /// The batches that begin less than [`INDEX_STEP`] after a first one.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    pub(crate) struct TimeBlock: version 0, compat 0 {
+        /// The first batch's base offset.
+        offset: u64,
+        /// The first batch's byte position.
+        pos: u64,
+        /// The first batch's append timestamp.
+        stamp_us: u64,
+        max_time_ms: i64,
+    }
+}
+
+imprint_proto::envelope! {
+    /// The rest of an index file.
+    #[derive(Debug, Clone, Default, PartialEq, Eq)]
+    pub(crate) struct TimeBlocks: version 0, compat 0 {
+        /// The hash in the segment's digest.
+        xxh3: u64,
+        blocks: Vec<TimeBlock>,
+    }
+}
+
+impl TimeBlocks {
+    /// Adds the segment's next batch, which is at byte `pos`.
+    pub(super) fn push(&mut self, pos: u64, batch: &StampedBatch) {
+        let max_time_ms = max_timestamp(batch).unwrap_or(UNKNOWN);
+        match self.blocks.last_mut() {
+            Some(last) if pos - last.pos < INDEX_STEP => {
+                last.max_time_ms = last.max_time_ms.max(max_time_ms);
+            }
+            _ => self.blocks.push(TimeBlock {
+                offset: batch.base_offset(),
+                pos,
+                stamp_us: batch.base_timestamp(),
+                max_time_ms,
+            }),
+        }
+    }
+
+    fn summary(&self) -> TimeSummary {
+        let times = self.blocks.iter().map(|block| block.max_time_ms);
+        TimeSummary {
+            xxh3: self.xxh3,
+            max_time_ms: times.max().unwrap_or(UNKNOWN),
+        }
+    }
+}
+
+/// One step of a search by record time: batches that the index rules out, then a block that has to be examined.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct TimeStep {
+    /// The offset after the skipped batches; where the step began, if there are none.
+    pub skipped_to: u64,
+    /// The size of the skipped batches.
+    pub skipped_bytes: u64,
+    /// Their highest record time in milliseconds; `None` if there are none.
+    pub skipped_max_ms: Option<i64>,
+    /// The block that holds `skipped_to`. Empty if the step reached the end of the segment or of the searched offsets.
+    pub block: StampedRead,
+}
+
+impl TimeStep {
+    fn at(offset: u64) -> Self {
+        Self {
+            skipped_to: offset,
+            skipped_bytes: 0,
+            skipped_max_ms: None,
+            block: StampedRead::default(),
+        }
+    }
+
+    fn skip(&mut self, to: u64, bytes: u64, max_time_ms: i64) {
+        self.skipped_to = to;
+        self.skipped_bytes += bytes;
+        self.skipped_max_ms = self.skipped_max_ms.max(Some(max_time_ms));
+    }
+}
+
+impl Journal {
+    /// Advances a search of the committed `offsets` for a record time at or after `target_ms`. Skips the blocks of one segment
+    /// that are wholly inside `offsets` and below the target, if there is one, and reads the next block. Blocks.
+    ///
+    /// `None` if the segment has no usable index: it is active, damaged or without a digest. The caller then reads its batches.
+    pub fn step_by_record_time(
+        &self,
+        offsets: Range<u64>,
+        target_ms: Option<i64>,
+    ) -> Option<TimeStep> {
+        let (segment, digest) = self.indexable_segment(offsets.start)?;
+        let may_skip = |covered: Range<u64>, max_time_ms: i64| {
+            offsets.start <= covered.start
+                && covered.end <= offsets.end
+                && target_ms.is_none_or(|target| max_time_ms < target)
+        };
+        let mut step = TimeStep::at(offsets.start);
+        if let Some(TimeSummary { max_time_ms, .. }) = self.load_time_summary(&segment, &digest) {
+            if max_time_ms == UNKNOWN {
+                return None;
+            }
+            if may_skip(digest.base_offset..digest.end_offset, max_time_ms) {
+                step.skip(digest.end_offset, digest.bytes, max_time_ms);
+                return Some(step);
+            }
+        }
+        let index = self
+            .load_time_blocks(&segment, &digest)
+            .or_else(|| self.rebuild_time_index(&digest))
+            .filter(|index| index.summary().max_time_ms != UNKNOWN)?;
+        let starts = index.blocks.iter().map(|block| (block.offset, block.pos));
+        let ends = starts.skip(1).chain([(digest.end_offset, digest.bytes)]);
+        for (block, (end_offset, end_pos)) in index.blocks.iter().zip(ends) {
+            if end_offset <= offsets.start || offsets.end <= block.offset {
+                continue;
+            }
+            let bytes = end_pos.checked_sub(block.pos)?;
+            if may_skip(block.offset..end_offset, block.max_time_ms) {
+                step.skip(end_offset, bytes, block.max_time_ms);
+                continue;
+            }
+            let Some(batches) = self.read_block(&segment, block, end_offset, bytes) else {
+                self.recheck_segment(digest.base_offset);
+                return None;
+            };
+            step.block = StampedRead::of(&self.inner.lock().metadata, block.offset, batches);
+            break;
+        }
+        Some(step)
+    }
+
+    /// The sealed, undamaged segment that holds `offset`, and its digest.
+    fn indexable_segment(&self, offset: u64) -> Option<(Arc<Segment>, SealedDigest)> {
+        let segment = {
+            let shape = &self.inner.lock().metadata;
+            let kept = offset >= shape.start_offset();
+            shape.segment_by_offset(offset).filter(|_| kept)?
+        };
+        let damaged = !self.damage.of_segment(segment.name.base_offset).is_empty();
+        if damaged || !segment.with(|body| body.sealed) {
+            return None;
+        }
+        let digest = self.stored_digest(&segment, self.sealed_end_offset(&segment))?;
+        (offset < digest.end_offset).then_some((segment, digest))
+    }
+
+    fn load_time_summary(&self, segment: &Segment, digest: &SealedDigest) -> Option<TimeSummary> {
+        let path = Sidecar::TimeIndex.path(&segment.path());
+        let len = envelope::encode_checked(&TimeSummary::default()).len();
+        let file = self.io.disk.open(&path, OpenMode::Read).ok()?;
+        let front = file.read_to_vec(len, 0).ok()?;
+        let summary: TimeSummary = envelope::decode_checked(front.into()).ok()?;
+        (summary.xxh3 == digest.xxh3).then_some(summary)
+    }
+
+    fn load_time_blocks(&self, segment: &Segment, digest: &SealedDigest) -> Option<TimeBlocks> {
+        let path = Sidecar::TimeIndex.path(&segment.path());
+        let bytes = read_if_file(self.io.disk.as_ref(), &path).ok()??;
+        let (summary, rest): (TimeSummary, _) = envelope::decode_checked_prefix(bytes).ok()?;
+        let index: TimeBlocks = envelope::decode_checked(rest).ok()?;
+        (index.xxh3 == digest.xxh3 && index.summary() == summary).then_some(index)
+    }
+
+    /// Checks the whole segment, which writes its index or marks its damage.
+    fn rebuild_time_index(&self, digest: &SealedDigest) -> Option<TimeBlocks> {
+        if !self.io.indexes_record_times() || self.io.space.is_full() {
+            return None;
+        }
+        let index = self.check_for_times(digest.base_offset).ok()?;
+        index.filter(|index| index.xxh3 == digest.xxh3)
+    }
+
+    /// Reads and verifies a block; `None` if it is unreadable or not what the index describes.
+    fn read_block(
+        &self,
+        segment: &Arc<Segment>,
+        block: &TimeBlock,
+        end_offset: u64,
+        bytes: u64,
+    ) -> Option<Vec<StampedBatch>> {
+        let file = self.open_for_read(segment).ok()?;
+        let bytes = file.read_to_vec(usize::try_from(bytes).ok()?, block.pos);
+        let (mut batches, mut offset) = (Vec::new(), block.offset);
+        for batch in split_batches(Bytes::from(bytes.ok()?)) {
+            let batch = StampedBatch::verify(batch.ok()?, self.group).ok()?;
+            batch.verify_chain(offset, block.stamp_us).ok()?;
+            offset = batch.next_offset();
+            batches.push(batch);
+        }
+        let first_stamp_us = batches.first()?.base_timestamp();
+        ((first_stamp_us, offset) == (block.stamp_us, end_offset)).then_some(batches)
+    }
+
+    /// Writes the index of a segment that was intact at `version`, unless the file has it already. A failure is only logged,
+    /// since the index can be rebuilt.
+    pub(super) fn save_time_index(&self, segment: &Segment, version: u32, index: &TimeBlocks) {
+        let current = segment.sidecar_lock.lock();
+        let is_current = *current == version && self.has_segment(segment.name.base_offset);
+        if !is_current || self.io.space.is_full() {
+            return;
+        }
+        let path = Sidecar::TimeIndex.path(&segment.path());
+        let summary = envelope::encode_checked(&index.summary());
+        let bytes = [summary, envelope::encode_checked(index)].concat();
+        let disk = self.io.disk.as_ref();
+        let saved = match read_if_file(disk, &path) {
+            Ok(Some(stored)) if stored == bytes => Ok(()),
+            _ => replace_file(disk, &path, &[&bytes]),
+        };
+        if let Err(error) = saved {
+            tracing::warn!(path = %path.display(), %error, "the index of record times could not be saved");
+        }
+    }
+}

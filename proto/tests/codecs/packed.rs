@@ -260,6 +260,15 @@ fn what_some_consumers_would_misread_stays_plain() {
     linked.write_all(&plain).unwrap();
     let (lz4, mut xerial) = (of(Codec::Lz4, &plain), of(Codec::Xerial, &plain));
     xerial[11] = 0;
+    // A zstd frame with a 1 GiB window, its content size and one raw block.
+    let len = plain.len() as u32;
+    let wide = [
+        &[0x28, 0xb5, 0x2f, 0xfd, 0x80, 20 << 3][..],
+        &len.to_le_bytes()[..],
+        &((len << 3) | 1).to_le_bytes()[..3],
+        &plain,
+    ]
+    .concat();
     assert!(
         pack(&batch_of(&records, 4, with_start(&[32, 0, 0, 0])))
             .unwrap()
@@ -275,6 +284,7 @@ fn what_some_consumers_would_misread_stays_plain() {
         ("unknown attribute", 4 | 256, of(Codec::Zstd, &plain)),
         ("gzip members", 1, halves(Codec::Gzip)),
         ("zstd frames", 4, halves(Codec::Zstd)),
+        ("zstd window", 4, wide),
         ("snappy version", 2, xerial),
         ("linked lz4", 3, linked.finish().unwrap()),
         ("trailing byte", 3, [&lz4[..], &[0]].concat()),

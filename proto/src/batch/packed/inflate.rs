@@ -270,11 +270,14 @@ fn zstd_content_size(frame: &[u8]) -> Option<u64> {
     zstd_safe::get_frame_content_size(frame).ok()?
 }
 
-/// The library refuses a window above 128 MiB, and touches only as much of one as there is output.
+/// The library refuses a larger window, unless the whole frame fits the caller's buffer. So a consumer may refuse what we read.
+const MAX_ZSTD_WINDOW_BYTES: u64 = 128 << 20;
+
+/// The library touches only as much of a window as there is output.
 struct Zstd {
     /// `None` after the end, when it is back in the pool.
     context: Option<DCtx<'static>>,
-    /// `None` unless the input is one frame.
+    /// `None` unless the input is one frame whose window every consumer accepts.
     window: Option<Window>,
     rest: Bytes,
 }
@@ -282,6 +285,9 @@ struct Zstd {
 impl Zstd {
     fn new(input: Bytes) -> Result<Self, InflateError> {
         let window = Window::of(&input)
+            .filter(
+                |window| !matches!(window, Window::Bytes(bytes) if *bytes > MAX_ZSTD_WINDOW_BYTES),
+            )
             .filter(|_| zstd_safe::find_frame_compressed_size(&input) == Ok(input.len()));
         let context = window
             .and_then(|window| DECOMPRESSORS.take(window))

@@ -3,17 +3,13 @@
 //! Any node serves these calls. Creating and deleting a topic are not retried after a lost reply: the caller gets an unknown
 //! outcome and can check.
 
-use crate::client::{ALL_THE_TIME, Client, Position};
+use crate::client::{Client, Position};
 use crate::error::ClientError;
-use crate::options::RetryUnknown;
-use crate::pool::Channel;
-use crate::retry::Repeat;
-use crate::routes::Want;
+use crate::unary::{Policy, call};
 use imprint_proto::v1;
-use imprint_proto::v1::admin_service_client::AdminServiceClient;
+use imprint_proto::v1::admin_service_client::AdminServiceClient as Service;
 use std::collections::HashMap;
 use std::time::Duration;
-use tonic::{Request, Response, Status};
 
 /// Administers topics, nodes and replica placement. Created by [`Client::admin`].
 #[derive(Debug, Clone)]
@@ -47,11 +43,6 @@ pub struct TrimTopic {
     pub dry_run: bool,
 }
 
-const READS: Repeat = Repeat::Harmless;
-/// Idempotent writes.
-const REPEATS: Repeat = Repeat::Harmless;
-const WRITES: Repeat = Repeat::Writes(RetryUnknown::No);
-
 impl Client {
     /// Returns a handle for administering topics and the cluster.
     pub fn admin(&self) -> Admin {
@@ -75,11 +66,8 @@ impl Admin {
             replication: new.replication,
             settings: new.settings,
         };
-        let reply = self
-            .call(WRITES, ALL_THE_TIME, request, async |mut admin, request| {
-                admin.create_topic(request).await
-            })
-            .await?;
+        let policy = Policy::once().large_replies(&self.client);
+        let reply = call!(self.client, Service.create_topic(request), policy).await?;
         Ok(reply.topic.unwrap_or_default())
     }
 
@@ -91,14 +79,7 @@ impl Admin {
         let request = v1::GetTopicRequest {
             name: name.to_owned(),
         };
-        let reply = self
-            .call(
-                READS,
-                Duration::ZERO,
-                request,
-                async |mut admin, request| admin.get_topic(request).await,
-            )
-            .await?;
+        let reply = call!(self.client, Service.get_topic(request), self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
     }
 
@@ -113,14 +94,7 @@ impl Admin {
                 page_token,
                 ..v1::ListTopicsRequest::default()
             };
-            let reply = self
-                .call(
-                    READS,
-                    Duration::ZERO,
-                    request,
-                    async |mut admin, request| admin.list_topics(request).await,
-                )
-                .await?;
+            let reply = call!(self.client, Service.list_topics(request), self.policy()).await?;
             topics.extend(reply.topics);
             page_token = reply.next_page_token;
             if page_token.is_empty() {
@@ -145,14 +119,7 @@ impl Admin {
             set,
             unset,
         };
-        let reply = self
-            .call(
-                REPEATS,
-                Duration::ZERO,
-                request,
-                async |mut admin, request| admin.update_topic(request).await,
-            )
-            .await?;
+        let reply = call!(self.client, Service.update_topic(request), self.policy()).await?;
         Ok(reply.topic.unwrap_or_default())
     }
 
@@ -172,14 +139,7 @@ impl Admin {
             before: Some(trim.before.into()),
             dry_run: trim.dry_run,
         };
-        let reply = self
-            .call(
-                REPEATS,
-                Duration::ZERO,
-                request,
-                async |mut admin, request| admin.trim_topic(request).await,
-            )
-            .await?;
+        let reply = call!(self.client, Service.trim_topic(request), self.policy()).await?;
         Ok(reply.partitions)
     }
 
@@ -188,13 +148,8 @@ impl Admin {
     /// # Errors
     /// The [common errors](ClientError#common-errors).
     pub async fn features(&self) -> Result<v1::FeaturesStatus, ClientError> {
-        self.call(
-            READS,
-            Duration::ZERO,
-            v1::GetFeaturesRequest {},
-            async |mut admin, request| admin.get_features(request).await,
-        )
-        .await
+        let request = v1::GetFeaturesRequest {};
+        call!(self.client, Service.get_features(request), self.policy()).await
     }
 
     /// Switches a feature on or off.
@@ -211,13 +166,7 @@ impl Admin {
             name: name.to_owned(),
             on,
         };
-        self.call(
-            REPEATS,
-            Duration::ZERO,
-            request,
-            async |mut admin, request| admin.set_feature(request).await,
-        )
-        .await
+        call!(self.client, Service.set_feature(request), self.policy()).await
     }
 
     /// Permanently retires the lost volume of a node that is down, so that it can rejoin under its id with an empty data
@@ -232,13 +181,7 @@ impl Admin {
         dry_run: bool,
     ) -> Result<v1::ReplaceVolumeResponse, ClientError> {
         let request = v1::ReplaceVolumeRequest { node_id, dry_run };
-        self.call(
-            REPEATS,
-            Duration::ZERO,
-            request,
-            async |mut admin, request| admin.replace_volume(request).await,
-        )
-        .await
+        call!(self.client, Service.replace_volume(request), self.policy()).await
     }
 
     /// Deletes a topic and everything in it.
@@ -250,10 +193,8 @@ impl Admin {
         let request = v1::DeleteTopicRequest {
             name: name.to_owned(),
         };
-        self.call(WRITES, ALL_THE_TIME, request, async |mut admin, request| {
-            admin.delete_topic(request).await
-        })
-        .await?;
+        let policy = Policy::once().large_replies(&self.client);
+        call!(self.client, Service.delete_topic(request), policy).await?;
         Ok(())
     }
 
@@ -268,14 +209,12 @@ impl Admin {
         let request = v1::DescribePartitionsRequest {
             topic: topic.to_owned(),
         };
-        let reply = self
-            .call(
-                READS,
-                Duration::ZERO,
-                request,
-                async |mut admin, request| admin.describe_partitions(request).await,
-            )
-            .await?;
+        let reply = call!(
+            self.client,
+            Service.describe_partitions(request),
+            self.policy()
+        )
+        .await?;
         Ok(reply.partitions)
     }
 
@@ -285,14 +224,7 @@ impl Admin {
     /// The [common errors](ClientError#common-errors).
     pub async fn status(&self) -> Result<v1::GetStatusResponse, ClientError> {
         let request = v1::GetStatusRequest {};
-        let reply = self
-            .call(
-                READS,
-                Duration::ZERO,
-                request,
-                async |mut admin, request| admin.get_status(request).await,
-            )
-            .await?;
+        let reply = call!(self.client, Service.get_status(request), self.policy()).await?;
         for node in &reply.nodes {
             self.client.learn_node(node.node_id, &node.client_address);
         }
@@ -305,13 +237,7 @@ impl Admin {
     /// The [common errors](ClientError#common-errors).
     pub async fn limits(&self) -> Result<v1::GetLimitsResponse, ClientError> {
         let request = v1::GetLimitsRequest {};
-        self.call(
-            READS,
-            Duration::ZERO,
-            request,
-            async |mut admin, request| admin.get_limits(request).await,
-        )
-        .await
+        call!(self.client, Service.get_limits(request), self.policy()).await
     }
 
     /// Compares the replicas of a topic's partitions, or of all topics if `topic` is empty. The servers read all the data that
@@ -328,30 +254,15 @@ impl Admin {
         let request = v1::VerifyRequest {
             topic: topic.to_owned(),
         };
-        let reply = self
-            .call(READS, wait, request, async |mut admin, request| {
-                admin.verify(request).await
-            })
-            .await?;
+        let policy = Policy {
+            wait,
+            ..self.policy()
+        };
+        let reply = call!(self.client, Service.verify(request), policy).await?;
         Ok(reply.partitions)
     }
 
-    async fn call<Q, T, F, A>(
-        &self,
-        repeat: Repeat,
-        wait: Duration,
-        request: Q,
-        method: F,
-    ) -> Result<T, ClientError>
-    where
-        Q: Clone,
-        F: Fn(AdminServiceClient<Channel>, Request<Q>) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        self.client
-            .ask(Want::Any, repeat, wait, request, |channel, request| {
-                method(self.client.admin_service(channel), request)
-            })
-            .await
+    fn policy(&self) -> Policy {
+        Policy::idempotent().large_replies(&self.client)
     }
 }

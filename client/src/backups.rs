@@ -24,12 +24,10 @@ impl Client {
 impl Backups {
     /// Every call is idempotent. Each may do a lot of work, so one attempt gets the client's whole deadline.
     fn policy(&self, want: Want) -> Policy {
-        let options = self.client.options();
         Policy {
             want,
-            wait: options.deadline,
-            max_reply_bytes: options.max_message_bytes,
-            ..Policy::idempotent()
+            wait: self.client.options().deadline,
+            ..Policy::idempotent().large_replies(&self.client)
         }
     }
 

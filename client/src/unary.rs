@@ -1,6 +1,6 @@
 //! Declares a unary call: its service, its method and how it is retried.
 
-use crate::client::ALL_THE_TIME;
+use crate::client::{ALL_THE_TIME, Client};
 use crate::options::RetryUnknown;
 use crate::retry::Repeat;
 use crate::routes::Want;
@@ -33,6 +33,14 @@ impl Policy {
             repeat: Repeat::Writes(RetryUnknown::No),
             wait: ALL_THE_TIME,
             ..Self::idempotent()
+        }
+    }
+
+    /// Accepts replies up to the client's `max_message_bytes`.
+    pub fn large_replies(self, client: &Client) -> Self {
+        Self {
+            max_reply_bytes: client.options().max_message_bytes,
+            ..self
         }
     }
 }

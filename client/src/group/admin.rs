@@ -6,15 +6,13 @@ use crate::client::{Client, Position};
 use crate::error::{ClientError, Outcome};
 use crate::options::ClientOptions;
 use crate::partition::TopicPartition;
-use crate::pool::Channel;
-use crate::retry::Repeat;
 use crate::routes::Want;
+use crate::unary::{Policy, call};
 use imprint_proto::v1;
-use imprint_proto::v1::group_service_client::GroupServiceClient;
+use imprint_proto::v1::group_service_client::GroupServiceClient as Service;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tonic::{Request, Response, Status};
 
 const GROUP_NOT_FOUND: &str = "GROUP_NOT_FOUND";
 
@@ -64,11 +62,7 @@ impl Groups {
                 page_size: 0,
                 page_token,
             };
-            let reply = self
-                .call_idempotent(request, async |mut groups, request| {
-                    groups.list(request).await
-                })
-                .await?;
+            let reply = call!(self.client, Service.list(request), self.policy()).await?;
             groups.extend(reply.groups);
             page_token = reply.next_page_token;
             if page_token.is_empty() {
@@ -85,10 +79,7 @@ impl Groups {
         let request = v1::DescribeGroupRequest {
             group: group.to_owned(),
         };
-        self.call_idempotent(request, async |mut groups, request| {
-            groups.describe(request).await
-        })
-        .await
+        call!(self.client, Service.describe(request), self.policy()).await
     }
 
     /// Resets committed offsets, forwards or backwards. Each partition succeeds or fails independently; one that a member
@@ -110,11 +101,7 @@ impl Groups {
             to: Some(seek.to.into()),
             dry_run: seek.dry_run,
         };
-        let reply = self
-            .call_idempotent(request, async |mut groups, request| {
-                groups.seek(request).await
-            })
-            .await?;
+        let reply = call!(self.client, Service.seek(request), self.policy()).await?;
         Ok(reply.results)
     }
 
@@ -127,11 +114,7 @@ impl Groups {
         let request = v1::DeleteGroupRequest {
             group: group.to_owned(),
         };
-        let deleted = self
-            .call_idempotent(request, async |mut groups, request| {
-                groups.delete(request).await
-            })
-            .await;
+        let deleted = call!(self.client, Service.delete(request), self.policy()).await;
         match deleted {
             // Assume that an earlier attempt, whose reply was lost, deleted the group.
             Err(error)
@@ -159,11 +142,7 @@ impl Groups {
             group: group.to_owned(),
             partitions: partitions.iter().map(v1::TopicPartition::from).collect(),
         };
-        let reply = self
-            .call_idempotent(request, async |mut groups, request| {
-                groups.fetch(request).await
-            })
-            .await?;
+        let reply = call!(self.client, Service.fetch(request), self.policy()).await?;
         Ok(reply.offsets)
     }
 
@@ -178,11 +157,7 @@ impl Groups {
         &self,
         request: v1::CommitOffsetsRequest,
     ) -> Result<Vec<v1::CommitResult>, ClientError> {
-        let reply = self
-            .call_idempotent(request, async |mut groups, request| {
-                groups.commit(request).await
-            })
-            .await?;
+        let reply = call!(self.client, Service.commit(request), self.policy()).await?;
         Ok(reply.results)
     }
 
@@ -194,11 +169,7 @@ impl Groups {
         &self,
         request: v1::JoinGroupRequest,
     ) -> Result<v1::GroupAssignment, ClientError> {
-        let answer = self
-            .call_idempotent(request, async |mut groups, request| {
-                groups.join(request).await
-            })
-            .await?;
+        let answer = call!(self.client, Service.join(request), self.policy()).await?;
         self.remember_coordinator(&answer);
         Ok(answer)
     }
@@ -208,14 +179,11 @@ impl Groups {
         request: v1::GroupHeartbeatRequest,
     ) -> Result<v1::GroupAssignment, ClientError> {
         let wait = Duration::from_millis(request.max_wait_ms.into());
-        let answer = self
-            .call(
-                Repeat::Harmless,
-                wait,
-                request,
-                async |mut service, request| service.heartbeat(request).await,
-            )
-            .await?;
+        let policy = Policy {
+            wait,
+            ..self.policy()
+        };
+        let answer = call!(self.client, Service.heartbeat(request), policy).await?;
         self.remember_coordinator(&answer);
         Ok(answer)
     }
@@ -233,47 +201,19 @@ impl Groups {
             group: group.to_owned(),
             member_id: member_id.to_owned(),
         };
-        self.call_idempotent(request, async |mut groups, request| {
-            groups.leave(request).await
-        })
-        .await?;
+        call!(self.client, Service.leave(request), self.policy()).await?;
         Ok(())
     }
 
-    /// Makes an idempotent call, with retries.
-    async fn call_idempotent<Q, T, F, A>(&self, request: Q, method: F) -> Result<T, ClientError>
-    where
-        Q: Clone,
-        F: Fn(GroupServiceClient<Channel>, Request<Q>) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let (repeat, wait) = (Repeat::Harmless, Duration::ZERO);
-        self.call(repeat, wait, request, method).await
-    }
-
-    async fn call<Q, T, F, A>(
-        &self,
-        repeat: Repeat,
-        wait: Duration,
-        request: Q,
-        method: F,
-    ) -> Result<T, ClientError>
-    where
-        Q: Clone,
-        F: Fn(GroupServiceClient<Channel>, Request<Q>) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let max = self.client.options().max_message_bytes;
+    fn policy(&self) -> Policy {
         // Any node would do, but going straight to the coordinator saves a hop.
         let want = match self.coordinator.load(Ordering::Relaxed) {
             0 => Want::Any,
             node => Want::Node(node),
         };
-        self.client
-            .ask(want, repeat, wait, request, |channel, request| {
-                let service = GroupServiceClient::new(channel).max_decoding_message_size(max);
-                method(service, request)
-            })
-            .await
+        Policy {
+            want,
+            ..Policy::idempotent().large_replies(&self.client)
+        }
     }
 }

@@ -1,13 +1,12 @@
 //! Tells the operator about wrong clocks: in the status, the metrics and the log.
 
 use super::{ClusterClock, advance, estimate::TOLERANCE_US};
+use crate::metrics::scrape::{gauges, single};
 use crate::retention::format;
 use imprint_proto::ids::NodeId;
 use imprint_raft::seams::Clock;
 use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, gauge::ConstGauge},
+    collector::Collector, encoding::DescriptorEncoder, metrics::gauge::ConstGauge,
 };
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -70,15 +69,11 @@ pub(crate) struct ClockCollector(pub Arc<ClusterClock>);
 impl Collector for ClockCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "1 if the clocks of a majority agree; nothing expires while it is 0";
-        let metric = encoder.encode_descriptor("clock_agreed", help, None, MetricType::Gauge)?;
-        ConstGauge::new(i64::from(self.0.expiry_micros().is_some())).encode(metric)?;
+        let agreed = ConstGauge::new(i64::from(self.0.expiry_micros().is_some()));
+        single(&mut encoder, "clock_agreed", help, &agreed)?;
         let help = "How far a node's clock is ahead of the cluster's time";
-        let mut metric =
-            encoder.encode_descriptor("clock_offset_seconds", help, None, MetricType::Gauge)?;
-        for (node, offset_us) in self.0.offsets_us() {
-            let labels = [("node", node.to_string())];
-            ConstGauge::new(offset_us as f64 / 1e6).encode(metric.encode_family(&labels)?)?;
-        }
-        Ok(())
+        let offsets = self.0.offsets_us().into_iter();
+        let offsets = offsets.map(|(node, us)| ([("node", node.to_string())], us as f64 / 1e6));
+        gauges(&mut encoder, "clock_offset_seconds", help, offsets)
     }
 }

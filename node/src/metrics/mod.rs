@@ -9,6 +9,7 @@ mod lost_lines;
 #[cfg(target_os = "linux")]
 mod process;
 mod rpc;
+pub(crate) mod scrape;
 pub(crate) mod traffic;
 
 #[doc(hidden)]

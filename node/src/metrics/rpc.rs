@@ -2,13 +2,10 @@
 //!
 //! Only methods that were used have series, which keeps cardinality below peers times methods times phases.
 
+use crate::metrics::scrape::{counters, gauges};
 use imprint_raft::rpc::stats::{MethodStats, PeerStats, ServedStats, ServerStats};
 use imprint_raft::rpc::{Class, PeerTable, Phase, RpcPeer};
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{counter::ConstCounter, gauge::ConstGauge},
-};
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use std::{
     fmt,
     sync::{Arc, Weak},
@@ -44,40 +41,9 @@ fn seconds(micros: u64) -> f64 {
     micros as f64 / 1e6
 }
 
-fn counters(
-    encoder: &mut DescriptorEncoder<'_>,
-    (name, help): (&str, &str),
-    rows: Rows<u64>,
-) -> fmt::Result {
-    let kind = ConstCounter::new(0_u64).metric_type();
-    let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-    rows.into_iter().try_for_each(|(labels, value)| {
-        ConstCounter::new(value).encode(metric.encode_family(&labels)?)
-    })
-}
-
-fn times(
-    encoder: &mut DescriptorEncoder<'_>,
-    (name, help): (&str, &str),
-    rows: Rows<u64>,
-) -> fmt::Result {
-    let kind = ConstCounter::new(0_f64).metric_type();
-    let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-    rows.into_iter().try_for_each(|(labels, micros)| {
-        ConstCounter::new(seconds(micros)).encode(metric.encode_family(&labels)?)
-    })
-}
-
-fn gauges(
-    encoder: &mut DescriptorEncoder<'_>,
-    (name, help): (&str, &str),
-    rows: Rows<f64>,
-) -> fmt::Result {
-    let kind = ConstGauge::new(0_f64).metric_type();
-    let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-    rows.into_iter().try_for_each(|(labels, value)| {
-        ConstGauge::new(value).encode(metric.encode_family(&labels)?)
-    })
+fn in_seconds(rows: Rows<u64>) -> impl Iterator<Item = (Labels, f64)> {
+    rows.into_iter()
+        .map(|(labels, micros)| (labels, seconds(micros)))
 }
 
 /// Counters of one peer.
@@ -268,13 +234,13 @@ fn peers(encoder: &mut DescriptorEncoder<'_>, of: &[(String, Arc<PeerStats>)]) -
         let rows = of
             .iter()
             .map(|(peer, stats)| (vec![("peer", peer.clone())], read(stats)));
-        counters(encoder, (name, help), rows.collect())?;
+        counters(encoder, name, help, rows)?;
     }
     let pings = of
         .iter()
         .map(|(peer, stats)| (vec![("peer", peer.clone())], seconds(stats.ping_us.get())));
     let help = "Round-trip time of the last ping";
-    gauges(encoder, ("rpc_ping_seconds", help), pings.collect())
+    gauges(encoder, "rpc_ping_seconds", help, pings)
 }
 
 fn methods(of: &[(String, Arc<PeerStats>)]) -> impl Iterator<Item = (Labels, &MethodStats)> {
@@ -290,7 +256,7 @@ fn methods(of: &[(String, Arc<PeerStats>)]) -> impl Iterator<Item = (Labels, &Me
 fn calls(encoder: &mut DescriptorEncoder<'_>, of: &[(String, Arc<PeerStats>)]) -> fmt::Result {
     for (name, help, read) in CALLS {
         let rows = methods(of).map(|(labels, method)| (labels, read(method)));
-        counters(encoder, (name, help), rows.collect())?;
+        counters(encoder, name, help, rows)?;
     }
     let by_phase = |read: fn(&MethodStats, usize) -> u64| -> Rows<u64> {
         let rows = methods(of).flat_map(|(labels, method)| {
@@ -304,10 +270,10 @@ fn calls(encoder: &mut DescriptorEncoder<'_>, of: &[(String, Arc<PeerStats>)]) -
     };
     let help = "Requests that timed out, by phase";
     let timeouts = by_phase(|method, phase| method.timeouts[phase].get());
-    counters(encoder, ("rpc_call_timeouts", help), timeouts)?;
+    counters(encoder, "rpc_call_timeouts", help, timeouts)?;
     let help = "Time that requests spent in each phase, whatever their outcome";
     let waits = by_phase(|method, phase| method.waits_us[phase].get());
-    times(encoder, ("rpc_call_seconds", help), waits)
+    counters(encoder, "rpc_call_seconds", help, in_seconds(waits))
 }
 
 fn lanes(encoder: &mut DescriptorEncoder<'_>, table: &PeerTable) -> fmt::Result {
@@ -326,25 +292,21 @@ fn lanes(encoder: &mut DescriptorEncoder<'_>, table: &PeerTable) -> fmt::Result 
                 (labels, read(peer, class) as f64)
             })
         });
-        gauges(encoder, (name, help), rows.collect())?;
+        gauges(encoder, name, help, rows)?;
     }
     Ok(())
 }
 
 fn server(encoder: &mut DescriptorEncoder<'_>, stats: &ServerStats) -> fmt::Result {
     for (name, help, read) in SERVER {
-        counters(encoder, (name, help), vec![(Vec::new(), read(stats))])?;
+        counters(encoder, name, help, [(Labels::new(), read(stats))])?;
     }
     for (name, help, read) in SERVER_NOW {
-        gauges(
-            encoder,
-            (name, help),
-            vec![(Vec::new(), read(stats) as f64)],
-        )?;
+        gauges(encoder, name, help, [(Labels::new(), read(stats) as f64)])?;
     }
     let help = "Time that socket reads were paused for lack of memory";
-    let waited = vec![(Vec::new(), stats.memory_wait_us.get())];
-    times(encoder, ("rpc_memory_wait_seconds", help), waited)?;
+    let waited = vec![(Labels::new(), stats.memory_wait_us.get())];
+    counters(encoder, "rpc_memory_wait_seconds", help, in_seconds(waited))?;
     let rows = |read: fn(&ServedStats) -> u64| -> Rows<u64> {
         let used = stats
             .methods()
@@ -353,11 +315,11 @@ fn server(encoder: &mut DescriptorEncoder<'_>, stats: &ServerStats) -> fmt::Resu
             .collect()
     };
     for (name, help, read) in SERVED {
-        counters(encoder, (name, help), rows(read))?;
+        counters(encoder, name, help, rows(read))?;
     }
     let help = "Time from a request's last byte to its reply";
     let handling = rows(|method| method.handling_us.get());
-    times(encoder, ("rpc_served_seconds", help), handling)
+    counters(encoder, "rpc_served_seconds", help, in_seconds(handling))
 }
 
 impl Collector for RpcCollector {

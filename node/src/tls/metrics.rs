@@ -1,11 +1,8 @@
 //! The TLS metrics. A node without TLS has none.
 
 use super::{Mode, NodeTls, Port};
-use prometheus_client::{
-    collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, gauge::ConstGauge},
-};
+use crate::metrics::scrape::{counters, gauges, single};
+use prometheus_client::{collector::Collector, encoding::DescriptorEncoder};
 use std::fmt;
 
 impl Collector for NodeTls {
@@ -17,38 +14,18 @@ impl Collector for NodeTls {
 
         let help =
             "Unix time of the first expiry in the node's certificate chain, and among its CAs";
-        let mut metric = encoder.encode_descriptor(
-            "tls_expiry_timestamp_seconds",
-            help,
-            None,
-            MetricType::Gauge,
-        )?;
-        for (name, at) in [
-            ("node", material.expires.at),
-            ("ca", material.ca_expires.at),
-        ] {
-            ConstGauge::new(at).encode(metric.encode_family(&[("certificate", name)])?)?;
-        }
+        let expiries = [
+            ([("certificate", "node")], material.expires.at),
+            ([("certificate", "ca")], material.ca_expires.at),
+        ];
+        gauges(&mut encoder, "tls_expiry_timestamp_seconds", help, expiries)?;
         let help = "1 while the TLS files are unusable and the node keeps their previous contents";
-        let metric =
-            encoder.encode_descriptor("tls_reload_failed", help, None, MetricType::Gauge)?;
-        tls.reload_failed.encode(metric)?;
+        single(&mut encoder, "tls_reload_failed", help, &tls.reload_failed)?;
         let help = "Open inbound plaintext connections on ports where TLS is optional";
-        let mut metric = encoder.encode_descriptor(
-            "tls_plaintext_connections",
-            help,
-            None,
-            MetricType::Gauge,
-        )?;
-        for (labels, port) in ports() {
-            port.plaintext.encode(metric.encode_family(labels)?)?;
-        }
+        let open = ports().map(|(labels, port)| (*labels, port.plaintext.get()));
+        gauges(&mut encoder, "tls_plaintext_connections", help, open)?;
         let help = "Inbound TLS handshakes that either side refused";
-        let mut metric =
-            encoder.encode_descriptor("tls_handshake_failures", help, None, MetricType::Counter)?;
-        for (labels, port) in ports() {
-            port.failures.encode(metric.encode_family(labels)?)?;
-        }
-        Ok(())
+        let failures = ports().map(|(labels, port)| (*labels, port.failures.get()));
+        counters(&mut encoder, "tls_handshake_failures", help, failures)
     }
 }

@@ -2,23 +2,20 @@
 
 use super::number;
 use crate::core::Core;
-use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, gauge::ConstGauge},
-};
+use crate::metrics::scrape::gauges;
+use prometheus_client::encoding::DescriptorEncoder;
 use std::fmt;
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     let capacities = core.health.capacities();
     let help = "Use of a limit; of the fullest partition or group where each has its own";
-    let mut metric = encoder.encode_descriptor("capacity_used", help, None, MetricType::Gauge)?;
-    for one in &capacities {
-        ConstGauge::new(number(one.used)).encode(metric.encode_family(&[("cap", one.name)])?)?;
-    }
+    let used = capacities
+        .iter()
+        .map(|one| ([("cap", one.name)], number(one.used)));
+    gauges(encoder, "capacity_used", help, used)?;
     let help = "The limit that applies to imprint_capacity_used";
-    let mut metric = encoder.encode_descriptor("capacity_limit", help, None, MetricType::Gauge)?;
-    for one in &capacities {
-        ConstGauge::new(number(one.limit)).encode(metric.encode_family(&[("cap", one.name)])?)?;
-    }
-    Ok(())
+    let limits = capacities
+        .iter()
+        .map(|one| ([("cap", one.name)], number(one.limit)));
+    gauges(encoder, "capacity_limit", help, limits)
 }

@@ -7,11 +7,12 @@ mod replication;
 mod transactions;
 
 use crate::core::{CONTROLLER, Core};
+use crate::metrics::scrape::{counters, gauges, single};
 use crate::version::FEATURES;
 use prometheus_client::{
     collector::Collector,
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+    encoding::DescriptorEncoder,
+    metrics::{counter::ConstCounter, gauge::ConstGauge},
 };
 use std::{fmt, sync::Weak};
 
@@ -41,6 +42,10 @@ fn number(value: u64) -> i64 {
     i64::try_from(value).unwrap_or(i64::MAX)
 }
 
+fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64) -> fmt::Result {
+    single(encoder, name, help, &ConstGauge::new(number(value)))
+}
+
 /// One partition's values.
 struct Row {
     labels: Vec<(&'static str, String)>,
@@ -55,17 +60,6 @@ struct Row {
 }
 
 impl NodeCollector {
-    fn gauge(
-        encoder: &mut DescriptorEncoder<'_>,
-        name: &str,
-        help: &str,
-        value: u64,
-    ) -> fmt::Result {
-        let gauge = ConstGauge::new(number(value));
-        let metric = encoder.encode_descriptor(name, help, None, gauge.metric_type())?;
-        gauge.encode(metric)
-    }
-
     fn rows(core: &Core) -> Vec<Row> {
         let state = core.controller();
         let mut rows = Vec::new();
@@ -97,22 +91,19 @@ impl NodeCollector {
     }
 
     fn features(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
-        let versions = core.controller();
-        let kind = ConstGauge::new(0i64).metric_type();
+        let state = core.controller();
         let help = "1 where the feature is active in the cluster";
-        let mut metric = encoder.encode_descriptor("feature_active", help, None, kind)?;
-        for feature in FEATURES {
-            let on = i64::from(versions.versions.is_on(feature.name));
-            let labels = [("feature", feature.name)];
-            ConstGauge::new(on).encode(metric.encode_family(&labels)?)?;
-        }
-        Ok(())
+        let series = FEATURES.iter().map(|feature| {
+            let on = state.versions.is_on(feature.name);
+            ([("feature", feature.name)], i64::from(on))
+        });
+        gauges(encoder, "feature_active", help, series)
     }
 
     fn partitions(&self, encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
         let rows = Self::rows(core);
         type Read = fn(&Row) -> u64;
-        let gauges: [(&str, &str, Read); 7] = [
+        let metrics: [(&str, &str, Read); 7] = [
             (
                 "partition_start_offset",
                 "Log start offset of this node's replica",
@@ -147,21 +138,16 @@ impl NodeCollector {
                 |r| u64::from(r.leads),
             ),
         ];
-        for (name, help, read) in gauges {
-            let kind = ConstGauge::new(0i64).metric_type();
-            let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
-            for row in &rows {
-                let gauge = ConstGauge::new(number(read(row)));
-                gauge.encode(metric.encode_family(&row.labels)?)?;
-            }
+        for (name, help, read) in metrics {
+            let series = rows.iter().map(|row| (&row.labels[..], number(read(row))));
+            gauges(encoder, name, help, series)?;
         }
         let name = "partition_producers_evicted";
         let help = "Producers that this node's replica evicted before they expired, at limits.max_producers";
-        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for row in &rows {
-            ConstCounter::new(row.producers_evicted).encode(metric.encode_family(&row.labels)?)?;
-        }
-        Ok(())
+        let series = rows
+            .iter()
+            .map(|row| (&row.labels[..], row.producers_evicted));
+        counters(encoder, name, help, series)
     }
 }
 
@@ -169,15 +155,15 @@ impl Collector for NodeCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         if let Some(bytes) = process::resident_bytes() {
             let help = "Resident memory of the process, bytes";
-            Self::gauge(&mut encoder, "process_resident_bytes", help, bytes)?;
+            gauge(&mut encoder, "process_resident_bytes", help, bytes)?;
         }
         if let Some(open) = process::open_files() {
             let help = "Open file descriptors of the process";
-            Self::gauge(&mut encoder, "process_open_files", help, open)?;
+            gauge(&mut encoder, "process_open_files", help, open)?;
         }
         if let Some(most) = process::max_open_files() {
             let help = "File descriptors that the process may open";
-            Self::gauge(&mut encoder, "process_max_open_files", help, most)?;
+            gauge(&mut encoder, "process_max_open_files", help, most)?;
         }
         let Some(core) = self.core.upgrade() else {
             return Ok(());
@@ -265,12 +251,10 @@ impl Collector for NodeCollector {
             ),
         ];
         for (name, help, value) in gauges {
-            Self::gauge(&mut encoder, name, help, value)?;
+            gauge(&mut encoder, name, help, value)?;
         }
         for (name, help, value) in (self.counts)() {
-            let counter = ConstCounter::new(value);
-            let metric = encoder.encode_descriptor(name, help, None, counter.metric_type())?;
-            counter.encode(metric)?;
+            single(&mut encoder, name, help, &ConstCounter::new(value))?;
         }
         Self::features(&mut encoder, &core)?;
         replication::encode(&mut encoder, &core)?;

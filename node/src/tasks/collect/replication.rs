@@ -1,12 +1,15 @@
 //! Replication health, and traffic by topic.
 
-use super::{NodeCollector, number};
-use crate::{core::Core, metrics::traffic::TopicTraffic};
-use imprint_proto::ids::GroupId;
-use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeMetric},
-    metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
+use super::{gauge, number};
+use crate::{
+    core::Core,
+    metrics::{
+        scrape::{counters, gauges, single},
+        traffic::TopicTraffic,
+    },
 };
+use imprint_proto::ids::GroupId;
+use prometheus_client::{encoding::DescriptorEncoder, metrics::counter::ConstCounter};
 use std::fmt;
 
 pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
@@ -15,7 +18,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         let group = GroupId(partition.partition_id);
         tracker.led(group, core.node.replica(group)?.as_ref())
     });
-    let gauges = [
+    let values = [
         (
             "partitions_leaderless",
             "Partitions without a majority of live nodes, or whose replica on this node knows no live leader",
@@ -37,12 +40,12 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
             u64::from(state.is_drained(core.node_id())),
         ),
     ];
-    for (name, help, value) in gauges {
-        NodeCollector::gauge(encoder, name, help, value)?;
+    for (name, help, value) in values {
+        gauge(encoder, name, help, value)?;
     }
     let help = "Elections in the Raft groups of this node's replicas, including leader transfers";
-    let metric = encoder.encode_descriptor("elections", help, None, MetricType::Counter)?;
-    ConstCounter::new(tracker.elections()).encode(metric)?;
+    let elections = ConstCounter::new(tracker.elections());
+    single(encoder, "elections", help, &elections)?;
     follower_lag(encoder, core)?;
     traffic(encoder, core)
 }
@@ -50,8 +53,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
 fn follower_lag(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     let help =
         "Committed Raft entries (batches) that a follower has not acknowledged to this leader";
-    let mut metric =
-        encoder.encode_descriptor("follower_lag_entries", help, None, MetricType::Gauge)?;
+    let mut series = Vec::new();
     for topic in core.controller().topics.values() {
         for (index, partition) in topic.partitions.iter().enumerate() {
             let replica = core.node.replica(GroupId(partition.partition_id));
@@ -65,16 +67,16 @@ fn follower_lag(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result
                     ("follower", node.to_string()),
                 ];
                 let lag = number(progress.committed.saturating_sub(*matched));
-                ConstGauge::new(lag).encode(metric.encode_family(&labels)?)?;
+                series.push((labels, lag));
             }
         }
     }
-    Ok(())
+    gauges(encoder, "follower_lag_entries", help, series)
 }
 
 fn traffic(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
     type Read = fn(TopicTraffic) -> u64;
-    let counters: [(&str, &str, Read); 2] = [
+    let metrics: [(&str, &str, Read); 2] = [
         (
             "topic_in_bytes",
             "Bytes appended to a topic by this node as leader",
@@ -87,13 +89,13 @@ fn traffic(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result {
         ),
     ];
     let state = core.controller();
-    for (name, help, read) in counters {
-        let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-        for topic in state.topics.values().filter(|topic| !topic.is_internal()) {
+    for (name, help, read) in metrics {
+        let topics = state.topics.values().filter(|topic| !topic.is_internal());
+        let series = topics.map(|topic| {
             let bytes = read(core.metrics().traffic.of(topic.topic_id));
-            ConstCounter::new(bytes)
-                .encode(metric.encode_family(&[("topic", topic.name.as_str())])?)?;
-        }
+            ([("topic", topic.name.as_str())], bytes)
+        });
+        counters(encoder, name, help, series)?;
     }
     Ok(())
 }

@@ -1,8 +1,9 @@
 //! Evicted transactional ids, and unfinished transactions, which only their coordinator exports.
 
+use crate::metrics::scrape::single;
 use crate::{controller::TRANSACTIONS_TOPIC, core::Core, transactions::TransactionsState};
 use prometheus_client::{
-    encoding::{DescriptorEncoder, EncodeMetric},
+    encoding::DescriptorEncoder,
     metrics::{counter::ConstCounter, gauge::ConstGauge},
 };
 use std::{fmt, time::Duration};
@@ -15,21 +16,11 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         .sum();
     let evicted = ConstCounter::new(evicted);
     let help = "Single-use transactional ids that this node's replicas evicted before they expired";
-    evicted.encode(encoder.encode_descriptor(
-        "transactional_ids_evicted",
-        help,
-        None,
-        evicted.metric_type(),
-    )?)?;
+    single(encoder, "transactional_ids_evicted", help, &evicted)?;
     let ages = core.transactions.open_ages();
     let help = "Transactions that this node coordinates and that are open or await their markers";
-    super::NodeCollector::gauge(encoder, "transactions_open", help, ages.len() as u64)?;
+    super::gauge(encoder, "transactions_open", help, ages.len() as u64)?;
     let oldest = ConstGauge::new(ages.iter().max().map_or(0.0, Duration::as_secs_f64));
     let help = "Age of the oldest such transaction; 0 if there is none";
-    oldest.encode(encoder.encode_descriptor(
-        "transaction_oldest_open_seconds",
-        help,
-        None,
-        oldest.metric_type(),
-    )?)
+    single(encoder, "transaction_oldest_open_seconds", help, &oldest)
 }

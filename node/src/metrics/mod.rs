@@ -23,7 +23,7 @@ use prometheus_client::{
     collector::Collector,
     encoding::{EncodeLabelSet, prometheus_text},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram, info::Info},
-    registry::Registry,
+    registry::{Metric, Registry},
 };
 use std::{sync::Arc, time::Duration};
 
@@ -98,6 +98,20 @@ fn latency_buckets() -> Histogram {
     Histogram::new(latency::bounds())
 }
 
+/// Registers metrics and returns their handles.
+struct Registrar(Registry);
+
+impl Registrar {
+    fn add<M: Metric + Clone + Default>(&mut self, name: &str, help: &str) -> M {
+        self.add_with(name, help, M::default())
+    }
+
+    fn add_with<M: Metric + Clone>(&mut self, name: &str, help: &str, metric: M) -> M {
+        self.0.register(name, help, metric.clone());
+        metric
+    }
+}
+
 /// The counters of one node.
 pub struct Metrics {
     registry: RwLock<Registry>,
@@ -127,156 +141,71 @@ pub struct Metrics {
 
 impl Metrics {
     pub fn new(version: &str) -> Arc<Self> {
-        let metrics = Self {
-            registry: RwLock::new(Registry::with_prefix("imprint")),
-            appends: Counter::default(),
-            append_bytes: Counter::default(),
-            append_messages: Counter::default(),
-            repeated_batches: Counter::default(),
-            refused_producers: Family::default(),
-            polls: Counter::default(),
-            poll_bytes: Counter::default(),
-            latencies: Family::new_with_constructor(latency_buckets),
-            forwarded: Family::default(),
-            refused: Family::default(),
-            trims: Family::default(),
-            trimmed_segments: Family::default(),
-            trimmed_bytes: Family::default(),
-            calls_in_flight: Gauge::default(),
-            streams: Family::default(),
-            slow_readers: Counter::default(),
-            connections: Gauge::default(),
-            commits: Latency::default(),
-            syncs: Latency::default(),
-            slow_disk: Counter::default(),
-            errors: Family::default(),
-            traffic: traffic::Traffic::default(),
-        };
-        metrics.register(version);
-        Arc::new(metrics)
-    }
-
-    fn register(&self, version: &str) {
-        let mut registry = self.registry.write();
+        let mut registry = Registrar(Registry::with_prefix("imprint"));
         let build = Info::new(vec![("version", version.to_string())]);
-        registry.register("build", "Version of the binary", build);
-        let counters = [
-            (
-                "appends",
-                "Batches appended by this node as leader",
-                &self.appends,
-            ),
-            (
-                "append_bytes",
-                "Bytes appended by this node as leader",
-                &self.append_bytes,
-            ),
-            (
+        registry.0.register("build", "Version of the binary", build);
+        let metrics = Self {
+            appends: registry.add("appends", "Batches appended by this node as leader"),
+            append_bytes: registry.add("append_bytes", "Bytes appended by this node as leader"),
+            append_messages: registry.add(
                 "append_messages",
                 "Messages appended by this node as leader",
-                &self.append_messages,
             ),
-            (
+            repeated_batches: registry.add(
                 "repeated_batches",
                 "Duplicate batches of idempotent producers, acknowledged without being appended again",
-                &self.repeated_batches,
             ),
-            (
-                "polls",
-                "Polls served by a replica on this node",
-                &self.polls,
+            polls: registry.add("polls", "Polls served by a replica on this node"),
+            poll_bytes: registry.add("poll_bytes", "Bytes of batches in poll responses"),
+            latencies: registry.add_with(
+                "call_duration_seconds",
+                "Latency of gRPC requests, by method and code",
+                Latencies::new_with_constructor(latency_buckets),
             ),
-            (
-                "poll_bytes",
-                "Bytes of batches in poll responses",
-                &self.poll_bytes,
+            forwarded: registry.add(
+                "forwarded_calls",
+                "Requests forwarded to another node, by operation",
             ),
-        ];
-        for (name, help, counter) in counters {
-            registry.register(name, help, counter.clone());
-        }
-        registry.register(
-            "call_duration_seconds",
-            "Latency of gRPC requests, by method and code",
-            self.latencies.clone(),
-        );
-        registry.register(
-            "forwarded_calls",
-            "Requests forwarded to another node, by operation",
-            self.forwarded.clone(),
-        );
-        registry.register(
-            "refused",
-            "Connections and requests rejected before processing, by reason",
-            self.refused.clone(),
-        );
-        registry.register(
-            "refused_producer_batches",
-            "Batches rejected for their producer's sequence or epoch, by reason",
-            self.refused_producers.clone(),
-        );
-        registry.register(
-            "errors",
-            "Requests and streams that failed, by reason",
-            self.errors.clone(),
-        );
-        let trims = [
-            (
+            refused: registry.add(
+                "refused",
+                "Connections and requests rejected before processing, by reason",
+            ),
+            refused_producers: registry.add(
+                "refused_producer_batches",
+                "Batches rejected for their producer's sequence or epoch, by reason",
+            ),
+            errors: registry.add("errors", "Requests and streams that failed, by reason"),
+            trims: registry.add(
                 "trims",
                 "Times this node as leader advanced a log start offset, by cause",
-                &self.trims,
             ),
-            (
+            trimmed_segments: registry.add(
                 "trimmed_segments",
                 "Segments deleted by trims, per replica",
-                &self.trimmed_segments,
             ),
-            (
-                "trimmed_bytes",
-                "Bytes deleted by trims, per replica",
-                &self.trimmed_bytes,
+            trimmed_bytes: registry.add("trimmed_bytes", "Bytes deleted by trims, per replica"),
+            calls_in_flight: registry.add("calls_in_flight", "gRPC requests in flight"),
+            streams: registry.add("streams", "Open streams of the log service, by kind"),
+            slow_readers: registry.add(
+                "slow_readers",
+                "Streams closed because the client stopped reading",
             ),
-        ];
-        for (name, help, family) in trims {
-            registry.register(name, help, family.clone());
-        }
-        registry.register(
-            "calls_in_flight",
-            "gRPC requests in flight",
-            self.calls_in_flight.clone(),
-        );
-        registry.register(
-            "streams",
-            "Open streams of the log service, by kind",
-            self.streams.clone(),
-        );
-        registry.register(
-            "slow_readers",
-            "Streams closed because the client stopped reading",
-            self.slow_readers.clone(),
-        );
-        registry.register(
-            "commit_seconds",
-            "Latency of produced batches on their leader, from proposal to commit, in all protocols",
-            self.commits.clone(),
-        );
-        registry.register(
-            "sync_seconds",
-            "Latency of file and directory syncs",
-            self.syncs.clone(),
-        );
-        registry.register(
-            "slow_disk_episodes",
-            "Leadership transfers caused by a slow write or sync",
-            self.slow_disk.clone(),
-        );
-        registry.register(
-            "client_connections",
-            "Open client connections",
-            self.connections.clone(),
-        );
-        registry.register_collector(Box::new(envelopes::RefusedEnvelopes));
-        registry.register_collector(Box::new(lost_lines::LostLines));
+            commits: registry.add(
+                "commit_seconds",
+                "Latency of produced batches on their leader, from proposal to commit, in all protocols",
+            ),
+            syncs: registry.add("sync_seconds", "Latency of file and directory syncs"),
+            slow_disk: registry.add(
+                "slow_disk_episodes",
+                "Leadership transfers caused by a slow write or sync",
+            ),
+            connections: registry.add("client_connections", "Open client connections"),
+            traffic: traffic::Traffic::default(),
+            registry: RwLock::new(registry.0),
+        };
+        metrics.add_collector(Box::new(envelopes::RefusedEnvelopes));
+        metrics.add_collector(Box::new(lost_lines::LostLines));
+        Arc::new(metrics)
     }
 
     /// Adds gauges that are read when the page is asked for.

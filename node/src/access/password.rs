@@ -1,7 +1,7 @@
 //! Passwords, stored as the salted verifiers of SCRAM (RFC 5802). The same record verifies a password that is sent as it is.
 
 use super::token::Token;
-use crate::failure::{Failure, Reason};
+use crate::failure::Failure;
 use bytes::Bytes;
 use imprint_proto::envelope;
 use ring::{digest, hmac, pbkdf2};
@@ -24,7 +24,7 @@ pub(crate) fn check(password: &str) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    Err(Failure::field(Reason::InvalidArgument, "password", problem))
+    Err(Failure::invalid("password", problem))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

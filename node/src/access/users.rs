@@ -1,7 +1,7 @@
 //! The replicated records of users and tokens.
 
 use super::{password::PasswordRecord, rights::AclRecord};
-use crate::failure::{Failure, Reason, Subreason};
+use crate::failure::{Failure, Subreason};
 use bytes::Bytes;
 use imprint_proto::{envelope, v1};
 use std::collections::{BTreeMap, BTreeSet};
@@ -100,5 +100,5 @@ pub(crate) fn check_name(field: &str, name: &str) -> Result<(), Failure> {
         }
         bytes => format!("{bytes} bytes, a user name has 1 to {MAX_NAME_BYTES}"),
     };
-    Err(Failure::field(Reason::InvalidArgument, field, problem))
+    Err(Failure::invalid(field, problem))
 }

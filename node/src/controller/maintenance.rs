@@ -163,7 +163,7 @@ impl Mutation for AddPartitions {
     const FEATURE: &'static str = PLACEMENT;
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
-        let invalid = |problem: &str| Failure::field(Reason::InvalidArgument, "total", problem);
+        let invalid = |problem: &str| Failure::invalid("total", problem);
         settings::check_partitions(self.total).map_err(|refusal| invalid(&refusal.problem))?;
         let mut topic = match state.topics.get(&self.topic) {
             Some(topic) if topic.topic_id == self.topic_id => topic.as_ref().clone(),

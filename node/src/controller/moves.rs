@@ -9,7 +9,7 @@ use super::{
     state::take,
 };
 use crate::{
-    failure::{Failure, Reason, Subreason},
+    failure::{Failure, Subreason},
     version::MEMBERSHIP,
 };
 use bytes::Bytes;
@@ -118,8 +118,7 @@ impl ControllerState {
     }
 
     fn check_target(&self, nodes: &[u64]) -> Result<(), Failure> {
-        let invalid =
-            |problem: String| Err(Failure::field(Reason::InvalidArgument, "nodes", problem));
+        let invalid = |problem: String| Err(Failure::invalid("nodes", problem));
         if nodes.is_empty() {
             return invalid("at least one is needed".to_owned());
         }

@@ -60,6 +60,11 @@ impl Failure {
         failure
     }
 
+    /// An invalid value of one field of the request.
+    pub(crate) fn invalid(field: &str, problem: impl Into<String>) -> Self {
+        Self::field(Reason::InvalidArgument, field, problem)
+    }
+
     pub fn with_leader(mut self, leader: Option<NodeId>) -> Self {
         self.leader = leader;
         self

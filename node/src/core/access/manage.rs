@@ -21,7 +21,7 @@ use crate::{
             query::{decode_state, replica_query},
         },
     },
-    failure::{Failure, Reason, Subreason},
+    failure::{Failure, Subreason},
     forward::internal::Op,
     request_context::CallContext,
 };
@@ -82,7 +82,10 @@ impl UserAdmin {
     ) -> Result<v1::UpdateUserResponse, Failure> {
         check_name("name", &request.name)?;
         if request.remove_password && request.password.is_some() {
-            return Err(invalid("remove_password", "conflicts with password"));
+            return Err(Failure::invalid(
+                "remove_password",
+                "conflicts with password",
+            ));
         }
         let put = PutUser {
             password: self.hash(&request.name, request.password).await?,
@@ -158,7 +161,7 @@ impl UserAdmin {
                 "{} bytes, the limit is {MAX_LABEL_BYTES}",
                 request.label.len()
             );
-            return Err(invalid("label", &problem));
+            return Err(Failure::invalid("label", problem));
         }
         let token = Token::generate(self.entropy.as_ref());
         let now_us = self.node.access.clock.now_micros();
@@ -190,7 +193,10 @@ impl UserAdmin {
         let id = request.id;
         // Not repeated in the error: it may be the whole token.
         if !token::is_id(&id) {
-            return Err(invalid("id", "must be the 16 hex digits after `imp_`"));
+            return Err(Failure::invalid(
+                "id",
+                "must be the 16 hex digits after `imp_`",
+            ));
         }
         if !self.current(context).await?.tokens.contains_key(&id) {
             return Err(Subreason::TokenNotFound.failure(format!("there is no token {id}")));
@@ -257,7 +263,7 @@ impl UserAdmin {
         let access = &self.node.access;
         if access.password_from_file(user).is_some() {
             let problem = format!("that of {user:?} is set by auth.admin_password_file");
-            return Err(invalid("password", &problem));
+            return Err(Failure::invalid("password", problem));
         }
         let mut salt = [0; 32];
         self.entropy.fill(&mut salt);
@@ -312,15 +318,11 @@ fn records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
             "{} in one call, the limit is {MAX_ACLS_PER_USER}",
             acls.len()
         );
-        return Err(invalid("acls", &problem));
+        return Err(Failure::invalid("acls", problem));
     }
     let record = |acl: &v1::Acl| {
         check_name("user", &acl.user)?;
         Ok((acl.user.clone(), AclRecord::try_from(acl)?))
     };
     acls.iter().map(record).collect()
-}
-
-fn invalid(field: &str, problem: &str) -> Failure {
-    Failure::field(Reason::InvalidArgument, field, problem)
 }

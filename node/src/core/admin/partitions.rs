@@ -30,7 +30,7 @@ impl Admin {
                 "{total} is not more than the {previous_total} partition(s) that topic {:?} has; partitions cannot be removed",
                 before.name
             );
-            return Err(Failure::field(Reason::InvalidArgument, "total", problem));
+            return Err(Failure::invalid("total", problem));
         }
         let add = AddPartitions {
             topic: request.topic,

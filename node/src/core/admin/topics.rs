@@ -8,7 +8,7 @@ use crate::{
         control::refusal,
         routing::lookup::{all_partitions, check_not_internal},
     },
-    failure::{Failure, Reason},
+    failure::Failure,
     request_context::CallContext,
 };
 use imprint_proto::{limits::BatchLimits, v1};
@@ -268,7 +268,7 @@ impl Admin {
 }
 
 fn invalid(refusal: settings::Refusal) -> Failure {
-    Failure::field(Reason::InvalidArgument, &refusal.field, refusal.problem)
+    Failure::invalid(&refusal.field, refusal.problem)
 }
 
 pub(super) fn to_wire(topic: &TopicRecord) -> v1::Topic {

@@ -198,7 +198,7 @@ fn check_given(before: Option<&v1::Position>) -> Result<(), Failure> {
         return Ok(());
     }
     let problem = "is required";
-    Err(Failure::field(Reason::InvalidArgument, "before", problem))
+    Err(Failure::invalid("before", problem))
 }
 
 fn decode_response(bytes: Bytes) -> Result<v1::TrimPartitionResponse, Failure> {

@@ -28,7 +28,7 @@ impl Control {
         self.node.check_formed()?;
         if request.node_id == 0 {
             let problem = "must be the id of a node, 1 or more";
-            return Err(Failure::field(Reason::InvalidArgument, "node_id", problem));
+            return Err(Failure::invalid("node_id", problem));
         }
         let node = NodeId(request.node_id);
         self.router.catch_up_with_controller(context).await?;

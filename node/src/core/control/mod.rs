@@ -186,7 +186,7 @@ pub(super) fn refusal(answer: Answer) -> Failure {
         Verdict::FeatureInactive => Reason::FeatureInactive,
         Verdict::Stale => Reason::Stale,
         Verdict::Invalid => {
-            return Failure::field(Reason::InvalidArgument, &answer.field, answer.reason);
+            return Failure::invalid(&answer.field, answer.reason);
         }
         Verdict::NotEnoughNodes => Reason::NotEnoughNodes,
         Verdict::Unknown => Reason::Unsupported,

@@ -1,10 +1,6 @@
 //! Validates consumer group requests. Later stages rely on these checks.
 
-use crate::{
-    consumer_groups::classic::ClassicJoin,
-    controller::settings,
-    failure::{Failure, Reason},
-};
+use crate::{consumer_groups::classic::ClassicJoin, controller::settings, failure::Failure};
 use imprint_proto::v1;
 use std::collections::BTreeSet;
 
@@ -21,10 +17,6 @@ const SESSION_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
 /// Where the member says nothing.
 const DEFAULT_SESSION_MS: u32 = 10_000;
 
-fn invalid(field: &str, problem: impl Into<String>) -> Failure {
-    Failure::field(Reason::InvalidArgument, field, problem)
-}
-
 fn within(
     field: &str,
     length: usize,
@@ -34,7 +26,7 @@ fn within(
         return Ok(());
     }
     let (least, most) = allowed.into_inner();
-    Err(invalid(
+    Err(Failure::invalid(
         field,
         format!("{length} bytes long; allowed: {least} to {most}"),
     ))
@@ -44,7 +36,7 @@ fn count(field: &str, count: usize, least: usize, most: usize) -> Result<(), Fai
     if (least..=most).contains(&count) {
         return Ok(());
     }
-    Err(invalid(
+    Err(Failure::invalid(
         field,
         format!("{count} entries; allowed: {least} to {most}"),
     ))
@@ -70,7 +62,7 @@ pub(super) fn classic_join(join: &ClassicJoin) -> Result<(), Failure> {
 pub(super) fn group(name: &str) -> Result<(), Failure> {
     settings::check_name(name).map_err(|refusal| {
         let problem = refusal.problem.replace("topic name", "group name");
-        invalid("group", problem)
+        Failure::invalid("group", problem)
     })
 }
 
@@ -92,7 +84,7 @@ fn session(session: u32) -> Result<(), Failure> {
         let (least, most) = SESSION_MS.into_inner();
         let problem =
             format!("{session} is out of range; allowed: {least} to {most}, or 0 for the default");
-        return Err(invalid("session_timeout_ms", problem));
+        return Err(Failure::invalid("session_timeout_ms", problem));
     }
     Ok(())
 }
@@ -116,7 +108,7 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
     if request.member_id.is_empty() && request.generation != 0 {
         let problem =
             "is required with a generation; omit both to commit from outside the consumer group";
-        return Err(invalid("member_id", problem));
+        return Err(Failure::invalid("member_id", problem));
     }
     count("offsets", request.offsets.len(), 1, MAX_PARTITIONS)?;
     let mut seen = BTreeSet::new();
@@ -126,7 +118,7 @@ pub(super) fn commit(request: &v1::CommitOffsetsRequest) -> Result<(), Failure> 
         if !seen.insert((&offset.topic, offset.partition)) {
             let field = format!("offsets[{at}]");
             let problem = format!("{}/{} is listed twice", offset.topic, offset.partition);
-            return Err(invalid(&field, problem));
+            return Err(Failure::invalid(&field, problem));
         }
     }
     Ok(())
@@ -154,10 +146,10 @@ pub(super) fn seek(request: &v1::SeekGroupRequest) -> Result<(), Failure> {
     count("partitions", request.partitions.len(), 0, MAX_PARTITIONS)?;
     if request.partitions.is_empty() && request.topic.is_empty() {
         let problem = "is required when no partitions are listed";
-        return Err(invalid("topic", problem));
+        return Err(Failure::invalid("topic", problem));
     }
     if request.to.is_none_or(|to| to.at.is_none()) {
-        return Err(invalid("to", "is required"));
+        return Err(Failure::invalid("to", "is required"));
     }
     Ok(())
 }

@@ -43,10 +43,6 @@ pub(crate) struct Membership {
     pub(crate) led: Mutex<Vec<v1::ReplicaMove>>,
 }
 
-fn invalid(field: &str, problem: impl Into<String>) -> Failure {
-    Failure::field(Reason::InvalidArgument, field, problem)
-}
-
 /// The state after `mutation`.
 fn preview(
     state: &ControllerState,
@@ -59,18 +55,21 @@ fn preview(
 
 fn peer_address(text: &str) -> Result<String, Failure> {
     if text.len() > MAX_ADDRESS_BYTES {
-        return Err(invalid(
+        return Err(Failure::invalid(
             "peer_address",
             format!("{} bytes, the limit is {MAX_ADDRESS_BYTES}", text.len()),
         ));
     }
     match text.parse::<HostPort>() {
         Ok(address) if !address.is_wildcard() && address.port != 0 => Ok(address.to_string()),
-        Ok(_) => Err(invalid(
+        Ok(_) => Err(Failure::invalid(
             "peer_address",
             format!("{text:?} cannot be connected to"),
         )),
-        Err(error) => Err(invalid("peer_address", format!("{text:?} is {error}"))),
+        Err(error) => Err(Failure::invalid(
+            "peer_address",
+            format!("{text:?} is {error}"),
+        )),
     }
 }
 
@@ -140,7 +139,7 @@ impl Membership {
         context: &CallContext,
     ) -> Result<v1::AddMemberResponse, Failure> {
         if request.node_id == 0 {
-            return Err(invalid("node_id", "must be 1 or more"));
+            return Err(Failure::invalid("node_id", "must be 1 or more"));
         }
         let add = AddMember {
             node_id: request.node_id,
@@ -214,10 +213,10 @@ impl Membership {
                 let problem = format!(
                     "{given} given, and {topic}/{partition} has {has} replica(s); `imprint topic set-replication` changes that"
                 );
-                return Err(invalid("nodes", problem));
+                return Err(Failure::invalid("nodes", problem));
             }
             if targets.insert(found.group().0, nodes).is_some() {
-                return Err(invalid(
+                return Err(Failure::invalid(
                     "moves",
                     format!("{topic}/{partition} is named twice"),
                 ));
@@ -277,7 +276,7 @@ impl Membership {
             change.stay.clone_from(&state.sections.roster.leaving);
             change.targets = self.planner(&state).reversal(&|_| true);
         } else {
-            return Err(invalid("topic", "is required with partitions"));
+            return Err(Failure::invalid("topic", "is required with partitions"));
         }
         let planned = status::planned(&preview(&state, &change)?, &change.targets);
         if !request.dry_run {
@@ -296,7 +295,7 @@ impl Membership {
             let problem = format!(
                 "{bytes_per_second} is below the minimum of {MIN_THROTTLE}; 0 means no limit"
             );
-            return Err(invalid("bytes_per_second", problem));
+            return Err(Failure::invalid("bytes_per_second", problem));
         }
         self.control
             .mutate(SetThrottle { bytes_per_second }, context)

@@ -88,11 +88,7 @@ impl Planner<'_> {
                 "{size} is below the minimum of {least} for topic {:?}",
                 topic.name
             );
-            return Err(Failure::field(
-                Reason::InvalidArgument,
-                "replication",
-                problem,
-            ));
+            return Err(Failure::invalid("replication", problem));
         }
         let (mut placer, mut targets) = (self.placer(), Targets::new());
         for partition in &topic.partitions {

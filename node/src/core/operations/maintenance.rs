@@ -7,7 +7,7 @@ use super::{Operations, survey::Survey};
 use crate::{
     controller::{maintenance::SetDrained, placement::nodes_of},
     core::CONTROLLER,
-    failure::{Failure, Reason, Subreason},
+    failure::{Failure, Subreason},
     request_context::CallContext,
     tls::unusable_files,
     version::PLACEMENT,
@@ -28,11 +28,7 @@ impl Operations {
         context: &CallContext,
     ) -> Result<v1::CanStopResponse, Failure> {
         if request.node_ids.is_empty() {
-            return Err(Failure::field(
-                Reason::InvalidArgument,
-                "node_ids",
-                "at least one node is needed",
-            ));
+            return Err(Failure::invalid("node_ids", "at least one node is needed"));
         }
         self.check_members(&request.node_ids, context).await?;
         let nodes = BTreeSet::from_iter(request.node_ids);

@@ -3,7 +3,7 @@
 use super::leader::read_failure;
 use crate::{
     backend::{LogOffsets, Replica},
-    failure::{Failure, Reason},
+    failure::Failure,
 };
 use imprint_proto::v1::{self, position::At};
 
@@ -33,11 +33,7 @@ pub(crate) async fn resolve(
     match position.and_then(|position| position.at) {
         None => Ok(start),
         Some(At::First(true)) => Ok(start),
-        Some(At::First(false)) => Err(Failure::field(
-            Reason::InvalidArgument,
-            "position.first",
-            "can only be true",
-        )),
+        Some(At::First(false)) => Err(Failure::invalid("position.first", "can only be true")),
         Some(At::Offset(offset)) => Ok(offset),
         Some(At::Last(count)) => Ok(commit.saturating_sub(count).max(start)),
         Some(At::TimestampUs(time)) => {

@@ -33,8 +33,7 @@ const MARKER_WAIT: Duration = Duration::from_secs(1);
 pub(crate) fn check_id(id: &str) -> Result<(), Failure> {
     match id.len() {
         1..=MAX_ID_BYTES => Ok(()),
-        bytes => Err(Failure::field(
-            Reason::InvalidArgument,
+        bytes => Err(Failure::invalid(
             "transactional_id",
             format!("{bytes} bytes long; allowed: 1 to {MAX_ID_BYTES}"),
         )),
@@ -50,8 +49,7 @@ impl Transactions {
         let max_ms = self.max_timeout.as_millis();
         match u32::try_from(timeout_ms) {
             Ok(valid) if (1..=max_ms).contains(&u128::from(valid)) => Ok(valid),
-            _ => Err(Failure::field(
-                Reason::InvalidArgument,
+            _ => Err(Failure::invalid(
                 "timeout_ms",
                 format!(
                     "{timeout_ms} is out of range; allowed: 1 to {max_ms} (transactions.max_timeout)"

@@ -5,7 +5,7 @@ use crate::{
     access::{Resource, Right},
     consumer_groups::pending::AnyCommit,
     core::Core,
-    failure::{Failure, Reason},
+    failure::Failure,
     request_context::CallContext,
     transactions::{AbortOpen, Action, End, Init, ProducerEpoch},
 };
@@ -15,14 +15,10 @@ const DEFAULT_TIMEOUT_MS: u32 = 60_000;
 const PAGE_SIZE: u32 = 1000;
 const MAX_PARTITIONS: usize = 10_000;
 
-fn invalid(field: &str, problem: impl Into<String>) -> Failure {
-    Failure::field(Reason::InvalidArgument, field, problem)
-}
-
 fn transactional_producer(
     given: Option<v1::TransactionalIdentity>,
 ) -> Result<(String, ProducerEpoch), Failure> {
-    let given = given.ok_or_else(|| invalid("producer", "is required"))?;
+    let given = given.ok_or_else(|| Failure::invalid("producer", "is required"))?;
     match u16::try_from(given.epoch) {
         Ok(epoch @ 0..=MAX_PRODUCER_EPOCH) => Ok((
             given.transactional_id,
@@ -31,7 +27,7 @@ fn transactional_producer(
                 epoch,
             },
         )),
-        _ => Err(invalid(
+        _ => Err(Failure::invalid(
             "producer.epoch",
             format!(
                 "{} is out of range; allowed: 0 to {MAX_PRODUCER_EPOCH}",
@@ -86,7 +82,7 @@ impl Core {
         let (id, producer) = transactional_producer(request.producer)?;
         let count = request.partitions.len();
         if !(1..=MAX_PARTITIONS).contains(&count) {
-            return Err(invalid(
+            return Err(Failure::invalid(
                 "partitions",
                 format!("{count} entries; allowed: 1 to {MAX_PARTITIONS}"),
             ));
@@ -108,7 +104,7 @@ impl Core {
         let (id, producer) = transactional_producer(request.producer)?;
         let offsets = request
             .offsets
-            .ok_or_else(|| invalid("offsets", "is required"))?;
+            .ok_or_else(|| Failure::invalid("offsets", "is required"))?;
         let commit = self.coordinator.whole_commit(offsets, context).await?;
         let place = self
             .coordinator

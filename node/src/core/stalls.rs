@@ -8,17 +8,13 @@
 
 use super::{
     Core,
-    routing::{
-        lookup::{Found, all_partitions},
-        query::QUESTIONS_AT_A_TIME,
-    },
+    routing::lookup::{Found, all_partitions},
     verifier::{VerifyTransaction, has_ended},
 };
 use crate::{
-    backend::Replica, controller::GROUPS_TOPIC, forward::internal::Op,
-    request_context::CallContext, transactions::ProducerEpoch,
+    backend::Replica, controller::GROUPS_TOPIC, core::routing::query::ask_each,
+    forward::internal::Op, request_context::CallContext, transactions::ProducerEpoch,
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::{batch::StampedBatch, ids::GroupId};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc, time::Duration};
 use tokio::time::Instant;
@@ -87,9 +83,8 @@ impl Core {
                 );
             }
         }
-        let checked = stream::iter(checks).buffered(QUESTIONS_AT_A_TIME);
         let mut stuck = Vec::new();
-        for (found, one) in checked.collect::<Vec<_>>().await.into_iter().flatten() {
+        for (found, one) in ask_each(checks).await.into_iter().flatten() {
             held.insert(found.group(), one);
             if one.denials >= STUCK_AFTER_ROUNDS && stuck.len() < MAX_REPORTED {
                 stuck.push(format!(
@@ -153,8 +148,7 @@ impl Core {
                 checks.push(self.check_offset(found, offset, group));
             }
         }
-        let checked = stream::iter(checks).buffered(QUESTIONS_AT_A_TIME);
-        let beyond = checked.collect::<Vec<_>>().await.into_iter().flatten();
+        let beyond = ask_each(checks).await.into_iter().flatten();
         beyond.take(MAX_REPORTED).collect()
     }
 

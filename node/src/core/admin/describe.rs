@@ -6,7 +6,7 @@ use crate::{
     core::routing::{
         leader::Effect,
         lookup::{Found, all_partitions},
-        query::{QUESTIONS_AT_A_TIME, decode_state, state_of},
+        query::{ask_each, decode_state, state_of},
     },
     failure::Failure,
     forward::{
@@ -16,7 +16,6 @@ use crate::{
     request_context::CallContext,
     retention::{NextDeletion, Retention},
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},
@@ -34,14 +33,8 @@ impl Admin {
         self.node.check_formed()?;
         let topic = self.router.find_topic(&request.topic, context).await?;
         let wanted = all_partitions(&topic);
-        let asks: Vec<_> = wanted
-            .iter()
-            .map(|found| self.describe(found, context))
-            .collect();
-        let partitions = stream::iter(asks)
-            .buffered(QUESTIONS_AT_A_TIME)
-            .collect()
-            .await;
+        let asks = wanted.iter().map(|found| self.describe(found, context));
+        let partitions = ask_each(asks).await;
         Ok(v1::DescribePartitionsResponse { partitions })
     }
 

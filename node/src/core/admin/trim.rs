@@ -11,7 +11,7 @@ use crate::{
         leader::{Effect, LeaderCall, linearize_failure, propose_failure},
         lookup::{Found, check_not_internal},
         position,
-        query::QUESTIONS_AT_A_TIME,
+        query::ask_each,
     },
     failure::{Failure, Reason},
     forward::internal::Op,
@@ -19,7 +19,6 @@ use crate::{
     request_context::CallContext,
 };
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 use imprint_proto::v1;
 use prost::Message;
 use std::{sync::Arc, time::Duration};
@@ -147,25 +146,19 @@ impl Admin {
             .router
             .chosen_partitions(&request.topic, &request.partitions, context)
             .await?;
-        let trims: Vec<_> = wanted
-            .iter()
-            .map(|found| {
-                let request = v1::TrimPartitionRequest {
-                    topic: request.topic.clone(),
-                    partition: found.index,
-                    before: request.before,
-                    dry_run: request.dry_run,
-                };
-                async move {
-                    let result = self.trim_partition(request, context).await;
-                    trimmed(found.index, result)
-                }
-            })
-            .collect();
-        let partitions = stream::iter(trims)
-            .buffered(QUESTIONS_AT_A_TIME)
-            .collect()
-            .await;
+        let trims = wanted.iter().map(|found| {
+            let request = v1::TrimPartitionRequest {
+                topic: request.topic.clone(),
+                partition: found.index,
+                before: request.before,
+                dry_run: request.dry_run,
+            };
+            async move {
+                let result = self.trim_partition(request, context).await;
+                trimmed(found.index, result)
+            }
+        });
+        let partitions = ask_each(trims).await;
         Ok(v1::TrimTopicResponse { partitions })
     }
 }

@@ -3,12 +3,11 @@
 use super::{Coordinator, leader::GroupCoordinator, members::named, no_group, offsets::at_offset};
 use crate::{
     consumer_groups::{Command, DeleteGroup, Group, Protocol, Slot},
-    core::routing::{Router, lookup::Found, query::QUESTIONS_AT_A_TIME},
+    core::routing::{Router, lookup::Found, query::ask_each},
     failure::Failure,
     forward::ops::PlaceState,
     request_context::CallContext,
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::v1::{self, position::At};
 use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
@@ -141,17 +140,13 @@ impl Coordinator {
                 member.last_heartbeat_ms = sessions.silence_ms(name, &member.member_id, now_ms);
             }
         }
-        let asks: Vec<_> = topic_ids
+        let asks = topic_ids
             .into_iter()
             .zip(std::mem::take(&mut description.partitions))
             .map(|(topic_id, partition)| {
                 self.with_lag(topic_id, partition, Leaderless::Unknown, context)
-            })
-            .collect();
-        description.partitions = stream::iter(asks)
-            .buffered(QUESTIONS_AT_A_TIME)
-            .collect()
-            .await;
+            });
+        description.partitions = ask_each(asks).await;
         Ok(description)
     }
 

@@ -12,13 +12,12 @@ use crate::{
     core::routing::{
         leader::linearize_failure,
         lookup::{Found, all_partitions, partition_in},
-        query::{QUESTIONS_AT_A_TIME, questions},
+        query::{ask_each, questions},
     },
     failure::{Failure, Reason},
     forward::{internal::Op, ops::PlaceState},
     request_context::CallContext,
 };
-use futures_util::{StreamExt, stream};
 use imprint_proto::v1::{self, position::At};
 use std::collections::BTreeMap;
 
@@ -54,11 +53,7 @@ impl Coordinator {
                     .await?;
                 Ok(found)
             });
-        let asks: Vec<_> = asks.collect();
-        let checked: Vec<Result<Found, Failure>> = stream::iter(asks)
-            .buffered(QUESTIONS_AT_A_TIME)
-            .collect()
-            .await;
+        let checked: Vec<Result<Found, Failure>> = ask_each(asks).await;
         let mut results = vec![Ok(()); checked.len()];
         let mut wanted = Vec::new();
         for (at, (found, offset)) in checked.into_iter().zip(&request.offsets).enumerate() {
@@ -241,7 +236,7 @@ impl Coordinator {
     ) -> Result<v1::SeekGroupResponse, Failure> {
         let partitions = self.to_seek(&request, context).await?;
         let position = request.to.unwrap_or_default();
-        let asks: Vec<_> = partitions
+        let asks = partitions
             .into_iter()
             .map(|(topic, partition, found)| async move {
                 let place = match found {
@@ -252,12 +247,8 @@ impl Coordinator {
                     Err(failure) => Err(failure),
                 };
                 (topic, partition, place)
-            })
-            .collect();
-        let places: Vec<_> = stream::iter(asks)
-            .buffered(QUESTIONS_AT_A_TIME)
-            .collect()
-            .await;
+            });
+        let places = ask_each(asks).await;
         let mut results = vec![Ok(()); places.len()];
         let mut answers = Vec::with_capacity(places.len());
         let mut wanted = Vec::new();

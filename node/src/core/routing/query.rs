@@ -17,6 +17,7 @@ use crate::{
     request_context::{CallContext, MAX_HOPS},
 };
 use bytes::Bytes;
+use futures_util::stream::{self, Buffered, Collect, Iter, StreamExt};
 use imprint_proto::{
     envelope,
     ids::{GroupId, NodeId},
@@ -233,6 +234,15 @@ impl Router {
         }
     }
 }
+
+/// Runs `asks`, [`QUESTIONS_AT_A_TIME`] at once, and returns their results in order.
+pub(crate) fn ask_each<F: Future>(asks: impl IntoIterator<Item = F>) -> AskEach<F> {
+    // Collected first: a future that holds the caller's closure cannot be proven `Send`.
+    let asks = stream::iter(Vec::from_iter(asks));
+    asks.buffered(QUESTIONS_AT_A_TIME).collect()
+}
+
+type AskEach<F> = Collect<Buffered<Iter<std::vec::IntoIter<F>>>, Vec<<F as Future>::Output>>;
 
 /// The body of a question about one replica.
 pub(crate) fn replica_query(group: GroupId, upto: u64, leader_only: bool) -> Bytes {

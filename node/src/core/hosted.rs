@@ -6,7 +6,7 @@ use super::{
     CONTROLLER, Core, Cursor, Located, Lookup, ReadLimits, Sink,
     produce::pipeline::Pipeline,
     routing::{
-        leader::linearize_failure,
+        leader::confirm_leader,
         lookup::{Found, partition_in},
     },
 };
@@ -36,10 +36,7 @@ pub(crate) struct Hosted {
 impl Hosted {
     /// After this, the replica's commit point covers every acknowledged write.
     pub async fn confirm_leadership(&self, context: &CallContext) -> Result<(), Failure> {
-        self.replica
-            .linearize(context.deadline)
-            .await
-            .map_err(linearize_failure)
+        confirm_leader(self.replica.as_ref(), context.deadline).await
     }
 
     /// Whether the replica is current enough to serve consumers.

@@ -193,6 +193,22 @@ impl LocalNode {
         })
     }
 
+    /// Refuses unless this node's `replica` leads its partition.
+    pub(super) fn check_leads(
+        &self,
+        replica: &dyn Replica,
+        partition_id: u64,
+    ) -> Result<(), Failure> {
+        if replica.is_leader() {
+            return Ok(());
+        }
+        let message = format!(
+            "node {} does not lead partition {partition_id}",
+            self.node_id
+        );
+        Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()))
+    }
+
     /// A group as people know it.
     pub(super) fn label(&self, group: GroupId) -> String {
         if group == CONTROLLER {

@@ -12,7 +12,7 @@ use super::{
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, linearize_failure},
+        leader::{Effect, confirm_leader},
         lookup::Found,
         query::questions,
     },
@@ -157,10 +157,7 @@ impl Verifier {
         let replica = self.node.open_replica(log)?;
         // Taken first: the shard of a replica that is removed after the check would be empty.
         let shard = self.shards.hosted.of::<TransactionsState>(log);
-        replica
-            .linearize(context.deadline)
-            .await
-            .map_err(linearize_failure)?;
+        confirm_leader(replica.as_ref(), context.deadline).await?;
         if self.node.access.is_required() && query.marker_number.is_none() {
             let id = shard.read(|state| state.id_of_producer(query.producer.id));
             let id = id.ok_or_else(|| query.refusal())?;

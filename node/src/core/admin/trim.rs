@@ -8,7 +8,7 @@ use super::Admin;
 use crate::{
     backend::{LogOffsets, Replica},
     core::routing::{
-        leader::{Effect, LeaderCall, linearize_failure, propose_failure},
+        leader::{Effect, LeaderCall, confirm_leader, propose_failure},
         lookup::{Found, check_not_internal},
         position,
         query::ask_each,
@@ -61,14 +61,7 @@ impl Admin {
         request: &v1::TrimPartitionRequest,
         context: &CallContext,
     ) -> Result<v1::TrimPartitionResponse, Failure> {
-        if !replica.is_leader() {
-            let message = format!(
-                "node {} does not lead partition {}",
-                self.node.node_id(),
-                found.group()
-            );
-            return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
-        }
+        self.node.check_leads(replica.as_ref(), found.group().0)?;
         let before = position::resolve(request.before.as_ref(), replica.as_ref()).await?;
         let log = self.log_with(replica.as_ref(), before, context).await?;
         let start = log.start.max(before);
@@ -121,8 +114,7 @@ impl Admin {
             return Ok(log);
         }
         // A leader that was just elected may not know yet what is committed.
-        let confirmed = replica.linearize(context.deadline).await;
-        confirmed.map_err(linearize_failure)?;
+        confirm_leader(replica, context.deadline).await?;
         let log = replica.offsets();
         if before <= log.commit {
             return Ok(log);

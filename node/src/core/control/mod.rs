@@ -9,7 +9,7 @@ use super::{
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, LeaderCall, linearize_failure, propose_failure},
+        leader::{Effect, LeaderCall, confirm_leader, propose_failure},
     },
 };
 use crate::{
@@ -162,8 +162,7 @@ impl Control {
     ) -> Result<Bytes, Failure> {
         if self.check_command(&command).is_err() {
             // One that was only just elected may not have applied yet what was decided before.
-            let confirmed = replica.linearize(context.deadline).await;
-            confirmed.map_err(linearize_failure)?;
+            confirm_leader(replica.as_ref(), context.deadline).await?;
             self.check_command(&command)?;
         }
         let batch = batch_for(command, self.clock.now_micros())

@@ -4,7 +4,7 @@ use super::Coordinator;
 use crate::{
     backend::Replica,
     consumer_groups::{Answer, CONFIRM_EVERY, Command, GroupsState, Refusal, Sessions},
-    core::{replicated::Leader, routing::leader::linearize_failure},
+    core::{replicated::Leader, routing::leader::confirm_leader},
     failure::{Failure, Reason},
 };
 use bytes::Bytes;
@@ -72,10 +72,7 @@ impl GroupCoordinator {
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
         let (asked, epoch) = (Instant::now(), replica.epoch());
-        replica
-            .linearize(deadline)
-            .await
-            .map_err(linearize_failure)?;
+        confirm_leader(replica.as_ref(), deadline).await?;
         if epoch != replica.epoch() {
             let message = "the leader changed during the leadership check";
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));

@@ -10,7 +10,7 @@ use crate::{
     consumer_groups::{Command, CommitOffsets, NewOffset, TopicOffsets},
     controller::ControllerState,
     core::routing::{
-        leader::linearize_failure,
+        leader::confirm_leader,
         lookup::{Found, all_partitions, partition_in},
         query::{ask_each, questions},
     },
@@ -197,8 +197,7 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<v1::FetchOffsetsResponse, Failure> {
         // Whatever was acknowledged before is in the answer, whoever acknowledged it.
-        let confirmed = coordinator.log.replica.linearize(context.deadline).await;
-        confirmed.map_err(linearize_failure)?;
+        confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
         coordinator.wait_stable(request, context).await?;
         let offsets = coordinator.shard.read(|state| {
             let group = state.group(&request.group)?;

@@ -323,6 +323,14 @@ fn producer_failure(refusal: ProducerRefusal, message: String) -> Failure {
     }
 }
 
+/// Confirms with a quorum that `replica` still leads, so that a read of it is linearizable.
+pub(crate) async fn confirm_leader(
+    replica: &dyn Replica,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    replica.linearize(deadline).await.map_err(linearize_failure)
+}
+
 pub(crate) fn linearize_failure(error: LinearizeError) -> Failure {
     let message = error.to_string();
     match error {

@@ -2,7 +2,7 @@
 
 use super::{
     Router,
-    leader::{Effect, LeaderCall, linearize_failure, read_failure},
+    leader::{Effect, LeaderCall, confirm_leader, read_failure},
     lookup::{Found, all_partitions},
     position,
 };
@@ -71,10 +71,7 @@ impl Router {
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
         if op == Op::ReadIndex {
-            replica
-                .linearize(deadline)
-                .await
-                .map_err(linearize_failure)?;
+            confirm_leader(replica.as_ref(), deadline).await?;
         }
         Ok(state_of(replica.as_ref()))
     }
@@ -135,17 +132,10 @@ impl Router {
         query: &PlaceQuery,
         context: &CallContext,
     ) -> Result<PlaceState, Failure> {
-        if !replica.is_leader() {
-            let message = format!(
-                "node {} does not lead partition {}",
-                self.node.node_id(),
-                query.partition_id
-            );
-            return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
-        }
+        self.node
+            .check_leads(replica.as_ref(), query.partition_id)?;
         if query.confirm {
-            let confirmed = replica.linearize(context.deadline).await;
-            confirmed.map_err(linearize_failure)?;
+            confirm_leader(replica.as_ref(), context.deadline).await?;
         }
         let position = v1::Position::decode(query.position.clone()).map_err(Failure::internal)?;
         Self::place_in(replica.as_ref(), position).await

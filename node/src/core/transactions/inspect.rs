@@ -7,7 +7,7 @@ use super::{
 use crate::{
     controller::TRANSACTIONS_TOPIC,
     core::routing::{
-        leader::linearize_failure,
+        leader::confirm_leader,
         lookup::{Found, all_partitions},
     },
     failure::Failure,
@@ -114,12 +114,7 @@ impl Transactions {
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         let coordinator = self.coordinator(log)?;
-        coordinator
-            .log
-            .replica
-            .linearize(context.deadline)
-            .await
-            .map_err(linearize_failure)?;
+        confirm_leader(coordinator.log.replica.as_ref(), context.deadline).await?;
         let transactions = coordinator.shard.read(|state| match query.following {
             Some(count) => {
                 let after = state

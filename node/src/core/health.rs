@@ -157,8 +157,7 @@ impl Health {
 
     /// What an operator should know of this node though the cluster works.
     pub(super) fn problems(&self) -> Vec<String> {
-        let replicas = &self.node.replicas;
-        let down = replicas.down();
+        let down = self.node.replicas.down();
         let mut problems: Vec<String> = down
             .iter()
             .map(|down| {
@@ -178,12 +177,7 @@ impl Health {
         problems.extend(awaited.map(|node| {
             format!("node {node}'s volume was retired: waiting for it to start on an empty data directory")
         }));
-        let mut open = replicas.open_groups();
-        open.push(CONTROLLER);
-        for group in open {
-            let Some(replica) = self.node.replica(group) else {
-                continue;
-            };
+        for (group, replica) in self.node.open_replicas() {
             if replica.has_stopped() {
                 problems.push(format!(
                     "{} has stopped: see the node's log",
@@ -219,16 +213,10 @@ impl Health {
 
     /// Damaged ranges of open replicas, and replicas that are closed because of damage or have stopped.
     pub(crate) fn damage_for_metrics(&self) -> (u64, u64) {
-        let replicas = &self.node.replicas;
-        let mut open = replicas.open_groups();
-        open.push(CONTROLLER);
-        let open = open
-            .into_iter()
-            .filter_map(|group| self.node.replica(group));
-        let open: Vec<_> = open.collect();
-        let ranges: usize = open.iter().map(|replica| replica.damage().len()).sum();
-        let stopped = open.iter().filter(|replica| replica.has_stopped()).count();
-        (ranges as u64, (replicas.down().len() + stopped) as u64)
+        let (open, down) = (self.node.open_replicas(), self.node.replicas.down());
+        let ranges: usize = open.iter().map(|(_, one)| one.damage().len()).sum();
+        let stopped = open.iter().filter(|(_, one)| one.has_stopped()).count();
+        (ranges as u64, (down.len() + stopped) as u64)
     }
 
     fn named(&self, group: GroupId) -> String {

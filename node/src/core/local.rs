@@ -178,6 +178,24 @@ impl LocalNode {
         self.replicas.get(group)
     }
 
+    /// This node's replica of `group`, if it leads.
+    pub(crate) fn led_replica(&self, group: GroupId) -> Option<Arc<dyn Replica>> {
+        self.replica(group).filter(|replica| replica.is_leader())
+    }
+
+    /// The open replicas of this node: those of partitions, then the controller's.
+    pub(crate) fn open_replicas(&self) -> Vec<(GroupId, Arc<dyn Replica>)> {
+        let groups = self.replicas.open_groups().into_iter().chain([CONTROLLER]);
+        let open = groups.filter_map(|group| Some((group, self.replica(group)?)));
+        open.collect()
+    }
+
+    /// The open replicas that lead, the controller's included.
+    pub(crate) fn led_replicas(&self) -> Vec<Arc<dyn Replica>> {
+        let open = self.open_replicas().into_iter().map(|(_, replica)| replica);
+        open.filter(|replica| replica.is_leader()).collect()
+    }
+
     pub(super) fn open_replica(&self, group: GroupId) -> Result<Arc<dyn Replica>, Failure> {
         self.replica(group).ok_or_else(|| {
             let node = self.node_id();

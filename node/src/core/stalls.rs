@@ -66,15 +66,10 @@ fn context() -> CallContext {
 }
 
 impl Core {
-    fn led_replica(&self, found: &Found) -> Option<Arc<dyn Replica>> {
-        let replica = self.node.replica(found.group());
-        replica.filter(|replica| replica.is_leader())
-    }
-
     async fn stuck_transactions(&self, held: &mut BTreeMap<GroupId, Held>) -> Vec<String> {
         let (before, mut checks) = (std::mem::take(held), Vec::new());
         for found in self.controller().topics.values().flat_map(all_partitions) {
-            if let Some(replica) = self.led_replica(&found) {
+            if let Some(replica) = self.node.led_replica(found.group()) {
                 let earlier = before.get(&found.group()).copied();
                 checks.extend(
                     replica
@@ -138,7 +133,7 @@ impl Core {
         let (state, mut highest) = (self.controller(), Highest::new());
         let places = state.topics.get(GROUPS_TOPIC).map(all_partitions);
         for place in places.unwrap_or_default() {
-            if self.led_replica(&place).is_some() {
+            if self.node.led_replica(place.group()).is_some() {
                 self.find_highest(place.group(), &mut highest).await;
             }
         }

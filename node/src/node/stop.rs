@@ -10,8 +10,7 @@
 //! Each step has a timeout. Unfinished work is then aborted as in a crash, which is always safe.
 
 use super::RunningNode;
-use crate::backend::Replica;
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 use tokio::time::Instant;
 
 /// Appends that were taken end within a round trip; this is patience with a slow disk.
@@ -50,14 +49,6 @@ impl RunningNode {
         drop(self.rpc);
         self.storage.close().await;
         tracing::info!("stopped");
-    }
-
-    fn led_here(&self) -> Vec<Arc<dyn Replica>> {
-        let replicas = &self.core.parts.replicas;
-        let mut groups = replicas.open_groups();
-        groups.push(crate::core::CONTROLLER);
-        let open = groups.into_iter().filter_map(|group| replicas.get(group));
-        open.filter(|replica| replica.is_leader()).collect()
     }
 
     fn decline_leadership(&self) {
@@ -103,7 +94,7 @@ impl RunningNode {
     async fn hand_over_once(&self, deadline: Instant) -> bool {
         // Replicas may have opened since.
         self.decline_leadership();
-        let led = self.led_here();
+        let led = self.core.node.led_replicas();
         let asked = futures_util::future::join_all(led.iter().map(|replica| replica.step_down()));
         let asked: Vec<bool> = match tokio::time::timeout_at(deadline, asked).await {
             Ok(asked) => asked,

@@ -143,17 +143,9 @@ impl Monitor {
         }
     }
 
-    fn led_here(&self) -> Vec<Arc<dyn Replica>> {
-        let replicas = &self.core.parts.replicas;
-        let mut groups = replicas.open_groups();
-        groups.push(CONTROLLER);
-        let open = groups.into_iter().filter_map(|group| replicas.get(group));
-        open.filter(|replica| replica.is_leader()).collect()
-    }
-
     /// Gives away what should be led elsewhere because only a minority, this node with it, is short.
     async fn hand_over_short(&self) {
-        let mut led = self.led_here();
+        let mut led = self.core.node.led_replicas();
         led.retain(|replica| {
             self.core.disks.judge_room(&replica.voter_nodes()) == Verdict::HandOver
         });
@@ -198,7 +190,7 @@ impl Monitor {
                     tracing::warn!(%path, what, pending = ?late.pending, %limit, "the disk is slow: transferring leadership");
                     self.board().set_slow(true);
                     self.core.metrics().slow_disk();
-                    self.hand_over_all(&self.led_here()).await;
+                    self.hand_over_all(&self.core.node.led_replicas()).await;
                 }
                 None if slow => {
                     slow = false;

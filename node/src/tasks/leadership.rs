@@ -86,10 +86,7 @@ async fn balance(core: &Core) {
     let mut fit = BTreeSet::new();
     loop {
         sleep(core.node.settings.duration("balance.interval")).await;
-        let leads = core
-            .node
-            .replica(CONTROLLER)
-            .is_some_and(|replica| replica.is_leader());
+        let leads = core.node.led_replica(CONTROLLER).is_some();
         let state = core.controller();
         // Without the feature, the off-switch could not be used.
         if leads && state.versions.is_on(PLACEMENT) && !state.sections.placement.leader_balance_off

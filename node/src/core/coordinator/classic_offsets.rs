@@ -86,8 +86,7 @@ impl Coordinator {
     ) -> Result<(), Failure> {
         let topic = Box::pin(self.groups_topic(context)).await?;
         for place in topic.as_ref().map(all_partitions).unwrap_or_default() {
-            let replica = self.node.replica(place.group());
-            if let Some(replica) = replica.filter(|replica| replica.is_leader()) {
+            if let Some(replica) = self.node.led_replica(place.group()) {
                 let coordinator = self.coordinator_at(place.group(), replica);
                 coordinator.take(context.deadline).await?;
                 coordinator.shard.read(|state| {

@@ -116,10 +116,7 @@ impl Coordinator {
         let Some(place) = self.group_place(&request.group, context).await? else {
             return Err(refused(unknown_member(&request.member_id)));
         };
-        let leads = self
-            .node
-            .replica(place.group())
-            .is_some_and(|replica| replica.is_leader());
+        let leads = self.node.led_replica(place.group()).is_some();
         if leads || request.max_wait_ms == 0 {
             return self
                 .ask_group(&place, GroupCall::Heartbeat(request), context)

@@ -100,8 +100,7 @@ impl Core {
                 ..TopicActivity::default()
             };
             for partition in &topic.partitions {
-                let replica = self.node.replica(GroupId(partition.partition_id));
-                if let Some(leader) = replica.filter(|replica| replica.is_leader()) {
+                if let Some(leader) = self.node.led_replica(GroupId(partition.partition_id)) {
                     let log = leader.offsets();
                     activity.stored_bytes += leader.size().0;
                     activity.stored_messages += log.commit.saturating_sub(log.start);

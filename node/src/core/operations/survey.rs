@@ -145,7 +145,7 @@ impl Operations {
             stalls: self.stalls.lock().clone(),
         };
         report.warnings.extend(self.health.capacity_warnings());
-        for (group, replica) in self.tracker.replicas() {
+        for (group, replica) in self.node.open_replicas() {
             if !self.node.is_stopping()
                 && !replica.has_stopped()
                 && replica.replication_progress().may_lead

@@ -4,10 +4,7 @@
 //! last, which is one to two [`SAMPLE_EVERY`] ago.
 
 use super::survey::LedGroup;
-use crate::{
-    backend::Replica,
-    core::{CONTROLLER, local::LocalNode},
-};
+use crate::{backend::Replica, core::local::LocalNode};
 use imprint_proto::ids::{GroupId, NodeId};
 use parking_lot::Mutex;
 use std::{
@@ -44,21 +41,8 @@ impl Tracker {
         }
     }
 
-    /// The open replicas, the controller's among them.
-    pub(crate) fn replicas(&self) -> BTreeMap<GroupId, Arc<dyn Replica>> {
-        let groups = self
-            .node
-            .replicas
-            .open_groups()
-            .into_iter()
-            .chain([CONTROLLER]);
-        groups
-            .filter_map(|group| Some((group, self.node.replica(group)?)))
-            .collect()
-    }
-
     pub(crate) fn sample(&self) {
-        let replicas = self.replicas();
+        let replicas = BTreeMap::from_iter(self.node.open_replicas());
         let mut samples = self.samples.lock();
         samples.retain(|group, _| replicas.contains_key(group));
         for (group, replica) in replicas {

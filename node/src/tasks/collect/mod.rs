@@ -171,10 +171,7 @@ impl Collector for NodeCollector {
         let state = core.controller();
         let others = state.nodes.keys().filter(|node| **node != core.node_id());
         let alive = others.filter(|node| core.node.is_alive(**node)).count() as u64;
-        let leads = core
-            .node
-            .replica(CONTROLLER)
-            .is_some_and(|replica| replica.is_leader());
+        let leads = core.node.led_replica(CONTROLLER).is_some();
         let (disk, hard) = (core.parts.room.own(), core.parts.room.hard_bytes());
         let (damaged, down) = core.health.damage_for_metrics();
         let gauges = [

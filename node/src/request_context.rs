@@ -117,6 +117,14 @@ impl CallContext {
         self.identity.principal()
     }
 
+    /// The same context, with a deadline no later than `timeout` from now.
+    pub fn within(&self, timeout: Duration) -> Self {
+        Self {
+            deadline: self.deadline.min(Instant::now() + timeout),
+            ..self.clone()
+        }
+    }
+
     /// When to stop looking for a leader.
     pub fn looks_until(&self) -> Instant {
         self.patience

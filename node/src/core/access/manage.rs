@@ -17,7 +17,6 @@ use crate::{
         local::LocalNode,
         routing::{
             Router,
-            leader::Effect,
             query::{decode_state, replica_query},
         },
     },
@@ -301,9 +300,7 @@ impl UserAdmin {
     async fn wait_applied_on(&self, node: NodeId, commit: u64, context: &CallContext) {
         while node != self.node.node_id() && self.node.is_alive(node) {
             let query = replica_query(CONTROLLER, 0, false);
-            let state = self
-                .router
-                .forward(node, Op::Describe, context, Effect::Reads, query);
+            let state = self.router.query(node, Op::Describe, query, context);
             match state.await.and_then(decode_state) {
                 Ok(state) if state.commit < commit => tokio::time::sleep(ASK_AGAIN_AFTER).await,
                 _ => return,

@@ -4,15 +4,11 @@ use super::Admin;
 use crate::{
     backend::Replica,
     core::routing::{
-        leader::Effect,
         lookup::{Found, all_partitions},
-        query::{ask_each, decode_state, state_of},
+        query::{ask_each, state_of},
     },
     failure::Failure,
-    forward::{
-        internal::Op,
-        ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
-    },
+    forward::ops::{DamageWire, ReplicaDetails, ReplicaQuery, ReplicaState},
     request_context::CallContext,
     retention::{NextDeletion, Retention},
 };
@@ -108,17 +104,8 @@ impl Admin {
             leader_only: false,
             details: true,
         };
-        // The question is about that node's replica, so it isn't passed on from there.
-        let context = CallContext {
-            hops_left: 1,
-            ..context.clone()
-        };
-        let body = envelope::encode(&query);
-        let answer = self
-            .router
-            .forward(node, Op::Describe, &context, Effect::Reads, body)
-            .await?;
-        decode_state(answer)
+        let query = envelope::encode(&query);
+        self.router.describe_at(node, query, context).await
     }
 
     /// How a replica on this node stands; with the details where it leads.

@@ -10,7 +10,7 @@ use super::Admin;
 use crate::{
     backend::Replica,
     core::routing::{
-        leader::{Effect, read_failure},
+        leader::read_failure,
         lookup::{Found, all_partitions},
         query::{QUESTIONS_AT_A_TIME, replica_query},
     },
@@ -143,10 +143,7 @@ impl Admin {
                 .await;
         }
         let body = replica_query(found.group(), upto, false);
-        let answer = self
-            .router
-            .forward(node, Op::Digest, context, Effect::Reads, body)
-            .await?;
+        let answer = self.router.query(node, Op::Digest, body, context).await?;
         v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
     }
 
@@ -166,10 +163,7 @@ impl Admin {
             from: offsets.start,
             upto: offsets.end,
         });
-        let answer = self
-            .router
-            .forward(node, Op::Contents, context, Effect::Reads, body)
-            .await?;
+        let answer = self.router.query(node, Op::Contents, body, context).await?;
         v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
     }
 

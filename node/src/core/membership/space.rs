@@ -23,7 +23,6 @@ use futures_util::{StreamExt, stream};
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::SpaceLevel;
 use std::collections::{BTreeMap, BTreeSet};
-use tokio::time::Instant;
 
 impl Membership {
     /// Plans again without the nodes that lack the space, until the plan fits or too few nodes remain.
@@ -71,10 +70,7 @@ impl Membership {
             }
         }
         copies.retain(|(_, node)| gaining.contains(node));
-        let context = CallContext {
-            deadline: Instant::now() + context.left() / 2,
-            ..questions(context)
-        };
+        let context = questions(context).within(context.left() / 2);
         let asks: Vec<_> = copies
             .iter()
             .map(|(found, node)| self.missing_bytes(found, *node, &context))

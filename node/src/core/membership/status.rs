@@ -3,7 +3,6 @@
 use super::{Membership, plan::indexed};
 use crate::{
     controller::{ControllerState, moves::Targets},
-    core::routing::leader::Effect,
     failure::Failure,
     forward::internal::Op,
     request_context::CallContext,
@@ -13,7 +12,6 @@ use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
 use prost::Message;
 use std::{collections::BTreeMap, time::Duration};
-use tokio::time::Instant;
 
 /// A list is returned without the input of a node that takes longer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,10 +42,7 @@ fn moves_where(state: &ControllerState, chosen: &dyn Fn(u64) -> bool) -> v1::Mov
 }
 
 fn briefly(context: &CallContext) -> CallContext {
-    CallContext {
-        deadline: Instant::now() + ASK_TIMEOUT.min(context.left() / 2),
-        ..context.clone()
-    }
+    context.within(ASK_TIMEOUT.min(context.left() / 2))
 }
 
 impl Membership {
@@ -157,7 +152,7 @@ impl Membership {
         }
         let reply = self
             .router
-            .forward(node, Op::MoveProgress, context, Effect::Reads, Bytes::new())
+            .query(node, Op::MoveProgress, Bytes::new(), context)
             .await;
         let status = reply
             .ok()

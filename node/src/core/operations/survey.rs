@@ -4,7 +4,6 @@ use super::Operations;
 use crate::{
     access::{Resource, Right},
     controller::{ControllerState, redundancy},
-    core::routing::leader::Effect,
     failure::Failure,
     forward::internal::Op,
     request_context::CallContext,
@@ -174,11 +173,8 @@ impl Operations {
         op: Op,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
-        let mut context = context.clone();
-        context.deadline = context.deadline.min(Instant::now() + REPORT_TIMEOUT);
-        self.router
-            .forward(node, op, &context, Effect::Reads, Bytes::new())
-            .await
+        let context = context.within(REPORT_TIMEOUT);
+        self.router.query(node, op, Bytes::new(), &context).await
     }
 
     pub(super) async fn survey(&self, context: &CallContext) -> Survey {

@@ -13,7 +13,6 @@ use std::{
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
-use tokio::time::Instant;
 
 /// A partition that exists, with its topic.
 #[derive(Debug, Clone)]
@@ -177,11 +176,7 @@ impl Router {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let _one_at_a_time = self.refreshing.lock().await;
-        let deadline = context.deadline.min(Instant::now() + REFRESH_TIMEOUT);
-        let context = CallContext {
-            deadline,
-            ..context.clone()
-        };
+        let context = context.within(REFRESH_TIMEOUT);
         let nodes = self.node.cluster.controller_nodes();
         let state = self
             .describe_at_leader(CONTROLLER, &nodes, &context, Op::ReadIndex)
@@ -189,7 +184,7 @@ impl Router {
         let local = self.node.open_replica(CONTROLLER)?;
         let mut commit = local.watch_commit();
         let caught_up = commit.wait_for(|commit| *commit >= state.commit);
-        match tokio::time::timeout_at(deadline, caught_up).await {
+        match tokio::time::timeout_at(context.deadline, caught_up).await {
             Ok(Ok(_)) => {
                 self.knows_topics.store(true, Ordering::Release);
                 Ok(())

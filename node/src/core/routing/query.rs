@@ -86,16 +86,34 @@ impl Router {
         if node == self.node.node_id() {
             return Ok(state_of(self.node.open_replica(found.group())?.as_ref()));
         }
-        let body = replica_query(found.group(), 0, false);
+        let query = replica_query(found.group(), 0, false);
+        self.describe_at(node, query, context).await
+    }
+
+    /// Sends a [`ReplicaQuery`] to another node.
+    pub(crate) async fn describe_at(
+        &self,
+        node: NodeId,
+        query: Bytes,
+        context: &CallContext,
+    ) -> Result<ReplicaState, Failure> {
         // The question is about that node's replica, so it isn't passed on from there.
         let context = CallContext {
             hops_left: 1,
             ..context.clone()
         };
-        let answer = self
-            .forward(node, Op::Describe, &context, Effect::Reads, body)
-            .await?;
-        decode_state(answer)
+        decode_state(self.query(node, Op::Describe, query, &context).await?)
+    }
+
+    /// Forwards a request that changes nothing.
+    pub(crate) async fn query(
+        &self,
+        node: NodeId,
+        op: Op,
+        body: Bytes,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        self.forward(node, op, context, Effect::Reads, body).await
     }
 
     /// Asks a partition's leader where a position lies.
@@ -205,10 +223,7 @@ impl Router {
                 return replica.wait_leader(context.deadline).await.is_some();
             }
             if !hosted && let Some(node) = nodes.get(tries % nodes.len().max(1)) {
-                let context = CallContext {
-                    deadline: context.deadline.min(Instant::now() + ASK_TIMEOUT),
-                    ..context.clone()
-                };
+                let context = context.within(ASK_TIMEOUT);
                 if let Ok(state) = self.state_at(found, *node, &context).await
                     && state.leader != 0
                 {

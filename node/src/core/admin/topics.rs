@@ -33,11 +33,7 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::CreateTopicResponse, Failure> {
         let command = self.create_command(request, context).await?;
-        let answer = self.control.repeatable_command(&command, context).await?;
-        let topic = match (answer.verdict, answer.topic.clone()) {
-            (Verdict::Done, Some(topic)) => Arc::new(topic),
-            _ => return Err(refusal(answer)),
-        };
+        let topic = self.control.change_topic(&command, context).await?;
         if let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
             tracing::warn!("{warning}");
         }
@@ -196,11 +192,7 @@ impl Admin {
         context: &CallContext,
     ) -> Result<v1::UpdateTopicResponse, Failure> {
         let command = self.update_command(request, context).await?;
-        let answer = self.control.repeatable_command(&command, context).await?;
-        let topic = match (answer.verdict, answer.topic.clone()) {
-            (Verdict::Done, Some(topic)) => topic,
-            _ => return Err(refusal(answer)),
-        };
+        let topic = self.control.change_topic(&command, context).await?;
         self.wait_updated(&topic, context).await;
         Ok(v1::UpdateTopicResponse {
             topic: Some(to_wire(&topic)),

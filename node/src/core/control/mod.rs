@@ -9,12 +9,12 @@ use super::{
     local::LocalNode,
     routing::{
         Router,
-        leader::{Effect, LeaderCall, confirm_leader, propose_failure},
+        leader::{Effect, LeaderCall, confirm_leader, pause_to_repeat, propose_failure},
     },
 };
 use crate::{
     backend::Replica,
-    controller::{Answer, Command, Verdict, batch_for, mutation::Mutation},
+    controller::{Answer, Command, TopicRecord, Verdict, batch_for, mutation::Mutation},
     failure::{Failure, Reason},
     forward::{ForwardReply, internal::Op},
     request_context::CallContext,
@@ -22,11 +22,7 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_raft::seams::Clock;
-use std::{sync::Arc, time::Duration};
-use tokio::time::Instant;
-
-/// The pause before a command whose outcome is unknown is given once more.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
+use std::sync::Arc;
 
 /// The client of the controller: proposes its commands and gates features.
 pub(crate) struct Control {
@@ -132,24 +128,29 @@ impl Control {
         Answer::decode(answer).map_err(Failure::outcome_unknown)
     }
 
+    /// Runs a repeatable command that creates or changes a topic, and returns the topic.
+    pub(super) async fn change_topic(
+        &self,
+        command: &Command,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let answer = self.repeatable_command(command, context).await?;
+        match (answer.verdict, answer.topic.clone()) {
+            (Verdict::Done, Some(topic)) => Ok(Arc::new(topic)),
+            _ => Err(refusal(answer)),
+        }
+    }
+
     async fn propose_until_known(
         &self,
         command: Bytes,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
         loop {
-            let result = self.propose(command.clone(), context).await;
-            let unknown = matches!(
-                &result,
-                Err(failure) if matches!(
-                    failure.reason,
-                    Reason::OutcomeUnknown | Reason::OutcomeUnknownDeadline
-                )
-            );
-            if !unknown || Instant::now() + AGAIN_AFTER >= context.deadline {
-                return result;
+            match self.propose(command.clone(), context).await {
+                Err(failure) if pause_to_repeat(&failure, context).await => {}
+                result => return result,
             }
-            tokio::time::sleep(AGAIN_AFTER).await;
         }
     }
 

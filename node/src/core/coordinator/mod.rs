@@ -34,7 +34,7 @@ use super::{
     replicated::Host,
     routing::{
         Router,
-        leader::Effect,
+        leader::{Effect, pause_to_repeat},
         lookup::{Found, all_partitions},
     },
 };
@@ -57,8 +57,6 @@ use prost::Message;
 use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
-/// The pause before a call whose outcome is unknown is made once more.
-const AGAIN_AFTER: Duration = Duration::from_millis(50);
 /// Between two questions of a heartbeat that may not wait on the other node.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(250);
 
@@ -357,22 +355,13 @@ impl Coordinator {
                 let call = call.until(until);
                 async move { self.carry_out_call(place, replica, call, context).await }
             };
-            let result = self
-                .router
-                .ask_leader(place, (Op::Group, effect), &body, local, context)
-                .await;
-            let failure = match result {
+            let op = (Op::Group, effect);
+            let asked = self.router.ask_leader(place, op, &body, local, context);
+            match asked.await {
                 Ok(answer) => return A::decode(answer).map_err(Failure::internal),
-                Err(failure) => failure,
-            };
-            let unknown = matches!(
-                failure.reason,
-                Reason::OutcomeUnknown | Reason::OutcomeUnknownDeadline
-            );
-            if !unknown || !may_repeat || Instant::now() + AGAIN_AFTER >= context.deadline {
-                return Err(failure);
+                Err(failure) if may_repeat && pause_to_repeat(&failure, context).await => {}
+                Err(failure) => return Err(failure),
             }
-            tokio::time::sleep(AGAIN_AFTER).await;
         }
     }
 

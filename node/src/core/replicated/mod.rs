@@ -8,7 +8,7 @@ pub(crate) use table::{INTERNAL_TOPICS, InternalTopic};
 
 use super::{
     CoreParts,
-    control::{Control, refusal},
+    control::Control,
     local::LocalNode,
     routing::{
         Router,
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     backend::Replica,
     consumer_groups::Shards,
-    controller::{TopicRecord, Verdict, settings},
+    controller::{TopicRecord, settings},
     failure::{Failure, Reason},
     forward::internal::Op,
     replicated::{Creation, Log, NotProposed, Shard, StateMachine},
@@ -95,11 +95,7 @@ impl Host {
                 Box::pin(self.router.find_topic(S::TOPIC, context)).await
             }
             Creation::Command(command) => {
-                let answer = self.control.repeatable_command(&command, context).await?;
-                let topic = match (answer.verdict, answer.topic.clone()) {
-                    (Verdict::Done, Some(topic)) => Arc::new(topic),
-                    _ => return Err(refusal(answer)),
-                };
+                let topic = self.control.change_topic(&command, context).await?;
                 self.router.wait_usable(&topic, context).await?;
                 Ok(topic)
             }

@@ -22,6 +22,9 @@ use tokio::{
 /// The pause between tries is an eighth of the time waited so far, within these bounds, so it adds little to a failover.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// Pause before a request with an unknown outcome is repeated.
+const REPEAT_AFTER: Duration = Duration::from_millis(50);
+
 /// Added to the time that another node has for a call, so that its own answer of "deadline" still
 /// arrives.
 const ANSWER_GRACE: Duration = Duration::from_millis(20);
@@ -276,6 +279,19 @@ fn worth_another_try(failure: &Failure) -> bool {
             | Reason::SequenceGap
     );
     failure.is_safe_to_retry() && elsewhere
+}
+
+/// Whether to repeat an idempotent request after `failure`: its outcome is unknown and the deadline allows. Pauses first if so.
+pub(crate) async fn pause_to_repeat(failure: &Failure, context: &CallContext) -> bool {
+    let is_unknown = matches!(
+        failure.reason,
+        Reason::OutcomeUnknown | Reason::OutcomeUnknownDeadline
+    );
+    let repeats = is_unknown && Instant::now() + REPEAT_AFTER < context.deadline;
+    if repeats {
+        tokio::time::sleep(REPEAT_AFTER).await;
+    }
+    repeats
 }
 
 pub(crate) fn unknown_outcome(detail: String, deadline: bool) -> Failure {

@@ -263,6 +263,11 @@ impl ControllerState {
             .flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)))
     }
 
+    /// The peer address that a node registered.
+    pub(crate) fn peer_address(&self, node: NodeId) -> Option<String> {
+        Some(self.nodes.get(&node)?.peer_address.clone())
+    }
+
     /// A node's advertised client address for callers of that listener.
     pub fn client_address(&self, node: NodeId, listener: &str) -> Option<String> {
         let listeners = &self.nodes.get(&node)?.listeners;

@@ -2,7 +2,7 @@
 
 mod capacity;
 
-use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode, reach::voters};
+use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode};
 use crate::{
     backend::{DamagedRange, Replica},
     cluster_time::ClusterClock,
@@ -143,10 +143,9 @@ impl Health {
 
     fn is_leaderless(&self, state: &ControllerState, partition: &PartitionRecord) -> bool {
         // A new replica knows no leader until its move begins.
-        let local = self
-            .node
-            .replica(GroupId(partition.partition_id))
-            .filter(|_| voters(state, partition).any(|node| node == self.node.node_id()));
+        let local = self.node.replica(GroupId(partition.partition_id));
+        let own = self.node.node_id().0;
+        let local = local.filter(|_| state.origin_nodes(partition).contains(&own));
         !self.node.reaches_majority_of(state, partition)
             || local.is_some_and(|replica| {
                 replica

@@ -8,17 +8,6 @@ use std::time::Duration;
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-/// The nodes with a replica of the partition, except those that a move is adding.
-pub(super) fn voters(
-    state: &ControllerState,
-    partition: &PartitionRecord,
-) -> impl Iterator<Item = NodeId> {
-    let nodes = partition.replicas.iter().map(|replica| replica.node_id);
-    nodes
-        .filter(move |node| !state.is_adding(partition, *node))
-        .map(NodeId)
-}
-
 impl LocalNode {
     /// Whether most of a partition's voters are up.
     pub(crate) fn reaches_majority_of(
@@ -26,7 +15,7 @@ impl LocalNode {
         state: &ControllerState,
         partition: &PartitionRecord,
     ) -> bool {
-        self.reaches_most(voters(state, partition))
+        self.reaches_most(state.origin_nodes(partition).into_iter().map(NodeId))
     }
 
     /// Completes once a partition has had no majority at two checks in a row.

@@ -8,7 +8,7 @@
 
 use super::{
     Core,
-    routing::lookup::{Found, all_partitions},
+    routing::lookup::{Found, all_partitions, partitions_of},
     verifier::{VerifyTransaction, has_ended},
 };
 use crate::{
@@ -131,8 +131,7 @@ impl Core {
 
     async fn groups_beyond_the_end(&self) -> Vec<String> {
         let (state, mut highest) = (self.controller(), Highest::new());
-        let places = state.topics.get(GROUPS_TOPIC).map(all_partitions);
-        for place in places.unwrap_or_default() {
+        for place in partitions_of(&state, GROUPS_TOPIC) {
             if self.node.led_replica(place.group()).is_some() {
                 self.find_highest(place.group(), &mut highest).await;
             }

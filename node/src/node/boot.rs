@@ -50,16 +50,7 @@ impl Boot {
         let lost_below = own.map(|own| own.lost_below).filter(|below| *below > 0);
         let begun = self.groups.begin(lost_below).await;
         begun.map_err(|error| NodeError::Replication(error.to_string()))?;
-        let registered = |node| {
-            Some(
-                self.core
-                    .controller()
-                    .nodes
-                    .get(&node)?
-                    .peer_address
-                    .clone(),
-            )
-        };
+        let registered = |node| self.core.controller().peer_address(node);
         tokio::select! {
             biased;
             never = self.follow_record() => match never {},

@@ -54,10 +54,7 @@ fn context() -> CallContext {
 }
 
 fn replica_node(state: &ControllerState, node_id: u64) -> ReplicaNode {
-    let address = state
-        .nodes
-        .get(&NodeId(node_id))
-        .map(|node| node.peer_address.clone());
+    let address = state.peer_address(NodeId(node_id));
     ReplicaNode {
         node_id,
         address: address.unwrap_or_default(),

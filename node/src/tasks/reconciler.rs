@@ -92,12 +92,8 @@ pub fn plan(state: &ControllerState, present: &Present<'_>) -> Plan {
         }
         let members = partition.replicas.iter().map(|replica| {
             let node = NodeId(replica.node_id);
-            let known = state.nodes.get(&node);
-            let address = known.map(|known| known.peer_address.clone());
-            (
-                ReplicaId(replica.replica_id),
-                (node, address.unwrap_or_default()),
-            )
+            let address = state.peer_address(node).unwrap_or_default();
+            (ReplicaId(replica.replica_id), (node, address))
         });
         let first = partition
             .replicas

@@ -9,7 +9,7 @@ use crate::{
     config::keys,
     consumer_groups::pending::MAX_PENDING_BYTES,
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC},
-    core::all_partitions,
+    core::routing::lookup::partitions_of,
     metrics::StreamKind,
     transactions::TransactionsState,
 };
@@ -90,8 +90,8 @@ impl Health {
 
     /// The partitions of a topic that have a replica here.
     pub(crate) fn local_partitions(&self, topic: &str) -> Vec<GroupId> {
-        let places = self.node.controller().topics.get(topic).map(all_partitions);
-        let logs = places.into_iter().flatten().map(|place| place.group());
+        let places = partitions_of(&self.node.controller(), topic);
+        let logs = places.into_iter().map(|place| place.group());
         logs.filter(|log| self.node.replica(*log).is_some())
             .collect()
     }

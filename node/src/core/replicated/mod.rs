@@ -13,7 +13,7 @@ use super::{
     routing::{
         Router,
         leader::{Effect, LeaderCall, propose_failure, unknown_outcome},
-        lookup::{Found, all_partitions},
+        lookup::{Found, partitions_of},
     },
 };
 use crate::{
@@ -107,8 +107,7 @@ impl Host {
         let mut states = self.node.controller.clone();
         let created = states.wait_for(|state| state.topics.contains_key(S::TOPIC));
         let state = created.await.ok();
-        let partitions = state.and_then(|state| state.topics.get(S::TOPIC).map(all_partitions));
-        partitions.unwrap_or_default()
+        state.map_or(Vec::new(), |state| partitions_of(&state, S::TOPIC))
     }
 
     /// Does not check that the replica leads.

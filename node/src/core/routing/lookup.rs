@@ -81,6 +81,11 @@ pub(crate) fn all_partitions(topic: &Arc<TopicRecord>) -> Vec<Found> {
         .collect()
 }
 
+/// The partitions of a topic; none if it does not exist.
+pub(crate) fn partitions_of(state: &ControllerState, topic: &str) -> Vec<Found> {
+    state.topics.get(topic).map_or(Vec::new(), all_partitions)
+}
+
 fn topic_in(state: &ControllerState, name: &str) -> Result<Arc<TopicRecord>, Failure> {
     let topic = state.topics.get(name).cloned();
     topic.ok_or_else(|| Failure::topic_not_found(name))

@@ -8,7 +8,7 @@ use crate::{
     controller::TRANSACTIONS_TOPIC,
     core::routing::{
         leader::confirm_leader,
-        lookup::{Found, all_partitions},
+        lookup::{Found, all_partitions, partitions_of},
     },
     failure::Failure,
     request_context::CallContext,
@@ -81,13 +81,7 @@ impl Transactions {
     }
 
     fn led(&self) -> Vec<Found> {
-        let mut places = self
-            .node
-            .controller()
-            .topics
-            .get(TRANSACTIONS_TOPIC)
-            .map(all_partitions)
-            .unwrap_or_default();
+        let mut places = partitions_of(&self.node.controller(), TRANSACTIONS_TOPIC);
         places.retain(|place| self.coordinator(place.group()).is_ok());
         places
     }

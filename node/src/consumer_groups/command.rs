@@ -4,7 +4,7 @@
 //! frame and yields one result for each. Every node rejects an undecodable command in the same way.
 
 use crate::{
-    controller::command::{CommandError, CommandRecord},
+    controller::command::{CommandError, CommandRecord, encode_command},
     failure::Reason,
 };
 use bytes::Bytes;
@@ -141,15 +141,14 @@ mod kind {
 
 impl Command {
     pub fn encode(&self) -> Bytes {
-        let (kind, body) = match self {
-            Self::Join(join) => (kind::JOIN, envelope::encode(join)),
-            Self::Leave(leave) => (kind::LEAVE, envelope::encode(leave)),
-            Self::Release(release) => (kind::RELEASE, envelope::encode(release)),
-            Self::Commit(commit) => (kind::COMMIT, envelope::encode(commit)),
-            Self::Delete(delete) => (kind::DELETE, envelope::encode(delete)),
-            Self::Follow(follow) => (kind::FOLLOW, envelope::encode(follow)),
-        };
-        envelope::encode_checked(&CommandRecord { kind, body })
+        match self {
+            Self::Join(join) => encode_command(kind::JOIN, join),
+            Self::Leave(leave) => encode_command(kind::LEAVE, leave),
+            Self::Release(release) => encode_command(kind::RELEASE, release),
+            Self::Commit(commit) => encode_command(kind::COMMIT, commit),
+            Self::Delete(delete) => encode_command(kind::DELETE, delete),
+            Self::Follow(follow) => encode_command(kind::FOLLOW, follow),
+        }
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {

@@ -6,7 +6,7 @@
 use super::{BOUNDS, Bounds};
 use crate::{
     config::{Settings, keys},
-    controller::command::CommandRecord,
+    controller::command::encode_command,
 };
 use bytes::Bytes;
 use imprint_proto::{envelope, limits::DEFAULT_MAX_FRAME_BYTES};
@@ -42,10 +42,7 @@ impl GroupLimits {
     }
 
     pub fn encode(&self) -> Bytes {
-        envelope::encode_checked(&CommandRecord {
-            kind: KIND,
-            body: envelope::encode(self),
-        })
+        encode_command(KIND, self)
     }
 
     /// The bounds for existing groups.

@@ -11,7 +11,7 @@ use super::{
     offsets::By,
 };
 use crate::{
-    controller::command::{CommandError, CommandRecord},
+    controller::command::{CommandError, CommandRecord, encode_command},
     failure::Reason,
 };
 use bytes::Bytes;
@@ -80,10 +80,7 @@ envelope! {
 
 impl StageOffsets {
     pub fn encode(&self) -> Bytes {
-        envelope::encode_checked(&CommandRecord {
-            kind: STAGE,
-            body: envelope::encode(self),
-        })
+        encode_command(STAGE, self)
     }
 }
 
@@ -96,10 +93,7 @@ impl OffsetsMarker {
     }
 
     pub fn encode(&self) -> Bytes {
-        envelope::encode_checked(&CommandRecord {
-            kind: MARKER,
-            body: envelope::encode(self),
-        })
+        encode_command(MARKER, self)
     }
 }
 

@@ -122,6 +122,12 @@ envelope! {
     }
 }
 
+/// The stored form of a command: its kind and its body, with a checksum.
+pub(crate) fn encode_command(kind: u32, body: &impl envelope::Envelope) -> Bytes {
+    let body = envelope::encode(body);
+    envelope::encode_checked(&CommandRecord { kind, body })
+}
+
 mod kind {
     pub const REGISTER_NODE: u32 = 1;
     pub const CREATE_TOPIC: u32 = 2;
@@ -169,27 +175,24 @@ impl Command {
     }
 
     pub fn encode(&self) -> Bytes {
-        let (kind, body) = match self {
-            Self::RegisterNode(node) => (kind::REGISTER_NODE, envelope::encode(node)),
-            Self::CreateTopic(create) => (kind::CREATE_TOPIC, envelope::encode(create)),
+        match self {
+            Self::RegisterNode(node) => encode_command(kind::REGISTER_NODE, node),
+            Self::CreateTopic(create) => encode_command(kind::CREATE_TOPIC, create),
             Self::DeleteTopic { name } => {
                 let text = Text { text: name.clone() };
-                (kind::DELETE_TOPIC, envelope::encode(&text))
+                encode_command(kind::DELETE_TOPIC, &text)
             }
-            Self::UpdateTopic(update) => (kind::UPDATE_TOPIC, envelope::encode(update)),
-            Self::ReplaceVolume(replace) => (kind::REPLACE_VOLUME, envelope::encode(replace)),
-            Self::ActivateVersion(step) => (kind::ACTIVATE_VERSION, envelope::encode(step)),
-            Self::SwitchFeature(switch) => (kind::SWITCH_FEATURE, envelope::encode(switch)),
+            Self::UpdateTopic(update) => encode_command(kind::UPDATE_TOPIC, update),
+            Self::ReplaceVolume(replace) => encode_command(kind::REPLACE_VOLUME, replace),
+            Self::ActivateVersion(step) => encode_command(kind::ACTIVATE_VERSION, step),
+            Self::SwitchFeature(switch) => encode_command(kind::SWITCH_FEATURE, switch),
             Self::TakeProducerIds { count } => {
                 let count = Count { count: *count };
-                (kind::TAKE_PRODUCER_IDS, envelope::encode(&count))
+                encode_command(kind::TAKE_PRODUCER_IDS, &count)
             }
-            Self::NameProducer(ask) => (kind::NAME_PRODUCER, envelope::encode(ask)),
-            Self::CreateGroupsTopic(create) => {
-                (kind::CREATE_GROUPS_TOPIC, envelope::encode(create))
-            }
-        };
-        envelope::encode_checked(&CommandRecord { kind, body })
+            Self::NameProducer(ask) => encode_command(kind::NAME_PRODUCER, ask),
+            Self::CreateGroupsTopic(create) => encode_command(kind::CREATE_GROUPS_TOPIC, create),
+        }
     }
 
     pub fn decode(bytes: Bytes) -> Result<Self, CommandError> {

@@ -3,7 +3,11 @@
 //! A mutation is stored like a [`super::Command`], as a kind and a body. Its result is a reply or the [`Failure`] that
 //! the client gets. [`super::registry`] lists the mutations.
 
-use super::{ControllerState, command::CommandRecord, registry::MUTATIONS};
+use super::{
+    ControllerState,
+    command::{CommandRecord, encode_command},
+    registry::MUTATIONS,
+};
 use crate::{
     failure::{Failure, Reason},
     forward::ForwardReply,
@@ -24,10 +28,7 @@ pub(crate) trait Mutation: Envelope {
 
     /// The command as it is stored in the controller's log.
     fn to_command(&self) -> Bytes {
-        envelope::encode_checked(&CommandRecord {
-            kind: Self::KIND,
-            body: envelope::encode(self),
-        })
+        encode_command(Self::KIND, self)
     }
 }
 

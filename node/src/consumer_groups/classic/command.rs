@@ -3,7 +3,7 @@
 use super::ClassicMember;
 use crate::{
     consumer_groups::{TopicFacts, TopicSlots},
-    controller::command::{CommandError, CommandRecord},
+    controller::command::{CommandError, CommandRecord, encode_command},
 };
 use bytes::Bytes;
 use imprint_proto::envelope;
@@ -133,15 +133,14 @@ mod kind {
 
 impl ClassicCommand {
     pub fn encode(&self) -> Bytes {
-        let (kind, body) = match self {
-            Self::Join(join) => (kind::JOIN, envelope::encode(join)),
-            Self::Sync(sync) => (kind::SYNC, envelope::encode(sync)),
-            Self::Leave(leave) => (kind::LEAVE, envelope::encode(leave)),
-            Self::Timeout(timeout) => (kind::TIMEOUT, envelope::encode(timeout)),
-            Self::Commit(commit) => (kind::COMMIT, envelope::encode(commit)),
-            Self::DeleteOffsets(delete) => (kind::DELETE_OFFSETS, envelope::encode(delete)),
-        };
-        envelope::encode_checked(&CommandRecord { kind, body })
+        match self {
+            Self::Join(join) => encode_command(kind::JOIN, join),
+            Self::Sync(sync) => encode_command(kind::SYNC, sync),
+            Self::Leave(leave) => encode_command(kind::LEAVE, leave),
+            Self::Timeout(timeout) => encode_command(kind::TIMEOUT, timeout),
+            Self::Commit(commit) => encode_command(kind::COMMIT, commit),
+            Self::DeleteOffsets(delete) => encode_command(kind::DELETE_OFFSETS, delete),
+        }
     }
 
     pub fn from_record(CommandRecord { kind, body }: CommandRecord) -> Result<Self, CommandError> {

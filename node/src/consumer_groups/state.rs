@@ -213,17 +213,20 @@ impl GroupsState {
         Ok(())
     }
 
+    /// The group, or `None` if it does not exist and the limit allows another.
+    fn existing_or_allowed(&self, name: &str) -> Result<Option<&Group>, Refusal> {
+        let group = self.groups.get(name);
+        if group.is_none() && self.groups.len() >= self.bounds.groups {
+            let what = "consumer groups per partition of @groups";
+            return Err(too_many(what, self.bounds.groups));
+        }
+        Ok(group)
+    }
+
     fn check_join(&self, join: &JoinGroup) -> Result<(), Refusal> {
         let bounds = self.bounds;
         let none = Group::default();
-        let group = self.groups.get(&join.group);
-        if group.is_none() && self.groups.len() >= bounds.groups {
-            return Err(too_many(
-                "consumer groups per partition of @groups",
-                bounds.groups,
-            ));
-        }
-        let group = group.unwrap_or(&none);
+        let group = self.existing_or_allowed(&join.group)?.unwrap_or(&none);
         if group.excludes(Protocol::Native) {
             let text = "the consumer group has Kafka members: stop them before native clients join";
             return Err(Refusal::new(Reason::GroupHasMembers, text));
@@ -336,14 +339,7 @@ impl GroupsState {
         more_bytes: u64,
     ) -> Result<(), Refusal> {
         let (none, room) = (Group::default(), self.room(group));
-        let group = self.groups.get(group);
-        if group.is_none() && self.groups.len() >= self.bounds.groups {
-            return Err(too_many(
-                "consumer groups per partition of @groups",
-                self.bounds.groups,
-            ));
-        }
-        let group = group.unwrap_or(&none);
+        let group = self.existing_or_allowed(group)?.unwrap_or(&none);
         let (new, partitions) = group.added_by(topics);
         if group.partitions() + partitions > self.bounds.partitions {
             let what = "partitions in the topics for which a consumer group has committed offsets";

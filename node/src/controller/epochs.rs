@@ -79,12 +79,10 @@ impl ControllerState {
     /// For the partitions that get an empty log in a forced recovery, chosen by partition id.
     pub(super) fn restart_epochs(&mut self, restarts: impl Fn(u64) -> bool) {
         let mut restarted = Vec::new();
-        for topic in self.topics.values() {
-            for (partition, index) in topic.partitions.iter().zip(0..) {
-                if restarts(partition.partition_id) {
-                    let base = raised(self.epoch_base(topic.topic_id, index));
-                    restarted.push(((topic.topic_id, index), base));
-                }
+        for (topic, index, partition) in self.indexed_partitions() {
+            if restarts(partition.partition_id) {
+                let base = raised(self.epoch_base(topic.topic_id, index));
+                restarted.push(((topic.topic_id, index), base));
             }
         }
         self.change_epoch_bases(|bases| bases.restarted.extend(restarted));

@@ -263,6 +263,16 @@ impl ControllerState {
             .flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)))
     }
 
+    /// Every partition, with its topic and its index in the topic.
+    pub(crate) fn indexed_partitions(
+        &self,
+    ) -> impl Iterator<Item = (&TopicRecord, u32, &PartitionRecord)> {
+        self.topics.values().flat_map(|topic| {
+            let partitions = (0..).zip(&topic.partitions);
+            partitions.map(|(index, partition)| (&**topic, index, partition))
+        })
+    }
+
     /// The peer address that a node registered.
     pub(crate) fn peer_address(&self, node: NodeId) -> Option<String> {
         Some(self.nodes.get(&node)?.peer_address.clone())

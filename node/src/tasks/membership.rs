@@ -158,14 +158,12 @@ impl Driver<'_> {
             return Ok(moves);
         }
         let state = self.core.membership.current_state(&context()).await?;
-        for topic in state.topics.values() {
-            for (index, partition) in (0..).zip(&topic.partitions) {
-                if let Some((group, term)) = led.remove(&partition.partition_id)
-                    && let Some(mut one) = self.led_move(&state, partition, group, term)
-                {
-                    (one.report.topic, one.report.partition) = (topic.name.clone(), index);
-                    moves.push(one);
-                }
+        for (topic, index, partition) in state.indexed_partitions() {
+            if let Some((group, term)) = led.remove(&partition.partition_id)
+                && let Some(mut one) = self.led_move(&state, partition, group, term)
+            {
+                (one.report.topic, one.report.partition) = (topic.name.clone(), index);
+                moves.push(one);
             }
         }
         // Those without new replicas copy nothing, so they need not queue.

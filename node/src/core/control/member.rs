@@ -156,17 +156,12 @@ impl Control {
 }
 
 fn only_replicas(state: &ControllerState, node: NodeId) -> Vec<v1::PartitionRef> {
-    let topics = state.topics.values();
-    let lost = topics.flat_map(|topic| {
-        let partitions = (0..).zip(&topic.partitions);
-        partitions
-            .filter(|(_, partition)| {
-                partition.replicas.len() == 1 && partition.replica_on(node.0).is_some()
-            })
-            .map(|(index, _)| v1::PartitionRef {
-                topic: topic.name.clone(),
-                partition: index,
-            })
+    let partitions = state.indexed_partitions();
+    let lost =
+        partitions.filter(|(.., one)| one.replicas.len() == 1 && one.replica_on(node.0).is_some());
+    let lost = lost.map(|(topic, partition, _)| v1::PartitionRef {
+        topic: topic.name.clone(),
+        partition,
     });
     lost.collect()
 }

@@ -22,19 +22,6 @@ pub(crate) struct Planner<'a> {
     pub short: BTreeSet<u64>,
 }
 
-/// Every partition with its topic and index.
-pub(super) fn indexed(state: &ControllerState) -> Vec<(&TopicRecord, u32, &PartitionRecord)> {
-    let mut all = Vec::new();
-    for topic in state.topics.values() {
-        all.extend(
-            (0..)
-                .zip(&topic.partitions)
-                .map(|(index, partition)| (&**topic, index, partition)),
-        );
-    }
-    all
-}
-
 impl Planner<'_> {
     /// The nodes that can take a replica now.
     fn eligible(&self) -> Vec<u64> {
@@ -168,7 +155,7 @@ impl Planner<'_> {
 
     /// Refuses targets that add a node that is down, or that lack a live majority before or after the move.
     pub(super) fn check(&self, targets: &Targets) -> Result<(), Failure> {
-        for (topic, index, partition) in indexed(self.state) {
+        for (topic, index, partition) in self.state.indexed_partitions() {
             let Some(target) = targets.get(&partition.partition_id) else {
                 continue;
             };

@@ -1,6 +1,6 @@
 //! Lists of members and moves, with what each is waiting for.
 
-use super::{Membership, plan::indexed};
+use super::Membership;
 use crate::{
     controller::{ControllerState, moves::Targets},
     failure::Failure,
@@ -22,8 +22,8 @@ pub(super) fn planned(state: &ControllerState, targets: &Targets) -> v1::MovesSt
 }
 
 fn moves_where(state: &ControllerState, chosen: &dyn Fn(u64) -> bool) -> v1::MovesStatus {
-    let moves = indexed(state)
-        .into_iter()
+    let moves = state
+        .indexed_partitions()
         .filter_map(|(topic, index, partition)| {
             let moving = state.move_of(partition.partition_id)?;
             chosen(partition.partition_id).then(|| v1::ReplicaMove {

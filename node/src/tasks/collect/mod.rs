@@ -63,29 +63,27 @@ impl NodeCollector {
     fn rows(core: &Core) -> Vec<Row> {
         let state = core.controller();
         let mut rows = Vec::new();
-        for topic in state.topics.values() {
-            for (index, partition) in topic.partitions.iter().enumerate() {
-                let group = imprint_proto::ids::GroupId(partition.partition_id);
-                let Some(replica) = core.node.replica(group) else {
-                    continue;
-                };
-                let log = replica.offsets();
-                let (bytes, segments) = replica.size();
-                rows.push(Row {
-                    labels: vec![
-                        ("topic", topic.name.clone()),
-                        ("partition", index.to_string()),
-                    ],
-                    start: log.start,
-                    commit: log.commit,
-                    end: log.end,
-                    bytes,
-                    segments,
-                    producers: replica.producers(),
-                    producers_evicted: replica.producers_evicted(),
-                    leads: replica.is_leader(),
-                });
-            }
+        for (topic, index, partition) in state.indexed_partitions() {
+            let group = imprint_proto::ids::GroupId(partition.partition_id);
+            let Some(replica) = core.node.replica(group) else {
+                continue;
+            };
+            let log = replica.offsets();
+            let (bytes, segments) = replica.size();
+            rows.push(Row {
+                labels: vec![
+                    ("topic", topic.name.clone()),
+                    ("partition", index.to_string()),
+                ],
+                start: log.start,
+                commit: log.commit,
+                end: log.end,
+                bytes,
+                segments,
+                producers: replica.producers(),
+                producers_evicted: replica.producers_evicted(),
+                leads: replica.is_leader(),
+            });
         }
         rows
     }

@@ -54,21 +54,19 @@ fn follower_lag(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::Result
     let help =
         "Committed Raft entries (batches) that a follower has not acknowledged to this leader";
     let mut series = Vec::new();
-    for topic in core.controller().topics.values() {
-        for (index, partition) in topic.partitions.iter().enumerate() {
-            let replica = core.node.replica(GroupId(partition.partition_id));
-            let progress = replica
-                .map(|replica| replica.replication_progress())
-                .unwrap_or_default();
-            for (node, matched) in &progress.matched {
-                let labels = [
-                    ("topic", topic.name.clone()),
-                    ("partition", index.to_string()),
-                    ("follower", node.to_string()),
-                ];
-                let lag = number(progress.committed.saturating_sub(*matched));
-                series.push((labels, lag));
-            }
+    for (topic, index, partition) in core.controller().indexed_partitions() {
+        let replica = core.node.replica(GroupId(partition.partition_id));
+        let progress = replica
+            .map(|replica| replica.replication_progress())
+            .unwrap_or_default();
+        for (node, matched) in &progress.matched {
+            let labels = [
+                ("topic", topic.name.clone()),
+                ("partition", index.to_string()),
+                ("follower", node.to_string()),
+            ];
+            let lag = number(progress.committed.saturating_sub(*matched));
+            series.push((labels, lag));
         }
     }
     gauges(encoder, "follower_lag_entries", help, series)

@@ -55,22 +55,12 @@ macro_rules! call {
         )
     };
     ($client:expr, $service:ident.$method:ident($request:expr), $policy:expr) => {{
-        let $crate::unary::Policy {
-            want,
-            repeat,
-            wait,
-            max_reply_bytes,
-        } = $policy;
-        $client.ask(
-            want,
-            repeat,
-            wait,
-            $request,
-            move |channel, request| async move {
-                let mut service = $service::new(channel).max_decoding_message_size(max_reply_bytes);
-                service.$method(request).await
-            },
-        )
+        let policy: $crate::unary::Policy = $policy;
+        let limit = policy.max_reply_bytes;
+        $client.ask(policy, $request, move |channel, request| async move {
+            let mut service = $service::new(channel).max_decoding_message_size(limit);
+            service.$method(request).await
+        })
     }};
 }
 pub(crate) use call;

@@ -13,6 +13,7 @@ use crate::options::RetryUnknown;
 use crate::pool::Channel;
 use crate::retry::{self, Next, Repeat};
 use crate::routes::Want;
+use crate::unary::Policy;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -45,12 +46,10 @@ impl Plan {
 }
 
 impl Client {
-    /// One call of any service. `wait` is time that it may take at the server on top of the usual.
+    /// One call of any service.
     pub(crate) async fn ask<Q, T, F, A>(
         &self,
-        want: Want,
-        repeat: Repeat,
-        wait: Duration,
+        policy: Policy,
         request: Q,
         method: F,
     ) -> Result<T, ClientError>
@@ -59,7 +58,11 @@ impl Client {
         F: Fn(Channel, Request<Q>) -> A,
         A: Future<Output = Result<Response<T>, Status>>,
     {
-        let plan = Plan { want, repeat, wait };
+        let plan = Plan {
+            want: policy.want,
+            repeat: policy.repeat,
+            wait: policy.wait,
+        };
         self.call(plan, |channel, budget| {
             method(channel, timed(request.clone(), budget))
         })

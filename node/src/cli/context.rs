@@ -1,6 +1,6 @@
 //! What every client command starts from: the client, the form of the output, the time it may take.
 
-use super::args::{Format, GlobalArgs};
+use super::args::{Format, GlobalArgs, PartitionArgs};
 use super::exit::CliError;
 use crate::runtime::ignores_hangup;
 use imprint_client::{Admin, Client, ClientOptions, Security};
@@ -46,6 +46,20 @@ impl Context {
     /// The administrative calls.
     pub fn admin(&self) -> Admin {
         self.client.admin()
+    }
+
+    /// The chosen partitions of a topic, or all of them if none is chosen.
+    pub(super) async fn partitions(
+        &self,
+        topic: &str,
+        chosen: &PartitionArgs,
+    ) -> Result<Vec<u32>, CliError> {
+        let mut numbers = chosen.numbers();
+        if numbers.is_empty() {
+            let all = self.admin().get_topic(topic).await?.partitions;
+            numbers.extend(all.iter().map(|partition| partition.index));
+        }
+        Ok(numbers)
     }
 
     /// Refuses YAML where records stream.

@@ -89,17 +89,7 @@ pub async fn run_topic(context: &Context, command: ReplicaCommand) -> Result<(),
             to,
             long,
         } => {
-            let mut numbers = partitions.numbers();
-            if numbers.is_empty() {
-                numbers.extend(
-                    admin
-                        .get_topic(&name)
-                        .await?
-                        .partitions
-                        .iter()
-                        .map(|one| one.index),
-                );
-            }
+            let numbers = context.partitions(&name, &partitions).await?;
             let assign = |partition| v1::ReplicaAssignment {
                 topic: name.clone(),
                 partition,

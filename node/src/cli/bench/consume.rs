@@ -32,17 +32,7 @@ pub async fn run(context: &Context, args: BenchConsumeArgs) -> Result<(), CliErr
 
 async fn measure(context: &Context, args: &BenchConsumeArgs) -> Result<Value, CliError> {
     let client = &context.client;
-    let partitions = match args.partitions.numbers().as_slice() {
-        [] => {
-            let topic = context.admin().get_topic(&args.topic).await?;
-            topic
-                .partitions
-                .iter()
-                .map(|partition| partition.index)
-                .collect()
-        }
-        chosen => chosen.to_vec(),
-    };
+    let partitions = context.partitions(&args.topic, &args.partitions).await?;
     let options = ConsumerOptions {
         until: client.confirmed_ends(&args.topic, &partitions).await?,
         partitions,

@@ -7,6 +7,7 @@ use imprint_client::{
 };
 use imprint_raft::causes::with_causes;
 use std::io::{self, Write};
+use std::path::Path;
 use std::process::ExitCode;
 use thiserror::Error;
 
@@ -148,6 +149,12 @@ impl CliError {
             reason: reason.to_owned(),
             message: message.to_owned(),
         }
+    }
+
+    /// An I/O error on the file at `path`.
+    pub(super) fn file(path: &Path, error: io::Error) -> CliError {
+        let path = path.display().to_string();
+        CliError::File { path, error }
     }
 
     /// The exit status.

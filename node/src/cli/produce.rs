@@ -352,26 +352,14 @@ fn summary(format: Format, topic: &str, stored: u64, sent: &Sent) -> Result<(), 
 }
 
 fn input_error(args: &ProduceArgs, error: io::Error) -> CliError {
-    match &args.file {
-        Some(path) => CliError::File {
-            path: path.display().to_string(),
-            error,
-        },
-        None => CliError::File {
-            path: "stdin".to_owned(),
-            error,
-        },
-    }
+    CliError::file(args.file.as_deref().unwrap_or(Path::new("stdin")), error)
 }
 
 /// Starts the reading thread. It ends with the input, an error, or when nobody takes its chunks.
 fn read_ahead(file: Option<&Path>) -> Result<mpsc::Receiver<io::Result<Vec<u8>>>, CliError> {
     let mut source: Box<dyn Read + Send> = match file {
         None => Box::new(io::stdin()),
-        Some(path) => Box::new(File::open(path).map_err(|error| CliError::File {
-            path: path.display().to_string(),
-            error,
-        })?),
+        Some(path) => Box::new(File::open(path).map_err(|error| CliError::file(path, error))?),
     };
     let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
     std::thread::spawn(move || {

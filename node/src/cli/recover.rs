@@ -29,10 +29,7 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
     if !args.dir.exists() {
         return Err(CliError::NoSuchFile { path });
     }
-    let failed = |error| CliError::File {
-        path: path.clone(),
-        error,
-    };
+    let failed = |error| CliError::file(&args.dir, error);
     let io = Io::new(
         Arc::new(RealDisk),
         Arc::new(InlineOffload),

@@ -113,10 +113,7 @@ impl NewPassword {
             return Ok(None);
         }
         let read = tokio::task::spawn_blocking(move || match self.new_password_file {
-            Some(path) => read_password(&path).map_err(|error| CliError::File {
-                path: path.display().to_string(),
-                error,
-            }),
+            Some(path) => read_password(&path).map_err(|error| CliError::file(&path, error)),
             None => std::env::var(PASSWORD_VARIABLE).or_else(|_| prompt()),
         });
         read.await.map_err(io::Error::other)?.map(Some)

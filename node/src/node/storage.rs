@@ -154,6 +154,11 @@ fn check_version(io: &Io, dir: &Path, latest: u32) -> Result<Mark, StorageError>
     Ok(mark)
 }
 
+fn io_error(path: &Path, source: io::Error) -> StorageError {
+    let path = path.to_owned();
+    StorageError::Io { path, source }
+}
+
 /// A process that was killed holds its lock until the system has cleared it away.
 fn lock(disk: &dyn Disk, dir: &Path) -> Result<Box<dyn DirLock>, IdentityError> {
     for _ in 0..LOCK_TRIES {
@@ -177,10 +182,7 @@ fn open(
     let lock = lock(disk, dir)?;
     let floors = floors(io, dir, config)?;
     let known = identity::load(disk, dir)?;
-    let wrap = |source| StorageError::Io {
-        path: dir.to_owned(),
-        source,
-    };
+    let wrap = |source| io_error(dir, source);
     let has_data = disk.exists(&dir.join("groups")).map_err(wrap)?;
     if known.is_none() && has_data {
         return Err(StorageError::IdentityLost {
@@ -192,10 +194,8 @@ fn open(
         None => Presence::MayBeNew,
     };
     let state = StateLog::open_with(io.clone(), &dir.join("state"), presence)?;
-    set_aside_unknown_groups(io, dir, &state).map_err(|source| StorageError::Io {
-        path: dir.join("groups"),
-        source,
-    })?;
+    set_aside_unknown_groups(io, dir, &state)
+        .map_err(|source| io_error(&dir.join("groups"), source))?;
     let identity = begin_run(io, dir, node, entropy).map_err(|error| match error {
         IdentityError::Io { source, .. } if is_no_space(&source) => {
             StorageError::NoRoom(dir.to_owned())
@@ -234,10 +234,7 @@ fn meta_store(
     dir: &Path,
     open_meta: OpenMeta,
 ) -> Result<Arc<dyn MetaStore>, StorageError> {
-    let space = io.disk.space(dir).map_err(|source| StorageError::Io {
-        path: dir.to_owned(),
-        source,
-    })?;
+    let space = io.disk.space(dir).map_err(|source| io_error(dir, source))?;
     if space.free_bytes < META_BYTES {
         let free_bytes = space.free_bytes;
         tracing::warn!(
@@ -267,10 +264,7 @@ fn begin_run(
 
 /// How much room has to be there, and the reserve; first of all, so that a start on a full disk has the reserve to use.
 fn floors(io: &Io, dir: &Path, config: &StorageConfig) -> Result<Floors, StorageError> {
-    let space = io.disk.space(dir).map_err(|source| StorageError::Io {
-        path: dir.to_owned(),
-        source,
-    })?;
+    let space = io.disk.space(dir).map_err(|source| io_error(dir, source))?;
     let floors = Floors::resolve(config, space.total_bytes)?;
     keep_reserve(io, dir, &floors);
     Ok(floors)

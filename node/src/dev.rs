@@ -13,11 +13,7 @@ use crate::{
     serve::{EXIT_CONFIG, LAST_WAIT, StopSignals, say},
 };
 use imprint_proto::ids::NodeId;
-use imprint_raft::{
-    causes::with_causes,
-    disk::{Io, RealDisk, RealOffload},
-    seams::{SystemClock, SystemEntropy, TcpNet},
-};
+use imprint_raft::{causes::with_causes, disk::RealDisk};
 use network::NetworkArgs;
 use secure::Secured;
 use std::{
@@ -139,7 +135,7 @@ impl DevCluster {
         let mut nodes = Vec::new();
         for (config, settings) in configs {
             nodes.push(
-                Node::start_with(config, settings, seams())
+                Node::start_with(config, settings, Seams::real())
                     .await
                     .map_err(Arc::new)?,
             );
@@ -172,16 +168,6 @@ impl DevCluster {
     pub async fn shutdown(self) {
         let stops = self.nodes.into_iter().map(RunningNode::shutdown);
         futures_util::future::join_all(stops).await;
-    }
-}
-
-fn seams() -> Seams {
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
-    Seams {
-        io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
-        net: Arc::new(TcpNet),
-        entropy: Arc::new(SystemEntropy),
-        open_meta: crate::node::open_sled,
     }
 }
 

@@ -106,16 +106,26 @@ fn print_config(text: &str) -> ExitCode {
     }
 }
 
+impl Seams {
+    /// The machine's disk, network, clock and randomness, on the current runtime.
+    pub(crate) fn real() -> Self {
+        let offload = RealOffload::new(tokio::runtime::Handle::current());
+        Self {
+            io: Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock)),
+            net: Arc::new(TcpNet),
+            entropy: Arc::new(SystemEntropy),
+            open_meta: crate::node::open_sled,
+        }
+    }
+}
+
 /// The real world; a failed write or sync ends the process, since nothing more can be promised.
 fn seams() -> Seams {
-    let offload = RealOffload::new(tokio::runtime::Handle::current());
-    let io = Io::new(Arc::new(RealDisk), Arc::new(offload), Arc::new(SystemClock));
-    Seams {
-        io: io.with_fatal_hook(Arc::new(|_| logging::exit(EXIT_DISK))),
-        net: Arc::new(TcpNet),
-        entropy: Arc::new(SystemEntropy),
-        open_meta: crate::node::open_sled,
-    }
+    let mut seams = Seams::real();
+    seams.io = seams
+        .io
+        .with_fatal_hook(Arc::new(|_| logging::exit(EXIT_DISK)));
+    seams
 }
 
 /// A disk that never answers is a dead disk, and a node that waits for it is a zombie. A thread of its own, since the disk

@@ -5,9 +5,9 @@
 use super::output::say;
 use super::units;
 use crate::units::parse_duration;
-use imprint_client::Position;
+use imprint_client::{Ambient, Position, SystemAmbient};
 use jiff::{Timestamp, civil::Time, fmt::temporal::Pieces, tz::Offset};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 const MICROS_PER_SECOND: u64 = 1_000_000;
 /// A time this little ahead may be clock skew, and gets no warning.
@@ -130,10 +130,7 @@ impl std::fmt::Display for TrimBefore {
 
 /// Now, in microseconds since the Unix epoch.
 pub fn now_micros() -> u64 {
-    let since = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    u64::try_from(since.as_micros()).unwrap_or(u64::MAX)
+    SystemAmbient.wall_micros()
 }
 
 impl TimeSpec {

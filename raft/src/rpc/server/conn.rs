@@ -77,7 +77,7 @@ pub(crate) async fn serve(
     let greeted = tokio::select! {
         biased;
         () = greeting.cancelled() => Err(GreetError::PushedOut),
-        greeted = timeout(limit, greet_wrapped(&server, from, stream)) => {
+        greeted = timeout(limit, greet(&server, from, stream)) => {
             greeted.unwrap_or(Err(GreetError::Late(limit)))
         }
     };
@@ -95,34 +95,12 @@ struct Greeted {
     class: Class,
 }
 
-async fn greet_wrapped(
+async fn greet(
     server: &ServerShared,
     from: SocketAddr,
     stream: BoxStream,
 ) -> Result<Greeted, GreetError> {
-    let (mut reader, mut writer, certified) = open(server, from, stream).await?;
-    let (theirs, urgent) = greet(server, &mut reader, &mut writer, certified).await?;
-    Ok(Greeted {
-        reader,
-        writer,
-        theirs,
-        class: if urgent { Class::Urgent } else { Class::Bulk },
-    })
-}
-
-/// Runs the TLS handshake, if any. Also returns the node that the certificate names.
-async fn open(
-    server: &ServerShared,
-    from: SocketAddr,
-    stream: BoxStream,
-) -> std::io::Result<(Reader, Writer, Option<NodeId>)> {
-    let (stream, certified) = match server.peers.wrap() {
-        Some(wrap) => wrap.incoming_node(from, stream).await?,
-        None => (stream, None),
-    };
-    let (read, writer) = tokio::io::split(stream);
-    let reader = FrameReader::new(read, server.config().stall_timeout);
-    Ok((reader, writer, certified))
+    Handshake::open(server, from, stream).await?.greet().await
 }
 
 async fn serve_peer(server: Arc<ServerShared>, conn_id: u64, mut greeted: Greeted) {
@@ -144,163 +122,126 @@ async fn serve_peer(server: Arc<ServerShared>, conn_id: u64, mut greeted: Greete
 /// Turns a connection away that is one too many: its hello is answered, so that the peer can log why.
 pub(crate) async fn turn_away(server: Arc<ServerShared>, from: SocketAddr, stream: BoxStream) {
     let answer = async {
-        let (mut reader, mut writer, _) = open(&server, from, stream).await?;
-        let (correlation_id, _) = read_hello(&server, &mut reader, &mut writer).await?;
+        let mut handshake = Handshake::open(&server, from, stream).await?;
+        let (id, _) = handshake.read_hello().await?;
         let reason = format!(
             "too many connections: {} are open",
             server.config().max_connections
         );
-        refuse(
-            &server,
-            &mut writer,
-            status::NOT_READY,
-            correlation_id,
-            &reason,
-        )
-        .await
+        handshake.refuse(status::NOT_READY, id, &reason).await
     };
     // It's turned away in any case.
     let _ = timeout(server.config().hello_timeout, answer).await;
 }
 
-async fn greet(
-    server: &ServerShared,
-    reader: &mut Reader,
-    writer: &mut Writer,
+/// A connection until its hello is answered.
+struct Handshake<'a> {
+    server: &'a ServerShared,
+    reader: Reader,
+    writer: Writer,
+    /// The node that the caller's certificate names.
     certified: Option<NodeId>,
-) -> Result<(Hello, bool), GreetError> {
-    let (correlation_id, request) = read_hello(server, reader, writer).await?;
-    let theirs = request.hello;
-    let own = server.peers.own_hello();
-    let accepted = hello::check_certified(certified, &theirs)
-        .and_then(|()| hello::check(&own, &theirs))
-        .and_then(|()| server.dispatcher.hello(&theirs));
-    match accepted {
-        Ok(own) => {
-            server.peers.heard(&theirs);
-            send(
-                server,
-                writer,
-                status::OK,
-                correlation_id,
-                envelope::encode(&own),
-            )
-            .await?;
-            Ok((theirs, request.urgent))
-        }
-        Err(refusal) => {
-            refuse(
-                server,
-                writer,
-                status::NOT_READY,
-                correlation_id,
-                &refusal.0,
-            )
-            .await?;
-            Err(GreetError::Refused {
-                node: theirs.node_id,
-                refusal,
-            })
-        }
-    }
 }
 
-async fn read_hello(
-    server: &ServerShared,
-    reader: &mut Reader,
-    writer: &mut Writer,
-) -> Result<(u32, HelloRequest), GreetError> {
-    let header = match reader.head().await? {
-        None => {
-            return Err(GreetError::Protocol("the caller hung up without a hello"));
-        }
-        Some(Head::OtherVersion {
-            correlation_id,
-            payload_bytes,
-            ..
-        }) => {
-            reader
-                .skip(payload_bytes.min(MAX_HELLO_BYTES as u64))
-                .await?;
-            refuse(
-                server,
-                writer,
-                status::VERSION,
-                correlation_id,
-                VERSION_REASON,
-            )
-            .await?;
-            return Err(GreetError::Protocol(
-                "the caller speaks another version of the internal protocol",
-            ));
-        }
-        Some(Head::Frame(header)) => header,
-    };
-    if header.meta != methods::HELLO {
-        let reason = "the first call on a connection is the hello";
-        refuse(
+impl<'a> Handshake<'a> {
+    /// Runs the TLS handshake, if any.
+    async fn open(
+        server: &'a ServerShared,
+        from: SocketAddr,
+        stream: BoxStream,
+    ) -> std::io::Result<Self> {
+        let (stream, certified) = match server.peers.wrap() {
+            Some(wrap) => wrap.incoming_node(from, stream).await?,
+            None => (stream, None),
+        };
+        let (read, writer) = tokio::io::split(stream);
+        let reader = FrameReader::new(read, server.config().stall_timeout);
+        Ok(Self {
             server,
+            reader,
             writer,
-            status::NOT_READY,
-            header.correlation_id,
-            reason,
-        )
-        .await?;
-        return Err(GreetError::Protocol("the first call is not a hello"));
+            certified,
+        })
     }
-    let body = reader.need(header).await?;
-    if body.need() > MAX_HELLO_BYTES as u64 {
-        refuse(
-            server,
-            writer,
-            status::TOO_LARGE,
-            header.correlation_id,
-            "the hello is too large",
-        )
-        .await?;
-        return Err(GreetError::Protocol("the caller's hello is too large"));
+
+    async fn greet(mut self) -> Result<Greeted, GreetError> {
+        let (id, request) = self.read_hello().await?;
+        let (theirs, urgent) = (request.hello, request.urgent);
+        let own = self.server.peers.own_hello();
+        let accepted = hello::check_certified(self.certified, &theirs)
+            .and_then(|()| hello::check(&own, &theirs))
+            .and_then(|()| self.server.dispatcher.hello(&theirs));
+        match accepted {
+            Ok(own) => {
+                self.server.peers.heard(&theirs);
+                self.send(status::OK, id, envelope::encode(&own)).await?;
+                Ok(Greeted {
+                    reader: self.reader,
+                    writer: self.writer,
+                    theirs,
+                    class: if urgent { Class::Urgent } else { Class::Bulk },
+                })
+            }
+            Err(refusal) => {
+                self.refuse(status::NOT_READY, id, &refusal.0).await?;
+                let node = theirs.node_id;
+                Err(GreetError::Refused { node, refusal })
+            }
+        }
     }
-    let payload = reader.body(body).await?;
-    let request = envelope::decode(payload).map_err(|e| WireError::Envelope(e.to_string()))?;
-    Ok((header.correlation_id, request))
+
+    /// Returns the hello and its correlation id.
+    async fn read_hello(&mut self) -> Result<(u32, HelloRequest), GreetError> {
+        let header = match self.reader.head().await? {
+            None => return Err(GreetError::Protocol("the caller hung up without a hello")),
+            Some(Head::OtherVersion {
+                correlation_id: id,
+                payload_bytes,
+                ..
+            }) => {
+                let skipped = payload_bytes.min(MAX_HELLO_BYTES as u64);
+                self.reader.skip(skipped).await?;
+                self.refuse(status::VERSION, id, VERSION_REASON).await?;
+                return Err(GreetError::Protocol(
+                    "the caller speaks another version of the internal protocol",
+                ));
+            }
+            Some(Head::Frame(header)) => header,
+        };
+        let id = header.correlation_id;
+        if header.meta != methods::HELLO {
+            let reason = "the first call on a connection is the hello";
+            self.refuse(status::NOT_READY, id, reason).await?;
+            return Err(GreetError::Protocol("the first call is not a hello"));
+        }
+        let body = self.reader.need(header).await?;
+        if body.need() > MAX_HELLO_BYTES as u64 {
+            let reason = "the hello is too large";
+            self.refuse(status::TOO_LARGE, id, reason).await?;
+            return Err(GreetError::Protocol("the caller's hello is too large"));
+        }
+        let payload = self.reader.body(body).await?;
+        let request = envelope::decode(payload).map_err(|e| WireError::Envelope(e.to_string()))?;
+        Ok((id, request))
+    }
+
+    async fn refuse(&mut self, status: u32, id: u32, reason: &str) -> Result<(), GreetError> {
+        self.send(status, id, error_payload(reason)).await
+    }
+
+    async fn send(&mut self, status: u32, id: u32, payload: Bytes) -> Result<(), GreetError> {
+        let encoded = Encoded::plain(vec![payload]);
+        let mut batch = WriteBatch::new();
+        batch.push(&encoded.header(status, id), &encoded.parts, ());
+        let stall = self.server.config().stall_timeout;
+        Ok(batch.write_to(&mut self.writer, stall, |()| ()).await?)
+    }
 }
 
 /// Of a frame of another version, whose method may mean anything.
 const NO_METHOD: u32 = 0;
 
 const VERSION_REASON: &str = "this version of the internal protocol is not supported";
-
-async fn refuse(
-    server: &ServerShared,
-    writer: &mut Writer,
-    status: u32,
-    correlation_id: u32,
-    reason: &str,
-) -> Result<(), GreetError> {
-    send(
-        server,
-        writer,
-        status,
-        correlation_id,
-        error_payload(reason),
-    )
-    .await
-}
-
-async fn send(
-    server: &ServerShared,
-    writer: &mut Writer,
-    status: u32,
-    correlation_id: u32,
-    payload: Bytes,
-) -> Result<(), GreetError> {
-    let encoded = Encoded::plain(vec![payload]);
-    let mut batch = WriteBatch::new();
-    batch.push(&encoded.header(status, correlation_id), &encoded.parts, ());
-    Ok(batch
-        .write_to(writer, server.config().stall_timeout, |()| ())
-        .await?)
-}
 
 /// A connection of a known peer.
 struct Conn {

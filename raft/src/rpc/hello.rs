@@ -5,7 +5,6 @@
 //! (which storage id belongs to which node, which version is active) is checked by the node's own rule, which both sides
 //! ask as well.
 
-use std::fmt;
 use std::sync::Arc;
 
 use imprint_proto::envelope;
@@ -98,9 +97,9 @@ pub fn check(own: &Hello, theirs: &Hello) -> Result<(), Refusal> {
         return Err(Refusal(format!(
             "node {} belongs to cluster {}, node {} to cluster {}",
             own.node_id,
-            Hex(&ours),
+            hex::encode(ours),
             theirs.node_id,
-            Hex(&others)
+            hex::encode(others)
         )));
     }
     check_versions(own, theirs)
@@ -142,14 +141,6 @@ pub(crate) fn check_dialled(expected: Option<NodeId>, theirs: &Hello) -> Result<
             theirs.node_id
         ))),
         _ => Ok(()),
-    }
-}
-
-struct Hex<'a>(&'a [u8]);
-
-impl fmt::Display for Hex<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 

@@ -161,17 +161,9 @@ impl<T> SendQueue<T> {
             self.release(bytes);
             calls.push(call);
         }
-        let filled: Vec<Slot> = self
-            .later
-            .iter()
-            .filter(|(_, later)| later.call.is_some())
-            .map(|(slot, _)| *slot)
-            .collect();
-        for slot in filled {
-            if let Some(later) = self.later.remove(&slot) {
-                self.waiting_bytes -= later.bytes;
-                calls.extend(later.call);
-            }
+        for (_, later) in self.later.extract_if(.., |_, later| later.call.is_some()) {
+            self.waiting_bytes -= later.bytes;
+            calls.extend(later.call);
         }
         calls
     }

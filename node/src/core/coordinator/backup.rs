@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{
     consumer_groups::{
-        Command, CommitOffsets, GROUPS_TOPIC, Group, NewOffset, Topic, TopicOffsets,
+        Command, CommitOffsets, GROUPS_TOPIC, Group, GroupsState, NewOffset, Topic, TopicOffsets,
     },
     controller::ControllerState,
     core::routing::query::questions,
@@ -74,7 +74,7 @@ impl Coordinator {
     ) -> Result<v1::RestoreOffsetsResponse, Failure> {
         // An invalid request must not create the offsets topic.
         self.restore_command(request.clone(), context).await?;
-        let topic = Box::pin(self.groups_topic_or_make(context)).await?;
+        let topic = Box::pin(self.host.topic_or_create::<GroupsState>(context)).await?;
         let place = place_in(topic, &request.group);
         self.ask_group(&place, GroupCall::Restore(request), context)
             .await

@@ -70,7 +70,10 @@ impl Coordinator {
         check::any_group(group)?;
         let place = Box::pin(self.group_place(group, context)).await?;
         let coordinator = place.and_then(|place| {
-            Some(self.coordinator_at(place.group(), self.node.replica(place.group())?))
+            Some(
+                self.host
+                    .at::<GroupsState>(place.group(), self.node.replica(place.group())?),
+            )
         });
         let coordinator = coordinator.ok_or_else(|| {
             let message = format!("this node is not the coordinator of consumer group {group:?}");

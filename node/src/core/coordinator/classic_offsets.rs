@@ -87,7 +87,7 @@ impl Coordinator {
         let topic = Box::pin(self.groups_topic(context)).await?;
         for place in topic.as_ref().map(all_partitions).unwrap_or_default() {
             if let Some(replica) = self.node.led_replica(place.group()) {
-                let coordinator = self.coordinator_at(place.group(), replica);
+                let coordinator = self.host.at::<GroupsState>(place.group(), replica);
                 coordinator.take(context.deadline).await?;
                 coordinator.shard.read(|state| {
                     state

@@ -33,7 +33,7 @@ pub(super) async fn measure(service: &Coordinator, place: &Found) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         if let Some(replica) = service.node.replica(place.group()) {
-            let coordinator = service.coordinator_at(place.group(), replica);
+            let coordinator = service.host.at::<GroupsState>(place.group(), replica);
             if coordinator.is_warm() {
                 measure_once(service, &coordinator).await;
             }

@@ -1,15 +1,11 @@
 //! The coordinator's handle on one partition of `@groups`: confirms leadership and proposes commands.
 
-use super::Coordinator;
 use crate::{
-    backend::Replica,
     consumer_groups::{Answer, CONFIRM_EVERY, Command, GroupsState, Refusal, Sessions},
     core::{replicated::Leader, routing::leader::confirm_leader},
     failure::{Failure, Reason},
 };
 use bytes::Bytes;
-use imprint_proto::ids::GroupId;
-use std::sync::Arc;
 use tokio::time::Instant;
 
 /// A command must fit in one batch.
@@ -19,16 +15,6 @@ const _: () =
 
 /// One partition of `@groups` on this node.
 pub(super) type GroupCoordinator = Leader<GroupsState>;
-
-impl Coordinator {
-    pub(super) fn coordinator_at(
-        &self,
-        log: GroupId,
-        replica: Arc<dyn Replica>,
-    ) -> GroupCoordinator {
-        self.host.at(log, replica)
-    }
-}
 
 impl GroupCoordinator {
     /// Makes sure that this node leads, by a word of a majority that isn't older than [`CONFIRM_EVERY`]. With the first one of a

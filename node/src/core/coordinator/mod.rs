@@ -319,14 +319,8 @@ impl Coordinator {
         if let Some(place) = self.group_place(group, context).await? {
             return Ok(place);
         }
-        Ok(place_in(self.groups_topic_or_make(context).await?, group))
-    }
-
-    async fn groups_topic_or_make(
-        &self,
-        context: &CallContext,
-    ) -> Result<Arc<TopicRecord>, Failure> {
-        self.host.topic_or_create::<GroupsState>(context).await
+        let topic = self.host.topic_or_create::<GroupsState>(context).await?;
+        Ok(place_in(topic, group))
     }
 
     /// Has the coordinator carry a call out.
@@ -387,7 +381,7 @@ impl Coordinator {
         call: GroupCall,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
-        let coordinator = self.coordinator_at(place.group(), replica);
+        let coordinator = self.host.at::<GroupsState>(place.group(), replica);
         coordinator.take(context.deadline).await?;
         match call {
             GroupCall::Join(request) => {

@@ -1,14 +1,10 @@
 //! Human-readable sizes and durations: rounded, with a unit.
 
+use crate::units::SIZE_UNITS;
+
 /// `12 MiB`, `1.5 GiB`, `900 bytes`.
 pub(crate) fn size(bytes: u64) -> String {
-    const UNITS: [(u64, &str); 4] = [
-        (1 << 40, "TiB"),
-        (1 << 30, "GiB"),
-        (1 << 20, "MiB"),
-        (1 << 10, "KiB"),
-    ];
-    let unit = UNITS.iter().find(|(factor, _)| bytes >= *factor);
+    let unit = SIZE_UNITS.iter().find(|(factor, _)| bytes >= *factor);
     unit.map_or_else(
         || format!("{bytes} bytes"),
         |(factor, name)| format!("{} {name}", rounded(bytes, *factor)),

@@ -342,11 +342,7 @@ impl Client {
             partitions: partitions.to_vec(),
             at_node,
         };
-        let plan = Plan {
-            want: at_node.map_or(Want::Any, Want::Node),
-            repeat: Repeat::Harmless,
-            wait: Duration::ZERO,
-        };
+        let plan = Plan::idempotent(at_node.map_or(Want::Any, Want::Node));
         let reply = self
             .call(plan, |channel, budget| {
                 let (mut log, request) = (self.log(channel), timed(request.clone(), budget));

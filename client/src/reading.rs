@@ -53,7 +53,7 @@ impl Subscription {
             }
             // The next subscription must not go to the same server.
             Err(error) if error.is_transient() => {
-                client.learn_from(&reads(Want::Replica(partition.clone())), error)
+                client.learn_from(&Plan::idempotent(Want::Replica(partition.clone())), error)
             }
             _ => {}
         }
@@ -80,7 +80,7 @@ impl Client {
             timestamp_us,
         };
         let reply = self
-            .call(reads(Want::Any), |channel, budget| {
+            .call(Plan::idempotent(Want::Any), |channel, budget| {
                 let (mut log, request) = (self.log(channel), timed(request.clone(), budget));
                 async move { log.offset_for_time(request).await }
             })
@@ -108,7 +108,7 @@ impl Client {
             epoch,
         };
         let want = Want::Leader(TopicPartition::new(topic, partition));
-        self.call(reads(want), |channel, budget| {
+        self.call(Plan::idempotent(want), |channel, budget| {
             let (mut log, request) = (self.log(channel), timed(request.clone(), budget));
             async move { log.offset_for_epoch(request).await }
         })
@@ -183,13 +183,5 @@ impl Client {
             shortest
         };
         timeout(ROUND_TRIPS_WITHIN, trips).await.ok()?
-    }
-}
-
-fn reads(want: Want) -> Plan {
-    Plan {
-        want,
-        repeat: Repeat::Harmless,
-        wait: Duration::ZERO,
     }
 }

@@ -37,6 +37,15 @@ pub(crate) struct Plan {
 pub(crate) const ALL_THE_TIME: Duration = Duration::MAX;
 
 impl Plan {
+    /// A call that may be repeated, and for which the server does not wait.
+    pub(crate) fn idempotent(want: Want) -> Self {
+        Self {
+            want,
+            repeat: Repeat::Harmless,
+            wait: Duration::ZERO,
+        }
+    }
+
     fn on_top(&self) -> Duration {
         match self.wait {
             ALL_THE_TIME => Duration::ZERO,

@@ -9,7 +9,6 @@
 
 use crate::client::{Client, Plan};
 use crate::error::{ClientError, Outcome};
-use crate::retry::Repeat;
 use crate::routes::Want;
 use imprint_proto::batch::{MAX_PRODUCER_EPOCH, ProducerStamp};
 use imprint_proto::v1;
@@ -89,12 +88,8 @@ impl ProducerIdManager {
     }
 
     async fn init_producer_id(&self) -> Result<ProducerIdentity, ClientError> {
-        let plan = Plan {
-            want: Want::Any,
-            // A retry only bumps the epoch again, and the last reply is the one used.
-            repeat: Repeat::Harmless,
-            wait: Duration::ZERO,
-        };
+        // A retry only bumps the epoch again, and the last reply is the one used.
+        let plan = Plan::idempotent(Want::Any);
         let request = v1::InitProducerRequest {
             name: self.name.clone(),
         };

@@ -185,9 +185,5 @@ fn stream_broken_error(message: &str, server: &str) -> ClientError {
 
 /// The call plan that routes to a partition's leader.
 pub(super) fn leader_call_plan(key: &PartitionKey) -> Plan {
-    Plan {
-        want: Want::Leader(key.clone()),
-        repeat: crate::retry::Repeat::Harmless,
-        wait: std::time::Duration::ZERO,
-    }
+    Plan::idempotent(Want::Leader(key.clone()))
 }

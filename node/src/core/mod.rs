@@ -132,6 +132,14 @@ pub struct Core {
     pub(crate) transactions: Arc<transactions::Transactions>,
 }
 
+/// What most of the core's services are built from.
+struct Base<'a> {
+    parts: &'a CoreParts,
+    node: &'a Arc<LocalNode>,
+    router: &'a Arc<Router>,
+    control: &'a Arc<Control>,
+}
+
 impl Core {
     pub fn new(parts: CoreParts) -> Arc<Self> {
         Self::with_settings(parts, &Settings::default())
@@ -145,17 +153,21 @@ impl Core {
         let produce = Produce::new(&parts, &node, &router, &control, &disks);
         let retention = Arc::new(RetentionState::default());
         let health = Health::new(&parts, &node, &disks);
+        let base = Base {
+            parts: &parts,
+            node: &node,
+            router: &router,
+            control: &control,
+        };
         Arc::new(Self {
-            transactions: transactions::Transactions::new(
-                &parts, &node, &router, &control, &produce,
-            ),
+            transactions: transactions::Transactions::new(&base, &produce),
             produce,
             membership: membership::Membership::new(&node, &router, &control),
-            users: access::UserAdmin::new(&parts, &node, &router, &control),
+            users: access::UserAdmin::new(&base),
             fetch: Fetch::new(&parts, &node, &router),
-            admin: Admin::new(&parts, &node, &router, &control, &retention),
-            coordinator: Coordinator::new(&parts, &node, &router, &control, &retention),
-            operations: operations::Operations::new(&parts, &node, &router, &control, &health),
+            admin: Admin::new(&base, &retention),
+            coordinator: Coordinator::new(&base, &retention),
+            operations: operations::Operations::new(&base, &health),
             health,
             node,
             router,

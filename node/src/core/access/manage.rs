@@ -12,7 +12,7 @@ use crate::{
         users::{ChangeAcls, DeleteUser, PutToken, PutUser},
     },
     core::{
-        CONTROLLER, CoreParts,
+        Base, CONTROLLER,
         control::Control,
         local::LocalNode,
         routing::{
@@ -42,17 +42,12 @@ pub(crate) struct UserAdmin {
 }
 
 impl UserAdmin {
-    pub(in crate::core) fn new(
-        parts: &CoreParts,
-        node: &Arc<LocalNode>,
-        router: &Arc<Router>,
-        control: &Arc<Control>,
-    ) -> Self {
+    pub(in crate::core) fn new(base: &Base<'_>) -> Self {
         Self {
-            node: Arc::clone(node),
-            router: Arc::clone(router),
-            control: Arc::clone(control),
-            entropy: Arc::clone(&parts.entropy),
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            control: Arc::clone(base.control),
+            entropy: Arc::clone(&base.parts.entropy),
         }
     }
 

@@ -7,7 +7,7 @@ mod topics;
 mod trim;
 mod verify;
 
-use super::{CoreParts, control::Control, local::LocalNode, routing::Router};
+use super::{Base, control::Control, local::LocalNode, routing::Router};
 use crate::{disk_space::RoomBoard, retention::RetentionState};
 use imprint_raft::seams::{Clock, Entropy};
 use std::sync::Arc;
@@ -26,22 +26,16 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(
-        parts: &CoreParts,
-        node: &Arc<LocalNode>,
-        router: &Arc<Router>,
-        control: &Arc<Control>,
-        retention: &Arc<RetentionState>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base<'_>, retention: &Arc<RetentionState>) -> Arc<Self> {
         Arc::new(Self {
-            node: Arc::clone(node),
-            router: Arc::clone(router),
-            control: Arc::clone(control),
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            control: Arc::clone(base.control),
             retention: Arc::clone(retention),
-            room: Arc::clone(&parts.room),
-            clock: Arc::clone(&parts.clock),
-            entropy: Arc::clone(&parts.entropy),
-            segment_bytes: parts.segment_bytes,
+            room: Arc::clone(&base.parts.room),
+            clock: Arc::clone(&base.parts.clock),
+            entropy: Arc::clone(&base.parts.entropy),
+            segment_bytes: base.parts.segment_bytes,
         })
     }
 }

@@ -28,7 +28,7 @@ mod tests;
 pub(crate) use check::MAX_METADATA_BYTES;
 
 use super::{
-    CoreParts,
+    Base,
     control::Control,
     local::LocalNode,
     replicated::Host,
@@ -73,21 +73,15 @@ pub(crate) struct Coordinator {
 }
 
 impl Coordinator {
-    pub(super) fn new(
-        parts: &CoreParts,
-        node: &Arc<LocalNode>,
-        router: &Arc<Router>,
-        control: &Arc<Control>,
-        retention: &Arc<RetentionState>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base<'_>, retention: &Arc<RetentionState>) -> Arc<Self> {
         Arc::new(Self {
-            host: Host::new(parts, node, router, control),
-            node: Arc::clone(node),
-            router: Arc::clone(router),
-            control: Arc::clone(control),
-            shards: Arc::clone(&parts.shards),
-            clock: Arc::clone(&parts.clock),
-            entropy: Arc::clone(&parts.entropy),
+            host: Host::new(base),
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            control: Arc::clone(base.control),
+            shards: Arc::clone(&base.parts.shards),
+            clock: Arc::clone(&base.parts.clock),
+            entropy: Arc::clone(&base.parts.entropy),
             retention: Arc::clone(retention),
         })
     }

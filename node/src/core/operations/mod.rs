@@ -11,7 +11,7 @@ mod rebalance;
 pub(crate) mod survey;
 pub(crate) mod tracker;
 
-use super::{CoreParts, control::Control, health::Health, local::LocalNode, routing::Router};
+use super::{Base, control::Control, health::Health, local::LocalNode, routing::Router};
 use crate::disk_space::RoomBoard;
 pub(crate) use leaders::LeaderTransfer;
 use std::sync::Arc;
@@ -29,21 +29,15 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    pub(super) fn new(
-        parts: &CoreParts,
-        node: &Arc<LocalNode>,
-        router: &Arc<Router>,
-        control: &Arc<Control>,
-        health: &Arc<Health>,
-    ) -> Self {
+    pub(super) fn new(base: &Base<'_>, health: &Arc<Health>) -> Self {
         Self {
-            node: Arc::clone(node),
-            router: Arc::clone(router),
-            control: Arc::clone(control),
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            control: Arc::clone(base.control),
             health: Arc::clone(health),
             stalls: parking_lot::Mutex::default(),
-            disks: Arc::clone(&parts.room),
-            tracker: tracker::Tracker::new(node),
+            disks: Arc::clone(&base.parts.room),
+            tracker: tracker::Tracker::new(base.node),
         }
     }
 }

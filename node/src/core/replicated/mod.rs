@@ -7,7 +7,7 @@ mod table;
 pub(crate) use table::{INTERNAL_TOPICS, InternalTopic};
 
 use super::{
-    CoreParts,
+    Base,
     control::Control,
     local::LocalNode,
     routing::{
@@ -52,18 +52,13 @@ pub(super) struct Leader<S: StateMachine> {
 }
 
 impl Host {
-    pub fn new(
-        parts: &CoreParts,
-        node: &Arc<LocalNode>,
-        router: &Arc<Router>,
-        control: &Arc<Control>,
-    ) -> Self {
+    pub fn new(base: &Base<'_>) -> Self {
         Self {
-            node: Arc::clone(node),
-            router: Arc::clone(router),
-            control: Arc::clone(control),
-            shards: Arc::clone(&parts.shards),
-            clock: Arc::clone(&parts.clock),
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            control: Arc::clone(base.control),
+            shards: Arc::clone(&base.parts.shards),
+            clock: Arc::clone(&base.parts.clock),
         }
     }
 

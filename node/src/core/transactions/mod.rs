@@ -13,8 +13,7 @@ mod participant;
 pub(crate) use coordinator::check_id;
 
 use super::{
-    CoreParts,
-    control::Control,
+    Base,
     local::LocalNode,
     produce::Produce,
     replicated::{Host, Leader},
@@ -57,22 +56,16 @@ pub(crate) struct Transactions {
 type Coordinator = Leader<TransactionsState>;
 
 impl Transactions {
-    pub(super) fn new(
-        parts: &CoreParts,
-        node: &Arc<LocalNode>,
-        router: &Arc<Router>,
-        control: &Arc<Control>,
-        produce: &Arc<Produce>,
-    ) -> Arc<Self> {
+    pub(super) fn new(base: &Base<'_>, produce: &Arc<Produce>) -> Arc<Self> {
         Arc::new(Self {
-            node: Arc::clone(node),
-            router: Arc::clone(router),
-            host: Host::new(parts, node, router, control),
+            node: Arc::clone(base.node),
+            router: Arc::clone(base.router),
+            host: Host::new(base),
             produce: Arc::clone(produce),
-            verifier: Verifier::new(parts, node, router),
-            clock: Arc::clone(&parts.clock),
-            max_timeout: node.settings.duration("transactions.max_timeout"),
-            max_state_bytes: node.settings.size("transactions.max_state_bytes"),
+            verifier: Verifier::new(base.parts, base.node, base.router),
+            clock: Arc::clone(&base.parts.clock),
+            max_timeout: base.node.settings.duration("transactions.max_timeout"),
+            max_state_bytes: base.node.settings.size("transactions.max_state_bytes"),
         })
     }
 

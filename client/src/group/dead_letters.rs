@@ -211,10 +211,7 @@ fn headers_to_copy(message: &Received) -> impl Iterator<Item = UserHeaderView<'_
 
 /// Truncates `text` to `MAX_REASON_BYTES`, at a character boundary.
 fn truncate_reason(text: &str) -> &str {
-    match text.len() > MAX_REASON_BYTES {
-        true => &text[..text.floor_char_boundary(MAX_REASON_BYTES)],
-        false => text,
-    }
+    &text[..text.floor_char_boundary(MAX_REASON_BYTES)]
 }
 
 fn dead_letter_error(topic: &Arc<str>, error: ProduceError) -> GroupError {

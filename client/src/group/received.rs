@@ -144,7 +144,7 @@ impl BufferedReply {
                 offset: record.offset,
                 timestamp_us: record.timestamp_us,
                 origin_timestamp_us: record.origin_timestamp_us,
-                payload: shared_slice(blob, record.payload),
+                payload: blob.slice_ref(record.payload),
                 deliveries: 1,
                 generation: self.generation,
                 id: record.id,
@@ -152,7 +152,7 @@ impl BufferedReply {
                     true => self.fetched.next_offset,
                     false => record.offset + 1,
                 },
-                headers: shared_slice(blob, record.headers),
+                headers: blob.slice_ref(record.headers),
             });
             self.decoded_messages.extend(owned);
             if let Some(last) = self.decoded_messages.back() {
@@ -161,9 +161,4 @@ impl BufferedReply {
             }
         }
     }
-}
-
-/// A zero-copy `Bytes` for `part`, which must be a slice of `whole`.
-fn shared_slice(whole: &Bytes, part: &[u8]) -> Bytes {
-    whole.slice_ref(part)
 }

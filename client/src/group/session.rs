@@ -229,8 +229,9 @@ impl Session {
                 Ok(answer) => {
                     self.join_attempts = 0;
                     self.heartbeat_interval = heartbeat_interval_of(&answer);
-                    let changed =
-                        self.update_member_state(|share| share.apply_reply(&answer, sent));
+                    let changed = self
+                        .member_state
+                        .send_if_modified(|share| share.apply_reply(&answer, sent));
                     if !changed && self.delay_next_heartbeat(sent).await.is_err() {
                         return HeartbeatExit::Closed;
                     }
@@ -337,10 +338,6 @@ impl Session {
         tracing::warn!(group = %self.member.join_request.group, %error, "the group can't be reached");
         self.member_state
             .send_modify(|share| share.transient_error = Some(error.into()));
-    }
-
-    fn update_member_state(&self, change: impl FnOnce(&mut MemberState) -> bool) -> bool {
-        self.member_state.send_if_modified(change)
     }
 }
 

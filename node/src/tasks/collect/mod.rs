@@ -6,6 +6,7 @@ mod process;
 mod replication;
 mod transactions;
 
+use crate::backend::LogOffsets;
 use crate::core::{CONTROLLER, Core};
 use crate::metrics::scrape::{counters, gauges, single};
 use crate::version::FEATURES;
@@ -49,9 +50,7 @@ fn gauge(encoder: &mut DescriptorEncoder<'_>, name: &str, help: &str, value: u64
 /// One partition's values.
 struct Row {
     labels: Vec<(&'static str, String)>,
-    start: u64,
-    commit: u64,
-    end: u64,
+    log: LogOffsets,
     bytes: u64,
     segments: u32,
     producers: u64,
@@ -68,16 +67,14 @@ impl NodeCollector {
             let Some(replica) = core.node.replica(group) else {
                 continue;
             };
-            let log = replica.offsets();
+
             let (bytes, segments) = replica.size();
             rows.push(Row {
                 labels: vec![
                     ("topic", topic.name.clone()),
                     ("partition", index.to_string()),
                 ],
-                start: log.start,
-                commit: log.commit,
-                end: log.end,
+                log: replica.offsets(),
                 bytes,
                 segments,
                 producers: replica.producers(),
@@ -105,17 +102,17 @@ impl NodeCollector {
             (
                 "partition_start_offset",
                 "Log start offset of this node's replica",
-                |r| r.start,
+                |r| r.log.start,
             ),
             (
                 "partition_commit_offset",
                 "High watermark (first uncommitted offset) of this node's replica",
-                |r| r.commit,
+                |r| r.log.commit,
             ),
             (
                 "partition_end_offset",
                 "Log end offset of this node's replica",
-                |r| r.end,
+                |r| r.log.end,
             ),
             ("partition_bytes", "Bytes of this node's replica", |r| {
                 r.bytes

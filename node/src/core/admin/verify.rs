@@ -101,10 +101,7 @@ impl Admin {
             .unwrap_or(0);
         let asks = nodes.iter().zip(&states).map(|(node, state)| async move {
             match state {
-                Ok(_) => match from {
-                    Some(from) => self.contents_at(found, *node, from..upto, context).await,
-                    None => self.digest_at(found, *node, upto, context).await,
-                },
+                Ok(_) => self.digest_at(found, *node, from, upto, context).await,
                 Err(failure) => Err(failure.clone()),
             }
         });
@@ -129,41 +126,35 @@ impl Admin {
         }
     }
 
+    /// A replica's digest below `upto`: of its batches from an offset on, or else of its segments.
     async fn digest_at(
         &self,
         found: &Found,
         node: NodeId,
+        from: Option<u64>,
         upto: u64,
         context: &CallContext,
     ) -> Result<v1::ReplicaDigest, Failure> {
         if node == self.node.node_id() {
             let replica = self.node.open_replica(found.group())?;
-            return self
-                .digest_here(replica.as_ref(), upto, context.deadline)
-                .await;
+            let replica = replica.as_ref();
+            return match from {
+                Some(from) => self.contents_here(replica, from..upto).await,
+                None => self.digest_here(replica, upto, context.deadline).await,
+            };
         }
-        let body = replica_query(found.group(), upto, false);
-        let answer = self.router.query(node, Op::Digest, body, context).await?;
-        v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
-    }
-
-    async fn contents_at(
-        &self,
-        found: &Found,
-        node: NodeId,
-        offsets: Range<u64>,
-        context: &CallContext,
-    ) -> Result<v1::ReplicaDigest, Failure> {
-        if node == self.node.node_id() {
-            let replica = self.node.open_replica(found.group())?;
-            return self.contents_here(replica.as_ref(), offsets).await;
-        }
-        let body = envelope::encode(&ContentsQuery {
-            partition_id: found.group().0,
-            from: offsets.start,
-            upto: offsets.end,
-        });
-        let answer = self.router.query(node, Op::Contents, body, context).await?;
+        let (op, body) = match from {
+            Some(from) => {
+                let query = ContentsQuery {
+                    partition_id: found.group().0,
+                    from,
+                    upto,
+                };
+                (Op::Contents, envelope::encode(&query))
+            }
+            None => (Op::Digest, replica_query(found.group(), upto, false)),
+        };
+        let answer = self.router.query(node, op, body, context).await?;
         v1::ReplicaDigest::decode(answer).map_err(Failure::internal)
     }
 

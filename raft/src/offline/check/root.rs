@@ -136,7 +136,7 @@ impl Checker<'_> {
             Ok(bytes) => Ok(Some(bytes)),
             Err(error) => {
                 let found = format!("can't be read: {error}");
-                self.push(Item::new(area, None, &path, Verdict::Damaged, found).todo(RESTORE));
+                self.push(to_restore(area, &path, found));
                 Ok(None)
             }
         }
@@ -149,8 +149,7 @@ impl Checker<'_> {
         let Some(bytes) = self.small("identity", identity::FILE_NAME)? else {
             if used && !there {
                 let found = "missing, but there is data";
-                let item = Item::new("identity", None, &path, Verdict::Damaged, found);
-                self.push(item.todo(RESTORE));
+                self.push(to_restore("identity", &path, found));
             }
             return Ok((used, None));
         };
@@ -162,8 +161,7 @@ impl Checker<'_> {
                 Ok((id.cluster_id.is_some(), Some(id.node_id)))
             }
             Err(error) => {
-                let item = Item::new("identity", None, &path, Verdict::Damaged, error.to_string());
-                self.push(item.todo(RESTORE));
+                self.push(to_restore("identity", &path, error.to_string()));
                 Ok((used, None))
             }
         }
@@ -184,9 +182,7 @@ impl Checker<'_> {
                 Err(found) if in_cluster => {
                     Item::new("formation", None, &path, Verdict::Mends, found).todo(ASK_A_SEED)
                 }
-                Err(found) => {
-                    Item::new("formation", None, &path, Verdict::Damaged, found).todo(RESTORE)
-                }
+                Err(found) => to_restore("formation", &path, found),
             },
             None if in_cluster && !there => {
                 let found = "missing, but the node belongs to a cluster";
@@ -203,15 +199,13 @@ impl Checker<'_> {
         let dir = self.data.join(STATE);
         let examined = scan_copies(self.disk, &dir).map_err(|e| (dir.clone(), e))?;
         if examined.copies == [None, None] {
-            let item = Item::new("state log", None, &dir, Verdict::Damaged, "missing");
-            self.push(item.todo(RESTORE));
+            self.push(to_restore("state log", &dir, "missing"));
             return Ok(None);
         }
         let scan = match &examined.scan {
             Ok(scan) => scan,
             Err(error) => {
-                let item = Item::new("state log", None, &dir, Verdict::Damaged, error.to_string());
-                self.push(item.todo(RESTORE));
+                self.push(to_restore("state log", &dir, error.to_string()));
                 return Ok(None);
             }
         };
@@ -256,14 +250,7 @@ impl Checker<'_> {
         let found = format!(
             "another node's: it belongs to replica {replica} of Raft group {group}, which lives on node {home}"
         );
-        let item = Item::new(
-            "state log",
-            None,
-            &self.data.join(STATE),
-            Verdict::Damaged,
-            found,
-        );
-        self.push(item.todo(RESTORE));
+        self.push(to_restore("state log", &self.data.join(STATE), found));
     }
 
     fn groups(&mut self, state: Option<&NodeState>) -> Result<(), Failed> {
@@ -438,6 +425,11 @@ fn copy_item(path: &Path, copy: Option<&Bytes>, examined: &ScannedCopies, record
         _ => format!("differs from byte {same} on; the other copy has the record"),
     };
     mends(path, found)
+}
+
+/// Damage to a file that nothing else has a copy of.
+fn to_restore(area: &'static str, path: &Path, found: impl Into<String>) -> Item {
+    Item::new(area, None, path, Verdict::Damaged, found).todo(RESTORE)
 }
 
 fn mends(path: &Path, found: String) -> Item {

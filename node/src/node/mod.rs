@@ -605,6 +605,10 @@ fn serve_clients(
 ) -> JoinSet<()> {
     let mut servers = JoinSet::new();
     let calls = Arc::new(Semaphore::new(config.limits.max_calls));
+    let closed = || {
+        let mut closed = close.subscribe();
+        async move { drop(closed.wait_for(|closed| *closed).await) }
+    };
     for (name, listener) in clients {
         let listener = tls.listener(Port::Client, listener, close);
         let parts = grpc::ServerParts {
@@ -612,24 +616,14 @@ fn serve_clients(
             connections: Arc::clone(&connections),
             calls: Arc::clone(&calls),
         };
-        let mut closed = close.subscribe();
+        let stop = closed();
         servers.spawn(async move {
-            let stop = async move {
-                let _ = closed.wait_for(|closed| *closed).await;
-            };
             if let Err(error) = grpc::serve(parts, &name, listener, stop).await {
                 tracing::error!(listener = %name, %error, "the gRPC server stopped");
             }
         });
     }
     let pages = tls.listener(Port::Http, pages, close);
-    let mut closed = close.subscribe();
-    let core = Arc::clone(core);
-    servers.spawn(async move {
-        let stop = async move {
-            let _ = closed.wait_for(|closed| *closed).await;
-        };
-        http::serve(core, pages, stop).await;
-    });
+    servers.spawn(http::serve(Arc::clone(core), pages, closed()));
     servers
 }

@@ -185,30 +185,17 @@ pub(super) const fn count_numbers(rows: &[Row]) -> usize {
 /// The first `N` rows, which are numbers, as the public type.
 pub(super) const fn numbers<const N: usize>() -> [Setting; N] {
     const fn setting(row: &Row) -> Setting {
-        let Kind::Number(Range {
-            unit,
-            min,
-            max,
-            may_be_none,
-            ..
-        }) = row.kind
-        else {
+        let Kind::Number(range) = row.kind else {
             panic!("not a number");
         };
-        let Row {
-            name,
-            default,
-            meaning,
-            ..
-        } = *row;
         Setting {
-            name,
-            unit,
-            min,
-            max,
-            may_be_none,
-            default,
-            meaning,
+            name: row.name,
+            unit: range.unit,
+            min: range.min,
+            max: range.max,
+            may_be_none: range.may_be_none,
+            default: row.default,
+            meaning: row.meaning,
         }
     }
     let (mut settings, mut at) = ([const { setting(&ROWS[0]) }; N], 0);

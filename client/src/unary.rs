@@ -1,10 +1,13 @@
 //! Declares a unary call: its service, its method and how it is retried.
 
-use crate::client::{ALL_THE_TIME, Client};
+use crate::client::{ALL_THE_TIME, Client, Plan, timed};
+use crate::error::ClientError;
 use crate::options::RetryUnknown;
+use crate::pool::Channel;
 use crate::retry::Repeat;
 use crate::routes::Want;
 use std::time::Duration;
+use tonic::{Request, Response, Status};
 
 /// Where a call goes, and when it is repeated.
 pub(crate) struct Policy {
@@ -42,6 +45,31 @@ impl Policy {
             max_reply_bytes: client.options().max_message_bytes,
             ..self
         }
+    }
+}
+
+impl Client {
+    /// One call of any service.
+    pub(crate) async fn ask<Q, T, F, A>(
+        &self,
+        policy: Policy,
+        request: Q,
+        method: F,
+    ) -> Result<T, ClientError>
+    where
+        Q: Clone,
+        F: Fn(Channel, Request<Q>) -> A,
+        A: Future<Output = Result<Response<T>, Status>>,
+    {
+        let plan = Plan {
+            want: policy.want,
+            repeat: policy.repeat,
+            wait: policy.wait,
+        };
+        self.call(plan, |channel, budget| {
+            method(channel, timed(request.clone(), budget))
+        })
+        .await
     }
 }
 

@@ -7,17 +7,16 @@
 //! What is cancelled when the future of a call is dropped? The attempt in flight: its stream is
 //! reset, and a write that was sent may still be stored.
 
-use super::{Client, Shared, timed};
+use super::{Client, Shared};
 use crate::error::{ClientError, Outcome, TLS_FAILED, UNREACHABLE};
 use crate::options::RetryUnknown;
 use crate::pool::Channel;
 use crate::retry::{self, Next, Repeat};
 use crate::routes::Want;
-use crate::unary::Policy;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Response, Status};
 
 /// No further attempt is begun with less time than this left.
 const SHORTEST_ATTEMPT: Duration = Duration::from_millis(20);
@@ -55,29 +54,6 @@ impl Plan {
 }
 
 impl Client {
-    /// One call of any service.
-    pub(crate) async fn ask<Q, T, F, A>(
-        &self,
-        policy: Policy,
-        request: Q,
-        method: F,
-    ) -> Result<T, ClientError>
-    where
-        Q: Clone,
-        F: Fn(Channel, Request<Q>) -> A,
-        A: Future<Output = Result<Response<T>, Status>>,
-    {
-        let plan = Plan {
-            want: policy.want,
-            repeat: policy.repeat,
-            wait: policy.wait,
-        };
-        self.call(plan, |channel, budget| {
-            method(channel, timed(request.clone(), budget))
-        })
-        .await
-    }
-
     /// Runs a call: attempts until success, a final error or the deadline.
     pub(crate) async fn call<T, F, A>(&self, plan: Plan, attempt: F) -> Result<T, ClientError>
     where

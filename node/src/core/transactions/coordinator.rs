@@ -227,7 +227,7 @@ impl Transactions {
 fn participant_in(state: &ControllerState, topic: &str, partition: u32) -> Result<Found, Failure> {
     check_not_internal(topic)?;
     let found = partition_in(state, topic, partition)?;
-    if settings::TRANSACTIONS.of(&found.topic.settings) == "true" {
+    if settings::TopicSettings::of(&found.topic.settings).transactions {
         return Ok(found);
     }
     let message = format!(

@@ -147,7 +147,7 @@ async fn read_all(
             ..PollOptions::default()
         };
         let reply = client
-            .poll(topic, 0, position, options)
+            .poll_stored(topic, 0, position, options)
             .await
             .map_err(|e| not_served(node, next, &e, ledger))?;
         if matches!(position, Position::First) {
@@ -200,9 +200,12 @@ fn add_batch(
             batch.base_offset()
         )));
     }
-    for (offset, frame) in (next..).zip(batch.frames()) {
-        let text = String::from_utf8_lossy(frame.payload).into_owned();
-        log.payloads.insert(offset, text);
+    for piece in batch.expand(next) {
+        let piece = piece.map_err(|e| Broken(format!("node {node}, offset {next}: {e}")))?;
+        for (offset, frame) in (piece.base_offset()..).zip(piece.frames()) {
+            let text = String::from_utf8_lossy(frame.payload).into_owned();
+            log.payloads.insert(offset, text);
+        }
     }
     Ok(batch.next_offset())
 }

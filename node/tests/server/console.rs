@@ -36,7 +36,7 @@ async fn api(broker: &Broker, target: &str) -> (u16, Value) {
 }
 
 /// The result of one read of the topic `a`, and its values.
-async fn read(broker: &Broker, read: &str) -> (Value, Vec<String>) {
+pub async fn read(broker: &Broker, read: &str) -> (Value, Vec<String>) {
     let (_, body) = api(broker, &format!("messages?topic=a&reads={read}")).await;
     let result = &body["reads"][0];
     let messages = result["messages"]

@@ -5,7 +5,7 @@
 //! 3. Take the first checkpoint.
 //! 4. Repeat 2 and 3, so that a transaction with one marker in the first checkpoint has all of them in the second.
 
-use super::format::{FORMAT, GroupOffset, Manifest, Partition, Topic};
+use super::format::{GroupOffset, Manifest, PLAIN_FORMAT, Partition, Topic};
 use crate::cli::exit::CliError;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
@@ -47,7 +47,7 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
         }
     }
     let manifest = Manifest {
-        format: FORMAT,
+        format: PLAIN_FORMAT,
         cluster_id: checkpoint.cluster_id,
         next_partition_id: checkpoint.next_partition_id,
         next_producer_id: checkpoint.next_producer_id,

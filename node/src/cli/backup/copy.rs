@@ -14,7 +14,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Client, PollOptions, Position};
 use imprint_proto::{
-    batch::{BatchError, BatchHeader, StampedBatch, split_batches},
+    batch::{BatchError, BatchHeader, BatchPrefix, StampedBatch, split_batches},
     limits::DEFAULT_MAX_POLL_BYTES,
 };
 use object_store::PutPayload;
@@ -27,6 +27,13 @@ const CHUNK_BYTES: u64 = 6 << 20;
 /// How long a poll waits for a replica that lags, and how often.
 const LAG_WAIT: Duration = Duration::from_secs(5);
 const LAG_TRIES: u32 = 4;
+
+/// How a poll returns packed batches.
+#[derive(Clone, Copy)]
+enum Form {
+    Stored,
+    Expanded,
+}
 
 /// One partition on its way to the store.
 pub struct PartitionCopy<'a> {
@@ -105,13 +112,18 @@ impl PartitionCopy<'_> {
     }
 
     async fn is_in_log(&mut self, chunk: &Chunk) -> Result<bool, CliError> {
-        let batches = self.poll(chunk.to - 1, 1).await?;
+        let batches = self.poll(chunk.to - 1, 1, Form::Stored).await?;
         let header = batches.and_then(|batches| BatchHeader::decode(&batches).ok());
         Ok(header.is_some_and(|header| header.batch_checksum == chunk.last))
     }
 
     /// Batches from the one that holds `offset`. `None` if that was trimmed, which raises the start offset.
-    async fn poll(&mut self, offset: u64, max_bytes: u64) -> Result<Option<Bytes>, CliError> {
+    async fn poll(
+        &mut self,
+        offset: u64,
+        max_bytes: u64,
+        form: Form,
+    ) -> Result<Option<Bytes>, CliError> {
         let options = PollOptions {
             max_bytes: u32::try_from(max_bytes).unwrap_or(u32::MAX),
             max_wait: LAG_WAIT,
@@ -124,10 +136,12 @@ impl PartitionCopy<'_> {
                 linearizable: tries > 0,
                 ..options
             };
-            match client
-                .poll(topic, index, Position::Offset(offset), options)
-                .await
-            {
+            let from = Position::Offset(offset);
+            let reply = match form {
+                Form::Stored => client.poll_stored(topic, index, from, options).await,
+                Form::Expanded => client.poll(topic, index, from, options).await,
+            };
+            match reply {
                 Ok(reply) if reply.batches.is_empty() => {}
                 Ok(reply) => return Ok(Some(reply.batches)),
                 Err(error) => {
@@ -145,6 +159,19 @@ impl PartitionCopy<'_> {
         )))
     }
 
+    /// The batches that continue `chunk` towards `end`. A release of format 1 stores expansions, so a reused chunk may begin or
+    /// end inside a packed batch. Only the rest of that expansion fits beside it.
+    async fn next_batches(&mut self, chunk: &Chunk, end: u64) -> Result<Option<Bytes>, CliError> {
+        let (offset, max_bytes) = (chunk.to, DEFAULT_MAX_POLL_BYTES);
+        let has_predecessor = chunk.bytes > 0 || chunk.previous != 0;
+        match self.poll(offset, max_bytes, Form::Stored).await? {
+            Some(stored) if cuts(&stored, end) || (has_predecessor && cuts(&stored, offset)) => {
+                self.poll(offset, max_bytes, Form::Expanded).await
+            }
+            stored => Ok(stored),
+        }
+    }
+
     /// Stores the batches from where the empty `chunk` begins up to `end`.
     async fn copy(&mut self, mut chunk: Chunk, end: u64) -> Result<(), CliError> {
         let (mut uploads, mut pieces) = (JoinSet::new(), Vec::new());
@@ -155,7 +182,7 @@ impl PartitionCopy<'_> {
                 pieces.clear();
             }
             let offset = chunk.to;
-            let Some(batches) = self.poll(offset, DEFAULT_MAX_POLL_BYTES).await? else {
+            let Some(batches) = self.next_batches(&chunk, end).await? else {
                 continue;
             };
             let piece =
@@ -184,13 +211,20 @@ impl PartitionCopy<'_> {
     }
 }
 
+/// Whether one of the batches has offsets on both sides of `boundary`.
+fn cuts(batches: &Bytes, boundary: u64) -> bool {
+    split_batches(batches.clone())
+        .map_while(|batch| BatchPrefix::decode_checked(&batch.ok()?).ok())
+        .any(|batch| batch.header().base_offset < boundary && boundary < batch.next_offset())
+}
+
 /// Adds the batches below `end` to a chunk, and returns their bytes.
 fn extend(chunk: &mut Chunk, batches: &Bytes, end: u64) -> Result<Bytes, BatchError> {
     let mut length = 0;
     for batch in split_batches(batches.clone()) {
         let batch = batch?;
-        let header = BatchHeader::decode(&batch)?;
-        let next = header.base_offset + u64::from(header.message_count);
+        let prefix = BatchPrefix::decode_checked(&batch)?;
+        let (header, next) = (prefix.header(), prefix.next_offset());
         // A trim may leave the start offset inside a batch.
         if chunk.bytes == 0 && (header.base_offset..next).contains(&chunk.to) {
             chunk.from = header.base_offset;
@@ -199,6 +233,7 @@ fn extend(chunk: &mut Chunk, batches: &Bytes, end: u64) -> Result<Bytes, BatchEr
         }
         (chunk.to, chunk.last) = (next, header.batch_checksum);
         chunk.bytes += header.batch_length;
+        chunk.packed |= prefix.is_packed();
         length += batch.len();
         if next >= end {
             break;

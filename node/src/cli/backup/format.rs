@@ -10,10 +10,14 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Raised when an older release would restore a backup wrongly.
-pub const FORMAT: u32 = 1;
+/// A backup has the lowest format that can hold it, so that older releases restore what they can and refuse the rest.
+pub const PLAIN_FORMAT: u32 = 1;
+/// Adds packed batches.
+const PACKED_FORMAT: u32 = 2;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
+const ENDING: &str = ".batches";
+const PACKED_ENDING: &str = ".packed.batches";
 
 /// Why stored bytes cannot be restored.
 #[derive(Debug, thiserror::Error)]
@@ -23,10 +27,14 @@ pub enum Damage {
     #[error(transparent)]
     Batch(#[from] imprint_proto::batch::BatchError),
     #[error(transparent)]
+    Packed(#[from] imprint_proto::batch::PackedError),
+    #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error("the file's content does not match its name")]
     Name,
-    #[error("the backup has format {0}, and this release reads format {FORMAT}")]
+    #[error(
+        "the backup has format {0}, and this release reads formats {PLAIN_FORMAT} to {PACKED_FORMAT}"
+    )]
     Format(u32),
     #[error("the chunks of partition id {0} do not cover its offsets")]
     Gap(u64),
@@ -122,8 +130,22 @@ impl Manifest {
             .sum()
     }
 
-    pub fn encode(&self, time: Timestamp) -> Result<(BackupId, Bytes), Damage> {
+    pub fn chunks(&self) -> impl Iterator<Item = Chunk> {
+        self.partitions()
+            .flat_map(|(.., partition)| partition.chunks.iter().copied())
+    }
+
+    pub fn has_packed_batches(&self) -> bool {
+        self.chunks().any(|chunk| chunk.packed)
+    }
+
+    /// Also sets the format.
+    pub fn encode(&mut self, time: Timestamp) -> Result<(BackupId, Bytes), Damage> {
         self.check()?;
+        self.format = match self.has_packed_batches() {
+            true => PACKED_FORMAT,
+            false => PLAIN_FORMAT,
+        };
         let bytes = serde_json::to_vec_pretty(self)?;
         let digest = xxh3_64(&bytes);
         Ok((BackupId { time, digest }, bytes.into()))
@@ -136,7 +158,7 @@ impl Manifest {
         }
         check_digest(bytes, id.digest)?;
         let AnyFormat { format } = serde_json::from_slice(bytes)?;
-        if format != FORMAT {
+        if !(PLAIN_FORMAT..=PACKED_FORMAT).contains(&format) {
             return Err(Damage::Format(format));
         }
         let manifest: Self = serde_json::from_slice(bytes)?;
@@ -198,19 +220,22 @@ pub struct Chunk {
     /// The checksum of its last batch.
     pub last: u64,
     pub digest: u64,
+    /// It has a packed batch. Its name says so, which keeps a release of format 1 from reusing it.
+    pub packed: bool,
 }
 
 impl Chunk {
     pub fn path(&self) -> String {
         format!(
-            "{DATA}/{}/{:020}-{}-{}-{:016x}-{:016x}-{:016x}.batches",
+            "{DATA}/{}/{:020}-{}-{}-{:016x}-{:016x}-{:016x}{}",
             self.partition_id,
             self.from,
             self.to,
             self.bytes,
             self.previous,
             self.last,
-            self.digest
+            self.digest,
+            if self.packed { PACKED_ENDING } else { ENDING }
         )
     }
 
@@ -225,6 +250,7 @@ impl Chunk {
             previous: next(16)?,
             last: next(16)?,
             digest: next(16)?,
+            packed: path.ends_with(PACKED_ENDING),
         };
         (chunk.from < chunk.to && chunk.path() == path).then_some(chunk)
     }
@@ -233,13 +259,15 @@ impl Chunk {
     pub fn decode(&self, bytes: Bytes) -> Result<Vec<StampedBatch>, Damage> {
         check_digest(&bytes, self.digest)?;
         let (mut batches, mut offset, mut time) = (Vec::new(), self.from, 0);
+        let mut packed = false;
         for batch in split_batches(bytes) {
             let batch = StampedBatch::verify(batch?, self.partition_id)?;
             batch.verify_chain(offset, time)?;
+            packed |= batch.packed()?.is_some();
             (offset, time) = (batch.next_offset(), batch.base_timestamp());
             batches.push(batch);
         }
-        match offset == self.to {
+        match (offset, packed) == (self.to, self.packed) {
             true => Ok(batches),
             false => Err(Damage::Name),
         }
@@ -266,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_later_format_is_named_whatever_its_fields() {
-        let bytes = br#"{"format": 2}"#;
+        let bytes = br#"{"format": 3}"#;
         let id = BackupId {
             time: Timestamp::UNIX_EPOCH,
             digest: xxh3_64(bytes),
@@ -274,7 +302,7 @@ mod tests {
         assert_eq!(BackupId::from_path(&id.path()), Some(id));
         assert!(matches!(
             Manifest::decode(id, bytes),
-            Err(Damage::Format(2))
+            Err(Damage::Format(3))
         ));
         assert!(matches!(
             Manifest::decode(id, b"{}"),

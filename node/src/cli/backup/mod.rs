@@ -62,7 +62,7 @@ pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
     let copied = copy_all(&context.client, &store, &mut manifest, args.max_rate).await?;
 
     let stored = store.chunks().await?;
-    if let Some(gone) = chunks_of(&manifest).find(|chunk| !stored.contains(chunk)) {
+    if let Some(gone) = manifest.chunks().find(|chunk| !stored.contains(chunk)) {
         let path = gone.path();
         return Err(CliError::Unusable(format!(
             "{path} was deleted during the backup; run it again"
@@ -154,12 +154,6 @@ async fn was_deleted(client: &Client, topic: &Topic) -> bool {
         Ok(now) => now.topic_id > topic.topic_id,
         Err(error) => error.code() == Code::NotFound,
     }
-}
-
-fn chunks_of(manifest: &Manifest) -> impl Iterator<Item = Chunk> {
-    manifest
-        .partitions()
-        .flat_map(|(.., partition)| partition.chunks.iter().copied())
 }
 
 /// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted its messages at the time of

@@ -15,11 +15,12 @@ use crate::{
         output::{self, Table},
         time, units,
     },
+    failure::Reason,
     retention::{Retention, format::size},
 };
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
-use imprint_client::v1;
+use imprint_client::{Backups, v1};
 use serde_json::Value;
 
 /// More producer ids than the old cluster can have assigned after the backup, so that all its producers are fenced.
@@ -73,6 +74,9 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     adjust(&mut manifest, &args);
     let (backups, backup_id) = (context.client.backups(), id.to_string());
     let mut begin = dry_run(&backup_id, &manifest)?;
+    if begin.packed {
+        check_takes_packed(&backups, &backup_id).await?;
+    }
     let plan = backups
         .begin_restore(begin.clone())
         .await
@@ -204,7 +208,27 @@ fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreReque
             .next_producer_id
             .saturating_add(SKIPPED_PRODUCER_IDS),
         dry_run: true,
+        packed: manifest.has_packed_batches(),
     })
+}
+
+/// Asks without the topics, since an older release would first refuse their `compression`.
+async fn check_takes_packed(backups: &Backups, backup_id: &str) -> Result<(), CliError> {
+    let probe = v1::BeginRestoreRequest {
+        backup_id: backup_id.to_owned(),
+        dry_run: true,
+        packed: true,
+        ..v1::BeginRestoreRequest::default()
+    };
+    let problem = match backups.begin_restore(probe).await {
+        Ok(plan) if plan.packed => return Ok(()),
+        Ok(_) => "upgrade every node first".to_owned(),
+        Err(error) if error.reason() == Some(Reason::FeatureInactive.name()) => error.to_string(),
+        Err(error) => return Err(too_old(error.into())),
+    };
+    Err(CliError::Unusable(format!(
+        "the backup has packed batches, which need logical version 4; nothing was changed: {problem}"
+    )))
 }
 
 /// Refuses what cannot fit however it is placed.

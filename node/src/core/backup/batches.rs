@@ -16,6 +16,7 @@ use crate::{
     forward::internal::Op,
     permits::Wanted,
     request_context::CallContext,
+    version::PACKED_BATCHES,
 };
 use bytes::Bytes;
 use imprint_proto::{
@@ -72,8 +73,13 @@ impl Backups<'_> {
         let deadline = context.deadline;
         self.disks.check_room(replica.as_ref())?;
         let mut batches = self.admit(&request.batches, found.group().0)?;
+        if batches.iter().any(AdmittedBatch::is_packed) {
+            Box::pin(self.control.need_feature(PACKED_BATCHES, context)).await?;
+        }
         let end = replica.offsets().end;
-        batches.retain(|batch| batch.header().next_offset() > Some(end));
+        batches.retain(|batch| {
+            batch.header().base_offset.checked_add(batch.span().into()) > Some(end)
+        });
         if batches.is_empty() {
             replica
                 .linearize(deadline)

@@ -26,7 +26,7 @@ use crate::{
     failure::{Failure, Reason},
     forward::internal::Op,
     request_context::CallContext,
-    version::RESTORE,
+    version::{PACKED_BATCHES, RESTORE},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{envelope, v1};
@@ -136,11 +136,17 @@ impl Backups<'_> {
         request: v1::BeginRestoreRequest,
         context: &CallContext,
     ) -> Result<v1::BeginRestoreResponse, Failure> {
-        let dry_run = request.dry_run;
+        let (dry_run, packed) = (request.dry_run, request.packed);
         let begin = self.begin_command(request)?;
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
         self.control.need_feature(RESTORE, context).await?;
+        for feature in features_of(&begin)
+            .into_iter()
+            .chain(packed.then_some(PACKED_BATCHES))
+        {
+            Box::pin(self.control.need_feature(feature, context)).await?;
+        }
         self.router.catch_up_with_controller(context).await?;
         let mut trial = self.node.controller().as_ref().clone();
         let mut reply = begin.clone().apply(&mut trial)?;
@@ -148,7 +154,8 @@ impl Backups<'_> {
         if !dry_run {
             reply = self.control.mutate(begin, context).await?;
         }
-        v1::BeginRestoreResponse::decode(reply).map_err(Failure::internal)
+        let response = v1::BeginRestoreResponse::decode(reply).map_err(Failure::internal)?;
+        Ok(v1::BeginRestoreResponse { packed, ..response })
     }
 
     fn begin_command(&self, request: v1::BeginRestoreRequest) -> Result<BeginRestore, Failure> {
@@ -225,4 +232,16 @@ impl Backups<'_> {
             .await?;
         Ok(v1::FinishRestoreResponse {})
     }
+}
+
+/// The features that the topics' settings need. A node without one would refuse the command that the others apply.
+fn features_of(begin: &BeginRestore) -> Vec<&'static str> {
+    let is_set = |name: &str| {
+        begin
+            .topics
+            .iter()
+            .any(|topic| topic.settings.contains_key(name))
+    };
+    let rows = settings::ROWS.iter().filter(|row| is_set(row.name));
+    rows.filter_map(|row| row.feature).collect()
 }

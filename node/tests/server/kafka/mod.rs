@@ -2,6 +2,7 @@
 
 mod admin;
 mod bad_input;
+mod batch_tools;
 mod capacity;
 mod cluster;
 mod codecs;

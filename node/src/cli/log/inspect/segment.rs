@@ -6,7 +6,7 @@ use super::super::args::InspectArgs;
 use super::super::show::{Out, preview};
 use super::Subject;
 use crate::cli::json::put_bytes;
-use imprint_proto::batch::{FrameView, StampedBatch};
+use imprint_proto::batch::{Codec, FrameView, Packed, PackedError, StampedBatch};
 use imprint_raft::journal::SegmentName;
 use imprint_raft::offline::FileKind;
 use imprint_raft::offline::segment::{Damage, Piece, SegmentReader, Start};
@@ -22,6 +22,8 @@ struct Totals {
     next_offset: Option<u64>,
     damaged: u64,
     damaged_bytes: u64,
+    /// Packed batches with good checksums whose messages this release cannot read.
+    unreadable: u64,
     /// The limit was reached before the end.
     stopped: bool,
 }
@@ -52,9 +54,10 @@ pub fn show(subject: &Subject<'_>, args: &InspectArgs, mut out: Out) -> Result<(
     }
     out.line(|| end_value(&totals), || end_text(&totals))?;
     out.finish()?;
-    match totals.damaged {
-        0 => Ok(()),
-        ranges => Err(subject.fault(format_args!(
+    match (totals.damaged, totals.unreadable) {
+        (0, 0) => Ok(()),
+        (0, batches) => Err(subject.fault(format_args!("{batches} unreadable packed batch(es)"))),
+        (ranges, _) => Err(subject.fault(format_args!(
             "{ranges} damaged range(s), {} bytes",
             totals.damaged_bytes
         ))),
@@ -128,17 +131,15 @@ fn piece_line(
     match piece {
         Piece::Batch { pos, batch } => {
             totals.batches += 1;
-            totals.messages += u64::from(batch.message_count());
+            totals.messages += u64::from(batch.span());
             totals.bytes += batch.len();
             totals.next_offset = Some(batch.next_offset());
-            out.line(|| batch_value(*pos, batch), || batch_text(*pos, batch))?;
-            if args.frames || args.payload {
-                for frame in batch.frames() {
-                    out.line(
-                        || frame_value(batch, &frame, args.payload),
-                        || frame_text(batch, &frame, args.payload),
-                    )?;
-                }
+            if let Some(error) = batch_lines(out, args, *pos, batch)? {
+                totals.unreadable += 1;
+                out.line(
+                    || json!({ "type": "unreadable", "position": pos, "found": error.to_string(), "ok": false }),
+                    || format!("{pos:<12}  UNREADABLE: {error}"),
+                )?;
             }
             Ok(())
         }
@@ -159,14 +160,45 @@ fn piece_line(
     }
 }
 
-fn batch_value(pos: u64, batch: &StampedBatch) -> Value {
+/// Shows a batch, and its messages if asked. Returns why they cannot be read.
+fn batch_lines(
+    out: &mut Out,
+    args: &InspectArgs,
+    pos: u64,
+    batch: &StampedBatch,
+) -> io::Result<Option<PackedError>> {
+    let packed = batch.packed();
+    let known = packed.as_ref().ok().and_then(Option::as_ref);
+    out.line(
+        || batch_value(pos, batch, known),
+        || batch_text(pos, batch, known),
+    )?;
+    if !(args.frames || args.payload) {
+        return Ok(packed.err());
+    }
+    for plain in batch.expand(0) {
+        let plain = match plain {
+            Ok(plain) => plain,
+            Err(error) => return Ok(Some(error)),
+        };
+        for frame in plain.frames() {
+            out.line(
+                || frame_value(&plain, &frame, args.payload),
+                || frame_text(&plain, &frame, args.payload),
+            )?;
+        }
+    }
+    Ok(None)
+}
+
+fn batch_value(pos: u64, batch: &StampedBatch, packed: Option<&Packed>) -> Value {
     let header = batch.header();
-    json!({
+    let mut value = json!({
         "type": "batch",
         "position": pos,
         "base_offset": header.base_offset,
         "next_offset": batch.next_offset(),
-        "messages": header.message_count,
+        "messages": batch.span(),
         "bytes": header.batch_length,
         "partition_id": header.partition_id,
         "timestamp_us": header.base_timestamp,
@@ -174,20 +206,40 @@ fn batch_value(pos: u64, batch: &StampedBatch) -> Value {
         "origin_timestamp_us": header.origin_timestamp,
         "checksum": format!("{:016x}", header.batch_checksum),
         "ok": true,
-    })
+    });
+    if let Some(packed) = packed {
+        value["packed"] = json!({
+            "encoding": packed.encoding().name(),
+            "codec": packed.codec().map(Codec::name),
+            "records": packed.records(),
+            "span": batch.span(),
+            "plain_bytes": packed.plain_length(),
+        });
+    }
+    value
 }
 
-fn batch_text(pos: u64, batch: &StampedBatch) -> String {
+fn batch_text(pos: u64, batch: &StampedBatch, packed: Option<&Packed>) -> String {
     let header = batch.header();
+    let packing = packed.map_or(String::new(), |packed| {
+        format!(
+            "; packed: {}, {}, {} records, span {}, {} bytes plain",
+            packed.encoding().name(),
+            packed.codec().map_or("uncompressed", Codec::name),
+            packed.records(),
+            batch.span(),
+            packed.plain_length()
+        )
+    });
     row(&[
         &pos.to_string(),
         &format!("{}..{}", header.base_offset, batch.next_offset()),
-        &header.message_count.to_string(),
+        &batch.span().to_string(),
         &header.batch_length.to_string(),
         &header.partition_id.to_string(),
         &format_micros(header.base_timestamp),
         &format_micros(header.origin_timestamp),
-        "ok",
+        &format!("ok{packing}"),
     ])
 }
 
@@ -319,6 +371,7 @@ fn end_text(totals: &Totals) -> String {
         .next_offset
         .map_or(String::new(), |next| format!(", next offset {next}"));
     let damage = match totals.damaged {
+        0 if totals.unreadable > 0 => format!("{} unreadable", totals.unreadable),
         0 => "no damage".to_owned(),
         ranges => format!(
             "{ranges} damaged range(s) of {} bytes",

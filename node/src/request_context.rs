@@ -98,7 +98,7 @@ pub(crate) struct CallContext {
     /// Name of the listener that the client came in on.
     pub listener: Arc<str>,
     pub deadline: Instant,
-    /// When to stop looking for a leader, if that is before the deadline.
+    /// When to stop looking for a leader or waiting for the read budget, if that is before the deadline.
     pub patience: Option<Instant>,
     /// How often it may still be forwarded.
     pub hops_left: u8,

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use imprint_proto::{
     batch::{BatchPrefix, PREFIX_LEN, PackedError, StampedBatch, batches_in},
     kafka::verbatim,
+    limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
 };
 
@@ -61,7 +62,13 @@ impl Fetch {
         let Some(mut plan) = Plan::of(&read, want)? else {
             return Ok((read, held));
         };
-        let (budget, largest_piece) = (&self.read_budget, self.node.batch_sizes.ceiling.bytes);
+        let budget = &self.read_budget;
+        let largest_piece = self
+            .node
+            .batch_sizes
+            .ceiling
+            .bytes
+            .max(DEFAULT_MAX_BATCH_BYTES);
         let output = plan.bytes.min(want.max_bytes + largest_piece);
         let memory = byte_count(&read) + plan.working_memory + output;
         // A larger claim might never fit beside other readers. The excess is counted at once, so those that follow wait for it.

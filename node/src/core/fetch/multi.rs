@@ -117,7 +117,7 @@ impl Fetch {
         let (mut total, mut held) = (0, budget.take_anyway(0));
         let mut read_in_vain = 0;
         loop {
-            let context = new_context();
+            let mut context = new_context();
             for cursor in cursors.iter_mut() {
                 if !cursor.should_read() {
                     continue;
@@ -142,6 +142,8 @@ impl Fetch {
                     cursor.is_full = true;
                     continue;
                 }
+                // An expansion needs more than was checked above.
+                context.patience = (total > 0 && cursor.is_in_range()).then(Instant::now);
                 let (offset, isolation) = (cursor.offset, cursor.isolation);
                 let (hosted, form) = (&cursor.hosted, cursor.sink.form());
                 let polled = self

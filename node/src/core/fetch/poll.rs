@@ -456,7 +456,9 @@ impl Fetch {
             max_bytes,
             min_bytes: u64::from(request.min_bytes).min(max_bytes),
             until: (Instant::now() + wait).min(latest),
-            latest,
+            latest: context
+                .patience
+                .map_or(latest, |patience| patience.min(latest)),
         }
     }
 

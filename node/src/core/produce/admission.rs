@@ -49,6 +49,7 @@ impl Produce {
         batch: &Bytes,
         found: &Found,
         limits: &BatchLimits,
+        context: &CallContext,
     ) -> Result<AdmittedBatch, Failure> {
         let batch = AdmittedBatch::admit_transactional(batch.clone(), found.group().0, limits)
             .map_err(|(error, _)| admission_failure(&error))?;
@@ -56,7 +57,30 @@ impl Produce {
             return Ok(batch);
         };
         let bytes = batch.batch_length();
-        Box::pin(self.node.compute(bytes, move || batch.compress(codec))).await
+        // For a copy of the frames, and the output.
+        let memory = 2 * bytes;
+        Box::pin(self.run_codec(memory, bytes, context, move || batch.compress(codec))).await
+    }
+
+    /// Compresses or decompresses up to `work_bytes`, once the codecs' budget has `memory` free.
+    pub(super) async fn run_codec<T: Send + 'static>(
+        &self,
+        memory: u64,
+        work_bytes: u64,
+        context: &CallContext,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Failure> {
+        let free = self.inflate_budget.take_when_free(memory);
+        let Ok(permit) = tokio::time::timeout_at(context.deadline, free).await else {
+            let message = "the memory for compressing and decompressing batches is in use (limits.max_inflated_bytes)";
+            return Err(Failure::new(Reason::OverloadedBytes, message));
+        };
+        // The permit goes with the work, which continues if the client leaves.
+        let (result, _permit) = self
+            .node
+            .compute(work_bytes, move || (work(), permit))
+            .await?;
+        Ok(result)
     }
 
     /// The topic's setting, or `None` if nothing may be packed there.

@@ -42,7 +42,7 @@ pub(crate) struct Produce {
     entropy: Arc<dyn Entropy>,
     /// Bounds the bytes of batches in flight.
     pub(super) budgets: AppendBudgets,
-    /// Bounds what the decoders of compressed batches hold. Its limit is also that of one batch, decompressed.
+    /// Bounds what codecs hold for incoming batches. Its limit is also that of one batch, decompressed.
     inflate_budget: Arc<Budget>,
     streams: StreamLimit,
     /// When a misplaced producer header was last logged.

@@ -20,7 +20,6 @@ use imprint_proto::{
     batch::AdmittedBatch,
     kafka::{ImportOptions, PackOptions, RecordBatch, RecordError},
 };
-use tokio::time::timeout_at;
 
 /// Why a record batch was not admitted.
 pub(super) struct Refused {
@@ -140,26 +139,19 @@ impl Produce {
     ) -> Result<Result<AdmittedBatch, RecordError>, Failure> {
         let bytes = records.reservation(&options.limits);
         let memory = packing.map_or(bytes, |how| records.pack_reservation(&options.limits, &how));
-        let uses_codec = records.is_compressed() || packing.is_some_and(|how| how.codec.is_some());
+        let work_bytes = match records.is_compressed() {
+            // Its size says nothing of what it inflates to.
+            true => Some(self.inflate_budget.limit()),
+            false => packing.and_then(|how| how.codec).map(|_| bytes),
+        };
         let convert = move || match packing {
             Some(packing) => records.pack(&options, &packing),
             None => records.admit(&options),
         };
-        if !uses_codec {
+        let Some(work_bytes) = work_bytes else {
             return Ok(convert());
-        }
-        let free = self
-            .inflate_budget
-            .take_when_free(memory.saturating_sub(bytes));
-        let Ok(permit) = timeout_at(context.deadline, free).await else {
-            let message = "too many batches are being decompressed (limits.max_inflated_bytes)";
-            return Err(Failure::new(Reason::OverloadedBytes, message));
         };
-        // The permit goes with the work, which continues if the client leaves.
-        let (converted, _permit) = self
-            .node
-            .compute(bytes, move || (convert(), permit))
-            .await?;
-        Ok(converted)
+        self.run_codec(memory.saturating_sub(bytes), work_bytes, context, convert)
+            .await
     }
 }

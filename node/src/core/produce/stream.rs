@@ -233,7 +233,10 @@ impl Reader {
         };
         let bytes = request.batch.len() as u64;
         let permit = self.produce.reserve(&found, bytes, &context).await?;
-        let batch = self.produce.admit(&request.batch, &found, &limits).await?;
+        let batch = self
+            .produce
+            .admit(&request.batch, &found, &limits, &context)
+            .await?;
         let target = Target {
             found: &found,
             replica,

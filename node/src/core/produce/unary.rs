@@ -74,7 +74,7 @@ impl Produce {
             );
             return Err(Failure::new(Reason::NotLeader, message).with_leader(replica.leader()));
         }
-        let batch = self.admit(&request.batch, found, limits).await?;
+        let batch = self.admit(&request.batch, found, limits, context).await?;
         let target = Target {
             found,
             replica,

@@ -33,6 +33,7 @@ pub struct NodeProcess {
     pub client: String,
     pub http: String,
     kafka: String,
+    advertised_kafka: Option<String>,
     peer_port: u16,
     pub data_dir: PathBuf,
     log: PathBuf,
@@ -176,6 +177,11 @@ impl Cluster {
         self.has_kafka = true;
     }
 
+    /// Where the node tells Kafka clients to reach it, from its next start on.
+    pub fn advertise_kafka(&mut self, id: u64, address: String) {
+        self.node_mut(id).advertised_kafka = Some(address);
+    }
+
     pub fn kafka_address(&self, id: u64) -> String {
         self.node(id).kafka.clone()
     }
@@ -233,6 +239,7 @@ impl Cluster {
                 id,
                 client: format!("127.0.0.1:{}", ports[0]),
                 kafka: format!("127.0.0.1:{}", ports[3]),
+                advertised_kafka: None,
                 peer_port: ports[1],
                 http: format!("127.0.0.1:{}", ports[2]),
                 data_dir: dir.path().join(format!("node-{id}")),
@@ -291,7 +298,11 @@ impl Cluster {
         let advertised = self.peer_address(id);
         let mut settings = self.settings.clone();
         if self.has_kafka {
-            settings.push(("IMPRINT_KAFKA_LISTENERS".into(), self.kafka_address(id)));
+            let listener = match &self.node(id).advertised_kafka {
+                Some(advertised) => format!("{}@{advertised}", self.kafka_address(id)),
+                None => self.kafka_address(id),
+            };
+            settings.push(("IMPRINT_KAFKA_LISTENERS".into(), listener));
         }
         let tls = self.node_tls_env(id);
         let program = self.binaries.get(&id).cloned().unwrap_or_else(binary);

@@ -11,6 +11,7 @@ pub mod expired;
 pub mod kafka_group;
 pub mod kafka_records;
 pub mod moved;
+pub mod packed;
 pub mod placement;
 pub mod producers;
 pub mod recreated;

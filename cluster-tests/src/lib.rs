@@ -15,6 +15,7 @@ pub mod cluster;
 pub mod disk;
 pub mod fixture;
 pub mod hold;
+pub mod kafka_batches;
 pub mod ledger;
 pub mod load;
 pub mod machine;

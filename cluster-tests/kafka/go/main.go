@@ -30,7 +30,18 @@ func main() {
 }
 
 func produce(seeds kgo.Opt, topic string) {
-	client, err := kgo.NewClient(seeds)
+	codecs := map[string]kgo.CompressionCodec{
+		"none":   kgo.NoCompression(),
+		"gzip":   kgo.GzipCompression(),
+		"snappy": kgo.SnappyCompression(),
+		"lz4":    kgo.Lz4Compression(),
+		"zstd":   kgo.ZstdCompression(),
+	}
+	options := []kgo.Opt{seeds}
+	if codec, ok := codecs[os.Getenv("COMPRESSION")]; ok {
+		options = append(options, kgo.ProducerBatchCompression(codec))
+	}
+	client, err := kgo.NewClient(options...)
 	check(err)
 	defer client.Close()
 	var records []*kgo.Record

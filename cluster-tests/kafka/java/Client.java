@@ -23,6 +23,7 @@ final class Client {
             }
         }
         if (args[0].equals("produce")) {
+            config.putIfAbsent("compression.type", System.getenv().getOrDefault("COMPRESSION", "none"));
             produce(config, args[2]);
         } else {
             consume(config, args[2], args[3], Integer.parseInt(args[4]));

@@ -1,12 +1,12 @@
 // Produces or consumes with KafkaJS.
 
 import { readFileSync } from "node:fs";
-import { Kafka } from "kafkajs";
+import kafkajs from "kafkajs";
 
 const [command, bootstrap, topic, groupId, count] = process.argv.slice(2);
 // KafkaJS logs through this, and standard output is for the records.
 console.info = console.error;
-const kafka = new Kafka({ brokers: bootstrap.split(",") });
+const kafka = new kafkajs.Kafka({ brokers: bootstrap.split(",") });
 
 /**
  * @param {string} line
@@ -21,7 +21,8 @@ function parse(line) {
 async function produce() {
   const producer = kafka.producer();
   await producer.connect();
-  await producer.send({ topic, messages: readFileSync(0, "utf8").trimEnd().split("\n").map(parse) });
+  const compression = kafkajs.CompressionTypes[process.env.COMPRESSION === "gzip" ? "GZIP" : "None"];
+  await producer.send({ topic, compression, messages: readFileSync(0, "utf8").trimEnd().split("\n").map(parse) });
   await producer.disconnect();
 }
 

@@ -1,5 +1,6 @@
 """Produces or consumes with confluent-kafka."""
 
+import os
 from collections.abc import Iterable
 from typing import cast
 
@@ -14,7 +15,7 @@ def check(error: KafkaError | None, _message: Message) -> None:
 
 
 def produce(bootstrap: str, topic: str, records: Iterable[Record]) -> None:
-    producer = Producer({"bootstrap.servers": bootstrap})
+    producer = Producer({"bootstrap.servers": bootstrap, "compression.type": os.getenv("COMPRESSION", "none")})
     for key, timestamp, headers, value in records:
         producer.produce(topic, value, key, timestamp=timestamp, headers=[*headers], on_delivery=check)
     producer.flush()

@@ -1,5 +1,6 @@
 """Produces or consumes with kafka-python."""
 
+import os
 from collections.abc import Iterable
 from itertools import islice
 
@@ -9,7 +10,9 @@ from lines import Record, main
 
 
 def produce(bootstrap: str, topic: str, records: Iterable[Record]) -> None:
-    producer = KafkaProducer(bootstrap_servers=bootstrap.split(","))
+    codec = os.getenv("COMPRESSION", "none")
+    compression = None if codec == "none" else codec
+    producer = KafkaProducer(bootstrap_servers=bootstrap.split(","), compression_type=compression)
     sent = [producer.send(topic, r.value, r.key, headers=r.headers, timestamp_ms=r.timestamp) for r in records]
     for result in sent:
         result.get()

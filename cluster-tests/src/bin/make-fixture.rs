@@ -17,8 +17,8 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, placement, producers,
-    recreated, restored, transactions,
+    Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, packed, placement,
+    producers, recreated, restored, transactions,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -54,6 +54,7 @@ async fn make(target: &Path) {
     kafka_group::write(&cluster).await;
     expired::write(&cluster).await;
     kafka_records::write(&cluster).await;
+    packed::write(&cluster).await;
     transactions::write(&mut cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
     moved::write(&cluster).await;
@@ -126,6 +127,7 @@ async fn make(target: &Path) {
     recreated::check(&cluster).await;
     expired::check(&cluster).await;
     kafka_records::check(&cluster).await;
+    packed::check(&cluster).await;
     transactions::check(&cluster).await;
     moved::check(&cluster).await;
     placement::check(&cluster).await;

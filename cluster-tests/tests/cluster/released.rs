@@ -9,8 +9,10 @@ use imprint_cluster_tests::fixture::{
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::Load;
+use imprint_cluster_tests::tamper::files_below;
 use imprint_node::version::LATEST;
 
+use crate::kafka_clients::sizes::{assert_stored, cluster_with_limit, produce_similar_json};
 use crate::mixed_versions::{TOPIC, refused_envelopes, restart_with};
 
 /// The variables that name the binaries of the last release, and of the release of logical version 2.
@@ -130,4 +132,54 @@ async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
         consume.output().expect("it runs").stdout == lines.as_bytes()
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary and Java"]
+async fn released_tools_read_and_back_up_packed_batches() {
+    let (released, dir) = (binary_in(LAST), tempfile::TempDir::new().unwrap());
+    let run = |program: &PathBuf, cluster: &Cluster, line: &str, status: i32| {
+        let mut command = Command::new(program);
+        command.env("IMPRINT_SERVER", cluster.servers().join(","));
+        command
+            .env("IMPRINT_TIMEOUT", "60s")
+            .current_dir(dir.path());
+        let output = command.args(line.split(' ')).output().expect("it runs");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert_eq!(output.status.code(), Some(status), "{line}: {stderr}");
+        (output.stdout, stderr)
+    };
+    let current = binary().canonicalize().unwrap();
+    let cluster = cluster_with_limit("1048588").await;
+    let lines = produce_similar_json(&cluster).await + "plain\n";
+    std::fs::write(dir.path().join("plain"), "plain\n").unwrap();
+    run(&released, &cluster, "produce t --file plain", 0);
+    assert!(run(&released, &cluster, "consume t -e", 0).0 == lines.as_bytes());
+
+    // The release reuses no chunk with packed batches, though this one ends with a batch that it finds in the log.
+    run(&current, &cluster, "backup packed", 0);
+    let (_, refusal) = run(&released, &cluster, "restore packed --verify", 1);
+    assert!(refusal.contains("format 2"), "{refusal}");
+    run(&released, &cluster, "backup packed", 0);
+    run(&released, &cluster, "restore packed --verify", 0);
+
+    // Today's tool reuses the release's chunks, and fills a gap between them wherever they cut a packed batch.
+    run(&released, &cluster, "backup expanded", 0);
+    let mut chunks = files_below(&dir.path().join("expanded/data"));
+    chunks.sort();
+    assert!(chunks.len() > 2, "{chunks:?}");
+    std::fs::remove_file(&chunks[chunks.len() - 2]).unwrap();
+    run(&current, &cluster, "backup expanded", 0);
+    run(&current, &cluster, "backup new", 0);
+    drop(cluster);
+
+    let cluster = Cluster::start_all_with(&released).await;
+    let (_, refusal) = run(&current, &cluster, "restore new", 1);
+    assert!(refusal.contains("need logical version 4"), "{refusal}");
+    drop(cluster);
+    for store in ["packed", "expanded"] {
+        let cluster = Cluster::start().await;
+        run(&current, &cluster, &format!("restore {store}"), 0);
+        assert_stored(&cluster, &lines);
+    }
 }

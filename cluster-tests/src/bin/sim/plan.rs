@@ -21,6 +21,8 @@ pub struct Topic {
     pub partitions: u32,
     pub replication: u32,
     pub max_batch_bytes: Option<usize>,
+    /// `None` is the default, which keeps what the producer sent.
+    pub compression: Option<&'static str>,
 }
 
 pub struct Action {
@@ -101,6 +103,7 @@ impl Plan {
             partitions: rng.pick(&[1, 1, 2]),
             replication: rng.pick(&[3, nodes as u32]),
             max_batch_bytes: None,
+            compression: None,
         };
         let busy = rng.within(6000..11_000);
         let idle_from = rng.within(1000..busy - 2000);
@@ -142,6 +145,14 @@ impl Plan {
             .extend(self.max_producers.map(|_| Role::KafkaVisitors));
         for topic in &mut self.topics {
             topic.max_batch_bytes = Some(MAX_BATCH_BYTES);
+        }
+    }
+
+    /// Half of the topics compress nothing or everything, native batches included.
+    pub fn choose_compression(&mut self, rng: &Rng) {
+        for topic in &mut self.topics {
+            let setting = rng.pick(&["uncompressed", "gzip", "snappy", "lz4", "zstd"]);
+            topic.compression = rng.one_in(2).then_some(setting);
         }
     }
 

@@ -46,6 +46,7 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.transactions || seed % 10 == 7 {
         plan.roles.push(Role::Transactor);
     }
+    plan.choose_compression(&Rng::new(seed.rotate_left(16)));
     plan.maybe_add_operator(&Rng::new(!seed));
     note!(
         "{} nodes, {:?}, max_producers {:?}",

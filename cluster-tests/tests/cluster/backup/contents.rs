@@ -5,7 +5,7 @@ use std::path::Path;
 
 use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{kafka_group, restored, transactions, users};
+use imprint_cluster_tests::fixture::{kafka_group, packed, restored, transactions, users};
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
 
 use super::{Shell, chunks, start, stored};
@@ -42,6 +42,7 @@ async fn write(shell: &Shell, cluster: &mut Cluster) {
     let mut second = transactions::start(cluster, "second").await;
     transactions::store(&mut second, "ledger", "open too").await;
     shell.produce(cluster, "ledger", "after the open ones\n");
+    packed::write(cluster).await;
     users::write(cluster).await;
 }
 
@@ -122,9 +123,21 @@ async fn one_node_gets_the_same_bytes_settings_offsets_and_users_as_three_had() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_of_format_1_is_restored_and_survives_a_crash() {
-    let (shell, mut cluster) = (Shell::new(), Cluster::start().await);
+    let mut cluster = restore_fixture("fixtures/backup-v1").await;
+    users::check(&mut cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backup_of_format_2_is_restored_and_survives_a_crash() {
+    let mut cluster = restore_fixture("fixtures/backup-v2").await;
+    packed::check(&cluster).await;
+    users::check(&mut cluster).await;
+}
+
+async fn restore_fixture(path: &str) -> Cluster {
+    let (shell, mut cluster) = (Shell::new(), Cluster::start_kafka(&[]).await);
     copy_dir(
-        &Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1"),
+        &Path::new(env!("CARGO_MANIFEST_DIR")).join(path),
         &shell.path("vault"),
     );
     shell.run(&cluster, "restore vault");
@@ -138,7 +151,7 @@ async fn a_backup_of_format_1_is_restored_and_survives_a_crash() {
     let chunk = std::fs::read(&chunks(&shell.path("vault/data/1"))[0]).unwrap();
     assert_eq!(stored(&cluster, "kept", 0).await.1, chunk);
     check(&shell, &cluster).await;
-    users::check(&mut cluster).await;
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

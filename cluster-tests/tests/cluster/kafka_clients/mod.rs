@@ -1,5 +1,6 @@
 //! Real Kafka clients and tools against a cluster. `scripts/kafka-clients.sh` installs them.
 
+mod codecs;
 mod cut_off;
 mod epochs;
 mod failover;
@@ -8,7 +9,7 @@ mod idempotence;
 mod json_copy;
 mod round_trip;
 mod secured;
-mod sizes;
+pub mod sizes;
 pub mod support;
 mod tools;
 mod transactions;

@@ -6,7 +6,10 @@ use std::process::Command;
 use imprint_client::{BatchBuilder, BatchLimits, KEY_HEADER, Message, SendOptions, UserHeader};
 use imprint_cluster_tests::cluster::Cluster;
 
-use super::support::{ROOT, cluster_with, committed, installed, java, kcat, read_natively, run};
+use super::codecs::{self, Tap};
+use super::support::{
+    ROOT, committed, create_partitioned, installed, java, kcat, read_natively, run,
+};
 
 const TOPIC: &str = "orders";
 const GROUP: &str = "billing";
@@ -108,22 +111,33 @@ async fn consume_in_turns(
     assert_eq!(committed(cluster, GROUP).await, 54);
 }
 
-async fn round_trip(program: &Command) {
-    let cluster = cluster_with(TOPIC).await;
-    let client = |action: &str, rest: &[&str]| {
+async fn round_trip(program: &Command, codecs: &[&str]) {
+    let (cluster, tap) = Tap::start().await;
+    create_partitioned(&cluster, TOPIC).await;
+    let client = |action: &str, topic: &str, rest: &[&str]| {
         let mut command = Command::new(program.get_program());
         command
             .args(program.get_args())
-            .args([action, &cluster.kafka_bootstrap(), TOPIC])
+            .args([action, &cluster.kafka_bootstrap(), topic])
             .args(rest);
         command
     };
-    run(&mut client("produce", &[]), &records(0..30).join("\n")).await;
+    run(
+        &mut client("produce", TOPIC, &[]),
+        &records(0..30).join("\n"),
+    )
+    .await;
     assert_eq!(consume_natively(&cluster, &[]), records(0..30));
     consume_in_turns(&cluster, records(0..30), &|count| {
-        client("consume", &[GROUP, count])
+        client("consume", TOPIC, &[GROUP, count])
     })
     .await;
+    let producer = |topic: &str, codec: &str| {
+        let mut producer = client("produce", topic, &[]);
+        producer.env("COMPRESSION", codec);
+        producer
+    };
+    tap.check(&cluster, codecs, producer).await;
 }
 
 pub fn python(script: &str) -> Command {
@@ -140,37 +154,42 @@ pub fn python(script: &str) -> Command {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
 async fn java_shares_records_and_offsets_with_native_clients() {
-    round_trip(java().arg("Client")).await;
+    round_trip(java().arg("Client"), codecs::ALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Python"]
 async fn confluent_kafka_shares_records_and_offsets_with_native_clients() {
-    round_trip(&python("with_confluent_kafka.py")).await;
+    round_trip(&python("with_confluent_kafka.py"), codecs::ALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Python"]
 async fn kafka_python_shares_records_and_offsets_with_native_clients() {
-    round_trip(&python("with_kafka_python.py")).await;
+    round_trip(&python("with_kafka_python.py"), codecs::ALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Go"]
 async fn franz_go_shares_records_and_offsets_with_native_clients() {
-    round_trip(&Command::new(installed("go").join("client"))).await;
+    round_trip(&Command::new(installed("go").join("client")), codecs::ALL).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Node.js"]
 async fn kafkajs_shares_records_and_offsets_with_native_clients() {
-    round_trip(Command::new("node").arg(installed("node").join("client.js"))).await;
+    round_trip(
+        Command::new("node").arg(installed("node").join("client.js")),
+        &["none", "gzip"],
+    )
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs kcat"]
 async fn kcat_shares_records_and_offsets_with_native_clients() {
-    let cluster = cluster_with(TOPIC).await;
+    let (cluster, tap) = Tap::start().await;
+    create_partitioned(&cluster, TOPIC).await;
     let bootstrap = cluster.kafka_bootstrap();
     let input: Vec<_> = (0..30)
         .map(|n| format!("key-{n:03}:value {n} 日本\n"))
@@ -201,4 +220,10 @@ async fn kcat_shares_records_and_offsets_with_native_clients() {
         kcat
     };
     consume_in_turns(&cluster, stored, &consumer).await;
+    let producer = |topic: &str, codec: &str| {
+        let mut kcat = kcat(&bootstrap);
+        kcat.args(["-P", "-t", topic, &format!("-Xcompression.codec={codec}")]);
+        kcat
+    };
+    tap.check(&cluster, codecs::ALL, producer).await;
 }

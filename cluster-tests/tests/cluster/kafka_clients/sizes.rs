@@ -3,18 +3,20 @@
 use std::process::Command;
 
 use imprint_cluster_tests::cluster::Cluster;
+use imprint_node::version::LATEST;
 
 use super::support::{java_with, kcat, run};
 
-async fn cluster_with_limit(bytes: &str) -> Cluster {
+pub async fn cluster_with_limit(bytes: &str) -> Cluster {
     let cluster = Cluster::start_kafka(&[]).await;
+    cluster.wait_version(LATEST).await;
     cluster
         .create_topic("t", &[("max.message.bytes", bytes)])
         .await;
     cluster
 }
 
-fn assert_stored(cluster: &Cluster, lines: &str) {
+pub fn assert_stored(cluster: &Cluster, lines: &str) {
     let stored = cluster.imprint_ok(&["consume", "t", "--exit-at-end"]);
     assert!(
         stored == lines.as_bytes(),
@@ -38,6 +40,15 @@ async fn produce_compressed(cluster: &Cluster, configs: &[&str], lines: &str) {
     run(&mut java, &records.collect::<String>()).await;
 }
 
+/// Produces 30 MB of near-identical JSON to `t`, in batches of up to 1 MiB with zstd, and returns the lines.
+pub async fn produce_similar_json(cluster: &Cluster) -> String {
+    let items = r#"{"sku":"A-100","count":1},"#.repeat(36);
+    let line = |n| format!("{{\"order\":{n},\"items\":[{items}null],\"state\":\"paid\"}}\n");
+    let lines: String = (0..30_000).map(line).collect();
+    produce_compressed(cluster, &["batch.size=1048576", "linger.ms=1000"], &lines).await;
+    lines
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs kcat"]
 async fn kcats_full_batches_fit_kafkas_default_limit() {
@@ -55,7 +66,8 @@ async fn kcats_full_batches_fit_kafkas_default_limit() {
 async fn javas_compressed_batches_of_a_mebibyte_fit_kafkas_default_limit() {
     let (cluster, lines) = (cluster_with_limit("1048588").await, lines_of_100_bytes());
     produce_compressed(&cluster, &["batch.size=1048576", "linger.ms=1000"], &lines).await;
-    assert_stored(&cluster, &lines);
+    let json = produce_similar_json(&cluster).await;
+    assert_stored(&cluster, &(lines + &json));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -138,6 +138,12 @@ impl Drop for Process {
 /// A cluster with Kafka listeners and one topic of three partitions.
 pub async fn cluster_with(topic: &str) -> Cluster {
     let cluster = Cluster::start_kafka(&[]).await;
+    create_partitioned(&cluster, topic).await;
+    cluster
+}
+
+/// Creates a topic of three partitions.
+pub async fn create_partitioned(cluster: &Cluster, topic: &str) {
     let new = NewTopic {
         name: topic.into(),
         partitions: 3,
@@ -146,7 +152,6 @@ pub async fn cluster_with(topic: &str) -> Cluster {
     };
     let created = cluster.client().admin().create_topic(new).await;
     created.expect("a new topic");
-    cluster
 }
 
 /// A consumer group as the native API describes it; empty while that fails.

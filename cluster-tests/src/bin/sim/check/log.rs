@@ -237,9 +237,10 @@ impl Log {
             let at = self
                 .batches
                 .partition_point(|batch| batch.next_offset() <= next);
+            let stored = &self.batches[at];
             require!(
                 OneValuePerOffset,
-                self.batches[at] == batch,
+                *stored == batch || stored.expand(next).next() == Some(Ok(batch)),
                 "{partition}: another batch was read at {offsets:?}"
             );
             next = offsets.end;

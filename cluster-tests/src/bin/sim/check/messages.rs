@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use imprint_proto::batch::StampedBatch;
 
-use super::Invariant::{NoDuplicate, NoPhantom, ProducerOrder, RealTime};
+use super::Invariant::{DenseOffsets, Integrity, NoDuplicate, NoPhantom, ProducerOrder, RealTime};
 use super::Partition;
 use super::producers::Producers;
 use crate::history::{note, require, violated};
@@ -107,9 +107,18 @@ impl Messages {
     /// The next batch of the committed log.
     pub fn committed(&mut self, partition: &Partition, batch: &StampedBatch) {
         let producer = batch.producer().map(|stamp| stamp.producer_id);
-        for frame in batch.frames() {
-            self.store(partition, frame.payload, producer);
+        for piece in batch.expand(0) {
+            let piece = piece.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
+            for frame in piece.frames() {
+                self.store(partition, frame.payload, producer);
+            }
         }
+        require!(
+            DenseOffsets,
+            self.stored.len() as u64 == batch.next_offset(),
+            "{partition}: the records of the batch at {} do not fill its span",
+            batch.base_offset()
+        );
         let ids = &self.stored[batch.base_offset() as usize..];
         self.producers.committed(partition, batch, ids);
     }

@@ -66,7 +66,7 @@ impl Producers {
         );
         let last = LastBatch {
             epoch: stamp.epoch,
-            next_sequence: stamp.next_sequence(batch.message_count()),
+            next_sequence: stamp.next_sequence(batch.span()),
             last_message: ids[ids.len() - 1],
         };
         self.remembered.push_back((id, last));

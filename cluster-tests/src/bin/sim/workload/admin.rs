@@ -33,6 +33,10 @@ pub async fn create_topic(
         new.settings
             .insert("max_batch_bytes".into(), bytes.to_string());
     }
+    if let Some(compression) = topic.compression {
+        new.settings
+            .insert("compression".into(), compression.into());
+    }
     let created = actor.client.admin().create_topic(new).await;
     let topic = created
         .unwrap_or_else(|error| violated!(Liveness, "a healthy cluster creates no topic: {error}"));

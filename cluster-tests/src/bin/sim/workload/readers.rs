@@ -45,12 +45,17 @@ async fn poll_once(actor: &Actor) {
         at_node: Some(node.0),
         ..PollOptions::default()
     };
-    let poll = actor.client.poll(
-        &partition.topic,
-        partition.index,
-        Position::Offset(from),
-        options,
-    );
+    let (client, topic, at) = (&actor.client, &partition.topic, Position::Offset(from));
+    let poll = async {
+        match began.is_multiple_of(2) {
+            true => client.poll(topic, partition.index, at, options).await,
+            false => {
+                client
+                    .poll_stored(topic, partition.index, at, options)
+                    .await
+            }
+        }
+    };
     let reply = actor.call(poll).await;
     let what = format!(
         "{partition} poll at {from} on {node} (began {began} ms, linearizable {linearizable})"

@@ -198,7 +198,8 @@ pub async fn duplicate(actor: &Actor) {
 
 fn as_sent(stored: &StampedBatch) -> Option<ProducerBatch> {
     let mut builder = BatchBuilder::for_producer(BatchLimits::default());
-    for record in records_of(stored) {
+    let plain = stored.expand(0).next()?.ok()?;
+    for record in records_of(&plain) {
         let message = Message {
             id: record.id(),
             origin_timestamp_us: record.origin_timestamp_us,

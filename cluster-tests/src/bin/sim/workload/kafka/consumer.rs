@@ -1,5 +1,6 @@
 //! Reading a partition as Java's consumer does: fetches, checks for truncation after a leader change, and offset resets.
 
+use imprint_cluster_tests::kafka_batches;
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -10,7 +11,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::{
     BrokerId, FetchRequest, ListOffsetsRequest, OffsetForLeaderEpochRequest,
 };
-use kafka_protocol::records::{Record, RecordBatchDecoder};
+use kafka_protocol::records::Record;
 
 use super::client::{Client, Route};
 use super::wire::Api;
@@ -112,9 +113,9 @@ impl Client<'_> {
         if data.error_code == out_of_range {
             return Some(Fetched::OutOfRange);
         }
-        let batches = RecordBatchDecoder::decode_all(&mut data.records.clone().unwrap_or_default())
+        let batches = kafka_batches::decode(data.records.clone().unwrap_or_default())
             .unwrap_or_else(|error| violated!(Integrity, "{partition} on {node}: {error}"));
-        let records = batches.into_iter().flat_map(|batch| batch.records);
+        let records = batches.into_iter().flat_map(|(_, batch)| batch.records);
         Some(Fetched::Records(Box::new(data), records.collect()))
     }
 

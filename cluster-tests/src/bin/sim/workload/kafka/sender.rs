@@ -16,15 +16,14 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use imprint_client::Ambient;
+use imprint_cluster_tests::kafka_batches::{self, CODECS};
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use kafka_protocol::messages::{
     InitProducerIdResponse, ProduceRequest, ProducerId, TransactionalId,
 };
-use kafka_protocol::records::{
-    Compression, Record, RecordBatchEncoder, RecordEncodeOptions, TimestampType,
-};
+use kafka_protocol::records::{Compression, Record, TimestampType};
 
 use super::client::Client;
 use super::wire::Connections;
@@ -113,6 +112,7 @@ enum Recovery {
 pub struct Sender<'a, T> {
     actor: &'a Actor,
     options: Options,
+    compression: Compression,
     pub identity: Identity,
     pub partition: Partition,
     report: Box<dyn Fn(T, Outcome) + 'a>,
@@ -148,6 +148,11 @@ impl<'a, T: Copy> Sender<'a, T> {
         Self {
             actor,
             options,
+            // Uncompressed batches are stored packed or plain, whichever is smaller.
+            compression: match actor.rng.one_in(2) {
+                true => Compression::None,
+                false => actor.rng.pick(&CODECS[1..]).1,
+            },
             identity,
             partition,
             report: Box::new(report),
@@ -310,15 +315,10 @@ impl<'a, T: Copy> Sender<'a, T> {
             headers: Default::default(),
         };
         let records: Vec<_> = batch.records.iter().zip(0..).map(record).collect();
-        let options = RecordEncodeOptions {
-            version: 2,
-            compression: Compression::None,
-        };
-        let mut bytes = Vec::<u8>::new();
-        RecordBatchEncoder::encode(&mut bytes, &records, &options).expect("valid records");
+        let bytes = kafka_batches::encode(&records, self.compression);
         let data = PartitionProduceData::default()
             .with_index(self.partition.index as i32)
-            .with_records(Some(bytes.into()));
+            .with_records(Some(bytes));
         let topic = TopicProduceData::default()
             .with_name(topic_name(&self.partition.topic))
             .with_partition_data(vec![data]);

@@ -178,7 +178,8 @@ async fn released_tools_read_and_back_up_packed_batches() {
     assert!(refusal.contains("need logical version 4"), "{refusal}");
     drop(cluster);
     for store in ["packed", "expanded"] {
-        let cluster = Cluster::start().await;
+        // The pieces of an expansion are larger than this.
+        let cluster = Cluster::start_with(&[("IMPRINT_LIMITS_MAX_BATCH_BYTES", "2MiB")]).await;
         run(&current, &cluster, &format!("restore {store}"), 0);
         assert_stored(&cluster, &lines);
     }

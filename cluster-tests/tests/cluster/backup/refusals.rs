@@ -16,8 +16,10 @@ use super::{Shell, add_megabytes, chunks, start};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bad_backups_and_targets_are_refused_before_anything_changes() {
     let shell = Shell::new();
-    let cluster = start(1, &[("IMPRINT_CLUSTER_MAX_VERSION", "2")]).await;
+    let large = ("IMPRINT_LIMITS_MAX_BATCH_BYTES", "8MiB");
+    let cluster = start(1, &[("IMPRINT_CLUSTER_MAX_VERSION", "2"), large]).await;
     shell.run(&cluster, "topic create log");
+    shell.produce(&cluster, "log", &"x".repeat(5_000_000));
     for _ in 0..2 {
         add_megabytes(&cluster, "log", 1).await;
         shell.run(&cluster, "backup vault");

@@ -21,6 +21,7 @@ use crate::{
 use base64::{Engine, engine::general_purpose::STANDARD};
 use clap::Args;
 use imprint_client::{Backups, v1};
+use imprint_proto::limits::DEFAULT_MAX_BATCH_BYTES;
 use serde_json::Value;
 
 /// More producer ids than the old cluster can have assigned after the backup, so that all its producers are fenced.
@@ -264,7 +265,8 @@ async fn check_batch_limit(context: &Context, largest: u64) -> Result<(), CliErr
         true => (limits.max_topic_batch_bytes, "limits.max_topic_batch_bytes"),
         false => (limits.max_batch_bytes, "limits.max_batch_bytes"),
     };
-    match limit < largest {
+    // The pieces of an expansion have up to the default size under any limit.
+    match limit.max(DEFAULT_MAX_BATCH_BYTES) < largest {
         true => Err(CliError::Unusable(format!(
             "the backup has a batch of {largest} bytes, the limit is {limit} ({setting}); nothing was changed"
         ))),

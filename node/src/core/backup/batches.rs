@@ -20,7 +20,8 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::{
-    batch::{AdmittedBatch, split_batches},
+    batch::{AdmittedBatch, StampedBatch, split_batches},
+    limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
 };
 use prost::Message;
@@ -106,15 +107,24 @@ impl Backups<'_> {
     fn admit(&self, batches: &Bytes, partition_id: u64) -> Result<Vec<AdmittedBatch>, Failure> {
         let limit = self.node.batch_sizes.ceiling;
         let admitted = split_batches(batches.clone()).map(|bytes| {
-            let batch = bytes.and_then(|bytes| AdmittedBatch::restored(bytes, partition_id));
-            let batch = batch.map_err(|error| {
-                Failure::field(Reason::BatchMalformed, "batches", error.to_string())
-            })?;
-            limit.check("batches", batch.batch_length())?;
+            let bytes = bytes.map_err(malformed)?;
+            let batch = AdmittedBatch::restored(bytes.clone(), partition_id).map_err(malformed)?;
+            if batch.is_packed() {
+                let stored = StampedBatch::from_contiguous(bytes).map_err(malformed)?;
+                stored.packed().map_err(malformed)?;
+            }
+            // A backup may hold the pieces of an expansion, which have up to this size under any limit.
+            if batch.batch_length() > DEFAULT_MAX_BATCH_BYTES {
+                limit.check("batches", batch.batch_length())?;
+            }
             Ok(batch)
         });
         admitted.collect()
     }
+}
+
+fn malformed(error: impl std::fmt::Display) -> Failure {
+    Failure::field(Reason::BatchMalformed, "batches", error.to_string())
 }
 
 async fn append(

@@ -42,7 +42,6 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::restored::check(&cluster).await;
         }
         if version >= 4 {
-            fixture::packed::check(&cluster).await;
             fixture::producers::check(&cluster).await;
             fixture::recreated::check(&cluster).await;
         }

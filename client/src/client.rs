@@ -10,7 +10,6 @@ use crate::error::ClientError;
 use crate::liveness::Liveness;
 use crate::options::{ClientOptions, Isolation, RetryUnknown};
 use crate::pool::{Channel, Pool};
-use crate::reading::BatchForm;
 use crate::retry::Repeat;
 use crate::routes::{PartitionKey, Routes, Want};
 use crate::security::Security;
@@ -51,6 +50,14 @@ pub struct SendOptions {
     pub expected_offset: Option<u64>,
     /// Whether to retry after a lost reply, at the risk of a duplicate. Default: no.
     pub retry_unknown: RetryUnknown,
+}
+
+/// How a read asks for packed batches.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum BatchForm {
+    /// Expanded by the server.
+    Plain,
+    Stored,
 }
 
 /// A position in a partition's log.

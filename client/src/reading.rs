@@ -1,6 +1,6 @@
 //! Calls of the log service about what is in the log, beside `poll`: subscriptions and lookups.
 
-use crate::client::{Client, Plan, PollOptions, Position, is_cut_off, timed};
+use crate::client::{BatchForm, Client, Plan, PollOptions, Position, is_cut_off, timed};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
 use crate::retry::Repeat;
@@ -15,14 +15,6 @@ use tonic::{Response, Status, Streaming};
 const ROUND_TRIPS: u32 = 3;
 /// Longest time for all of them, with the connection.
 const ROUND_TRIPS_WITHIN: Duration = Duration::from_secs(1);
-
-/// How a read asks for packed batches.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum BatchForm {
-    /// Expanded by the server.
-    Plain,
-    Stored,
-}
 
 /// Replies of one partition that come by themselves, one after the other.
 #[derive(Debug)]

@@ -4,6 +4,7 @@
 //!   admission and stamping to the follower's check.
 //! * [`envelope`](mod@envelope) and [`frame`]: what nodes say to each other, and how it is framed on a connection.
 //! * [`kafka`]: Kafka's requests and record batches.
+//! * [`packing`]: compression of a native batch, and expansion of a packed one.
 //! * [`v1`]: the generated gRPC contract with clients and operators.
 //! * [`ids`] and [`limits`]: the positions and the bounds that all of the above share.
 //!
@@ -19,6 +20,7 @@ pub mod frame;
 pub mod ids;
 pub mod kafka;
 pub mod limits;
+pub mod packing;
 mod wire;
 
 /// Generated gRPC messages, clients and servers of package `imprint.v1`.

@@ -7,6 +7,8 @@
 pub(crate) const HEADER_LEN: usize = 256;
 /// Bytes of a frame header.
 pub(crate) const FRAME_HEADER_LEN: usize = 48;
+/// Bytes of the header of a Kafka record batch.
+pub(crate) const KAFKA_HEADER_LEN: usize = 61;
 
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;

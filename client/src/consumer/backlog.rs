@@ -3,7 +3,8 @@
 //! A reply's size says little about its expansion. So it is passed on in parts, each expanded only when it is next.
 
 use super::{ConsumeError, Fetched};
-use imprint_proto::batch::{BatchError, Expansion, PackedError, StampedBatch};
+use imprint_proto::batch::{BatchError, PackedError, StampedBatch};
+use imprint_proto::packing::Expansion;
 use std::collections::VecDeque;
 use std::sync::Arc;
 

@@ -8,10 +8,11 @@
 
 use super::replica_selector::{ReplicaChoice, ReplicaSelector};
 use super::{ReadFrom, ReadOptions};
+use crate::client::BatchForm;
 use crate::client::{Client, PollOptions, Position, is_cut_off};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
-use crate::reading::{BatchForm, Subscription};
+use crate::reading::Subscription;
 use crate::retry::{self, Next, Repeat};
 use imprint_proto::v1;
 use std::sync::Arc;

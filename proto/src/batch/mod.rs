@@ -43,7 +43,7 @@ pub use build::{BatchBuilder, BuildError, Message, ProducerBatch};
 pub use frame::{FrameIter, FrameView, TilingError, whole_frames};
 pub use header::BatchHeader;
 pub use marker::{Marker, Ticket, TransactionFilter};
-pub use packed::{Codec, Encoding, Expansion, PACKED_HEADER_KEY, Packed, PackedError};
+pub use packed::{Codec, Encoding, PACKED_HEADER_KEY, Packed, PackedError};
 pub use pieces::batches_in;
 pub use prefix::{BatchPrefix, MAX_SPAN, PACKED_MESSAGE_ID, PREFIX_LEN};
 pub use producer::{

@@ -40,7 +40,7 @@ const MAGIC: u8 = 2;
 /// Positions in a record batch.
 const LENGTH_COVERS: usize = 12;
 const CRC_COVERS: usize = 21;
-pub(crate) const RECORDS_AT: usize = 61;
+const RECORDS_AT: usize = crate::limits::KAFKA_HEADER_LEN;
 
 /// Bits of a record batch's attributes.
 const CODEC: i16 = 0b111;

@@ -12,22 +12,16 @@ use crate::batch::{
 use crate::limits::DEFAULT_MAX_BATCH_BYTES;
 
 impl AdmittedBatch {
-    /// Packs a native producer's batch. Returns it unchanged if that makes it no smaller, or if it is any other batch.
-    #[must_use]
-    pub fn compress(self, codec: Codec) -> Self {
-        match self.compressed(codec) {
-            Some(packed) => packed.packed_from(self),
-            None => self,
-        }
-    }
-
-    fn compressed(&self, codec: Codec) -> Option<Self> {
+    /// `None` if packing makes the batch no smaller, or it is not a native producer's.
+    pub(crate) fn compressed(
+        &self,
+        codec: Codec,
+        (max_timestamp_ms, log_append_time): (i64, bool),
+    ) -> Option<Self> {
         if self.is_packed() || self.marker().is_some() || self.restored_timestamp().is_some() {
             return None;
         }
         let (first, origin_timestamp) = (self.frames().next()?, self.header().origin_timestamp);
-        let (max_timestamp_ms, log_append_time) =
-            crate::kafka::highest_time(self.frames(), origin_timestamp);
         let producer = user_headers::find(first.user_headers, PRODUCER_HEADER_KEY);
         let wrapper = Wrapper {
             record: PackedRecord {
@@ -57,7 +51,7 @@ impl AdmittedBatch {
     }
 }
 
-pub(super) fn expand(batch: &StampedBatch, packed: &Packed) -> Result<StampedBatch, PackedError> {
+pub(crate) fn expand(batch: &StampedBatch, packed: &Packed) -> Result<StampedBatch, PackedError> {
     let codec = packed.codec.ok_or(PackedError::Mismatch("codec"))?;
     let length = packed.plain_length() - HEADER_LEN as u64;
     let mut blob = Inflater::new(codec, packed.payload.clone(), length)

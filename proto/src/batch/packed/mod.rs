@@ -12,12 +12,10 @@
 //! Invariant: whatever was packed can be expanded, with [`StampedBatch::expand`], to the messages that a plain batch would hold.
 
 mod codec;
-mod expand;
-mod frames;
+pub(crate) mod frames;
 mod inflate;
 
 pub use codec::Codec;
-pub use expand::Expansion;
 pub(crate) use inflate::{InflateError, Inflater};
 
 use super::assemble::{Assembler, FrameSink, header_len};
@@ -26,7 +24,7 @@ use super::{
     ProducerHeaderError, StampedBatch, user_headers,
 };
 use crate::envelope::{self, EnvelopeError};
-use crate::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
+use crate::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES, KAFKA_HEADER_LEN};
 use bytes::Bytes;
 
 /// The key of the user header that describes a packed frame.
@@ -138,7 +136,7 @@ impl Packed {
         self.record.plain_checksum
     }
 
-    /// About the bytes that an [`Expansion`] holds beside the piece that it yields.
+    /// About the bytes that an [`Expansion`](crate::packing::Expansion) holds beside the piece that it yields.
     pub fn working_memory(&self) -> u64 {
         let (Some(codec), plain) = (self.codec, self.plain_length()) else {
             return 0;
@@ -146,7 +144,7 @@ impl Packed {
         match self.encoding {
             Encoding::Frames => Inflater::memory(codec, &self.payload, plain),
             Encoding::Kafka => {
-                let records = &self.payload[crate::kafka::RECORDS_AT..];
+                let records = &self.payload[KAFKA_HEADER_LEN..];
                 Inflater::memory(codec, records, plain) + plain.min(DEFAULT_MAX_BATCH_BYTES)
             }
         }
@@ -176,7 +174,7 @@ impl Packed {
         if record.records != span {
             return Err(PackedError::Mismatch("record count"));
         }
-        if encoding == Encoding::Kafka && payload.len() < crate::kafka::RECORDS_AT {
+        if encoding == Encoding::Kafka && payload.len() < KAFKA_HEADER_LEN {
             return Err(PackedError::Mismatch("encoding"));
         }
         let least = HEADER_LEN as u64 + u64::from(span) * FRAME_HEADER_LEN as u64;

@@ -1,8 +1,20 @@
-//! Expansion: from a stored batch to the plain batches that hold its messages.
+//! Conversions between plain and packed batches that need both the batch layout and Kafka's records.
 
-use super::{Encoding, PackedError, frames};
-use crate::batch::StampedBatch;
-use crate::kafka::Pieces;
+use crate::batch::packed::frames;
+use crate::batch::{AdmittedBatch, Codec, Encoding, PackedError, StampedBatch};
+use crate::kafka::{Pieces, highest_time};
+
+impl AdmittedBatch {
+    /// Packs a native producer's batch. Returns it unchanged if that makes it no smaller, or if it is any other batch.
+    #[must_use]
+    pub fn compress(self, codec: Codec) -> Self {
+        let times = highest_time(self.frames(), self.header().origin_timestamp);
+        match self.compressed(codec, times) {
+            Some(packed) => packed.packed_from(self),
+            None => self,
+        }
+    }
+}
 
 impl StampedBatch {
     /// The batch's messages as plain batches, or *pieces*, from the piece that holds `from_offset`. A plain batch is its own only

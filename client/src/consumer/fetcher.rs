@@ -8,8 +8,7 @@
 
 use super::replica_selector::{ReplicaChoice, ReplicaSelector};
 use super::{ReadFrom, ReadOptions};
-use crate::client::BatchForm;
-use crate::client::{Client, PollOptions, Position, is_cut_off};
+use crate::client::{BatchForm, Client, PollOptions, Position, is_cut_off};
 use crate::error::ClientError;
 use crate::partition::TopicPartition;
 use crate::reading::Subscription;

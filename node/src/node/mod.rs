@@ -19,7 +19,7 @@ mod storage;
 
 use crate::{
     cluster_time::{ClockCollector, ClusterClock},
-    config::{HostPort, NodeConfig, Settings},
+    config::{HostPort, NodeConfig, Settings, keys},
     core::{Core, CoreParts},
     disk_space::RoomBoard,
     formation::{Formation, FormationError, FormationParts},
@@ -303,7 +303,7 @@ fn prepare_io(config: &NodeConfig, settings: &Settings, seams: &mut Seams) -> Ar
         Arc::clone(&seams.io.clock),
     ));
     seams.io.clock = Arc::clone(&clock) as _;
-    let tails = settings.size("storage.tail_cache_total_bytes");
+    let tails = settings.get(keys::STORAGE_TAIL_CACHE_TOTAL_BYTES);
     seams.io = seams
         .io
         .clone()
@@ -393,7 +393,7 @@ fn spawn_tasks(
     background.spawn(storage::share_syncs(
         Arc::clone(&storage.state),
         Arc::clone(core),
-        settings.size("storage.wal_bytes"),
+        settings.get(keys::STORAGE_WAL_BYTES),
     ));
     background.spawn(storage::index_record_times(
         seams.io.clone(),
@@ -493,10 +493,10 @@ impl Bound {
 }
 
 async fn bind_kafka(settings: &Settings, net: &dyn Net) -> Result<Vec<kafka::Endpoint>, NodeError> {
-    let text = settings.text("kafka.listeners").unwrap_or_default();
+    let text = settings.get(keys::KAFKA_LISTENERS).unwrap_or_default();
     let mut endpoints = Vec::new();
     // `Settings` are validated.
-    for listener in crate::config::kafka_listeners(text).unwrap_or_default() {
+    for listener in crate::config::kafka_listeners(&text).unwrap_or_default() {
         let purpose = format!("Kafka clients ({})", listener.name);
         let socket = bind(net, &listener.listen, &purpose).await?;
         endpoints.push(kafka::Endpoint {

@@ -1,6 +1,7 @@
 //! The loops behind [`crate::core::operations`]: sampling, rack registration, drain, and leader balance.
 
 use crate::{
+    config::keys,
     controller::maintenance::SetRack,
     core::{CONTROLLER, Core, operations::tracker::SAMPLE_EVERY},
     request_context::CallContext,
@@ -47,20 +48,20 @@ async fn sample(core: &Core) {
 }
 
 async fn register_rack(core: &Core) {
-    let (own, rack) = (core.node_id(), core.node.settings.text("rack"));
+    let (own, rack) = (core.node_id(), core.node.settings.get(keys::RACK));
     let mut states = core.parts.controller.clone();
     loop {
         let differs = states.wait_for(|state| {
             state.versions.is_on(PLACEMENT)
                 && state.nodes.contains_key(&own)
-                && state.rack(own) != rack
+                && state.rack(own) != rack.as_deref()
         });
         if differs.await.is_err() {
             return;
         }
         let set = SetRack {
             node_id: own.0,
-            rack: rack.map(str::to_owned),
+            rack: rack.clone(),
         };
         if let Err(failure) = core.control.mutate(set, &context()).await {
             tracing::debug!(%failure, "could not register the rack yet");
@@ -85,7 +86,7 @@ async fn drain(core: &Core) {
 async fn balance(core: &Core) {
     let mut fit = BTreeSet::new();
     loop {
-        sleep(core.node.settings.duration("balance.interval")).await;
+        sleep(core.node.settings.get(keys::BALANCE_INTERVAL)).await;
         let leads = core.node.led_replica(CONTROLLER).is_some();
         let state = core.controller();
         // Without the feature, the off-switch could not be used.

@@ -3,6 +3,7 @@
 use super::Admin;
 use crate::{
     access::{Resource, Right},
+    config::keys,
     controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, redundancy, settings},
     core::{
         control::refusal,
@@ -88,7 +89,7 @@ impl Admin {
 
     fn replication_for(&self, requested: u32) -> u32 {
         let raises = requested == 2
-            && self.node.settings.flag("topics.raise_two_replicas")
+            && self.node.settings.get(keys::TOPICS_RAISE_TWO_REPLICAS)
             && self.node.controller().placeable_nodes().len() >= 3;
         if raises { 3 } else { requested }
     }

@@ -9,6 +9,7 @@ use super::{
     members::facts,
 };
 use crate::{
+    config::keys,
     consumer_groups::{
         CONFIRM_EVERY, GroupsState, Refusal,
         classic::{
@@ -146,7 +147,7 @@ impl Coordinator {
         coordinator: &GroupCoordinator,
         join: &ClassicJoin,
     ) -> Option<Duration> {
-        let delay = self.node.settings.duration("kafka.initial_rebalance_delay");
+        let delay = self.node.settings.get(keys::KAFKA_INITIAL_REBALANCE_DELAY);
         let is_first = coordinator.shard.read(|state| {
             let group = state.group(&join.group);
             group.is_none_or(|group| group.member_count() == 0)

@@ -2,6 +2,7 @@
 
 use super::{Coordinator, inspect::Leaderless, leader::GroupCoordinator};
 use crate::{
+    config::keys,
     consumer_groups::{GroupsState, Lag},
     core::routing::{lookup::Found, query::QUESTIONS_AT_A_TIME},
     request_context::CallContext,
@@ -42,7 +43,7 @@ pub(super) async fn measure(service: &Coordinator, place: &Found) {
 }
 
 async fn measure_once(service: &Coordinator, coordinator: &GroupCoordinator) {
-    let max = service.node.settings.integer("groups.max_series") as usize;
+    let max = service.node.settings.get(keys::GROUPS_MAX_SERIES) as usize;
     let (positions, omitted) = coordinator.shard.read(|state| positions(state, max));
     let lookups: Vec<_> = positions
         .into_iter()

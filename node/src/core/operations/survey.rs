@@ -3,6 +3,7 @@
 use super::Operations;
 use crate::{
     access::{Resource, Right},
+    config::keys,
     controller::{ControllerState, redundancy},
     failure::Failure,
     forward::internal::Op,
@@ -135,7 +136,7 @@ impl Operations {
         let tls = self.health.tls.get();
         let mut report = NodeReport {
             fit: disk.level == SpaceLevel::Enough && !disk.slow && self.health.readiness().is_ok(),
-            balances: self.node.settings.flag("balance.leaders"),
+            balances: self.node.settings.get(keys::BALANCE_LEADERS),
             healthy: BTreeSet::new(),
             led: BTreeMap::new(),
             certificate_expired: tls.is_some_and(NodeTls::has_expired),

@@ -8,6 +8,7 @@ use super::{
     calls::{Act, TransactionRequest, WriteMarker},
 };
 use crate::{
+    config::keys,
     controller::GROUPS_TOPIC,
     core::{
         Core,
@@ -135,11 +136,7 @@ impl Driver<'_> {
 
     fn idle(&self) -> Vec<(String, Job)> {
         let now = self.core.retention.now(self.transactions.clock.as_ref());
-        let after = self
-            .core
-            .node
-            .settings
-            .duration("transactions.forget_after");
+        let after = self.core.node.settings.get(keys::TRANSACTIONS_FORGET_AFTER);
         let after_us = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
         self.coordinator.shard.read(|state| {
             let idle = state.record().ids.iter().filter(|(_, last)| {

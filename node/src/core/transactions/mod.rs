@@ -26,6 +26,7 @@ use super::{
     verifier::Verifier,
 };
 use crate::{
+    config::keys,
     failure::{Failure, Subreason},
     forward::internal::Op,
     replicated::StateMachine,
@@ -64,8 +65,8 @@ impl Transactions {
             produce: Arc::clone(produce),
             verifier: Verifier::new(base.parts, base.node, base.router),
             clock: Arc::clone(&base.parts.clock),
-            max_timeout: base.node.settings.duration("transactions.max_timeout"),
-            max_state_bytes: base.node.settings.size("transactions.max_state_bytes"),
+            max_timeout: base.node.settings.get(keys::TRANSACTIONS_MAX_TIMEOUT),
+            max_state_bytes: base.node.settings.get(keys::TRANSACTIONS_MAX_STATE_BYTES),
         })
     }
 

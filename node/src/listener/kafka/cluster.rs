@@ -3,6 +3,7 @@
 use super::{Call, cut_off, errors, partitions::broker_id};
 use crate::{
     access::{Resource, Right},
+    config::keys,
     controller::{TopicRecord, settings},
     core::{Core, Found, all_partitions},
     failure::Reason,
@@ -42,7 +43,7 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
         // Version 0 has no null array.
         Some(wanted) if call.version > 0 || !wanted.is_empty() => {
             let auto_create = request.allow_auto_topic_creation
-                && call.core.node.settings.flag("kafka.auto_create_topics");
+                && call.core.node.settings.get(keys::KAFKA_AUTO_CREATE_TOPICS);
             named_topics(call, wanted, auto_create).await
         }
         _ => all_topics(call).await,
@@ -238,7 +239,7 @@ async fn create(
     let core = &call.core;
     let request = v1::CreateTopicRequest {
         name: name.to_owned(),
-        partitions: core.node.settings.integer("kafka.default_partitions") as u32,
+        partitions: core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS) as u32,
         settings: super::admin::initial_settings().into_iter().collect(),
         ..Default::default()
     };

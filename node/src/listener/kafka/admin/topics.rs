@@ -2,6 +2,7 @@
 
 use super::{invalid, outcome, settings};
 use crate::{
+    config::keys,
     controller::is_internal,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
@@ -88,7 +89,7 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
     Ok(v1::CreateTopicRequest {
         name: topic.name.to_string(),
         partitions: match topic.num_partitions {
-            -1 => call.core.node.settings.integer("kafka.default_partitions") as u32,
+            -1 => call.core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS) as u32,
             given => positive("partitions", given)?,
         },
         replication: match topic.replication_factor {

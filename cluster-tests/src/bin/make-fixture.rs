@@ -121,6 +121,10 @@ async fn make(target: &Path) {
     }
     cluster.wait_ready().await;
     hold_audit(&cluster, &topic, &ledger).await;
+    // This fails if a send with an unknown outcome was stored: `expected.json` lacks it, so the tool must run again.
+    let mut listed = Default::default();
+    expected.add_to(&mut listed);
+    hold_audit(&cluster, &topic, &listed).await;
     clients::check(&cluster).await;
     kafka_group::check(&cluster).await;
     producers::check(&cluster).await;

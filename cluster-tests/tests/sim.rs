@@ -80,14 +80,14 @@ macro_rules! planted_bugs {
 
 planted_bugs! {
     an_acknowledgement_before_the_sync_is_caught: "ack-before-sync" by "I11" from seed 2,
-    an_unsynced_vote_is_caught: "vote-not-synced" by "I12" from seed 10,
+    an_unsynced_vote_is_caught: "vote-not-synced" by "I12" from seed 23,
     a_read_above_the_commit_point_is_caught: "serve-above-commit" by "I7" from seed 5,
     a_snapshot_without_producers_is_caught: "snapshot-without-producers" by "I10" from seed 1,
     a_stale_linearizable_read_is_caught: "skip-read-index" by "I8" from seed 8,
-    an_unverified_read_is_caught: "skip-checksum" by "I14" from seed 4,
+    an_unverified_read_is_caught: "skip-checksum" by "I14" from seed 18 with "--flip-bit",
     a_trim_too_far_is_caught: "trim-too-far" by "I6" from seed 5,
     a_falling_committed_offset_is_caught: "commit-goes-back" by "I13" from seed 15,
-    an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" from seed 83 with "--kafka",
+    an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" from seed 89 with "--kafka",
     an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 4 with "--kafka",
     a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 10 with "--kafka",

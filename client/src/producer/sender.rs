@@ -96,7 +96,7 @@ impl PartitionSender {
             last_failure: None,
             key,
             router,
-            accumulator: accumulator,
+            accumulator,
         }
     }
 

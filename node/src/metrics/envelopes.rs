@@ -12,9 +12,7 @@ pub struct RefusedEnvelopes;
 impl Collector for RefusedEnvelopes {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let help = "Envelopes rejected, by violated rule";
-        let series = refused()
-            .into_iter()
-            .map(|(rule, count)| ([("rule", rule.label())], count));
+        let series = refused().map(|(rule, count)| ([("rule", rule.label())], count));
         counters(&mut encoder, "envelopes_refused", help, series)
     }
 }

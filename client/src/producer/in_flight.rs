@@ -245,7 +245,7 @@ impl<T> InFlightBatches<T> {
         Ok(())
     }
 
-    /// Returns the next batch to send and counts it as sent, unless the stream's window is full.
+    /// Returns the next batch to send and counts it as sent. `None` if no batch may be sent now, as when the window is full.
     pub fn next_for_stream(&mut self, window_bytes: u64) -> Option<Bytes> {
         if self.wants_identity().is_some() {
             return None;

@@ -63,7 +63,7 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
         election_timeout_min: ms(config.election_timeout_min),
         election_timeout_max: ms(config.election_timeout_max),
         snapshot_policy: SnapshotPolicy::Never,
-        // openraft must not purge by itself after a snapshot. The snapshot task in `keeper` decides how far to purge.
+        // openraft must not purge by itself after a snapshot. The snapshot task decides how far to purge.
         max_in_snapshot_log_to_keep: u64::MAX,
         // Unused: `membership::change` waits for learners itself.
         replication_lag_threshold: u64::MAX,

@@ -30,7 +30,7 @@ impl FailureState {
 
     /// Sets the callback that records a failure. Only the first call has an effect.
     pub fn set_recorder(&self, words: FailureRecorder) {
-        // Only tests put two registries on one disk, and there either callback will do.
+        // Only tests share one disk between two `Groups`, and there either callback will do.
         let _ = self.recorder.set(words);
     }
 

@@ -213,7 +213,7 @@ impl Journal {
         self.inner.lock().vote
     }
 
-    /// The highest position known to be committed. After a start never above the log's end.
+    /// The highest position known to be committed. Recovery lowers it to the last entry if the log ends earlier.
     pub fn committed(&self) -> Option<LogPos> {
         self.inner.lock().metadata.pointers.committed()
     }

@@ -298,8 +298,8 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Applies the recovery table, once any interrupted truncation is finished. No file changes until everything has been
-    /// judged.
+    /// Recovers the log by the table at the top of this module. An interrupted truncation must be finished first. No file
+    /// changes until all checks have passed.
     fn recover(&self, initial_roll: RollSettings) -> Result<Recovered, OpenError> {
         let wrap = |error| self.io_error(error);
         let segments = self.list_segments()?;

@@ -99,7 +99,7 @@ pub enum OfferError {
         /// Where the repaired range ends.
         end: u64,
     },
-    /// The batch fails verification, or its timestamp is before the previous batch's.
+    /// The batch fails verification, has the wrong base offset, or has a timestamp before the previous batch's.
     #[error("batch of entry {pos}")]
     Batch {
         /// The batch's term and index.

@@ -506,7 +506,7 @@ impl Journal {
         }
         let disk = self.io.disk.as_ref();
         let create_new = || match disk.open(&create.path(), OpenMode::CreateNew) {
-            // The directory was deleted while the node was running; see `names`.
+            // The directory was deleted while the node was running; see `unlinked_files`.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 disk.create_dir_all(&self.dir)?;
                 disk.open(&create.path(), OpenMode::CreateNew)

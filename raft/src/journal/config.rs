@@ -16,7 +16,7 @@ pub struct JournalConfig {
     pub segment_bytes: u64,
     /// A batch stamped this many microseconds or more after its segment's first batch opens a new one. Initial. Default none.
     pub segment_span_us: Option<u64>,
-    /// Bytes of the newest synced batches kept in memory for followers and readers at the tail. Default 4 MiB.
+    /// Bytes of the newest committed entries kept in memory for followers and readers at the tail. Default 4 MiB.
     pub tail_cache_bytes: u64,
     /// Appended bytes that may wait for their sync before [`super::Journal::wait_for_room`] waits. Default 8 MiB.
     pub max_unsynced_bytes: u64,

@@ -388,7 +388,7 @@ impl Journal {
         };
         match first {
             Some(first) if first > max_bytes => Ok(Err(first)),
-            // There is no batch to read, or its header is unreadable now: the plain read tells which.
+            // There is no batch to read, or its header is unreadable now: a read without the strict limit tells which.
             _ => self.read_stamped(offset, below, max_bytes).map(Ok),
         }
     }

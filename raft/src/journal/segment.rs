@@ -2,8 +2,8 @@
 //!
 //! A segment holds batches back to back. Its name gives the offset, index and term of the first batch. Only the last segment of
 //! a log is written; it may end in preallocated zeros, which sealing removes. The index is sparse: an entry for the first batch
-//! and for each that begins at least [`INDEX_STEP`] after the last entry. A sealed segment's file and index are loaded when it
-//! is read, and may be evicted again.
+//! and for each that is [`INDEX_STEP`] or [`INDEX_STEP_ENTRIES`] after the last entry. A sealed segment's file and index are loaded
+//! when it is read, and may be evicted again.
 //!
 //! # What does a cold segment cost?
 //!
@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::disk::{Cooling, Disk, DiskFile};
 
-/// The minimum distance in bytes between entries of the sparse index. A lookup scans at most this far, plus one batch.
+/// A batch this many bytes after the last entry of the sparse index gets an entry. A lookup scans at most this far, plus one batch.
 pub const INDEX_STEP: u64 = 64 << 10;
 /// A batch this many Raft indexes after the last index entry also gets an entry, however few bytes lie between. This bounds the
 /// control entries that a lookup has to count.

@@ -31,10 +31,10 @@ struct TailEntry {
     entry: StoredEntry,
 }
 
-/// Entries within this multiple of the cache's size limit are assumed to be in the page cache.
+/// Entries at most this many times the cache's size limit from the end of the log are assumed to be in the page cache.
 const PAGE_CACHE_FACTOR: u64 = 16;
-/// Uncommitted entries may fill this multiple of the size limit. With the defaults, that is the bytes that producers may have
-/// in flight to a partition.
+/// While its entries are uncommitted, the cache may grow to this many times its size limit. With the defaults, that holds all
+/// that producers may have in flight to a partition.
 const UNCOMMITTED_FACTOR: u64 = 4;
 /// Bytes between two samples in `position_samples`.
 const SAMPLE_INTERVAL_BYTES: u64 = 1 << 20;
@@ -82,7 +82,7 @@ impl TailCache {
         self.entries.front().map(|kept| kept.entry.pos().index)
     }
 
-    /// The offset of the oldest cached entry. All data below it is on disk.
+    /// The log end offset before the oldest cached entry. All data below it is on disk.
     pub fn first_offset(&self) -> Option<u64> {
         self.entries.front().map(|kept| kept.offset)
     }

@@ -245,7 +245,7 @@ impl Journal {
         self.io.disk.sync_dir(&self.dir)
     }
 
-    /// False once the segment is trimmed, or the log closed or deleted.
+    /// False once the segment is removed from the log, or the log is closed or deleted.
     pub(crate) fn has_segment(&self, base_offset: u64) -> bool {
         let inner = self.inner.lock();
         let segment = inner.metadata.segment_by_offset(base_offset);

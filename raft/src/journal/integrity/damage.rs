@@ -458,7 +458,7 @@ impl Journal {
         self.damage.has_damage.load(Ordering::Acquire)
     }
 
-    /// A counter that rises whenever [`Journal::damage`] changes.
+    /// A counter that rises when [`Journal::damage`] changes, and when the tasks that wait for a repair should look again.
     pub fn watch_damage(&self) -> watch::Receiver<u64> {
         self.damage.change_counter.subscribe()
     }

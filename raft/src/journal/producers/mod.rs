@@ -12,7 +12,7 @@
 //! |---|---|
 //! | of an unknown producer | new at sequence 0, or if it may start anywhere; else refused: a sequence gap |
 //! | of a lower epoch | refused: the producer is fenced |
-//! | of a higher epoch | new at sequence 0, else refused: a sequence gap |
+//! | of a higher epoch, or the first after a marker raised the epoch | new at sequence 0, else refused: a sequence gap |
 //! | of the sequence range of a remembered one | a duplicate if its checksum is equal, else refused |
 //! | next in sequence | new |
 //! | further ahead | refused: a sequence gap |
@@ -29,7 +29,7 @@
 //!
 //! # What bounds it?
 //!
-//! Each producer is remembered with its last [`REMEMBERED_BATCHES`]. One that wrote nothing for [`PRODUCER_EXPIRY_US`] expires,
+//! Each producer is remembered with its last `REMEMBERED_BATCHES` batches. One that wrote nothing for `PRODUCER_EXPIRY_US` expires,
 //! and above the `limit` those that have been idle longest are evicted early. Time is measured by batch timestamps, and
 //! advances by at most an hour from one batch to the next, so a clock that jumps by years expires no producer.
 //!

@@ -102,7 +102,7 @@ pub type SpareTables<'a> = &'a dyn Fn() -> Vec<Bytes>;
 
 impl Journal {
     /// Checks a batch against the committed producer state, before it is proposed. Returns only final results: a duplicate or a
-    /// refusal. `None` for a new batch, or for a sequence gap, which batches in flight may still fill.
+    /// refusal. `None` if only the append can decide, as for a new batch, a marker, or a sequence gap that batches in flight may fill.
     pub fn judge_early(&self, batch: &AdmittedBatch) -> Option<Judgement> {
         let stamp = batch.producer().filter(|_| batch.marker().is_none())?;
         self.inner.lock().producers.judge_by_committed(stamp, batch)

@@ -127,7 +127,7 @@ impl ProducedBatch {
     }
 }
 
-/// One producer. It has no batches if it never wrote, or if a marker began its epoch.
+/// One producer. It has no batches if it wrote none here, or none since a marker raised its epoch.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Producer {
     pub epoch: u16,

@@ -123,7 +123,7 @@ impl ProducerTable {
             + self.uncommitted_open_transaction_offsets().count()
     }
 
-    /// Only the leader checks it, so it is no part of what replicas must agree on.
+    /// The most transactions that may be open. Only the leader checks this limit, so replicas need not agree on it.
     pub(in crate::journal) fn max_open_transactions(&self) -> usize {
         let newest = self.uncommitted_limits.back().map(|(_, limit)| *limit);
         let producers = newest.unwrap_or(self.committed.limit()).0;

@@ -42,7 +42,7 @@ pub enum Piece {
     Bad(BadRange),
 }
 
-/// The segment to survey, and the partition and offsets that it should hold.
+/// The segment to scan, and the partition and offsets that it should hold.
 pub(crate) struct ScanTarget<'a> {
     pub path: &'a Path,
     pub group: u64,
@@ -84,7 +84,7 @@ pub(crate) fn scan_segment(file: &dyn DiskFile, order: &ScanTarget<'_>) -> io::R
     scan_segment_throttled(file, order, |_| Ok(()), |_, _| {})
 }
 
-/// As [`scan_segment`]. `pace` is told how many bytes are about to be read, and may wait or end the survey. A search through corrupt
+/// As [`scan_segment`]. `pace` is told how many bytes are about to be read, and may wait or end the scan. A search through corrupt
 /// bytes is charged afterwards. `visit` gets each valid batch and its byte position.
 pub(crate) fn scan_segment_throttled<E: From<io::Error>>(
     file: &dyn DiskFile,

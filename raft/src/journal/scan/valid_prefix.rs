@@ -164,7 +164,7 @@ pub fn is_foreign(
         marks,
         ..GroupState::default()
     };
-    // In full: a batch whose header was changed is corrupt, not foreign.
+    // Checksums are verified too, so that a batch with a changed header counts as corrupt, not as foreign.
     Ok(marks.last_header.is_some() && walk_log(file, group, name, &kept, ScanDepth::Full)?.foreign)
 }
 

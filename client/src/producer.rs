@@ -15,6 +15,8 @@
 //! * `throttle`: the write quota, and the deadlines that it extends.
 //! * `buffer_pool`: a pool of batch buffers.
 //! * `identity`: the producer id and epochs.
+//! * `ack`: a batch's result.
+//! * `transactional`: transactions, on top of one producer per topic.
 //!
 //! A message costs only the copy into its batch. Allocations, wake-ups and acknowledgements happen per batch.
 
@@ -280,7 +282,7 @@ struct Shared {
     budget: Semaphore,
     spare: BufferPool,
     throttle: Throttle,
-    /// Incremented for each completed batch. Modulo the partition count, it chooses the partition for messages without a key.
+    /// Incremented whenever a batch is closed. Modulo the partition count, it chooses the partition for messages without a key.
     round_robin: AtomicU32,
     tally: DeliveryStats,
     /// The error that stopped the producer. Once it is set, every send fails with it.
@@ -337,7 +339,8 @@ impl Shared {
 ///
 /// 1. A message whose [`Delivery`] succeeds is in the log exactly once, synced on a majority of replicas.
 /// 2. Messages are stored in the order of their `send` calls, even across retries.
-/// 3. Every accepted message gets its result within [`delivery_timeout`](ProducerOptions::delivery_timeout).
+/// 3. Every accepted message gets its result within [`delivery_timeout`](ProducerOptions::delivery_timeout), unless a quota
+///    or a re-created topic extends that (see below).
 /// 4. A failed message is never sent again. If [`ProduceError::outcome`] is `NotSent` or `Refused`, it will never be stored.
 ///    If it is `Unknown`, the message may be in the log or still in transit. It cannot be stored after this producer's next
 ///    successful message in the partition, so from then on reading the log settles the question.

@@ -34,7 +34,8 @@ impl Backlog {
         self.reply.requested_range.start
     }
 
-    /// The error for a packed batch where only plain ones were asked for: its frame's `offset_delta` is not its index.
+    /// The error for a packed batch that can't be expanded although the server was asked for plain ones. As a plain batch,
+    /// its frame has the wrong `offset_delta`.
     pub fn damage(&self) -> ConsumeError {
         let found = self.stored.front().map_or(0, |batch| batch.span() - 1);
         ConsumeError::Damaged {
@@ -45,7 +46,8 @@ impl Backlog {
         }
     }
 
-    /// The next part, all plain. It expands no batch that takes it above `max_bytes`, but has at least one piece.
+    /// The next part, all plain. It ends before a packed batch that would take it above `max_bytes`, unless that batch
+    /// is its first, and after a piece that is not its batch's last.
     pub fn next_part(&mut self, max_bytes: u64) -> Result<Fetched, PackedError> {
         let from = self.position();
         let (mut batches, mut bytes, mut cut_at) = (Vec::new(), 0, None);

@@ -19,14 +19,14 @@ pub enum ConsumeError {
         /// The requested partition.
         partition: u32,
     },
-    /// A reply contains a malformed batch or fails a checksum.
+    /// A reply contains a batch that is malformed, fails a checksum or can't be expanded.
     #[error("partition {partition}, offset {offset}, from {server}: damaged reply")]
     Damaged {
         /// The partition being read.
         partition: u32,
         /// The requested offset.
         offset: u64,
-        /// The address of the node that replied.
+        /// The address or id of the node that replied.
         server: String,
         /// The check that failed.
         #[source]

@@ -130,7 +130,7 @@ impl Fetched {
     }
 }
 
-/// Iterates over all records of a batch.
+/// Iterates over all records of a plain batch, such as those of [`Fetched::batches`].
 pub fn records_of(batch: &StampedBatch) -> impl Iterator<Item = Record<'_>> {
     let header = batch.header();
     let (base, time, origin) = (

@@ -6,7 +6,7 @@
 //! 1. A member commits the flag `open` before its first delivery from a partition, and with every later commit. It clears the
 //!    flag when it releases the partition cleanly.
 //! 2. A new owner that finds `open` knows that its predecessor crashed within the next [`MAX_UNCOMMITTED_DELIVERIES`] messages, since members
-//!    commit at least that often. It delivers those in *careful* mode: one at a time, committing each one's count first.
+//!    commit at least that often. It delivers those one at a time, committing each one's count first.
 //! 3. A new owner that finds a count continues from it, and dead-letters the message at `max_deliveries`.
 //!
 //! So a message is never blamed for a crash that another caused. The first crash is not counted, since its cause is unknown.

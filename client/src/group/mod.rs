@@ -10,7 +10,8 @@
 //!
 //! * when the next one is requested from [`GroupConsumer::next`], [`GroupConsumer::next_batch`] or the stream, unless
 //!   `commit_every` is off;
-//! * by [`GroupConsumer::done`] or [`GroupConsumer::commit`];
+//! * by [`GroupConsumer::done`], [`GroupConsumer::commit`] or [`GroupConsumer::commit_offsets`];
+//! * when a later message of its partition is reported as failed or abandoned, unless `commit_every` is off;
 //! * in [`GroupConsumer::run`], when the handler returns `Ok`;
 //! * when it has been stored in the dead-letter topic.
 //!

@@ -23,7 +23,7 @@ pub(super) struct OwnedPartition {
     pub start_position: Position,
     /// The next offset to deliver; `None` until `start_position` has been resolved to an offset.
     pub next_offset: Option<u64>,
-    /// The offset after the last delivered message, while that message is not finished.
+    /// The offset to commit once the delivered messages are finished; `None` if all of them are.
     pub delivered_end_offset: Option<u64>,
     pub state: ReadState,
     pub delivery_counter: DeliveryCounter,

@@ -54,7 +54,7 @@ impl Received {
         self.record().key()
     }
 
-    /// Key and value of each user header.
+    /// Key and value of each user header, except the producer header.
     pub fn headers(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         self.record().headers()
     }

@@ -1,6 +1,6 @@
 //! The record accumulator of one partition: callers add messages to batches here, under a short lock.
 //!
-//! The partition's [sender task](super::courier) takes the batches out and computes their checksums, so that callers don't pay
+//! The partition's [sender task](super::sender) takes the batches out and computes their checksums, so that callers don't pay
 //! for them.
 
 use super::ack::{Ack, BatchResult};

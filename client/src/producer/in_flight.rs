@@ -2,11 +2,11 @@
 //!
 //! This module uses neither network nor clock; `sender` carries out its decisions.
 //!
-//! * A batch gets its sequence number before its first send, in queue order. Retries resend the same bytes.
+//! * A batch gets its sequence number before its first send, in queue order. Retries in one epoch resend the same bytes.
 //! * A stream carries batches in order, starting with the oldest unacknowledged one. A stream error refers to that batch, so a
 //!   new stream always resumes there.
 //! * On a new stream, only retries are pipelined until the first acknowledgement arrives. An outage therefore leaves few
-//!   batches in doubt. Also, a log accepts any first sequence number from an unknown producer, so it must not see the second
+//!   batches in doubt. Also, a log may accept any first sequence number from an unknown producer, so it must not see the second
 //!   batch while the first may still be refused.
 //! * An abandoned batch leaves a sequence gap that would block all later ones. The producer therefore starts a new epoch at
 //!   sequence 0, and the cluster then refuses batches of the old epoch that are still in transit.

@@ -219,7 +219,7 @@ impl AdmittedBatch {
         Some(self.header.base_timestamp).filter(|time| *time != 0)
     }
 
-    /// A batch whose frames the server wrote itself, from a Kafka producer's records.
+    /// A batch whose frames this crate wrote: from a Kafka producer's records, or by packing or expanding.
     pub(super) fn from_assembled(
         header: BatchHeader,
         blob: Bytes,
@@ -254,7 +254,7 @@ impl AdmittedBatch {
         }
     }
 
-    /// The batch checksum that a native producer sent; `None` if the server wrote the frames from a Kafka producer's records.
+    /// The batch checksum that a native producer sent; `None` for a Kafka producer's batch.
     pub fn sent_checksum(&self) -> Option<u64> {
         let header = self.plain.as_ref().map_or(&self.header, |plain| &plain.0);
         (!self.dedups_by_sequence_only).then_some(header.batch_checksum)
@@ -294,7 +294,7 @@ impl AdmittedBatch {
         self.allows_any_first_sequence
     }
 
-    /// The header as the producer sent it, with the partition id filled in. The checksum is not updated for that yet.
+    /// The header before stamping, with the partition id filled in. Its checksum is not final.
     pub fn header(&self) -> &BatchHeader {
         &self.header
     }

@@ -1,4 +1,4 @@
-//! Batches that the server assembles from another protocol's records.
+//! Assembles batches frame by frame: from Kafka records, and around the payload of a packed batch.
 //!
 //! The frames are written here and are valid by construction, so they are hashed once and not inspected again.
 

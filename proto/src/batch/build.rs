@@ -63,7 +63,7 @@ impl BuildError {
     }
 }
 
-/// An encoded batch, ready to send. It passes admission under the limits that it was built with.
+/// An encoded batch, ready to send. It is well formed and within the limits that it was built with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProducerBatch(Bytes);
 

@@ -1,7 +1,7 @@
 //! Transaction markers: the control batches that commit or abort a producer's transaction in one partition.
 //!
 //! A marker is a batch of one frame whose producer header has the transactional and the control flag. It takes one offset and
-//! no sequence number. Only a partition's leader builds markers; admission refuses them from clients.
+//! no sequence number. Only the server builds markers; admission refuses them from clients.
 
 use super::producer::{CONTROL_FLAG, ProducerStamp, TRANSACTIONAL_FLAG};
 use super::{AdmittedBatch, BatchBuilder, FrameIter, Message, StampedBatch};

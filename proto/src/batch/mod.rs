@@ -5,12 +5,12 @@
 //! frame = [frame header: 48 bytes][payload][user headers]
 //! ```
 //!
-//! The same bytes are the body of a send, the replicated entry, the segment record and the reply to a poll. A batch passes
+//! The same format is the body of a send, the replicated entry, the segment record and the reply to a poll. A batch passes
 //! through three types, each consumed by the next step. To *stamp* a batch is to assign its offset and append timestamp.
 //!
 //! | type | made by | promises |
 //! |---|---|---|
-//! | [`ProducerBatch`] | [`BatchBuilder::build`] | passes admission under the builder's limits |
+//! | [`ProducerBatch`] | [`BatchBuilder::build`] | well formed, and within the builder's limits |
 //! | [`AdmittedBatch`] | [`AdmittedBatch::admit`] | every admission rule holds; partition known |
 //! | [`StampedBatch`] | [`AdmittedBatch::stamp`], [`StampedBatch::verify`] | offset and time are final, bytes never change again |
 //!

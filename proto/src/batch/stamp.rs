@@ -178,12 +178,12 @@ impl StampedBatch {
         self.header().partition_id
     }
 
-    /// Offset of the first message.
+    /// The first offset of the batch's span.
     pub fn base_offset(&self) -> u64 {
         self.header().base_offset
     }
 
-    /// Offset after the last message.
+    /// The offset after the batch's span.
     pub fn next_offset(&self) -> u64 {
         self.prefix.next_offset()
     }

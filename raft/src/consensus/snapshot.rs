@@ -339,8 +339,7 @@ pub(crate) struct FoundSnapshots {
 pub(crate) const NEWEST_FILE_NAME: &str = "snapshot";
 const PREVIOUS_FILE_NAME: &str = "snapshot.before";
 
-/// A replica's newest and previous snapshot files. All methods but [`SnapshotFiles::newest`] and [`SnapshotFiles::previous`] do
-/// blocking I/O or wait for it.
+/// A replica's newest and previous snapshot files. The methods share one lock, which is held during I/O, so any may block.
 #[derive(Debug)]
 pub(crate) struct SnapshotFiles {
     disk: Arc<dyn Disk>,

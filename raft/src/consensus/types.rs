@@ -109,7 +109,7 @@ pub enum Applied {
         /// The state machine's answer; empty for plain data.
         reply: Bytes,
     },
-    /// The append refused the batch; the encoded outcome says why.
+    /// The payload of a void entry. For a batch that the append refused, it says why.
     Voided(Bytes),
     /// The log's start offset after a trim, which is durable on this replica.
     Trimmed { start_offset: u64 },
@@ -142,7 +142,7 @@ pub(crate) fn log_pos(id: &LogId) -> LogPos {
 }
 
 imprint_proto::envelope! {
-    /// A Raft membership as encoded in the control log and in AppendEntries.
+    /// A Raft membership as encoded in the state log and in AppendEntries.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct MembershipRecord: version 0, compat 0 {
         configs: Vec<Vec<u64>>,

@@ -4,7 +4,7 @@
 //! * Control entries are in index order and so in offset order. An index above `purged` is a control entry's or a data
 //!   batch's, without gaps; a data batch's index is its ordinal plus the control entries before it.
 //! * The term of a data batch is that of the last change of term at or before it: `terms` holds those, rising.
-//! * Segments are in order; only the last may be unsealed.
+//! * Segments are in order; only the last takes appends. The writer seals the others, possibly later.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -195,7 +195,7 @@ impl LogMetadata {
             })
     }
 
-    /// The segment that holds the data batch of this index, if one does.
+    /// The last segment that begins at or before this index.
     pub fn segment_by_index(&self, index: u64) -> Option<Arc<Segment>> {
         let behind = self
             .segments
@@ -206,7 +206,7 @@ impl LogMetadata {
             .cloned()
     }
 
-    /// The segment that holds this offset, if one does.
+    /// The last segment that begins at or before this offset, which may be past the log end.
     pub fn segment_by_offset(&self, offset: u64) -> Option<Arc<Segment>> {
         let behind = self
             .segments

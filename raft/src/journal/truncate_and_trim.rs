@@ -1,6 +1,7 @@
 //! Changes other than appends: votes, truncation, purge, trim, close and drop. Snapshots are in [`super::snapshot`].
 //!
-//! Each passes through the writer's queue, so everything before it is written and synced.
+//! Each passes through the writer's queue, so everything before it is written and synced. Only the drop of a failed journal
+//! bypasses the queue.
 //!
 //! # Why is a truncation recorded before and after?
 //!

@@ -1,7 +1,7 @@
 //! Why a batch was rejected at append: the content of a void entry.
 //!
 //! A batch that already has a Raft index when it is rejected becomes a no-op control entry, so indexes never depend on content.
-//! The proposer reads its outcome from that entry.
+//! The proposer reads its outcome from that entry. One kind of void entry rejects no batch: it sets the producer table's limit.
 
 use bytes::Bytes;
 use imprint_proto::batch::MAX_PRODUCER_EPOCH;
@@ -22,7 +22,7 @@ pub enum VoidOutcome {
     OffsetOverflow {
         /// The log end offset at the time.
         next: u64,
-        /// Messages in the batch.
+        /// The offsets that the batch spans.
         message_count: u32,
     },
     /// An earlier batch of the same pipeline was rejected.

@@ -22,6 +22,7 @@ pub enum Record {
     /// The first record of a file. `generation` rises with each compaction.
     Head { generation: u64 },
     /// The first record of each group commit. The log was synced up to `synced_len` in both copies before it was written.
+    /// A compaction also writes one, with length 0, to carry the table of peers.
     Flush { synced_len: u64 },
     /// A vote.
     Vote { group: u64, vote: VoteRecord },

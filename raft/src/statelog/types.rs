@@ -84,7 +84,8 @@ pub enum ControlKind {
         /// The new log start offset.
         upto: u64,
     },
-    /// A no-op in place of a batch that was refused at append. The payload is an encoded `VoidOutcome`.
+    /// A no-op in place of a batch that was refused at append, with an encoded `VoidOutcome`. Also carries changes of the
+    /// producer limit.
     Void(Bytes),
     /// New roll settings, which apply to the batches after this entry.
     Settings(RollSettings),

@@ -82,8 +82,8 @@ impl Recovery<'_> {
         Ok(tail)
     }
 
-    /// Scans a segment. A node reads only the batch headers if they end where its clean shutdown recorded; otherwise it
-    /// verifies everything.
+    /// Scans a segment. A node reads only the batch headers if they end where its clean shutdown recorded and no damage is
+    /// marked; otherwise it verifies everything.
     pub(crate) fn scan_valid_prefix(
         &self,
         segment: &Segment,

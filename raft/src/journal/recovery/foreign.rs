@@ -47,8 +47,8 @@ pub(super) fn first_with_unknown_term(
     None
 }
 
-/// The last segment, if it begins after the active segment of the last clean shutdown. Someone must have put back a truncated
-/// file.
+/// The last segment, if it begins after the active segment of the last clean shutdown. Such a file was deleted by a
+/// truncation and then restored by hand.
 fn segment_after_clean_shutdown(
     names: &[SegmentName],
     clean: Option<CleanStop>,

@@ -43,7 +43,7 @@ pub(crate) struct UnsyncedWrite {
     pub done: Box<dyn FnOnce(WalOutcome) + Send>,
 }
 
-/// Whether the WAL made a [`UnsyncedWrite`] durable.
+/// Whether the WAL made an [`UnsyncedWrite`] durable.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum WalOutcome {
     Durable,

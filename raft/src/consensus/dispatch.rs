@@ -1,6 +1,6 @@
 //! The receiving side of Raft messages: from the transport to the replica they are meant for.
 //!
-//! A message names the group and the replica. One that names another replica than the one here
+//! A Raft message names the group and the replica. One that names another replica than the one here
 //! comes from a peer with an old view (a replica id is never reused) and is refused, so that a
 //! re-created replica never answers for its predecessor.
 

@@ -1,8 +1,8 @@
 //! The registry of the replicas that this node holds.
 //!
 //! Invariants:
-//! * A replica is opened as a voter only where its marker says that it was created here, or where
-//!   it is being created for the first time: a wiped disk never votes under an old replica id.
+//! * A directory opens only under the replica id that its marker names. A replica on an empty disk
+//!   takes an old id only through volume replacement, which decides when it may vote again.
 //! * At most one replica of a group lives on a node.
 //! * Dropping a group stops its Raft tasks before its files go.
 

@@ -1,7 +1,7 @@
 //! Incoming AppendEntries: one ordered, pipelined queue per connection and Raft group.
 //!
 //! The transport delivers requests in arrival order and must not be blocked; openraft takes a stream of requests and answers
-//! in order. A [`AppendQueue`] joins the two: a queue, a task that feeds the stream, and the pending replies in request order.
+//! in order. An [`AppendQueue`] joins the two: a queue, a task that feeds the stream, and the pending replies in request order.
 //!
 //! Invariants:
 //! * A queue's requests reach openraft in arrival order, and each is answered exactly once.

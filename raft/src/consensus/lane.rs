@@ -40,7 +40,7 @@ pub enum Submitted {
     UnderWay {
         /// Receives openraft's result.
         answer: OneshotReceiverOf<TypeConfig, ClientWriteResult<TypeConfig>>,
-        /// Messages in the batch.
+        /// The number of offsets that the batch takes.
         messages: u32,
         /// When [`Submitted::outcome`] stops waiting.
         deadline: Instant,

@@ -73,8 +73,8 @@ pub(super) fn raft_config(config: &GroupsConfig) -> Config {
         // log id to another entry.
         enable_leader_restore: Some(false),
         // Lets the leader resend entries to a replica that lost acknowledged ones, through corruption just before a crash or a
-        // repair that reset its log. Committed entries stay committed. A wiped disk never gets this far: its identity is
-        // rejected.
+        // repair that reset its log. Committed entries stay committed. It also lets a replica on a replaced volume
+        // start empty; `membership::volume_replacement` makes that safe.
         allow_log_reversion: Some(true),
         broadcast_submitted_on_append: Some(true),
         // Sizes buffers for statistics that are compiled out.

@@ -1,5 +1,5 @@
 //! Whether a replica may lead. One with a damaged range in its log, or whose disk may have lost the log's tail, serves
-//! what it can but must not campaign.
+//! what it can and does not campaign, unless the Raft group would otherwise have no leader.
 //!
 //! The reasons are independent; the replica campaigns again when none is left. If it is already the leader, the code
 //! that found the reason transfers leadership.

@@ -20,7 +20,7 @@ use crate::meta::MetaStore;
 
 /// The meta store key of the scrub's [`ScrubCursor`].
 const CURSOR_KEY: &[u8] = b"scrub/cursor";
-/// The pause when no segment is left to scrub in this round.
+/// The pause when no segment is left to scrub in this round, and between rounds.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
 /// The slowest pace in bytes per second, unless the configured rate is lower.
 const MIN_BYTES_PER_SECOND: u64 = 256 << 10;

@@ -21,7 +21,7 @@ pub(crate) struct Quiescence(Mutex<QuiescenceState>);
 #[derive(Debug)]
 struct QuiescenceState {
     phase: Phase,
-    /// When the replica last had a write, a linearizable read or a vote request.
+    /// The time of the last activity that wakes a replica or keeps it awake.
     last_active_at: Instant,
     /// When the leader was last heard from, or assumed alive on waking. `None` at first and once the leader is suspected.
     leader_seen_at: Option<Instant>,

@@ -4,7 +4,7 @@
 //! members haven't opened their replicas yet, it fails, and the next try is an election timeout
 //! away; a topic's creation would take a second instead of some milliseconds.
 //!
-//! Every member may write the first membership, since all write the same bytes at the same
+//! Any initial member may write the first membership, since all write the same bytes at the same
 //! position; the delays only keep them from campaigning against each other.
 
 use std::collections::BTreeMap;

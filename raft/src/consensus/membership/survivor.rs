@@ -29,10 +29,10 @@ use crate::statelog::StateLog;
 /// Clients may know leader epochs that this replica has missed. Its next one is later than those.
 const TERMS_SKIPPED: u64 = 1_000;
 
-/// Read at a time.
+/// The most bytes that a scan reads at a time.
 const SCAN_CHUNK_BYTES: u64 = 4 << 20;
 
-/// A replica that is open without Raft. Its methods block.
+/// A replica that is open without Raft. Its methods may block, also the async ones.
 #[derive(Debug)]
 pub struct Survivor(Arc<Journal>);
 

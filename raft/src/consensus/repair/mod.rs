@@ -2,7 +2,7 @@
 //!
 //! | what is damaged | what the replica does meanwhile | how it ends |
 //! |---|---|---|
-//! | a range of a sealed segment | votes and serves the rest; transfers leadership, does not campaign | the range is fetched, the segment rewritten and swapped in |
+//! | a range of a sealed segment | votes and serves the rest; transfers leadership, and campaigns only if no other replica leads | the range is fetched, the segment rewritten and swapped in |
 //! | synced data of the active segment, or a whole segment | is down, but serves its intact data | fetched, then opened |
 //! | the same, but the leader never had it | down | truncated there: it was never committed |
 //! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |

@@ -52,7 +52,7 @@ imprint_proto::envelope! {
 }
 
 imprint_proto::envelope! {
-    /// Asks for the digests of a group's sealed segments from one offset on.
+    /// Asks for the digests of a group's sealed segments from one offset on. Also the request for the leader's snapshot.
     #[derive(Clone, Debug, PartialEq)]
     pub(crate) struct DigestsMessage: version 1, compat 0 {
         group: u64,

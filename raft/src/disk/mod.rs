@@ -1,12 +1,13 @@
 //! The disk seam: files, directories, and the place where blocking work runs.
 //!
-//! Everything that Imprint keeps goes through [`Disk`] and [`DiskFile`]. [`RealDisk`] is the file system; [`SimDisk`] is a
-//! model of one that forgets what was not synced. What a caller may rely on:
+//! All of a node's files but those of the meta store go through [`Disk`] and [`DiskFile`]. [`RealDisk`] is the file system;
+//! [`SimDisk`] is a model of one that forgets what was not synced. What a caller may rely on:
 //!
 //! * A write is durable after a later [`DiskFile::sync_data`] (or `sync_all`) of that file returned success.
 //! * Creation, renaming and removal of a name is durable after [`Disk::sync_dir`] of its directory returned success.
 //! * [`Disk::create_dir_all`] is durable when it returns.
-//! * After a failed write or sync nothing is known of the file. Nobody retries: see [`Io::fatal`].
+//! * After a failed write or sync nothing is known of the file: see [`Io::fatal`]. Only a write that found the disk full may
+//!   be retried: see [`SpaceGate`].
 //!
 //! Nothing here knows what the files hold.
 

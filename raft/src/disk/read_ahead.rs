@@ -1,4 +1,4 @@
-//! A read buffer that moves through a file. The segment scanner and the state log scanner read through it.
+//! A read buffer that moves through a file. Scans of segments and of the state log, and header walks, read through it.
 
 use std::io;
 

@@ -5,9 +5,10 @@
 //! * A file has its contents as the running system sees them and a durable state; writes and truncations are pending
 //!   until the file is synced. A sync of one file says nothing of another.
 //! * A directory's names are durable after `sync_dir` of that directory. Changes of names are kept in order: after a crash
-//!   a prefix of them is there, as on a journalling file system. Making a directory is durable at once.
+//!   a prefix of the unsynced ones is there, as on a journalling file system. Making a directory is durable at once, and
+//!   does not count as a change.
 //! * [`SimDisk::crash`] is a power cut: [`Loss`] says what happens to what was pending. Handles and locks from before are
-//!   dead, every call on them fails.
+//!   dead: their reads, writes and syncs fail.
 //! * [`SimDisk::power_off_at`] makes every change from the n-th on fail, so that a test can stop a program between any two
 //!   of them. Reads still succeed, since they change nothing.
 //!
@@ -199,8 +200,8 @@ impl SimDisk {
         state.boot_count += 1;
     }
 
-    /// Shows `visit` the name and the synced bytes of each durable file in `dir`, in name order, without copying them.
-    /// `visit` must not use the disk.
+    /// Shows `visit` the name and the synced bytes of each durable file in `dir` and its subdirectories, in path order,
+    /// without copying them. `visit` must not use the disk.
     pub fn visit_durable(&self, dir: &Path, mut visit: impl FnMut(&str, &[u8])) {
         let state = self.state.lock();
         let from_dir = state.durable_inode_by_path.range(dir.to_owned()..);

@@ -4,9 +4,10 @@
 //! and retries. If that fails too, it parks its work at the [`SpaceGate`] until the disk monitor calls [`SpaceGate::retry`]. No
 //! thread blocks meanwhile.
 //!
-//! * Without a monitor ([`SpaceGate::attend`]), or once the gate is closed, a full disk is an ordinary failure.
+//! * Without a monitor ([`SpaceGate::attend`]), a full disk is as fatal as any other failure. Once the gate is closed, the
+//!   write fails and the process goes on.
 //! * A sync that reports "no space" has failed and is never retried.
-//! * Each log parks at most one job, which bounds the waiters.
+//! * Each writer parks at most one job, which bounds the waiters.
 //!
 //! The gate must not know the configured floors, or what is waiting.
 

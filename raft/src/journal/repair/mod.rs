@@ -1,14 +1,15 @@
 //! Rebuilds a damaged or missing segment from its valid batches and those of other replicas.
 //!
 //! A [`Mend`] writes a new file from the first byte on. It copies valid runs and fills the holes with batches that pass
-//! [`validator`]. Only [`Mend::finish`] touches the old file, after the new one was synced and verified:
+//! [`validator`]. Only [`Mend::finish`] and [`Mend::keep_fetched`] replace the old file, after the new one was synced and
+//! verified:
 //!
 //! 1. the corrupt bytes are copied to `quarantine/` and synced;
 //! 2. the new file is renamed over the old one, and the directory is synced;
-//! 3. the damage mark is removed.
+//! 3. the damage mark is removed, unless the repair is partial.
 //!
-//! The result must match the segment's digest. Without one, it is compared with other replicas: see
-//! [`super::integrity::unverified`].
+//! In an open journal the result must match the segment's digest; a closed one deletes a digest that does not match. Without a
+//! digest, the segment is compared with other replicas: see [`super::integrity::unverified`].
 //!
 //! # What does a crash leave?
 //!

@@ -1,8 +1,8 @@
 //! The job that writes appended entries to the disk.
 //!
-//! All of a journal's disk changes pass through one queue, in order. Consecutive writes share one vectored call and one sync.
-//! For a state log record the job ends and the state log's callback restarts it, so no thread waits for another and inline jobs
-//! can't deadlock.
+//! A journal's appends, rolls, truncations and state log records pass through one queue, in order. Preallocation, digests and
+//! repairs of sealed segments run beside it. Consecutive writes share one vectored call and one sync. For a state log record the
+//! job ends and the state log's callback restarts it, so no thread waits for another and inline jobs can't deadlock.
 //!
 //! # What happens when the disk is full?
 //!
@@ -291,7 +291,8 @@ impl Journal {
             .unwrap_or_else(|_| Err(journal_failed_error("stopped")))
     }
 
-    /// The writer job. While `writer_running` is set, exactly one exists: running, or waiting for the state log or disk space.
+    /// The writer job. While `writer_running` is set, exactly one exists: running, or waiting for the state log, the
+    /// write-ahead log or disk space.
     fn run_writer(self: Arc<Self>) {
         while !self.submit_to_wal() {
             let step = self.inner.lock().next_step(self.cfg.sync_group_bytes);

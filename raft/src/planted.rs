@@ -37,6 +37,32 @@ pub enum Bug {
     UnfencedCommit,
     /// A Kafka fetch lists only the aborted transactions that begin in it.
     FetchOmitsEarlierAborts,
+    /// Compaction lets an aborted record supersede the earlier records of its key.
+    AbortedSupersedes,
+    /// A segment is adopted into history although it reaches above the last stable offset.
+    AdoptAboveStable,
+    /// A tombstone's retention counts from its append, not from the first pass that covered it.
+    TombstoneByAppendTime,
+    /// A compaction pass rewrites the newest history file first.
+    NewestFileFirst,
+    /// A replica of a compacted topic serves reads however stale it is.
+    StaleReplicaServes,
+    /// A read takes its aborted ranges from a later manifest than its batches.
+    AbortedFromNewerManifest,
+    /// A compacted file's index keeps the aborted ranges whose batches and markers were removed.
+    RangeOutlivesMarker,
+    /// A snapshot leaves out the manifest.
+    SnapshotWithoutManifest,
+    /// A start does not apply the committed entries that the stored manifest lacks.
+    StartSkipsHistory,
+    /// The leader commits a history step before a majority has synced its files.
+    CommitBeforeCopy,
+    /// The voters change before the new ones have the history files.
+    PromoteWithoutFiles,
+    /// Compaction removes a marker or a tombstone at the last offset of history.
+    DropLastMarker,
+    /// A compaction pass that changes no file does not raise the clean end.
+    CleanEndStays,
 }
 
 #[cfg(debug_assertions)]

@@ -47,7 +47,7 @@ struct Cli {
     variant: Variant,
 }
 
-const BUGS: [(&str, Bug); 15] = [
+const BUGS: [(&str, Bug); 28] = [
     ("ack-before-sync", Bug::AckBeforeSync),
     ("vote-not-synced", Bug::VoteNotSynced),
     ("serve-above-commit", Bug::ServeAboveCommit),
@@ -66,6 +66,19 @@ const BUGS: [(&str, Bug); 15] = [
     ("epoch-ends-early", Bug::EpochEndsEarly),
     ("unfenced-commit", Bug::UnfencedCommit),
     ("fetch-omits-earlier-aborts", Bug::FetchOmitsEarlierAborts),
+    ("aborted-supersedes", Bug::AbortedSupersedes),
+    ("adopt-above-stable", Bug::AdoptAboveStable),
+    ("tombstone-by-append-time", Bug::TombstoneByAppendTime),
+    ("newest-file-first", Bug::NewestFileFirst),
+    ("stale-replica-serves", Bug::StaleReplicaServes),
+    ("aborted-from-newer-manifest", Bug::AbortedFromNewerManifest),
+    ("range-outlives-marker", Bug::RangeOutlivesMarker),
+    ("snapshot-without-manifest", Bug::SnapshotWithoutManifest),
+    ("start-skips-history", Bug::StartSkipsHistory),
+    ("commit-before-copy", Bug::CommitBeforeCopy),
+    ("promote-without-files", Bug::PromoteWithoutFiles),
+    ("drop-last-marker", Bug::DropLastMarker),
+    ("clean-end-stays", Bug::CleanEndStays),
 ];
 
 /// What a history depends on besides the seed.

@@ -5,7 +5,7 @@
 use std::io;
 use std::sync::Arc;
 
-use imprint_proto::batch::{BatchHeader, BatchPrefix, PREFIX_LEN};
+use imprint_proto::batch::{BatchHeader, BatchPrefix, PREFIX_LEN, StampedBatch};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::config::ReadError;
@@ -352,15 +352,22 @@ impl Journal {
         offset: u64,
     ) -> Result<(u64, u64), ReadError> {
         let last = self.locate_offset(segment, offset.saturating_sub(1))?;
-        // No checksum was compared. A corrupt span must not move a truncation into the batches that are to be kept.
+        let corrupt = |found| corruption_error(segment, last.pos, last.header.base_offset, found);
+        // No checksum was compared. A corrupt span must not move a truncation into the batches that are to be kept, so the
+        // next header or else the checksums have to confirm it.
         if last.next_offset != offset {
             let found = format!("a batch ends at offset {}, not {offset}", last.next_offset);
-            return Err(corruption_error(
-                segment,
-                last.pos,
-                last.header.base_offset,
-                found,
-            ));
+            return Err(corrupt(found));
+        }
+        if last.header.message_count == 1 && last.end() < segment.len() {
+            let file = self.open_for_read(segment)?;
+            let mut window = ReadAheadBuffer::new(file.as_ref());
+            if header_at(segment, &mut window, last.end(), offset).is_err() {
+                let len = usize::try_from(last.header.batch_length).map_err(io::Error::other)?;
+                let bytes = file.read_to_vec(len, last.pos)?;
+                StampedBatch::verify(bytes.into(), self.group)
+                    .map_err(|error| corrupt(error.to_string()))?;
+            }
         }
         Ok((last.end(), last.header.base_timestamp))
     }

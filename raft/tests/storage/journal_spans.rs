@@ -1,5 +1,6 @@
 //! Packed batches whose spans are far longer than their bytes.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use imprint_proto::batch::{
@@ -8,11 +9,13 @@ use imprint_proto::batch::{
 use imprint_proto::limits::BatchLimits;
 use imprint_raft::disk::SimDisk;
 use imprint_raft::disk::sim::Loss;
-use imprint_raft::journal::{Journal, Judgement, NewEntry, ProducerRefusal, ReadError};
+use imprint_raft::journal::{Journal, Judgement, NewEntry, ProducerRefusal, ReadError, StateLog};
 
 use crate::journal_support::packed::with_payload;
+use crate::journal_support::recovery::corrupt;
 use crate::journal_support::{
-    GROUP, append_ok, at, batch, blank, now, one_segment, open_sim, positions, small,
+    GROUP, Storage, append_ok, at, batch, blank, data, now, one_segment, open_in, open_sim,
+    positions, sim_io, small,
 };
 
 const SPANS: [u32; 8] = [1, MAX_SPAN, 2, 70_000, MAX_SPAN, MAX_SPAN, 1, 9];
@@ -106,6 +109,70 @@ fn a_flipped_bit_in_a_span_costs_only_its_batch() {
         assert_eq!((range.from_offset, range.to_offset), (bounds[2], bounds[3]));
         assert_holds(&journal, &bounds[3..]);
         assert_eq!(journal.read_stamped(0, u64::MAX, 0).unwrap().next_offset, 1);
+    }
+}
+
+/// A packed batch at 2..4 among plain ones of two messages, which end at 12 with entry 6.
+fn fill_evenly(disk: &SimDisk) -> (Storage, PathBuf) {
+    let storage = open_sim(disk, one_segment());
+    append_ok(&storage.journal, vec![blank(1, 0)]);
+    for (index, tag) in (1..).zip([2, 1, 2, 2, 2, 2]) {
+        append_ok(&storage.journal, vec![entry(index, batch(tag, 2, 50))]);
+    }
+    let path = storage.journal.segments()[0].path.clone();
+    (storage, path)
+}
+
+/// With a cut at offset 8, these end the packed batch before it, exactly at it and after it.
+const CORRUPT_SPANS: [u32; 4] = [1, 4, 6, 130];
+
+/// Returns the file's new contents.
+fn corrupt_span(disk: &SimDisk, path: &Path, span: u32) -> Vec<u8> {
+    let change = |bytes: &mut Vec<u8>| {
+        let delta = positions(bytes.clone())[1] as usize + HEADER_LEN + 24;
+        bytes[delta..][..4].copy_from_slice(&(span - 1).to_le_bytes());
+    };
+    disk.rewrite(path, change).unwrap();
+    disk.contents(path).unwrap()
+}
+
+#[test]
+fn a_corrupt_span_does_not_move_a_truncation() {
+    for span in CORRUPT_SPANS {
+        let disk = SimDisk::new();
+        let (storage, path) = fill_evenly(&disk);
+        // The end of entry 4 is then known without reading a header.
+        now(storage.journal.truncate_after(Some(4))).unwrap();
+        append_ok(&storage.journal, vec![blank(2, 5)]);
+        let before = corrupt_span(&disk, &path, span);
+        assert!(now(storage.journal.truncate_after(Some(4))).is_err());
+        assert!(disk.contents(&path).unwrap() == before, "span {span}");
+    }
+}
+
+#[test]
+fn a_corrupt_span_does_not_move_a_truncation_that_a_start_finishes() {
+    for span in CORRUPT_SPANS {
+        let mut interrupted = 0;
+        for changes in 1..12 {
+            let disk = SimDisk::new();
+            let (storage, path) = fill_evenly(&disk);
+            disk.power_off_at(disk.changes() + changes);
+            let _ = now(storage.journal.truncate_after(Some(4)));
+            drop(storage);
+            disk.crash(0, Loss::DropAll);
+            let state = StateLog::open(sim_io(&disk), &data().join("state")).unwrap();
+            if state.group(GROUP).unwrap().cut.is_none() {
+                continue;
+            }
+            drop(state);
+            interrupted += 1;
+            let before = corrupt_span(&disk, &path, span);
+            let range = corrupt(open_in(sim_io(&disk), &data(), one_segment()));
+            assert_eq!((range.from_offset, range.to_offset), (2, 8));
+            assert!(disk.contents(&path).unwrap() == before, "span {span}");
+        }
+        assert!(interrupted > 0);
     }
 }
 

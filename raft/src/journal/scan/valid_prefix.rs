@@ -1,5 +1,6 @@
 //! The valid prefix of a segment: where it ends, its sparse index, and what comes after it.
 
+use std::cell::Cell;
 use std::io;
 
 use bytes::Bytes;
@@ -136,7 +137,10 @@ pub fn walk_log(
     Ok(ValidPrefix { foreign, ..walked })
 }
 
-/// Walks the headers of the batches that begin below `offset`: finds the byte and the index at which to truncate.
+/// Walks the batches that begin below `offset`: finds the byte and the index at which to truncate.
+///
+/// A corrupt span could put that byte among the batches that are to be kept. So headers are enough only if the last one ends
+/// at `offset`, and the batch at `offset` or nothing follows it. Otherwise the checksums decide.
 pub fn walk_below(
     file: &dyn DiskFile,
     group: u64,
@@ -144,13 +148,22 @@ pub fn walk_below(
     kept: &GroupState,
     offset: u64,
 ) -> io::Result<ValidPrefix> {
-    walk_segment(file, group, name, ScanDepth::Headers, |from, prefix| {
-        let header = prefix.header();
-        if header.base_offset >= offset {
-            return Err("after the truncation point".to_owned());
-        }
-        batch_index_at(&kept.controls, from, header.base_offset)
-    })
+    let reached = Cell::new(false);
+    let walk = |depth| {
+        walk_segment(file, group, name, depth, |from, prefix| {
+            let header = prefix.header();
+            if header.base_offset >= offset {
+                reached.set(true);
+                return Err("after the truncation point".to_owned());
+            }
+            batch_index_at(&kept.controls, from, header.base_offset)
+        })
+    };
+    let walked = walk(ScanDepth::Headers)?;
+    if walked.next_offset == offset && (reached.get() || walked.invalid_reason.is_none()) {
+        return Ok(walked);
+    }
+    walk(ScanDepth::Full)
 }
 
 /// Computes [`ValidPrefix::foreign`] from the hash of the last synced batch alone, ignoring control entries.

@@ -16,7 +16,7 @@ use crate::journal::position_resolver::batch_index_at;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::scan::valid_prefix::walk_below;
 use crate::journal::{OpenError, SegmentName, group_dir, producers};
-use crate::statelog::{GroupState, PendingCut, Presence, Record, StateLog, StateLogError};
+use crate::statelog::{PendingCut, Presence, Record, StateLog, StateLogError};
 
 /// What would be lost.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -105,6 +105,18 @@ pub fn loss(
     let from_offset = ranges.filter_map(|range| range.from_offset).min();
     let from_offset = from_offset.ok_or(GiveUpError::NotDamaged(group))?;
     let mut segments = SegmentName::list(disk, &dir).map_err(wrap)?;
+    let walk_to = |offset: u64| {
+        let Some(name) = segments.iter().rfind(|name| name.base_offset < offset) else {
+            return Ok(None);
+        };
+        let file = disk.open(&dir.join(name.file_name()), OpenMode::Read)?;
+        walk_below(file.as_ref(), group, *name, kept, offset).map(Some)
+    };
+    // A quick check finds a corrupt span only at the next batch, and so names too high an offset.
+    let valid_end = walk_to(from_offset).map_err(wrap)?;
+    let from_offset = valid_end.map_or(from_offset, |walked| walked.next_offset.min(from_offset));
+    let kept_place = walk_to(from_offset).map_err(wrap)?;
+    let kept_place = kept_place.and_then(|walked| Some((walked.end_byte, walked.last?.index)));
     if let Some(first) = segments.first()
         && (from_offset < first.base_offset || from_offset < kept.start_offset)
     {
@@ -119,10 +131,6 @@ pub fn loss(
         .max(kept.must_have());
     let behind = segments.partition_point(|name| name.base_offset < from_offset);
     let gone = segments.split_off(behind);
-    let kept_place = match segments.last() {
-        Some(last) => cut_place(disk, &dir, group, last, from_offset, kept).map_err(wrap)?,
-        None => None,
-    };
     let from_index = match kept_place {
         Some((_, last_index)) => {
             batch_index_at(&kept.controls, last_index + 1, from_offset).unwrap_or(last_index + 1)
@@ -151,20 +159,6 @@ fn end_of(disk: &dyn Disk, dir: &Path, group: u64, last: Option<&SegmentName>) -
         }
     }
     Ok(end)
-}
-
-/// The byte at which a segment is cut so that it ends at `offset`, and the index of the batch before.
-fn cut_place(
-    disk: &dyn Disk,
-    dir: &Path,
-    group: u64,
-    name: &SegmentName,
-    offset: u64,
-    kept: &GroupState,
-) -> io::Result<Option<(u64, u64)>> {
-    let file = disk.open(&dir.join(name.file_name()), OpenMode::Read)?;
-    let walked = walk_below(file.as_ref(), group, *name, kept, offset)?;
-    Ok(walked.last.map(|last| (walked.end_byte, last.index)))
 }
 
 /// Gives up what `loss` says. The caller holds the directory's lock and has asked.

@@ -215,6 +215,7 @@ pub trait Replica: Send + Sync {
         &self,
         _offsets: std::ops::Range<u64>,
         _target_ms: Option<i64>,
+        _max_bytes: u64,
     ) -> Option<imprint_raft::journal::TimeStep> {
         None
     }

@@ -51,6 +51,12 @@ impl Budget {
         ((self.limit / 2).saturating_sub(others) / 4).max(self.limit / 512)
     }
 
+    /// What to wait for before work that needs `bytes`. A larger claim might never fit beside other readers. The caller
+    /// counts the excess at once, so those that follow wait for it.
+    pub(crate) fn claim_for(&self, bytes: u64) -> u64 {
+        bytes.min(self.limit / 4)
+    }
+
     /// Takes `bytes` if they fit. More than the whole budget fits only when nothing is in use, so
     /// that one large request is slow rather than impossible.
     pub fn take(self: &Arc<Self>, bytes: u64) -> Option<Permit> {
@@ -128,6 +134,12 @@ impl Permit {
             }
         }
         self.bytes = bytes;
+    }
+
+    /// Takes over another permit of the same budget.
+    pub(crate) fn merge(&mut self, mut other: Self) {
+        debug_assert!(Arc::ptr_eq(&self.budget, &other.budget));
+        self.bytes += std::mem::take(&mut other.bytes);
     }
 
     /// Keeps this permit for as long as `bytes`, a part of the buffer that it stands for, are in use.

@@ -340,9 +340,11 @@ impl Replica for RaftReplica {
         &self,
         offsets: std::ops::Range<u64>,
         target_ms: Option<i64>,
+        max_bytes: u64,
     ) -> Option<journal::TimeStep> {
-        let step =
-            self.off_runtime(move |journal| Ok(journal.step_by_record_time(offsets, target_ms)));
+        let step = self.off_runtime(move |journal| {
+            Ok(journal.step_by_record_time(offsets, target_ms, max_bytes))
+        });
         step.await.ok()?
     }
 

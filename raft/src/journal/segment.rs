@@ -91,6 +91,8 @@ pub struct Segment {
     /// Held while the segment's sidecar files are written or removed. The value counts changes to the segment file other than
     /// appends. Taken before any other lock.
     pub(super) sidecar_lock: Mutex<u32>,
+    /// Held while a search rebuilds the index of record times. Never waited for.
+    pub(super) time_index_rebuild: Mutex<()>,
 }
 
 /// A segment's mutable state.
@@ -139,6 +141,7 @@ impl Segment {
             preallocation: Mutex::new(Preallocation::default()),
             lru_position: AtomicU64::new(0),
             sidecar_lock: Mutex::default(),
+            time_index_rebuild: Mutex::default(),
         }
     }
 

@@ -98,6 +98,8 @@ pub struct TimeStep {
     pub skipped_max_ms: Option<i64>,
     /// The block that holds `skipped_to`. Empty if the step reached the end of the segment or of the searched offsets.
     pub block: StampedRead,
+    /// The size of that block, if it exceeds the step's limit and was therefore not read.
+    pub oversized_block: Option<u64>,
 }
 
 impl TimeStep {
@@ -107,6 +109,7 @@ impl TimeStep {
             skipped_bytes: 0,
             skipped_max_ms: None,
             block: StampedRead::default(),
+            oversized_block: None,
         }
     }
 
@@ -119,13 +122,16 @@ impl TimeStep {
 
 impl Journal {
     /// Advances a search of the committed `offsets` for a record time at or after `target_ms`. Skips the blocks of one segment
-    /// that are wholly inside `offsets` and below the target, if there is one, and reads the next block. Blocks.
+    /// that are wholly inside `offsets` and below the target, if there is one, and reads the next block unless it exceeds
+    /// `max_bytes`. Blocks.
     ///
-    /// `None` if the segment has no usable index: it is active, damaged or without a digest. The caller then reads its batches.
+    /// `None` if the segment has no usable index: it is active, damaged or without a digest, or another search is rebuilding
+    /// the index. The caller then reads its batches.
     pub fn step_by_record_time(
         &self,
         offsets: Range<u64>,
         target_ms: Option<i64>,
+        max_bytes: u64,
     ) -> Option<TimeStep> {
         let (segment, digest) = self.indexable_segment(offsets.start)?;
         let may_skip = |covered: Range<u64>, max_time_ms: i64| {
@@ -145,7 +151,7 @@ impl Journal {
         }
         let index = self
             .load_time_blocks(&segment, &digest)
-            .or_else(|| self.rebuild_time_index(&digest))
+            .or_else(|| self.rebuild_time_index(&segment, &digest))
             .filter(|index| index.summary().max_time_ms != UNKNOWN)?;
         let starts = index.blocks.iter().map(|block| (block.offset, block.pos));
         let ends = starts.skip(1).chain([(digest.end_offset, digest.bytes)]);
@@ -157,6 +163,10 @@ impl Journal {
             if may_skip(block.offset..end_offset, block.max_time_ms) {
                 step.skip(end_offset, bytes, block.max_time_ms);
                 continue;
+            }
+            if bytes > max_bytes {
+                step.oversized_block = Some(bytes);
+                break;
             }
             let Some(batches) = self.read_block(&segment, block, end_offset, bytes) else {
                 self.recheck_segment(digest.base_offset);
@@ -200,13 +210,17 @@ impl Journal {
         (index.xxh3 == digest.xxh3 && index.summary() == summary).then_some(index)
     }
 
-    /// Checks the whole segment, which writes its index or marks its damage.
-    fn rebuild_time_index(&self, digest: &SealedDigest) -> Option<TimeBlocks> {
+    /// Checks the whole segment, which writes its index or marks its damage. That continues when a search is cancelled, so
+    /// its retries must not start further checks.
+    fn rebuild_time_index(&self, segment: &Segment, digest: &SealedDigest) -> Option<TimeBlocks> {
         if !self.io.indexes_record_times() || self.io.space.is_full() {
             return None;
         }
-        let index = self.check_for_times(digest.base_offset).ok()?;
-        index.filter(|index| index.xxh3 == digest.xxh3)
+        let _rebuilding = segment.time_index_rebuild.try_lock()?;
+        self.load_time_blocks(segment, digest).or_else(|| {
+            let index = self.check_for_times(digest.base_offset).ok()?;
+            index.filter(|index| index.xxh3 == digest.xxh3)
+        })
     }
 
     /// Reads and verifies a block; `None` if it is unreadable or not what the index describes.

@@ -1,7 +1,8 @@
 //! The index of record times beside each sealed segment.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Barrier};
+use std::time::Duration;
 
 use imprint_proto::batch::{AdmittedBatch, BatchBuilder, Codec, Message};
 use imprint_proto::kafka::record_times;
@@ -76,7 +77,7 @@ fn search(storage: &Storage, times: &[i64], target: i64) -> u64 {
     let (mut from, mut found) = (start, None);
     while found.is_none() && from < end {
         let step = journal
-            .step_by_record_time(from..end, Some(target))
+            .step_by_record_time(from..end, Some(target), ONE_BLOCK)
             .expect("an index");
         let skipped = &times[from as usize..step.skipped_to as usize];
         assert_eq!(step.skipped_max_ms, skipped.iter().copied().max());
@@ -127,7 +128,7 @@ fn a_search_after_a_restart_reads_one_block() {
     assert!(
         storage
             .journal
-            .step_by_record_time(active..end, None)
+            .step_by_record_time(active..end, None, ONE_BLOCK)
             .is_none()
     );
 }
@@ -193,6 +194,55 @@ fn a_corrupt_block_is_marked_and_not_searched() {
     filled(open(&disk));
     let journal = open(&disk).journal;
     disk.rot(&journal.segments()[0].path, 1_000).unwrap();
-    assert!(journal.step_by_record_time(0..900, Some(0)).is_none());
+    assert!(
+        journal
+            .step_by_record_time(0..900, Some(0), ONE_BLOCK)
+            .is_none()
+    );
     assert!(journal.damage()[0].holds(0));
+}
+
+#[test]
+fn a_block_above_the_limit_is_not_read() {
+    let disk = SimDisk::new();
+    filled(open(&disk));
+    let storage = open(&disk);
+    let step = |max_bytes| {
+        let step = storage
+            .journal
+            .step_by_record_time(0..900, Some(0), max_bytes);
+        step.expect("an index")
+    };
+    let before = storage.io.watch.counts().read_bytes;
+    let bytes = step(1_000).oversized_block.expect("too large");
+    assert!(storage.io.watch.counts().read_bytes - before < 2_000);
+    let read = step(bytes).block.batches;
+    assert_eq!(read.iter().map(|batch| batch.len()).sum::<u64>(), bytes);
+}
+
+#[test]
+fn concurrent_searches_rebuild_an_index_once() {
+    const SEARCHES: usize = 4;
+    let disk = SimDisk::new();
+    filled(open_sim(&disk, config()));
+    let storage = open(&disk);
+    let (journal, start) = (&storage.journal, Barrier::new(SEARCHES));
+    let segment = journal.segments().remove(0);
+    // A slow disk makes the searches overlap.
+    disk.set_fault(Some(Box::new(|_, _| {
+        std::thread::sleep(Duration::from_millis(2));
+        None
+    })));
+    let before = storage.io.watch.counts().read_bytes;
+    std::thread::scope(|scope| {
+        for _ in 0..SEARCHES {
+            scope.spawn(|| {
+                start.wait();
+                journal.step_by_record_time(0..segment.end_offset, None, ONE_BLOCK)
+            });
+        }
+    });
+    let read = storage.io.watch.counts().read_bytes - before;
+    assert_eq!(read / segment.bytes, 1, "{read} bytes");
+    assert_eq!(index_files(&disk).len(), 1);
 }

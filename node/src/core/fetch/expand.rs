@@ -71,8 +71,7 @@ impl Fetch {
             .max(DEFAULT_MAX_BATCH_BYTES);
         let output = plan.bytes.min(want.max_bytes + largest_piece);
         let memory = byte_count(&read) + plan.working_memory + output;
-        // A larger claim might never fit beside other readers. The excess is counted at once, so those that follow wait for it.
-        let claim = memory.min(budget.limit() / 4);
+        let claim = budget.claim_for(memory);
         if let Some(_free) = budget.take(claim) {
             held.settle(memory);
         } else {

@@ -21,10 +21,13 @@ use imprint_proto::{
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1::Isolation,
 };
+use imprint_raft::journal::TimeStep;
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::sync::Mutex;
 
 const READ_BYTES: u64 = 1 << 20;
+/// Reserved for a block of the index on disk. One that ends in a larger batch takes a second step.
+const USUAL_BLOCK_BYTES: u64 = 256 << 10;
 /// Spans per partition, 32 KiB in all. A longer log has longer spans.
 const MAX_SPANS: usize = 1024;
 
@@ -162,10 +165,27 @@ impl Log<'_> {
     async fn read(&self, offsets: Range<u64>, target: Option<i64>) -> Scanned {
         // Reads from the tail cache never yield.
         tokio::task::yield_now().await;
-        let mut span = Span::empty(offsets.start);
-        let (chunk, mut held) = self.next_chunk(&mut span, offsets.end, target).await?;
-        let (inflated, memory) = chunk.inflation().map_err(unreadable)?;
-        held.settle(chunk.batches.iter().map(StampedBatch::len).sum::<u64>() + memory);
+        let budget = &self.fetch.read_budget;
+        let (mut span, chunk, inflated, held) = loop {
+            let mut span = Span::empty(offsets.start);
+            let (chunk, mut held) = self.next_chunk(&mut span, offsets.end, target).await?;
+            let (inflated, memory) = chunk.inflation().map_err(unreadable)?;
+            let stored = chunk.batches.iter().map(StampedBatch::len).sum();
+            held.settle(stored);
+            let claim = budget.claim_for(stored + memory);
+            let room = match claim.saturating_sub(stored) {
+                0 => Some(budget.take_anyway(0)),
+                more => budget.take(more),
+            };
+            if let Some(room) = room {
+                held.merge(room);
+                held.settle(stored + memory);
+                break (span, chunk, inflated, held);
+            }
+            // Never wait for the budget while holding a part of it.
+            drop((chunk, held));
+            drop(budget.take_when_free(claim).await);
+        };
         // The permit goes with the work, which continues if the search is cancelled.
         let work = move || (chunk.examine(), held);
         let (examined, _) = self.fetch.node.compute(inflated, work).await?;
@@ -188,16 +208,13 @@ impl Log<'_> {
         target: Option<i64>,
     ) -> Result<(Chunk, Permit), Failure> {
         let (fetch, from) = (self.fetch, span.offsets.start);
-        fetch.read_budget.wait_below_limit().await;
-        let step = self.hosted.replica.step_by_record_time(from..end, target);
-        let (mut batches, epochs, held) = match step.await {
-            Some(step) => {
+        let (mut batches, epochs, held) = match self.step(from..end, target).await {
+            Some((step, held)) => {
                 span.extend(&Span {
                     offsets: from..step.skipped_to,
                     bytes: step.skipped_bytes,
                     max_timestamp: step.skipped_max_ms.unwrap_or(-1),
                 });
-                let held = fetch.read_budget.take_anyway(0);
                 (step.block.batches, step.block.epochs, held)
             }
             None => {
@@ -220,6 +237,22 @@ impl Log<'_> {
             target,
         };
         Ok((chunk, held))
+    }
+
+    /// Takes a step through the index on disk, once the read budget has room for its block.
+    async fn step(&self, offsets: Range<u64>, target: Option<i64>) -> Option<(TimeStep, Permit)> {
+        let (replica, budget) = (&self.hosted.replica, &self.fetch.read_budget);
+        let mut max_bytes = USUAL_BLOCK_BYTES;
+        loop {
+            let mut held = budget.take_when_free(budget.claim_for(max_bytes)).await;
+            held.settle(max_bytes);
+            let step = replica.step_by_record_time(offsets.clone(), target, max_bytes);
+            let step = step.await?;
+            match step.oversized_block {
+                Some(bytes) => max_bytes = bytes,
+                None => return Some((step, held)),
+            }
+        }
     }
 }
 

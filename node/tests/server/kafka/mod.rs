@@ -53,6 +53,7 @@ pub struct Broker {
     pub client: Client,
     /// Kafka addresses, in the order of the node ids.
     pub addresses: Vec<String>,
+    configs: Vec<(NodeConfig, Settings)>,
     _dir: TempDir,
 }
 
@@ -89,7 +90,19 @@ impl Broker {
                 Settings::from_pairs(&[&own[..], settings].concat()).expect("valid settings"),
             )
         });
-        let cluster = DevCluster::start_with(configs.collect())
+        let configs = configs.collect();
+        Self::start_in(dir, configs).await
+    }
+
+    /// Stops all nodes and starts them again. The Kafka addresses change.
+    pub async fn restart(self) -> Self {
+        drop(self.client);
+        self.cluster.shutdown().await;
+        Self::start_in(self._dir, self.configs).await
+    }
+
+    async fn start_in(dir: TempDir, configs: Vec<(NodeConfig, Settings)>) -> Self {
+        let cluster = DevCluster::start_with(configs.clone())
             .await
             .expect("started");
         let servers: Vec<String> = cluster.servers().split(',').map(String::from).collect();
@@ -101,6 +114,7 @@ impl Broker {
                 .map(String::from)
                 .collect(),
             cluster,
+            configs,
             _dir: dir,
         }
     }

@@ -19,6 +19,7 @@ use crate::consensus::suspect;
 use crate::consensus::types::{self, AppRecord, Entry, Vote, decode_membership};
 use crate::consensus::volume_replacement;
 use crate::identity::Identity;
+use crate::journal::history;
 use crate::journal::integrity::{damage, digest};
 use crate::journal::producers::record as producers;
 use crate::journal::void::{VoidBody, VoidOutcome};
@@ -89,6 +90,15 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<crate::journal::time_index::TimeSummary>(),
         Kind::of::<crate::journal::time_index::TimeBlock>(),
         Kind::of::<crate::journal::time_index::TimeBlocks>(),
+        Kind::of::<history::FileRef>(),
+        Kind::of::<history::Row>(),
+        Kind::of::<history::Step>(),
+        Kind::of::<history::Pending>(),
+        Kind::of::<history::Manifest>(),
+        Kind::of::<history::ManifestRecord>(),
+        Kind::of::<history::Commit>(),
+        Kind::of::<history::HistoryEntry>(),
+        Kind::of::<history::HistoryVoid>(),
         Kind::of::<MetaValue>(),
         Kind::of::<record::StateRecord>(),
         Kind::of::<record::Numbers>(),
@@ -318,7 +328,7 @@ fn repair_seeds() -> Vec<Bytes> {
             batch,
         })
         .collect();
-    let parts = repair::encode_repair_reply(0, 43, true, &pieces);
+    let parts = repair::encode_repair_reply(0, 43, true, &pieces, Some(&manifest()));
     vec![parts.concat().into()]
 }
 
@@ -331,6 +341,22 @@ fn snap() -> DecodedSnapshot {
         settings: Some((pos(2), ROLL)),
         machine_state: Bytes::from_static(b"state"),
         producer_table: producer_table(),
+        manifest: manifest(),
+    }
+}
+
+/// One row, and a step that replaces it.
+fn manifest() -> history::Manifest {
+    let row = history::Row {
+        to: 4,
+        ..Default::default()
+    };
+    let step = history::Step::compact(std::slice::from_ref(&row), row.clone());
+    history::Manifest {
+        last: Some(pos(9)),
+        rows: vec![row],
+        pending: Some(history::Pending { id: pos(9), step }),
+        ..Default::default()
     }
 }
 

@@ -308,7 +308,7 @@ impl Group {
     }
 
     /// Advances the start offset to `upto` on all replicas, and returns the new start offset, which may already have been
-    /// higher. Only whole segments are deleted, but reads below the start offset fail at once.
+    /// higher. Only whole segments and history files are deleted, but reads below the start offset fail at once.
     ///
     /// If the deadline passes, the trim may still happen.
     pub async fn trim(&self, upto: u64, deadline: Instant) -> Result<u64, ProposeError> {
@@ -316,7 +316,7 @@ impl Group {
             let reason = "this log is compacted by snapshots and cannot be trimmed".into();
             return Err(ProposeError::Refused(reason));
         }
-        let (start, commit) = (self.journal.start_offset(), self.commit_offset());
+        let (start, commit) = (self.journal.log_start(), self.commit_offset());
         if self.is_leader() && upto > commit {
             return Err(ProposeError::TrimAboveCommit {
                 upto,
@@ -373,7 +373,7 @@ impl Group {
     }
 
     /// Proposes a record and waits until it is applied here. Returns the entry's term and the result of applying it.
-    async fn propose_and_wait(
+    pub(super) async fn propose_and_wait(
         &self,
         record: impl Fn() -> AppRecord,
         deadline: Instant,
@@ -425,9 +425,13 @@ impl Group {
         self.journal.stop_waiting();
         // A core that panicked has stopped too.
         let _ = self.raft.shutdown().await;
-        // A blocking thread may still be writing a snapshot for a cancelled task. Wait for it.
-        let files = Arc::clone(&self.snapshot_files);
-        let _ = offloaded(self.journal.io(), move || files.close()).await;
+        // A blocking thread may still be writing a snapshot or the manifest for a cancelled task. Wait for it.
+        let (files, journal) = (Arc::clone(&self.snapshot_files), Arc::clone(&self.journal));
+        let close = move || {
+            files.close();
+            journal.close_manifest();
+        };
+        let _ = offloaded(self.journal.io(), close).await;
     }
 }
 
@@ -486,7 +490,7 @@ pub(super) fn to_propose_result(
     }
 }
 
-fn unexpected_result(applied: &Applied) -> ProposeError {
+pub(super) fn unexpected_result(applied: &Applied) -> ProposeError {
     ProposeError::Unknown(format!("applying the entry answered: {applied}"))
 }
 

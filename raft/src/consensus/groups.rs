@@ -369,6 +369,10 @@ impl Groups {
             }) => return Err(self.take_offline(spec, bad).await),
             opened => opened?,
         };
+        if journal.lacks_manifest() {
+            let reason = "both copies of its manifest are lost or damaged".to_owned();
+            return Err(self.register_offline(again, DamagedLog::Opened(journal), reason));
+        }
         let taken = self.save_fencing_vote(&journal).await;
         taken.map_err(|source| OpenGroupError::Io { group: id, source })?;
         let (commit_tx, commit) = watch::channel(0);

@@ -6,6 +6,7 @@
 //! Invariants:
 //! * The high watermark advances before the proposer is answered, so that a poll on this node sees what was acknowledged. A
 //!   trim is durable here before its proposer is answered.
+//! * The manifest covers every applied entry, durably, so no purge can lose one.
 //! * A data partition resumes at its saved commit position; a state machine replays from its snapshot. Neither is ever ahead
 //!   of the synced journal.
 //! * A snapshot file that is ahead of the journal is an installation that a crash interrupted. It is completed before Raft
@@ -34,7 +35,9 @@ use super::types::{
     log_pos,
 };
 use crate::disk::offloaded;
-use crate::journal::{Journal, LogPos};
+use crate::journal::history::{HistoryEntry, Manifest};
+use crate::journal::{ControlKind, Journal, LogPos};
+use crate::planted::Bug;
 
 /// A replicated state machine. Calls come from one task, in log order.
 pub trait Machine: Send + Sync + 'static {
@@ -323,15 +326,32 @@ impl GroupMachine {
 
     /// Makes the trim durable before its proposer is answered, then wakes the snapshot task to purge.
     async fn apply_trim(&self, id: LogId, upto: u64) -> io::Result<Applied> {
-        let upto = upto + u64::from(crate::planted::Bug::TrimTooFar.is_planted());
-        self.0.journal.trim(upto).await?;
+        let upto = upto + u64::from(Bug::TrimTooFar.is_planted());
+        let journal = &self.0.journal;
+        let entry = [(log_pos(&id), ControlKind::Trim { upto })];
+        journal.apply_to_manifest(&entry).await?;
+        journal.trim(upto).await?;
+        self.note_applied(id);
+        self.0.snapshot_due.notify_one();
+        Ok(Applied::Trimmed {
+            start_offset: journal.log_start(),
+        })
+    }
+
+    /// Applies a Prepare or a Commit, durably.
+    async fn apply_history(&self, id: LogId, payload: Bytes) -> io::Result<Applied> {
+        let (journal, pos) = (&self.0.journal, log_pos(&id));
+        let entry = [(pos, ControlKind::Void(payload))];
+        journal.apply_to_manifest(&entry).await?;
+        self.note_applied(id);
+        let manifest = journal.manifest();
+        Ok(Applied::History { pos, manifest })
+    }
+
+    fn note_applied(&self, id: LogId) {
         let mut state = self.0.state.lock();
         state.applied = Some(id);
         state.since_snapshot.entries += 1;
-        self.0.snapshot_due.notify_one();
-        Ok(Applied::Trimmed {
-            start_offset: self.0.journal.start_offset(),
-        })
     }
 
     pub(super) fn apply_entry(&self, entry: &Entry) -> Applied {
@@ -391,6 +411,7 @@ impl GroupMachine {
             settings: self.0.journal.last_settings(last.index),
             machine_state: state.machine.snapshot(),
             producer_table: self.0.journal.producer_table(log_pos(&last)),
+            manifest: Manifest::default(),
         })
     }
 
@@ -404,6 +425,24 @@ impl GroupMachine {
         let cut = offloaded(self.0.journal.io(), move || journal.cut(applied)).await??;
         cut.map(|cut| DecodedSnapshot::from_snapshot_point(cut).map_err(io::Error::other))
             .transpose()
+    }
+
+    /// The newest snapshot that the log continues from.
+    async fn usable_snapshot(&self) -> io::Result<Option<DecodedSnapshot>> {
+        let journal = &self.0.journal;
+        let files = Arc::clone(&self.0.snapshot_files);
+        let found = offloaded(journal.io(), move || files.read_both()).await??;
+        let lost = !found.damaged.is_empty();
+        let purged = journal.purged();
+        let mut good = found.valid.into_iter().map(|(_, snap)| snap);
+        if let Some(snap) = good.find(|snap| Some(log_pos(&snap.last)) >= purged) {
+            return Ok(Some(snap));
+        }
+        // No usable file. Rebuild the snapshot if the log was purged or a file is damaged.
+        if purged.is_none() && !lost {
+            return Ok(None);
+        }
+        self.create_snapshot().await
     }
 
     /// Waits until the snapshot task is woken.
@@ -481,6 +520,9 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
                 EntryPayload::Normal(AppRecord::Trim { upto }) => {
                     self.apply_trim(entry.log_id(), *upto).await?
                 }
+                EntryPayload::Normal(AppRecord::Void(payload)) if HistoryEntry::is_in(payload) => {
+                    self.apply_history(entry.log_id(), payload.clone()).await?
+                }
                 _ => self.apply_entry(&entry),
             };
             if let Some(responder) = responder {
@@ -504,7 +546,7 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         meta: &SnapshotMetaOf,
         snapshot: Bytes,
     ) -> Result<(), io::Error> {
-        let snap = DecodedSnapshot::from_openraft(meta, snapshot).map_err(io::Error::other)?;
+        let mut snap = DecodedSnapshot::from_openraft(meta, snapshot).map_err(io::Error::other)?;
         {
             let mut state = self.0.state.lock();
             if state.applied >= Some(snap.last) {
@@ -513,6 +555,9 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
             let restored = state.machine.restore(snap.machine_state.clone());
             restored.map_err(io::Error::other)?;
         }
+        // The manifest comes first: once the snapshot file exists, a start skips the entries that it covers.
+        let manifest = std::mem::take(&mut snap.manifest);
+        self.0.journal.install_manifest(manifest).await?;
         self.write_snapshot(snap.clone()).await?;
         self.0.journal.install_cut(snap.to_snapshot_point()).await?;
         self.0.journal.note_committed(log_pos(&snap.last));
@@ -523,24 +568,15 @@ impl RaftStateMachine<TypeConfig> for GroupMachine {
         Ok(())
     }
 
+    /// The snapshot to send, with the current manifest.
     async fn get_current_snapshot(&mut self) -> Result<Option<SnapshotOf>, io::Error> {
-        let journal = &self.0.journal;
-        let files = Arc::clone(&self.0.snapshot_files);
-        let found = offloaded(journal.io(), move || files.read_both()).await??;
-        let lost = !found.damaged.is_empty();
-        let purged = journal.purged();
-        let mut good = found.valid.into_iter().map(|(_, snap)| snap);
-        if let Some(snap) = good.find(|snap| Some(log_pos(&snap.last)) >= purged) {
-            return Ok(Some(snap.into_openraft()));
-        }
-        // No usable file. Rebuild the snapshot if the log was purged or a file is damaged.
-        if purged.is_none() && !lost {
+        let Some(mut snap) = self.usable_snapshot().await? else {
             return Ok(None);
+        };
+        if !Bug::SnapshotWithoutManifest.is_planted() {
+            snap.manifest = Manifest::clone(&self.0.journal.manifest());
         }
-        Ok(self
-            .create_snapshot()
-            .await?
-            .map(DecodedSnapshot::into_openraft))
+        Ok(Some(snap.into_openraft()))
     }
 }
 

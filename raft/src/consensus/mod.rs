@@ -39,6 +39,7 @@ mod settings;
 pub(crate) mod snapshot;
 mod snapshot_task;
 mod space;
+mod steps;
 mod store;
 pub(crate) mod types;
 

@@ -28,6 +28,7 @@ use super::types::{
 };
 use crate::disk::{Disk, parent, read_file, read_if_there, replace_file};
 use crate::identity::ClusterMark;
+use crate::journal::history::{Manifest, ManifestError};
 use crate::journal::{Cut, LogPos, RollSettings, StartCut, producers};
 use crate::quarantine::Quarantine;
 
@@ -82,7 +83,7 @@ impl SnapshotOwner {
 imprint_proto::envelope! {
     /// The snapshot data that openraft transfers, without its metadata.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct SnapshotBody: version 1, compat 0 {
+    pub(crate) struct SnapshotBody: version 2, compat 0 {
         next_offset: u64,
         last_stamp_us: u64,
         settings_at: Option<LogIdWire>,
@@ -92,6 +93,10 @@ imprint_proto::envelope! {
         /// Older readers only ever see it empty, because such producers are enabled only once every node supports them.
         #[since(1)]
         producers: Bytes = Bytes::new(),
+        /// The sender's current manifest. Empty without history, and in a file. Older readers only ever see it empty, because
+        /// compaction is enabled only once every node supports it.
+        #[since(2)]
+        manifest: Bytes = Bytes::new(),
     }
 }
 
@@ -106,6 +111,8 @@ pub(crate) enum SnapshotError {
     NoLastIndex,
     #[error("the snapshot's producer table is invalid: {0}")]
     Producers(#[from] producers::record::TableError),
+    #[error("{0}")]
+    Manifest(#[from] ManifestError),
     #[error("the snapshot belongs to another Raft group or cluster")]
     WrongOwner,
     #[error("the snapshot holds state machine data, so the log can't be reset to it")]
@@ -125,6 +132,8 @@ pub(crate) struct DecodedSnapshot {
     pub(crate) machine_state: Bytes,
     /// See [`crate::journal::Journal::producer_table`].
     pub(crate) producer_table: Bytes,
+    /// Only in a snapshot that is sent: the sender's manifest, which covers at least the entries up to `last`.
+    pub(crate) manifest: Manifest,
 }
 
 impl DecodedSnapshot {
@@ -146,6 +155,7 @@ impl DecodedSnapshot {
             settings,
             machine_state: body.machine,
             producer_table: body.producers,
+            manifest: Manifest::decode(body.manifest)?,
         })
     }
 
@@ -188,6 +198,7 @@ impl DecodedSnapshot {
                 true => Bytes::new(),
                 false => cut.producers,
             },
+            manifest: Manifest::default(),
         })
     }
 
@@ -228,6 +239,7 @@ impl DecodedSnapshot {
                 .map_or_else(Bytes::new, |(_, settings)| settings.encode()),
             machine: self.machine_state.clone(),
             producers: self.producer_table.clone(),
+            manifest: self.manifest.encode(),
         })
     }
 
@@ -298,19 +310,30 @@ pub(crate) fn strip_producer_tables(disk: &dyn Disk, dir: &Path) -> io::Result<(
     Ok(())
 }
 
-/// Decodes a leader's snapshot into the point to which a data partition's log can be reset. Fails if the snapshot has state
-/// machine data.
-pub(crate) fn decode_log_reset_point(snapshot: Bytes) -> Result<StartCut, SnapshotError> {
-    let snap = DecodedSnapshot::from_file(snapshot, SnapshotOwner::ANY)?;
+/// What resetting a data partition's log to a leader's snapshot needs.
+pub(crate) struct LogReset {
+    pub(crate) manifest: Manifest,
+    /// The content of the snapshot file.
+    pub(crate) file: Bytes,
+    pub(crate) cut: StartCut,
+}
+
+/// Decodes a leader's snapshot for a reset of a data partition's log. Fails if the snapshot has state machine data.
+pub(crate) fn decode_log_reset_point(snapshot: Bytes) -> Result<LogReset, SnapshotError> {
+    let mut snap = DecodedSnapshot::from_file(snapshot, SnapshotOwner::ANY)?;
     if !snap.machine_state.is_empty() {
         return Err(SnapshotError::UnexpectedMachineState);
     }
     let cut = snap.to_snapshot_point();
-    Ok(StartCut {
-        upto: cut.upto,
-        next_offset: cut.next_offset,
-        membership: cut.membership,
-        settings: cut.settings,
+    Ok(LogReset {
+        manifest: std::mem::take(&mut snap.manifest),
+        file: snap.encode_file(SnapshotOwner::ANY),
+        cut: StartCut {
+            upto: cut.upto,
+            next_offset: cut.next_offset,
+            membership: cut.membership,
+            settings: cut.settings,
+        },
     })
 }
 

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch};
@@ -14,6 +15,7 @@ use openraft::entry::RaftEntry;
 use openraft::{EntryPayload, Membership};
 
 use super::runtime::SeamRuntime;
+use crate::journal::history::Manifest;
 use crate::journal::{ControlKind, LogPos, NewEntry, RollSettings, StoredEntry, Turn};
 
 openraft::declare_raft_types!(
@@ -62,7 +64,8 @@ pub enum AppRecord {
     /// A placeholder for a batch that the leader cannot serve. It lets a follower that already has the entry confirm the
     /// match. Never appended.
     Damaged,
-    /// A proposal that the append refused, replaced by its encoded outcome. Also carries changes of the producer limit.
+    /// A proposal that the append refused, replaced by its encoded outcome. Also carries changes of the producer limit and
+    /// of the manifest.
     Void(Bytes),
     /// Everything below this offset may be deleted.
     Trim { upto: u64 },
@@ -113,6 +116,11 @@ pub enum Applied {
     Voided(Bytes),
     /// The log's start offset after a trim, which is durable on this replica.
     Trimmed { start_offset: u64 },
+    /// A Prepare or Commit entry, and the durable manifest after it.
+    History {
+        pos: LogPos,
+        manifest: Arc<Manifest>,
+    },
 }
 
 impl fmt::Display for Applied {
@@ -126,6 +134,7 @@ impl fmt::Display for Applied {
             } => write!(f, "offsets {base_offset}..{next_offset}"),
             Applied::Voided(_) => f.write_str("void"),
             Applied::Trimmed { start_offset } => write!(f, "the log starts at {start_offset}"),
+            Applied::History { pos, .. } => write!(f, "history entry {pos}"),
         }
     }
 }

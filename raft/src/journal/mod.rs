@@ -15,8 +15,8 @@
 //! that finds the disk full waits instead; see `writer`.
 //!
 //! `pointers` and `log_metadata` are the log in memory. `scan` reads segments, `recovery` judges them at start-up, `integrity` detects
-//! corruption later, `repair` replaces it with another replica's bytes, `producers` deduplicates batches, and
-//! `time_index` finds them by record time.
+//! corruption later, `repair` replaces it with another replica's bytes, `producers` deduplicates batches,
+//! `time_index` finds them by record time, and `history` holds a compacted partition's offsets below the first segment.
 //!
 //! `inner` is locked briefly, and never during a callback or I/O. A segment's own locks are taken inside it. The journal must
 //! not know openraft, gRPC, or what messages mean apart from their times.
@@ -24,6 +24,8 @@
 mod append;
 mod config;
 mod files;
+#[doc(hidden)]
+pub mod history;
 pub(crate) mod integrity;
 mod log_metadata;
 mod lookup;
@@ -168,6 +170,7 @@ pub struct Journal {
     unverified_segments: UnverifiedSegments,
     aborted_index_cache: transactions::AbortedIndexCache,
     unsynced_bytes_freed: Notify,
+    manifest_store: history::ManifestStore,
 }
 
 struct JournalState {
@@ -253,12 +256,18 @@ impl Journal {
         self.inner.lock().metadata.term_at(index)
     }
 
+    /// The leader epochs that cover `offsets`, each with its first known offset.
+    pub(crate) fn leader_epochs(&self, offsets: Range<u64>) -> Vec<(u64, u64)> {
+        let inner = self.inner.lock();
+        inner.metadata.epochs(offsets.start, offsets.end)
+    }
+
     /// The log end offset.
     pub fn next_offset(&self) -> u64 {
         self.inner.lock().metadata.next_offset()
     }
 
-    /// Log start offset.
+    /// The first offset that the segments serve. It is the log start offset, unless the partition has history.
     pub fn start_offset(&self) -> u64 {
         self.inner.lock().metadata.start_offset()
     }

@@ -72,6 +72,21 @@ impl LogMetadata {
 }
 
 impl Journal {
+    /// The segments below this offset are closed for good: a committed batch or roll entry follows each. One that only a roll
+    /// entry follows is not sealed yet, so its file may end with preallocated zeros.
+    #[doc(hidden)]
+    pub fn closed_end(&self) -> u64 {
+        let shape = &self.inner.lock().metadata;
+        let committed = shape.pointers.committed();
+        let is_committed = |index: u64| committed.is_some_and(|pos| index <= pos.index);
+        if shape.roll_entries().any(|roll| is_committed(roll.index)) {
+            return shape.next_offset();
+        }
+        let mut names = shape.segments.iter().rev().map(|segment| segment.name);
+        let last = names.find(|name| is_committed(name.first_index));
+        last.map_or(0, |name| name.base_offset)
+    }
+
     /// Plans the deletion of `gone`, which were all the segments of `shape`.
     ///
     /// It is recorded as a pending truncation, which recovery finishes after a crash. Later appends wait in the writer's queue

@@ -125,6 +125,24 @@ impl LogMetadata {
         trims.max().unwrap_or(0).min(self.next_offset())
     }
 
+    /// The trim and void entries up to `committed`, in order. Only they can change the manifest.
+    pub(super) fn trims_and_voids(&self, committed: Option<LogPos>) -> Vec<(LogPos, ControlKind)> {
+        let controls = self
+            .controls
+            .range(..committed.map_or(0, |pos| pos.index + 1));
+        let wanted = controls.filter(|(_, control)| {
+            matches!(
+                control.kind,
+                ControlKind::Trim { .. } | ControlKind::Void(_)
+            )
+        });
+        let entry = |(&index, control): (&u64, &Control)| {
+            let term = control.term;
+            (LogPos { term, index }, control.kind.clone())
+        };
+        wanted.map(entry).collect()
+    }
+
     /// Raises the log start offset to that of the trim entries up to `committed`. Returns whether it rose.
     pub(super) fn apply_committed_trims(&mut self, committed: Option<LogPos>) -> bool {
         let upto = self.committed_trim_offset(committed);
@@ -149,19 +167,28 @@ impl LogMetadata {
 }
 
 impl Journal {
-    /// Carries out committed trims without waiting for Raft to apply them. Damage before a trim entry blocks applying it;
-    /// readers that wait for that damage to be repaired can then continue after the trimmed range.
+    /// Carries out committed trims and steps of history without waiting for Raft to apply them. Damage before such an entry
+    /// blocks applying it; readers that wait for that damage to be repaired can then continue after the trimmed range.
     pub async fn follow_trims(self: &Arc<Self>) -> io::Result<()> {
-        let upto = {
-            let inner = self.inner.lock();
-            let upto = inner
-                .metadata
-                .committed_trim_offset(inner.metadata.pointers.committed());
-            if upto <= inner.metadata.start_offset() {
-                return Ok(());
-            }
-            upto
+        let (entries, upto) = {
+            let shape = &self.inner.lock().metadata;
+            let committed = shape.pointers.committed();
+            // If this log does not have that entry yet, the entries that it does have may still be truncated.
+            let in_log = committed.filter(|pos| shape.term_at(pos.index) == Some(pos.term));
+            (
+                shape.trims_and_voids(in_log),
+                shape.committed_trim_offset(committed),
+            )
         };
+        self.apply_to_manifest(&entries).await?;
+        if upto <= self.start_offset() {
+            return Ok(());
+        }
+        self.trim_and_wake_readers(upto).await
+    }
+
+    /// As [`Journal::trim`], and wakes the readers that wait for the repair of a range that is now trimmed.
+    pub(crate) async fn trim_and_wake_readers(self: &Arc<Self>, upto: u64) -> io::Result<()> {
         self.trim(upto).await?;
         self.damage.notify_waiters();
         Ok(())

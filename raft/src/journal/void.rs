@@ -1,7 +1,8 @@
 //! Why a batch was rejected at append: the content of a void entry.
 //!
 //! A batch that already has a Raft index when it is rejected becomes a no-op control entry, so indexes never depend on content.
-//! The proposer reads its outcome from that entry. One kind of void entry rejects no batch: it sets the producer table's limit.
+//! The proposer reads its outcome from that entry. Two kinds of void entry reject no batch: one sets the producer table's limit,
+//! and one changes the manifest.
 
 use bytes::Bytes;
 use imprint_proto::batch::MAX_PRODUCER_EPOCH;
@@ -50,6 +51,8 @@ imprint_proto::envelope! {
 
 /// The kind of a void entry that rejects no batch, but sets the producer table's limit to its first number.
 pub(super) const PRODUCER_LIMIT_KIND: u32 = 33;
+/// The kind of a void entry that rejects no batch, but prepares or commits a step of [`super::history`].
+pub(super) const HISTORY_KIND: u32 = 34;
 
 impl VoidOutcome {
     /// The batch is older than all that the table remembers of its producer, and may or may not have been stored.

@@ -18,6 +18,7 @@
 //! `scan` explains how corruption is told from a torn tail. The state log must not know segments or openraft.
 
 pub(crate) mod frames;
+pub(crate) mod history;
 pub(crate) mod open;
 mod peers;
 pub mod record;
@@ -83,6 +84,10 @@ struct Inner {
     peers: peers::PeerStarts,
     /// The next flush must write `peers`.
     peers_changed: bool,
+    /// The durable marks. Only the flush job changes them.
+    history_marks: history::HistoryMarks,
+    /// The marks that the next flush must write.
+    queued_history_marks: history::HistoryMarks,
     flush_requested: bool,
     /// Forces a compaction after the next flush, to recreate a copy that was removed or replaced.
     force_compaction: bool,
@@ -105,6 +110,7 @@ struct LogCopies {
 struct GroupCommit {
     bytes: Bytes,
     pos: u64,
+    history_marks: history::HistoryMarks,
     records: Vec<Record>,
     callbacks: Vec<Done>,
 }
@@ -361,6 +367,7 @@ impl StateLog {
         let queued = std::mem::take(&mut inner.queue);
         let files = inner.files.clone();
         let peers = std::mem::take(&mut inner.peers_changed).then(|| inner.peers.clone());
+        let history_marks = std::mem::take(&mut inner.queued_history_marks);
         drop(inner);
         let marks = |(group, marks)| Record::Marks { group, marks };
         let mut records: Vec<_> = lazy.into_iter().map(marks).collect();
@@ -371,6 +378,7 @@ impl StateLog {
         }
         let mut bytes = BytesMut::new();
         record::encode_flush(files.len, peers.as_ref(), &mut bytes);
+        record::encode_history_marks(&history_marks, &mut bytes);
         records
             .iter()
             .for_each(|record| record::encode_into(record, &mut bytes));
@@ -378,6 +386,7 @@ impl StateLog {
             GroupCommit {
                 bytes: bytes.freeze(),
                 pos: files.len,
+                history_marks,
                 records,
                 callbacks: dones,
             },
@@ -441,6 +450,10 @@ impl StateLog {
         let (compacted_len, wanted) = {
             let mut inner = self.inner.lock();
             inner.files.len = len;
+            inner.history_marks.extend(&flight.history_marks);
+            for record in &flight.records {
+                history::forget_if_dropped(&mut inner.history_marks, record);
+            }
             (
                 inner.files.compacted_len,
                 std::mem::take(&mut inner.force_compaction),
@@ -465,7 +478,8 @@ impl StateLog {
         let generation = self.inner.lock().files.generation + 1;
         self.io.disk.create_dir_all(&self.dir)?;
         let (disk, peers) = (self.io.disk.as_ref(), self.inner.lock().peers.clone());
-        let files = open::write_copies(disk, &self.dir, generation, &state, &peers)?;
+        let marks = self.inner.lock().history_marks.clone();
+        let files = open::write_copies(disk, &self.dir, generation, &state, &peers, &marks)?;
         self.inner.lock().files = files;
         Ok(())
     }

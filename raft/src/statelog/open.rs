@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 
+use super::history::HistoryMarks;
 use super::peers::PeerStarts;
 use super::record::{self, Record};
 use super::scan::{self, Scan, ScanError};
@@ -92,8 +93,10 @@ impl StateLog {
                 });
             }
             let (state, peers) = (NodeState::default(), PeerStarts::new());
-            let files = write_copies(disk.as_ref(), dir, 1, &state, &peers).map_err(wrap)?;
-            return Ok(Self::from_parts(io, dir, files, state, peers));
+            let marks = HistoryMarks::new();
+            let files =
+                write_copies(disk.as_ref(), dir, 1, &state, &peers, &marks).map_err(wrap)?;
+            return Ok(Self::from_parts(io, dir, files, state, peers, marks));
         }
         let scan =
             scan::scan(&newest_generation_copies(&copies)).map_err(|e| scan_error(dir, e))?;
@@ -103,7 +106,8 @@ impl StateLog {
         let files = rewrite_differing_copies(disk.as_ref(), &quarantine, dir, &copies, &scan)
             .map_err(wrap)?;
         replay(&io, dir).map_err(wrap)?;
-        let log = Self::from_parts(io, dir, files, state, scan.peers.unwrap_or_default());
+        let peers = scan.peers.unwrap_or_default();
+        let log = Self::from_parts(io, dir, files, state, peers, scan.history_marks);
         if !log.clean_shutdowns.lock().is_empty() {
             log.append_blocking(vec![Record::Opened]).map_err(wrap)?;
         }
@@ -116,6 +120,7 @@ impl StateLog {
         files: LogCopies,
         state: NodeState,
         peers: PeerStarts,
+        history_marks: HistoryMarks,
     ) -> Arc<Self> {
         let stops = state
             .groups
@@ -134,6 +139,8 @@ impl StateLog {
             dropped_groups: BTreeSet::new(),
             peers,
             peers_changed: false,
+            history_marks,
+            queued_history_marks: HistoryMarks::new(),
             flush_requested: false,
             force_compaction: false,
             flush_job_running: false,
@@ -273,6 +280,7 @@ pub(super) fn write_copies(
     generation: u64,
     state: &NodeState,
     peers: &PeerStarts,
+    history_marks: &HistoryMarks,
 ) -> io::Result<LogCopies> {
     let mut bytes = BytesMut::new();
     record::encode_into(&Record::Head { generation }, &mut bytes);
@@ -282,6 +290,7 @@ pub(super) fn write_copies(
     if !peers.is_empty() {
         record::encode_flush(0, Some(peers), &mut bytes);
     }
+    record::encode_history_marks(history_marks, &mut bytes);
     let written = COPY_FILE_NAMES.iter().try_for_each(|name| {
         let file = disk.open(&temp_path(dir, name), OpenMode::Truncate)?;
         file.write_all_at(&[&bytes], 0)?;

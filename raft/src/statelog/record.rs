@@ -10,6 +10,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use imprint_proto::envelope::{self, EnvelopeError};
 
+use super::history::HistoryMarks;
 use super::peers::{self, PeerStarts};
 use super::types::{
     CleanStop, Control, ControlKind, GroupState, LogPos, Marks, PendingCut, RollSettings,
@@ -22,7 +23,7 @@ pub enum Record {
     /// The first record of a file. `generation` rises with each compaction.
     Head { generation: u64 },
     /// The first record of each group commit. The log was synced up to `synced_len` in both copies before it was written.
-    /// A compaction also writes one, with length 0, to carry the table of peers.
+    /// A compaction also writes one, with length 0, to carry the table of peers. A mark of history decodes to that too.
     Flush { synced_len: u64 },
     /// A vote.
     Vote { group: u64, vote: VoteRecord },
@@ -132,6 +133,7 @@ const KIND_CLEAN_SHUTDOWN: u8 = 13;
 const KIND_OPENED: u8 = 14;
 const KIND_GROUP_DROPPED: u8 = 15;
 const KIND_HAS_PRODUCERS: u8 = 16;
+const KIND_HAS_HISTORY: u8 = 17;
 
 /// The first bytes of every frame.
 pub(crate) const MAGIC: [u8; 4] = *b"IMsl";
@@ -158,6 +160,23 @@ pub(super) fn peers_in_flush(payload: Bytes) -> Option<PeerStarts> {
     let StateRecord { body, .. } = envelope::decode(payload).ok()?;
     let Numbers { values } = envelope::decode(body).ok()?;
     peers::decode(values.get(1..)?)
+}
+
+/// Appends a mark of history for each of the Raft groups.
+pub(super) fn encode_history_marks(groups: &HistoryMarks, out: &mut BytesMut) {
+    for &group in groups {
+        let (kind, body) = (
+            KIND_HAS_HISTORY,
+            envelope::encode(&Numbers { values: vec![] }),
+        );
+        encode_frame(&StateRecord { kind, group, body }, out);
+    }
+}
+
+/// The Raft group that this payload marks as having history, if it is such a mark.
+pub(super) fn history_mark(payload: Bytes) -> Option<u64> {
+    let StateRecord { kind, group, .. } = envelope::decode(payload).ok()?;
+    (kind == KIND_HAS_HISTORY).then_some(group)
 }
 
 fn encode_frame(record: &StateRecord, out: &mut BytesMut) {
@@ -348,7 +367,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
     if kind == KIND_CONTROL_ENTRY {
         return decode_control(group, body);
     }
-    if !(KIND_HEAD..=KIND_HAS_PRODUCERS).contains(&kind) {
+    if !(KIND_HEAD..=KIND_HAS_HISTORY).contains(&kind) {
         return Err(RecordError::UnknownKind(kind));
     }
     let Numbers { values } = envelope::decode(body)?;
@@ -440,6 +459,7 @@ fn from_envelope(outer: StateRecord) -> Result<Record, RecordError> {
         }
         KIND_OPENED => Record::Opened,
         KIND_GROUP_DROPPED => Record::Dropped { group },
+        KIND_HAS_HISTORY => Record::Flush { synced_len: 0 },
         _ => Record::Producers { group },
     })
 }

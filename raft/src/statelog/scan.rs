@@ -17,6 +17,7 @@ use bytes::Bytes;
 
 use super::NodeState;
 use super::frames::{Frame, FrameReader};
+use super::history::{HistoryMarks, forget_if_dropped};
 use super::peers::PeerStarts;
 use super::record::{self, FRAME_HEADER_LEN, Record, RecordError};
 
@@ -31,6 +32,8 @@ pub struct Scan {
     pub good: Bytes,
     /// The last table of peers' starts, if the log has one.
     pub peers: Option<PeerStarts>,
+    /// The Raft groups that have history.
+    pub history_marks: HistoryMarks,
 }
 
 impl Scan {
@@ -85,10 +88,15 @@ pub fn scan(copies: &[Bytes; 2]) -> Result<Scan, ScanError> {
         {
             Record::Head { generation } => found.generation = generation,
             record @ Record::Flush { .. } => {
+                let marked = record::history_mark(payload.clone());
+                found.history_marks.extend(marked);
                 found.peers = record::peers_in_flush(payload).or(found.peers);
                 found.records.push(record);
             }
-            record => found.records.push(record),
+            record => {
+                forget_if_dropped(&mut found.history_marks, &record);
+                found.records.push(record);
+            }
         }
     };
     if pos == 0 {

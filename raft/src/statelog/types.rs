@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
-use imprint_proto::envelope::{self, EnvelopeError};
+use imprint_proto::envelope::{self, EnvelopeError, Field, Scope, Specimens};
 
 /// A Raft log id: an entry's term and index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -18,6 +18,24 @@ pub struct LogPos {
 impl fmt::Display for LogPos {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{}", self.term, self.index)
+    }
+}
+
+#[doc(hidden)]
+impl Field for LogPos {
+    const MIN_LEN: usize = 16;
+
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.term, self.index).put(out);
+    }
+
+    fn get(scope: &mut Scope<'_>) -> Result<Self, EnvelopeError> {
+        Field::get(scope).map(|(term, index)| Self { term, index })
+    }
+
+    fn specimen(of: &mut Specimens) -> Self {
+        let (term, index) = Field::specimen(of);
+        Self { term, index }
     }
 }
 
@@ -85,7 +103,7 @@ pub enum ControlKind {
         upto: u64,
     },
     /// A no-op in place of a batch that was refused at append, with an encoded `VoidOutcome`. Also carries changes of the
-    /// producer limit.
+    /// producer limit and of the manifest.
     Void(Bytes),
     /// New roll settings, which apply to the batches after this entry.
     Settings(RollSettings),

@@ -5,7 +5,8 @@
 //! assumes that committed entries are equal everywhere and would not notice.
 //!
 //! So every append is compared with the committed log ([`Group::check_divergence`]). On a mismatch the replica refuses
-//! appends, asks a leader with freshly confirmed leadership where the logs diverge, and truncates there.
+//! appends, asks a leader with freshly confirmed leadership where the logs diverge, and truncates there. It also takes the
+//! leader's manifest, since its own may hold steps that the leader never had.
 
 use std::io;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use super::sources::{RepairReadMode, RepairSources};
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
 use crate::disk::offloaded;
+use crate::journal::history::Replace;
 use crate::journal::{LogPos, RepairBatch};
 
 impl Group {
@@ -59,7 +61,7 @@ impl Groups {
 
     async fn truncate_at_divergence(&self, group: &Arc<Group>) -> Result<(), String> {
         let sources = self.repair_sources(group);
-        let leader = self.confirmed_leader(group, &sources).await?;
+        let (leader, start) = sources.find_leader().await?;
         let last = self.last_common_batch(group, &sources, leader).await?;
         tracing::warn!(
             group = group.id, leader = leader.0, last = ?last.map(|pos| pos.to_string()),
@@ -74,26 +76,11 @@ impl Groups {
             offloaded(self.io(), aside)
                 .await
                 .map_err(io::Error::other)??;
+            self.store_leader_manifest(group.id, start.manifest, Replace::Always)
+                .await?;
             journal.truncate_after(last).await
         })
         .await
-    }
-
-    async fn confirmed_leader(
-        &self,
-        group: &Group,
-        sources: &RepairSources,
-    ) -> Result<NodeId, String> {
-        let from = group.journal.start_offset();
-        for node in sources.nodes_live_first() {
-            let answer = sources
-                .read(node, from, RepairReadMode::ConfirmLeader)
-                .await;
-            if answer.is_ok_and(|answer| answer.is_confirmed_leader) {
-                return Ok(node);
-            }
-        }
-        Err("no leader could confirm its leadership".to_owned())
     }
 
     /// Finds by binary search the last batch that both logs share. By Raft's log matching property, all earlier entries match

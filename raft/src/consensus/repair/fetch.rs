@@ -221,6 +221,7 @@ mod tests {
 
     fn answer(start_offset: u64, end_offset: u64, is_confirmed_leader: bool) -> RepairReply {
         RepairReply {
+            manifest: Default::default(),
             start_offset,
             end_offset,
             is_confirmed_leader,

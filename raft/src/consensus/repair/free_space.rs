@@ -2,7 +2,7 @@
 //!
 //! A follower with a full disk accepts no batches, so it never reaches a trim entry that follows them in the log. It
 //! asks the leader for its start offset instead. The trim up to there is committed, so the follower may perform it
-//! early, as far as it has applied the log.
+//! early, as far as it has applied the log. It takes the leader's manifest first, which also frees history files.
 //!
 //! A write that is blocked on disk space also blocks the trim or reset queued after it. Such a replica is reopened
 //! without those entries, which it never acknowledged.
@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
-use crate::consensus::repair::sources::RepairReadMode;
 use crate::disk::offloaded;
 
 /// A trim is a few small writes. One that takes longer than this may be queued after a write that waits for disk space.
@@ -41,15 +40,17 @@ impl Groups {
         let Some(leader) = group.leader().filter(|leader| *leader != self.node_id) else {
             return false;
         };
-        // Read at `u64::MAX` to get only the leader's start offset, without batches.
-        let answer = self
-            .repair_sources(group)
-            .read(leader, u64::MAX, RepairReadMode::ConfirmLeader)
-            .await;
-        let Some(answer) = answer.ok().filter(|answer| answer.is_confirmed_leader) else {
+        let Some(answer) = self.repair_sources(group).leader_start(leader).await else {
             return false;
         };
         let journal = group.journal();
+        let installed = journal.install_manifest(answer.manifest);
+        if !matches!(
+            tokio::time::timeout(TRIM_TIMEOUT, installed).await,
+            Ok(Ok(()))
+        ) {
+            return false;
+        }
         if answer.start_offset <= journal.start_offset() {
             return false;
         }

@@ -7,6 +7,7 @@
 //! | the same, but the leader never had it | down | truncated there: it was never committed |
 //! | the same, but the leader has trimmed it, or its start | down | reset to the leader's start offset |
 //! | its end, and a leader has other entries there | closes | truncated where they diverge: see [`divergence`] |
+//! | both copies of the manifest | is down | takes the leader's, then opened |
 //! | a range that no replica has | down, or open with a damaged range; raises an alarm | an operator decides, offline |
 //! | nothing, but Raft has stopped on an error | reports it | reopened, with back-off |
 //! | nothing, but the disk is full of data that the leader has trimmed | takes no data | trimmed here too: see [`free_space`] |

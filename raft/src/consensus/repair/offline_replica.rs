@@ -4,6 +4,7 @@
 //! Invariants:
 //! * Raft does not run on such a replica, so it neither votes nor campaigns.
 //! * It is truncated or reset only on the answer of a leader that has just confirmed its leadership.
+//! * Its start moves to the leader's only after it has stored the leader's manifest.
 
 use std::sync::Arc;
 
@@ -13,9 +14,10 @@ use super::fetch::{FetchOutcome, LeaderVerdict, UnavailableRange, fetch_damaged_
 use super::format_error_chain;
 use super::sources::{RepairReadMode, RepairSources};
 use crate::consensus::groups::{GroupSpec, Groups};
-use crate::consensus::snapshot::{NEWEST_FILE_NAME, decode_log_reset_point};
+use crate::consensus::snapshot::{LogReset, NEWEST_FILE_NAME, decode_log_reset_point};
 use crate::disk::offloaded;
 use crate::disk::replace_file;
+use crate::journal::history::{Manifest, ManifestCopies, Replace};
 use crate::journal::{BadRange, Journal, Mend, RepairBatch, Rescue};
 use crate::statelog::Record;
 
@@ -34,7 +36,7 @@ pub(crate) struct OfflineReplica {
 pub(crate) enum DamagedLog {
     /// The journal failed to open, so its files are read directly.
     Unopened(Arc<Rescue>),
-    /// The journal opened, but the replica could not start because of a damaged range.
+    /// The journal opened, but the replica could not start because of a damaged range or a lost manifest.
     Opened(Arc<Journal>),
 }
 
@@ -130,8 +132,9 @@ impl OfflineReplica {
         }
     }
 
-    fn set_status(&self, state: String) {
-        *self.status.lock() = state;
+    fn note_failed_repair(&self, reason: String) {
+        tracing::warn!(group = self.group, %reason, "a damaged group stays down");
+        *self.status.lock() = reason;
     }
 }
 
@@ -153,6 +156,19 @@ impl Groups {
             peers: Arc::clone(&self.peers),
         };
         if let DamagedLog::Opened(journal) = &down.damaged_log
+            && journal.lacks_manifest()
+        {
+            return match self.fetch_leader_manifest(&sources).await {
+                Ok(()) => self.reopen(down).await,
+                Err(reason) => {
+                    let reason =
+                        format!("both copies of its manifest are lost or damaged, and {reason}");
+                    down.note_failed_repair(reason);
+                    false
+                }
+            };
+        }
+        if let DamagedLog::Opened(journal) = &down.damaged_log
             && is_active_segment_damaged(journal)
         {
             // Reopening runs recovery on the whole active segment, and sends the log to repair as one that failed to open.
@@ -165,11 +181,30 @@ impl Groups {
             // Each open may find further damage. A repaired segment still counts as progress.
             Ok(mended) => self.reopen(down).await || mended > 0,
             Err(reason) => {
-                tracing::warn!(group = down.group, %reason, "a damaged group stays down");
-                down.set_status(reason);
+                down.note_failed_repair(reason);
                 false
             }
         }
+    }
+
+    /// Stores the current leader's manifest, which covers every committed entry.
+    async fn fetch_leader_manifest(&self, sources: &RepairSources) -> Result<(), String> {
+        let (_, answer) = sources.find_leader().await?;
+        self.store_leader_manifest(sources.group, answer.manifest, Replace::IfNewer)
+            .await
+            .map_err(format_error_chain)
+    }
+
+    /// Stores a leader's manifest for a replica that is not open.
+    pub(super) async fn store_leader_manifest(
+        &self,
+        group: u64,
+        manifest: Manifest,
+        replace: Replace,
+    ) -> std::io::Result<()> {
+        ManifestCopies::of(self.io(), &self.group_dir(group), group)
+            .store_for_next_start(self.io(), &self.state_log, manifest, replace)
+            .await
     }
 
     /// Fetches the damaged ranges, and returns how many segments were repaired in whole or in part.
@@ -227,6 +262,7 @@ impl Groups {
                 LeaderVerdict::Trimmed { start_offset, .. }
                     if start_offset <= journal.next_offset() =>
                 {
+                    self.fetch_leader_manifest(sources).await?;
                     self.record_leader_start_offset(down.group, start_offset)
                         .await?;
                     return Ok(VerdictEffect::RangeTrimmed);
@@ -267,14 +303,21 @@ impl Groups {
                     .read_snapshot(leader)
                     .await
                     .map_err(format_error_chain)?;
-                let cut = decode_log_reset_point(snapshot.clone()).map_err(format_error_chain)?;
+                let LogReset {
+                    manifest,
+                    file,
+                    cut,
+                } = decode_log_reset_point(snapshot).map_err(format_error_chain)?;
+                self.store_leader_manifest(down.group, manifest, Replace::IfNewer)
+                    .await
+                    .map_err(format_error_chain)?;
                 let (io, dir) = (self.io().clone(), self.group_dir(down.group));
                 let (suspects, group) = (Arc::clone(&self.suspect_replicas), down.group);
                 self.with_rescue(down, move |rescue| {
                     let suspected = suspects.mark_suspect_before_reset(&io, group, end_offset);
                     suspected.map_err(format_error_chain)?;
                     // Write the snapshot before moving the log's start, in the same order as a snapshot installation.
-                    replace_file(&*io.disk, &dir.join(NEWEST_FILE_NAME), &[&snapshot])
+                    replace_file(&*io.disk, &dir.join(NEWEST_FILE_NAME), &[&file])
                         .map_err(format_error_chain)?;
                     rescue.move_start(cut).map_err(format_error_chain)
                 })

@@ -12,7 +12,8 @@ use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::wire::{
-    DigestWire, DigestsMessage, DigestsReply, MAX_DIGESTS, ReadLogMessage, encode_repair_reply,
+    DigestWire, DigestsMessage, DigestsReply, MAX_DIGESTS, ReadLogMessage, START_ONLY,
+    encode_repair_reply,
 };
 use crate::consensus::groups::Groups;
 use crate::consensus::snapshot::encode_snapshot;
@@ -73,7 +74,7 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
         let read = offloaded(groups.io(), move || patient.read(from, max)).await;
         let pieces = read.map_err(|e| e.to_string())??;
         let (start, end) = down.damaged_log.start_and_end_offset();
-        return Ok(encode_repair_reply(start, end, false, &pieces));
+        return Ok(encode_repair_reply(start, end, false, &pieces, None));
     }
     let group = groups.get(message.group);
     let group = group.ok_or_else(|| format!("group {} has no replica here", message.group))?;
@@ -94,7 +95,14 @@ async fn read_log_reply(groups: &Groups, message: ReadLogMessage) -> Result<Vec<
     .await;
     let pieces = read.map_err(|e| e.to_string())?.unwrap_or_default();
     let leads = leads && group.is_leader();
-    Ok(encode_repair_reply(start, end, leads, &pieces))
+    let manifest = (from == START_ONLY).then(|| group.journal().manifest());
+    Ok(encode_repair_reply(
+        start,
+        end,
+        leads,
+        &pieces,
+        manifest.as_deref(),
+    ))
 }
 
 /// Answers [`crate::rpc::methods::SEGMENT_DIGESTS`].

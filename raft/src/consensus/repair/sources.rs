@@ -11,7 +11,7 @@ use imprint_proto::envelope;
 use imprint_proto::ids::NodeId;
 
 use super::wire::{
-    DigestsMessage, DigestsReply, ReadLogMessage, RepairReply, RepairReplyError,
+    DigestsMessage, DigestsReply, ReadLogMessage, RepairReply, RepairReplyError, START_ONLY,
     decode_repair_reply,
 };
 use crate::rpc::{CallOptions, Class, PeerTable, RpcError, methods};
@@ -88,6 +88,27 @@ impl RepairSources {
             .call(node, methods::READ_LOG, envelope::encode(&message))
             .await?;
         Ok(decode_repair_reply(self.group, reply)?)
+    }
+
+    /// The start offset and the manifest of `node`, if it confirms that it leads.
+    ///
+    /// A leader's journal starts later after a trim, and after an adoption. Only its manifest tells which, so a replica must store
+    /// that before it takes over the start offset.
+    pub(crate) async fn leader_start(&self, node: NodeId) -> Option<RepairReply> {
+        let answer = self
+            .read(node, START_ONLY, RepairReadMode::ConfirmLeader)
+            .await;
+        answer.ok().filter(|answer| answer.is_confirmed_leader)
+    }
+
+    /// The first node that confirms that it leads, with its answer to [`RepairSources::leader_start`].
+    pub(crate) async fn find_leader(&self) -> Result<(NodeId, RepairReply), String> {
+        for node in self.nodes_live_first() {
+            if let Some(answer) = self.leader_start(node).await {
+                return Ok((node, answer));
+            }
+        }
+        Err("no leader could confirm its leadership".to_owned())
     }
 
     /// Fetches the digests of the sealed segments on `node`, from `from_offset` on.

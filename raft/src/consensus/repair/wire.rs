@@ -6,6 +6,7 @@ use bytes::Bytes;
 use imprint_proto::batch::{BatchError, StampedBatch};
 use imprint_proto::envelope::{self, EnvelopeError};
 
+use crate::journal::history::{Manifest, ManifestError};
 use crate::journal::{LogPos, RepairBatch, SegmentDigest};
 
 imprint_proto::envelope! {
@@ -43,11 +44,14 @@ imprint_proto::envelope! {
     /// The reply to [`ReadLogMessage`]: the replica's offset range and the batches that follow. `leads` is true if the replica
     /// has just confirmed its leadership.
     #[derive(Clone, Debug, PartialEq)]
-    pub(crate) struct ReadLogReply: version 0, compat 0 {
+    pub(crate) struct ReadLogReply: version 1, compat 0 {
         start_offset: u64,
         end_offset: u64,
         leads: bool,
         pieces: Vec<PieceWire>,
+        /// For a request at [`START_ONLY`]: the manifest, read after `start_offset`. Empty without history, as from older nodes.
+        #[since(1)]
+        manifest: Bytes = Bytes::new(),
     }
 }
 
@@ -85,6 +89,9 @@ imprint_proto::envelope! {
     }
 }
 
+/// A [`ReadLogMessage`] from this offset gets no batches, but tells where the log starts: its offsets and its manifest.
+pub(crate) const START_ONLY: u64 = u64::MAX;
+
 /// The most digests in one reply.
 pub(crate) const MAX_DIGESTS: usize = 1024;
 
@@ -95,6 +102,7 @@ pub(crate) struct RepairReply {
     pub end_offset: u64,
     pub is_confirmed_leader: bool,
     pub batches: Vec<RepairBatch>,
+    pub manifest: Manifest,
 }
 
 /// Why a reply to [`ReadLogMessage`] is invalid.
@@ -102,6 +110,8 @@ pub(crate) struct RepairReply {
 pub(crate) enum RepairReplyError {
     #[error("the answer can't be decoded: {0}")]
     Envelope(#[from] EnvelopeError),
+    #[error("{0}")]
+    Manifest(#[from] ManifestError),
     #[error("the answer names {wanted} bytes of batches and carries {found}")]
     Length { wanted: u64, found: usize },
     #[error("the batch of index {index} fails validation: {source}")]
@@ -114,12 +124,14 @@ pub(crate) fn encode_repair_reply(
     end_offset: u64,
     leads: bool,
     pieces: &[RepairBatch],
+    manifest: Option<&Manifest>,
 ) -> Vec<Bytes> {
     let head = ReadLogReply {
         start_offset,
         end_offset,
         leads,
         pieces: pieces.iter().map(PieceWire::from).collect(),
+        manifest: manifest.map(Manifest::encode).unwrap_or_default(),
     };
     let mut parts = Vec::with_capacity(1 + pieces.len() * 2);
     parts.push(envelope::encode(&head));
@@ -170,6 +182,7 @@ pub(crate) fn decode_repair_reply(
         end_offset: head.end_offset,
         is_confirmed_leader: head.leads,
         batches: pieces,
+        manifest: Manifest::decode(head.manifest)?,
     })
 }
 

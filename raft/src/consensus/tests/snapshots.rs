@@ -216,6 +216,7 @@ fn membership(index: u64) -> StoredMembership {
 /// A cut at entry 50 that no test log below reaches.
 fn foreign_snapshot(machine_state: Bytes) -> DecodedSnapshot {
     DecodedSnapshot {
+        manifest: Default::default(),
         last: log_id(at(3, 50)),
         membership: membership(40),
         next_offset: 77,

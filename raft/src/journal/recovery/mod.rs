@@ -54,7 +54,7 @@
 //! | an | the active segment is valid but has another batch in place of the last synced one: an older copy, or another log's | quarantined, as am; its offsets are then missing, and are fetched |
 //! | ao | a committed trim entry above the log start offset | the log start offset rises to it, durably |
 //!
-//! [`verdict`] decides the rows about the active segment, for `log check` too.
+//! [`verdict`] decides the rows about the active segment, for `log check` too. `history::store` has the table for the manifest.
 //!
 //! A test checks that every row has a test named after its letter. Other tests cut the power before each disk operation of
 //! appends, truncations, purges, trims, repairs and rescues.
@@ -81,6 +81,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::config::{JournalConfig, OpenError};
+use super::history::{ManifestCopies, ManifestStore};
 use super::integrity::damage::DamageMap;
 use super::integrity::unverified::UnverifiedSegments;
 use super::log_metadata::LogMetadata;
@@ -202,6 +203,9 @@ impl Journal {
             }
             recovered => recovered?,
         };
+        let copies = ManifestCopies::of(&io, &dir, group);
+        let committed = shape.trims_and_voids(shape.pointers.committed());
+        let manifest_store = ManifestStore::open(&copies, &state, &committed).map_err(wrap)?;
         if shape.apply_committed_trims(shape.pointers.committed()) {
             let start_offset = shape.start_offset();
             let start = Record::Start {
@@ -235,6 +239,7 @@ impl Journal {
             unverified_segments: UnverifiedSegments::new(unproved),
             aborted_index_cache: Mutex::default(),
             unsynced_bytes_freed: Notify::new(),
+            manifest_store,
         });
         journal.finish_trim()?;
         journal.restore_producers(kept.producers, names_producer, spare)?;

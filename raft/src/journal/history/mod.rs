@@ -1,0 +1,31 @@
+//! History: immutable files below the Raft log, named by SHA-256 in a replicated manifest.
+//!
+//! The journal finds Raft indexes by counting batches, so it is never rewritten. A partition that is compacted first *adopts* its
+//! closed segments as history files; compaction then replaces those. The leader changes the manifest one [`Step`] at a time, with
+//! two control entries: Prepare names the files, and Commit swaps the rows once a majority has them.
+//!
+//! ```text
+//!  log start                   history end
+//!      ▼                            ▼
+//!   [ row ][    row    ][    row    ]
+//!                       [  segment  ][ segment ][ active segment
+//!                       ▲
+//!               the journal's start
+//! ```
+//!
+//! Clients see the manifest's log start. The journal's start follows the history end, once this replica has the files.
+//!
+//! `manifest` is the state, `step` the entries that change it, and `store` keeps it on disk. This module must not know consensus.
+
+mod manifest;
+mod step;
+mod store;
+#[cfg(test)]
+mod tests;
+
+pub use manifest::{FileHash, FileRef, MAX_ROWS, Manifest, ManifestError, Pending, Row};
+pub use step::{MAX_STEP_ROWS, Step, StepFault};
+pub use store::{DIR_NAME, is_manifest_file};
+
+pub(crate) use step::{Commit, HistoryEntry, HistoryVoid};
+pub(crate) use store::{ManifestCopies, ManifestRecord, ManifestStore, Replace};

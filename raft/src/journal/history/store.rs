@@ -1,0 +1,375 @@
+//! Keeps the manifest in two copies, and applies committed entries to it.
+//!
+//! # What can a crash leave?
+//!
+//! A change replaces `manifest.a`, then `manifest.b`. The first change is then marked in the state log. Only after that is the
+//! new manifest published, so nothing has acted on one that a start could miss.
+//!
+//! | found at a start | decision |
+//! |---|---|
+//! | no mark | no history: any copy is ignored, since its entries are still to be applied |
+//! | a mark and a valid copy | the newer one counts, the committed entries after it are applied, and both are rewritten if needed |
+//! | a mark and no valid copy | nothing is deleted, and the replica stays offline until it has the leader's manifest |
+//!
+//! A manifest from a leader may be ahead of this log. The entries that it covers are skipped when they arrive.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use imprint_proto::envelope;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::manifest::{Manifest, ManifestError};
+use crate::disk::{ClusterMark, Disk, Io, is_media_error, offloaded, read_if_file, replace_file};
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::{ControlKind, Journal, LogPos};
+use crate::statelog::StateLog;
+
+/// The directory of history files, in a Raft group's directory.
+pub const DIR_NAME: &str = "history";
+
+const COPY_NAMES: [&str; 2] = ["manifest.a", "manifest.b"];
+
+/// Whether a file in the history directory is a copy of the manifest, or an unfinished one.
+pub fn is_manifest_file(name: &str) -> bool {
+    COPY_NAMES.contains(&name.strip_suffix(".new").unwrap_or(name))
+}
+
+imprint_proto::envelope! {
+    /// A copy of the manifest, and its owner.
+    #[derive(Debug, Clone, PartialEq, Eq)]
+    pub(crate) struct ManifestRecord: version 0, compat 0 {
+        /// A [`ClusterMark`].
+        cluster: u64,
+        group: u64,
+        manifest: Manifest,
+    }
+}
+
+/// One replica's two manifest files. The methods that are not async block.
+#[derive(Debug, Clone)]
+pub(crate) struct ManifestCopies {
+    pub disk: Arc<dyn Disk>,
+    pub group_dir: PathBuf,
+    pub group: u64,
+    pub cluster: ClusterMark,
+}
+
+/// What one manifest file holds.
+#[derive(Debug)]
+pub(crate) enum FoundCopy {
+    Valid(Manifest),
+    Missing,
+    /// With the reason.
+    Invalid(String),
+}
+
+/// When a leader's manifest replaces a replica's own.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Replace {
+    IfNewer,
+    /// The replica's log has diverged, so its own may hold entries that the leader lacks.
+    Always,
+}
+
+/// The newer of the valid copies.
+pub(crate) fn newest_copy(found: &[(PathBuf, FoundCopy)]) -> Option<&Manifest> {
+    let valid = found.iter().filter_map(|(_, copy)| match copy {
+        FoundCopy::Valid(manifest) => Some(manifest),
+        _ => None,
+    });
+    valid.max_by_key(|manifest| manifest.last)
+}
+
+impl ManifestCopies {
+    pub fn of(io: &Io, group_dir: &Path, group: u64) -> Self {
+        Self {
+            disk: Arc::clone(&io.disk),
+            group_dir: group_dir.to_owned(),
+            group,
+            cluster: io.cluster(),
+        }
+    }
+
+    fn paths(&self) -> [PathBuf; 2] {
+        COPY_NAMES.map(|name| self.group_dir.join(DIR_NAME).join(name))
+    }
+
+    /// Reads both files.
+    pub fn read(&self) -> io::Result<Vec<(PathBuf, FoundCopy)>> {
+        let read = |path: PathBuf| {
+            let copy = match read_if_file(&*self.disk, &path) {
+                Ok(None) => FoundCopy::Missing,
+                Ok(Some(bytes)) => match self.decode(bytes) {
+                    Ok(manifest) => FoundCopy::Valid(manifest),
+                    Err(error) => FoundCopy::Invalid(error.to_string()),
+                },
+                Err(error) if is_media_error(&error) => FoundCopy::Invalid(error.to_string()),
+                Err(error) => return Err(error),
+            };
+            Ok((path, copy))
+        };
+        self.paths().into_iter().map(read).collect()
+    }
+
+    fn decode(&self, bytes: bytes::Bytes) -> Result<Manifest, ManifestError> {
+        let record: ManifestRecord = envelope::decode_checked(bytes)?;
+        if record.group != self.group || !self.cluster.agrees(ClusterMark(record.cluster)) {
+            return Err(ManifestError::WrongOwner);
+        }
+        record.manifest.check()?;
+        Ok(record.manifest)
+    }
+
+    /// Replaces one file and then the other.
+    fn write(&self, manifest: &Manifest) -> io::Result<()> {
+        let bytes = envelope::encode_checked(&ManifestRecord {
+            cluster: self.cluster.0,
+            group: self.group,
+            manifest: manifest.clone(),
+        });
+        self.disk.create_dir_all(&self.group_dir.join(DIR_NAME))?;
+        let replace = |path: &PathBuf| replace_file(&*self.disk, path, &[&bytes]);
+        self.paths().iter().try_for_each(replace)
+    }
+
+    /// Writes `manifest` unless both copies in `found` hold it, and returns whether it did. Quarantines an invalid copy.
+    pub fn repair(&self, found: &[(PathBuf, FoundCopy)], manifest: &Manifest) -> io::Result<bool> {
+        let mut differs = false;
+        for (path, copy) in found {
+            differs |= !matches!(copy, FoundCopy::Valid(found) if found == manifest);
+            let reason = match copy {
+                FoundCopy::Valid(_) => continue,
+                FoundCopy::Missing => "the file is missing",
+                FoundCopy::Invalid(reason) => {
+                    Quarantine::of(&*self.disk, &self.group_dir, self.group)?
+                        .move_file(QuarantineReason::Damaged, path)?;
+                    reason
+                }
+            };
+            tracing::warn!(group = self.group, path = %path.display(), reason, "writing a copy of the manifest");
+        }
+        if differs {
+            self.write(manifest)?;
+        }
+        Ok(differs)
+    }
+
+    /// Stores a leader's manifest for a replica that is not open.
+    pub async fn store_for_next_start(
+        self,
+        io: &Io,
+        state_log: &Arc<StateLog>,
+        manifest: Manifest,
+        replace: Replace,
+    ) -> io::Result<()> {
+        let (group, is_marked) = (self.group, state_log.has_history(self.group));
+        if manifest.last.is_none() && !is_marked {
+            return Ok(());
+        }
+        let space = Arc::clone(&io.space);
+        let store = move || {
+            let found = self.read()?;
+            let is_kept =
+                |own: &&Manifest| replace == Replace::IfNewer && own.last >= manifest.last;
+            let own = newest_copy(&found).filter(|own| is_marked && is_kept(own));
+            self.repair(&found, own.unwrap_or(&manifest))
+        };
+        let disk = Arc::clone(&io.disk);
+        offloaded(io, move || space.with_reserve(&*disk, &store)).await??;
+        state_log.mark_history(group).await
+    }
+}
+
+/// A journal's manifest.
+pub(crate) struct ManifestStore {
+    /// The durable manifest.
+    current: watch::Sender<Arc<Manifest>>,
+    /// The state log says that there is history, but neither copy is valid.
+    is_lost: bool,
+    /// Held for a whole change.
+    changing: tokio::sync::Mutex<()>,
+    /// Held by a job that writes the files. It may outlive a cancelled change.
+    writing: Arc<Mutex<WriteState>>,
+}
+
+#[derive(Default)]
+struct WriteState {
+    /// The last manifest that was written in full.
+    written: Option<LogPos>,
+    /// The replica has stopped, and a reopened one may own the files now.
+    is_closed: bool,
+}
+
+/// A committed control entry.
+type Control = (LogPos, ControlKind);
+
+/// `manifest` after the entries; `None` if none concerns it. Fails on an entry that this release can't decode.
+fn applied(manifest: &Manifest, entries: &[Control]) -> io::Result<Option<Manifest>> {
+    let is_change = |(pos, kind): &Control| manifest.is_changed_by(*pos, kind);
+    if !entries.iter().any(is_change) {
+        return Ok(None);
+    }
+    let mut next = manifest.clone();
+    for (pos, kind) in entries {
+        next.apply(*pos, kind).map_err(|error| {
+            io::Error::other(format!("history entry {pos} can't be decoded: {error}"))
+        })?;
+    }
+    Ok(Some(next))
+}
+
+impl ManifestStore {
+    /// Loads the manifest as the table above says, and applies `committed`, the log's committed control entries. Blocks.
+    pub fn open(
+        copies: &ManifestCopies,
+        state_log: &Arc<StateLog>,
+        committed: &[Control],
+    ) -> io::Result<Self> {
+        let is_marked = state_log.has_history(copies.group);
+        let found = if is_marked { copies.read()? } else { vec![] };
+        let stored = newest_copy(&found).cloned();
+        let is_lost = is_marked && stored.is_none();
+        let mut manifest = stored.unwrap_or_default();
+        if is_lost {
+            tracing::error!(
+                group = copies.group,
+                ?found,
+                "no copy of the manifest is valid"
+            );
+        } else {
+            let skips = crate::planted::Bug::StartSkipsHistory.is_planted();
+            manifest = applied(&manifest, if skips { &[] } else { committed })?.unwrap_or(manifest);
+            copies.repair(&found, &manifest)?;
+        }
+        if !is_marked && manifest.last.is_some() {
+            copies.write(&manifest)?;
+            state_log.mark_history_blocking(copies.group)?;
+        }
+        Ok(Self {
+            current: watch::Sender::new(Arc::new(manifest)),
+            is_lost,
+            changing: tokio::sync::Mutex::default(),
+            writing: Arc::default(),
+        })
+    }
+}
+
+impl Journal {
+    /// The durable manifest. It may be ahead of this log.
+    #[doc(hidden)]
+    pub fn manifest(&self) -> Arc<Manifest> {
+        Arc::clone(&self.manifest_store.current.borrow())
+    }
+
+    #[doc(hidden)]
+    pub fn watch_manifest(&self) -> watch::Receiver<Arc<Manifest>> {
+        self.manifest_store.current.subscribe()
+    }
+
+    /// Whether this replica has a manifest.
+    #[doc(hidden)]
+    pub fn has_history(&self) -> bool {
+        self.manifest_store.current.borrow().last.is_some()
+    }
+
+    #[doc(hidden)]
+    pub fn history_dir(&self) -> PathBuf {
+        self.dir.join(DIR_NAME)
+    }
+
+    /// The log start offset that clients see. Without history it is [`Journal::start_offset`].
+    #[doc(hidden)]
+    pub fn log_start(&self) -> u64 {
+        let journal_start = self.start_offset();
+        let manifest = self.manifest_store.current.borrow();
+        manifest.log_start_with(journal_start)
+    }
+
+    /// Whether both copies of the manifest are lost or damaged. The replica must not run then.
+    pub(crate) fn lacks_manifest(&self) -> bool {
+        self.manifest_store.is_lost
+    }
+
+    /// Stores a peer's manifest, if it is newer than this one.
+    #[doc(hidden)]
+    pub async fn install_manifest(self: &Arc<Self>, manifest: Manifest) -> io::Result<()> {
+        self.change_manifest(|own| Ok((own.last < manifest.last).then_some(manifest)))
+            .await
+    }
+
+    /// Applies committed control entries to the manifest, durably. Every earlier entry must have been applied.
+    pub(crate) async fn apply_to_manifest(self: &Arc<Self>, entries: &[Control]) -> io::Result<()> {
+        self.change_manifest(|own| applied(own, entries)).await
+    }
+
+    async fn change_manifest(
+        self: &Arc<Self>,
+        change: impl FnOnce(&Manifest) -> io::Result<Option<Manifest>>,
+    ) -> io::Result<()> {
+        let store = &self.manifest_store;
+        if store.is_lost {
+            return Err(io::Error::other("no copy of the manifest is valid"));
+        }
+        let _changing = store.changing.lock().await;
+        let Some(next) = change(&self.manifest())?.map(Arc::new) else {
+            return Ok(());
+        };
+        self.write_manifest(Arc::clone(&next), ManifestCopies::write)
+            .await?;
+        self.state_log.mark_history(self.group).await?;
+        store.current.send_replace(next);
+        Ok(())
+    }
+
+    /// Rewrites the manifest if a copy is lost or damaged. Returns whether it did.
+    #[doc(hidden)]
+    pub async fn repair_manifest_copies(self: &Arc<Self>) -> io::Result<bool> {
+        let _changing = self.manifest_store.changing.lock().await;
+        if !self.has_history() {
+            return Ok(false);
+        }
+        let copies = ManifestCopies::of(&self.io, &self.dir, self.group);
+        let found = offloaded(&self.io, move || copies.read()).await??;
+        let is_valid = |(_, copy): &(_, FoundCopy)| matches!(copy, FoundCopy::Valid(_));
+        if found.iter().all(is_valid) {
+            return Ok(false);
+        }
+        let repair = |copies: &ManifestCopies, manifest: &Manifest| {
+            copies.repair(&copies.read()?, manifest).map(drop)
+        };
+        self.write_manifest(self.manifest(), repair).await?;
+        Ok(true)
+    }
+
+    /// Runs `write` in a job, waiting for disk space if needed.
+    async fn write_manifest(
+        &self,
+        manifest: Arc<Manifest>,
+        write: fn(&ManifestCopies, &Manifest) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let copies = ManifestCopies::of(&self.io, &self.dir, self.group);
+        let writing = Arc::clone(&self.manifest_store.writing);
+        let job = move || {
+            let mut state = writing.lock();
+            if state.is_closed {
+                return Err(io::Error::other("the replica has stopped"));
+            }
+            // A cancelled change may have written a newer manifest, which covers this one.
+            if state.written <= manifest.last {
+                write(&copies, &manifest)?;
+                state.written = manifest.last;
+            }
+            Ok(())
+        };
+        let ends = || self.fails_on_full_disk();
+        self.io.patiently(self.group, job, ends).await
+    }
+
+    /// Waits for a write of the manifest in flight, and makes later ones fail. Call [`Journal::stop_waiting`] first. Blocks.
+    pub(crate) fn close_manifest(&self) {
+        self.manifest_store.writing.lock().is_closed = true;
+    }
+}

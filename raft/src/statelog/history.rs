@@ -1,0 +1,53 @@
+//! Marks the Raft groups that have history, so that a start takes a missing manifest for damage.
+//!
+//! [`Record`] and `GroupState` are released and can't grow, so a mark is a record of its own kind that decodes to a no-op, and the
+//! marks are kept beside the state. A mark lasts until its Raft group is dropped.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+use super::{Record, StateLog};
+
+/// The ids of the Raft groups that have history.
+pub(crate) type HistoryMarks = BTreeSet<u64>;
+
+/// Removes the mark of a Raft group that `record` drops.
+pub(super) fn forget_if_dropped(marks: &mut HistoryMarks, record: &Record) {
+    if let Record::Dropped { group } = record {
+        marks.remove(group);
+    }
+}
+
+impl StateLog {
+    /// Whether the Raft group is durably marked as having history.
+    pub(crate) fn has_history(&self, group: u64) -> bool {
+        self.inner.lock().history_marks.contains(&group)
+    }
+
+    /// Marks the Raft group as having history, and waits until that is durable.
+    pub(crate) async fn mark_history(self: &Arc<Self>, group: u64) -> io::Result<()> {
+        match self.queue_history_mark(group) {
+            true => self.append_synced(Vec::new()).await,
+            false => Ok(()),
+        }
+    }
+
+    /// As [`StateLog::mark_history`], but blocks.
+    pub(crate) fn mark_history_blocking(self: &Arc<Self>, group: u64) -> io::Result<()> {
+        match self.queue_history_mark(group) {
+            true => self.append_blocking(Vec::new()),
+            false => Ok(()),
+        }
+    }
+
+    /// Adds a mark to the next flush. False if it is durable already.
+    fn queue_history_mark(&self, group: u64) -> bool {
+        let mut inner = self.inner.lock();
+        let is_new = !inner.history_marks.contains(&group);
+        if is_new {
+            inner.queued_history_marks.insert(group);
+        }
+        is_new
+    }
+}

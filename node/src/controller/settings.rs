@@ -196,6 +196,22 @@ impl Change {
         self
     }
 
+    /// Turns `compaction` on if this adds `compact` to the policy and the feature is `available`, unless it names that setting.
+    /// Makes an unset of `compaction` false: the setting also marks a topic that may have gaps.
+    pub(crate) fn follow_cleanup_policy(mut self, before: &Settings, available: bool) -> Self {
+        let compacts = |settings| TopicSettings::of(settings).cleanup_policy.compacts();
+        let value = if self.unset.iter().any(|name| name == COMPACTION.name) {
+            before.contains_key(COMPACTION.name).then_some(false)
+        } else {
+            (available && compacts(&self.set) && !compacts(before)).then_some(true)
+        };
+        if let Some(value) = value {
+            let entry = self.set.entry(COMPACTION.name.to_owned());
+            entry.or_insert(value.to_string());
+        }
+        self
+    }
+
     /// The settings after the change.
     pub fn apply(self, settings: &Settings) -> Settings {
         let mut settings = settings.clone();
@@ -225,6 +241,14 @@ pub(crate) fn write_out_initial(settings: &mut Settings, is_on: impl Fn(&'static
             entry.or_insert_with(|| value.to_owned());
         }
     }
+    let created = Change {
+        set: std::mem::take(settings),
+        unset: Vec::new(),
+    };
+    let available = COMPACTION.feature.is_some_and(is_on);
+    *settings = created
+        .follow_cleanup_policy(&Settings::new(), available)
+        .set;
 }
 
 /// A setting's number, if the topic has that setting and it is not `none`.
@@ -326,7 +350,7 @@ mod tests {
             (
                 "color",
                 "red",
-                "unknown setting \"color\"; known: max_batch_bytes, retention_bytes",
+                "unknown setting \"color\"; known: delete_retention_ms, max_batch_bytes",
             ),
         ] {
             let refusal = canonical("settings", &one(name, value)).expect_err("refused");
@@ -436,6 +460,48 @@ mod tests {
             (given, blank),
             (one("segment_ms", "500"), one("segment_ms", "none"))
         );
+    }
+
+    #[test]
+    fn compaction_starts_when_compact_is_added_and_is_never_absent_again() {
+        let parse = |text: &str| -> Settings {
+            let pairs = text.split(' ').filter_map(|pair| pair.split_once('='));
+            pairs
+                .map(|(name, value)| (name.into(), value.into()))
+                .collect()
+        };
+        let (compact, on) = ("cleanup_policy=compact", "compaction=true");
+        for (before, set, unset, available, expected) in [
+            ("", compact, None, true, Some("true")),
+            ("", compact, None, false, None),
+            (
+                "",
+                "cleanup_policy=compact compaction=false",
+                None,
+                true,
+                Some("false"),
+            ),
+            ("", "retention_ms=5", None, true, None),
+            // A topic from before the upgrade keeps its records.
+            (compact, compact, None, true, None),
+            (compact, "cleanup_policy=compact,delete", None, true, None),
+            (compact, on, None, true, Some("true")),
+            (on, "cleanup_policy=delete", None, true, Some("true")),
+            (on, "", Some("compaction"), true, Some("false")),
+            ("", "", Some("compaction"), true, None),
+        ] {
+            let unset = Vec::from_iter(unset.map(str::to_owned));
+            let change = Change::check(&parse(set), &unset).expect("valid");
+            let before = parse(before);
+            let after = change
+                .follow_cleanup_policy(&before, available)
+                .apply(&before);
+            let found = after.get("compaction").map(String::as_str);
+            assert_eq!(found, expected, "{before:?} {set} {unset:?}");
+        }
+        let mut created = parse(compact);
+        write_out_initial(&mut created, |_| true);
+        assert!(TopicSettings::of(&created).is_compacted());
     }
 
     #[test]

@@ -222,6 +222,8 @@ impl ControllerState {
         let mut topic = topic.as_ref().clone();
         // The logs began with what the settings said until now.
         topic.first_roll.get_or_insert(roll_record(&topic.settings));
+        let available = self.versions.is_on(crate::version::COMPACTION);
+        let change = change.follow_cleanup_policy(&topic.settings, available);
         topic.settings = change.apply(&topic.settings);
         let name = topic.name.clone();
         self.topics.insert(name, Arc::new(topic.clone()));
@@ -238,6 +240,12 @@ impl ControllerState {
             }
             None => Answer::topic_not_found(name),
         }
+    }
+
+    /// Whether a topic other than an internal one was ever created, even if it is deleted now.
+    pub(super) fn has_had_user_topics(&self) -> bool {
+        let internal = self.topics.values().filter(|topic| topic.is_internal());
+        self.next_topic_id > 1 + internal.count() as u64
     }
 
     pub(crate) fn next_partition_id(&self) -> u64 {

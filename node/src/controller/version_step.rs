@@ -1,7 +1,7 @@
 //! Pure functions that decide the next step of a logical version upgrade, and what blocks it.
 
 use crate::controller::{Command, ControllerState, MoveVersion};
-use crate::version::{EARLIEST, FEATURES, Feature, LATEST, NodeVersions};
+use crate::version::{COMPACTION, EARLIEST, FEATURES, Feature, LATEST, NodeVersions};
 use imprint_proto::ids::NodeId;
 use std::collections::BTreeMap;
 
@@ -107,10 +107,18 @@ pub fn next(
     };
     members.values().all(noted).then(|| {
         let brought = FEATURES.iter();
-        let brought = brought.filter(|feature| feature.since == to && feature.always);
+        let brought =
+            brought.filter(|feature| feature.since == to && comes_by_itself(feature, state));
         let features = brought.map(|feature| feature.name.to_owned()).collect();
         Command::ActivateVersion(MoveVersion { from, to, features })
     })
+}
+
+/// Whether a feature needs no operator. Compaction needs one unless the cluster reaches its version before it has had a topic,
+/// since existing readers may not cope with it.
+pub(crate) fn comes_by_itself(feature: &Feature, state: &ControllerState) -> bool {
+    let is_new = || state.versions.active() < feature.since && !state.has_had_user_topics();
+    feature.always || (feature.name == COMPACTION && is_new())
 }
 
 /// The newest version that a member has noted and that is not in force yet.
@@ -175,6 +183,22 @@ mod tests {
         members: &BTreeMap<NodeId, MemberVersions>,
     ) -> FeatureState {
         state_of(feature(name).expect("known"), state, members)
+    }
+
+    #[cfg(not(feature = "previous-version"))]
+    #[test]
+    fn compaction_comes_with_its_version_only_before_the_first_topic() {
+        for (next_topic_id, expected) in [(1, FeatureState::Active), (2, FeatureState::Disabled)] {
+            let mut state = ControllerState {
+                next_topic_id,
+                ..Default::default()
+            };
+            let ready = members([member(LATEST, LATEST); 3]);
+            while let Some(command) = next(&state, &ready) {
+                state.apply(command);
+            }
+            assert_eq!(stand(COMPACTION, &state, &ready), expected);
+        }
     }
 
     #[test]

@@ -93,6 +93,10 @@ pub(crate) const RECORD_TIME_INDEX: &str = "record-time-index";
 pub(crate) const CAPACITY: &str = "capacity";
 /// One frame may stand for a span of offsets, and hold their records compressed.
 pub(crate) const PACKED_BATCHES: &str = "packed-batches";
+/// Topics store their tombstone retention, compaction lags and dirty ratio, whether or not [`COMPACTION`] is on.
+pub(crate) const COMPACTION_SETTINGS: &str = "compaction-settings";
+/// Topics may have the setting `compaction`, and their partitions history files. On from the start in a new cluster.
+pub(crate) const COMPACTION: &str = "compaction";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -191,6 +195,18 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "a search by record time uses an index on disk",
+    },
+    Feature {
+        name: COMPACTION_SETTINGS,
+        since: 4,
+        always: true,
+        about: "topics store their tombstone retention, compaction lags and dirty ratio",
+    },
+    Feature {
+        name: COMPACTION,
+        since: 4,
+        always: false,
+        about: "topics can be compacted; older backup tools and the oldest native consumers cannot read those",
     },
 ];
 

@@ -44,10 +44,7 @@ async fn kafka_topics_and_kafka_configs_manage_a_topic() {
     assert_has(&configs, "cleanup.policy=compact,delete");
     assert!(!configs.contains("retention.ms"), "{configs}");
     let native = cluster.imprint_ok(&["topic", "describe", "t"]);
-    assert_has(
-        &String::from_utf8_lossy(&native),
-        "compact,delete (nothing is compacted)",
-    );
+    assert_has(&String::from_utf8_lossy(&native), "compact,delete");
     assert_has(
         &output(cluster, CONFIGS, "--describe --all --broker 2").await,
         "broker.id=2",

@@ -59,10 +59,14 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
         rows.insert(name, Some(value));
     }
     let parsed = TopicSettings::of(&topic.settings.clone().into_iter().collect());
+    let is_held_back = parsed.cleanup_policy.compacts() && !parsed.is_compacted();
     for (name, value) in rows {
         let shown = match (value, settings::find(name)) {
-            (Some(value), _) if name == CLEANUP_POLICY.name && parsed.cleanup_policy.compacts() => {
-                format!("{value} (nothing is compacted)")
+            (Some(value), _) if name == CLEANUP_POLICY.name && is_held_back => {
+                format!(
+                    "{value} (nothing is compacted until `imprint topic update {} --set compaction=true`)",
+                    topic.name
+                )
             }
             (Some(value), _) => settings::show(name, value),
             (None, setting) => {

@@ -62,7 +62,6 @@ impl Row {
 pub(crate) enum Kind {
     Number(Range),
     /// From 0 to 1.
-    #[cfg_attr(not(test), expect(dead_code, reason = "no setting is a ratio"))]
     Ratio,
     Boolean,
     Choice(&'static [&'static str]),

@@ -14,12 +14,37 @@ const HUNDRED_YEARS_MS: u64 = 36_500 * 86_400_000;
 pub(super) const LEAST_BATCH_BYTES: u64 = 1 << 10;
 
 topic_settings! {
+    DELETE_RETENTION_MS, delete_retention_ms: u64 {
+        kind: Kind::Number(Range::new(Unit::Milliseconds, 0, HUNDRED_YEARS_MS)),
+        default: "86400000",
+        meaning: "How long a tombstone is kept after compaction first reaches it. A consumer that reads from the start must finish within this time to see every deletion.",
+        feature: Some(version::COMPACTION_SETTINGS),
+        kafka: Some("delete.retention.ms"),
+        kafka_broker: Some("log.cleaner.delete.retention.ms"),
+    }
     MAX_BATCH_BYTES, max_batch_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, LEAST_BATCH_BYTES, 64 << 20).applied_from(256)),
         default: "limits.max_batch_bytes of each node",
         meaning: "Largest batch as its producer sends it, at most limits.max_topic_batch_bytes. Above 4190208, gRPC clients other than Imprint's must raise their message limit.",
         kafka: Some("max.message.bytes"),
         kafka_broker: Some("message.max.bytes"),
+    }
+    MAX_COMPACTION_LAG_MS, max_compaction_lag_ms: Option<u64> {
+        kind: Kind::Number(Range::new(Unit::Milliseconds, 1, HUNDRED_YEARS_MS).or_none()),
+        default: "none",
+        meaning: "A message this old starts a compaction, whatever the dirty ratio.",
+        feature: Some(version::COMPACTION_SETTINGS),
+        kafka: Some("max.compaction.lag.ms"),
+        kafka_broker: Some("log.cleaner.max.compaction.lag.ms"),
+        kafka_values: &[("none", "9223372036854775807")],
+    }
+    MIN_COMPACTION_LAG_MS, min_compaction_lag_ms: u64 {
+        kind: Kind::Number(Range::new(Unit::Milliseconds, 0, HUNDRED_YEARS_MS)),
+        default: "0",
+        meaning: "Compaction leaves messages alone until they are this old.",
+        feature: Some(version::COMPACTION_SETTINGS),
+        kafka: Some("min.compaction.lag.ms"),
+        kafka_broker: Some("log.cleaner.min.compaction.lag.ms"),
     }
     RETENTION_BYTES, retention_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, 0, 1 << 60).or_none()),
@@ -54,10 +79,18 @@ topic_settings! {
     CLEANUP_POLICY, cleanup_policy: CleanupPolicy {
         kind: Kind::List(CleanupPolicy::VALUES),
         default: "delete",
-        meaning: "Without delete, retention is off. With compact, Kafka producers must send keys, but nothing is compacted.",
+        meaning: "Without delete, retention is off. With compact, Kafka producers must send keys, and compaction keeps the last message of each key.",
         feature: Some(version::KAFKA),
         kafka: Some("cleanup.policy"),
         kafka_broker: Some("log.cleanup.policy"),
+    }
+    COMPACTION, compaction: bool {
+        kind: Kind::Boolean,
+        default: "false",
+        meaning: "Whether the policy compact removes messages. Becomes true when a topic gets that policy, if the cluster's feature compaction is enabled.",
+        feature: Some(version::COMPACTION),
+        kafka: Some("imprint.compaction"),
+        spared_by_alter_configs: true,
     }
     COMPRESSION, compression: Compression {
         kind: Kind::Choice(Compression::VALUES),
@@ -68,6 +101,14 @@ topic_settings! {
         kafka: Some("compression.type"),
         kafka_broker: Some("compression.type"),
         spared_by_alter_configs: true,
+    }
+    MIN_CLEANABLE_DIRTY_RATIO, min_cleanable_dirty_ratio: f64 {
+        kind: Kind::Ratio,
+        default: "0.5",
+        meaning: "Compaction starts when this share of a partition's bytes has not been compacted yet.",
+        feature: Some(version::COMPACTION_SETTINGS),
+        kafka: Some("min.cleanable.dirty.ratio"),
+        kafka_broker: Some("log.cleaner.min.cleanable.ratio"),
     }
     TIMESTAMP_TYPE, timestamp_type: TimestampType {
         kind: Kind::Choice(TimestampType::VALUES),
@@ -84,6 +125,13 @@ topic_settings! {
         meaning: "Whether producers may write transactions, which older native clients cannot read. Topics created through Kafka start with true.",
         feature: Some(version::TRANSACTIONS),
         kafka_initial: Some("true"),
+    }
+}
+
+impl TopicSettings {
+    /// Whether compaction may remove messages of this topic.
+    pub fn is_compacted(&self) -> bool {
+        self.compaction && self.cleanup_policy.compacts()
     }
 }
 
@@ -135,21 +183,17 @@ pub(crate) const IGNORED_CONFIGS: &[&str] = &[
     "compression.gzip.level",
     "compression.lz4.level",
     "compression.zstd.level",
-    "delete.retention.ms",
     "file.delete.delay.ms",
     "flush.messages",
     "flush.ms",
     "follower.replication.throttled.replicas",
     "index.interval.bytes",
     "leader.replication.throttled.replicas",
-    "max.compaction.lag.ms",
     "message.downconversion.enable",
     "message.format.version",
     "message.timestamp.after.max.ms",
     "message.timestamp.before.max.ms",
     "message.timestamp.difference.max.ms",
-    "min.cleanable.dirty.ratio",
-    "min.compaction.lag.ms",
     "min.insync.replicas",
     "preallocate",
     "segment.index.bytes",

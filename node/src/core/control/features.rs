@@ -94,7 +94,9 @@ impl Control {
 
     /// Whether nothing holds a feature up that won't pass by itself. `lost` is a node that nothing will wait for.
     pub(super) fn is_on_its_way(&self, name: &str, lost: Option<NodeId>) -> bool {
-        let Some(feature) = feature(name).filter(|feature| feature.always) else {
+        let state = self.node.controller();
+        let comes = feature(name).filter(|feature| version_step::comes_by_itself(feature, &state));
+        let Some(feature) = comes else {
             return false;
         };
         let held_up = version_step::blockers(feature.since, &self.members());
@@ -108,6 +110,12 @@ impl Control {
     /// The refusal of what needs a feature.
     pub(super) fn feature_inactive(&self, name: &str) -> Failure {
         let status = self.features_status();
+        if feature(name).is_some_and(|found| !found.always && found.since <= status.active_version)
+        {
+            let message =
+                format!("feature {name} is disabled: see `imprint cluster features enable {name}`");
+            return Failure::new(Reason::FeatureInactive, message);
+        }
         let blocked = match status.blocked_by.is_empty() {
             true => String::new(),
             false => format!("; blocked by: {}", status.blocked_by.join(", ")),

@@ -151,8 +151,9 @@ impl Alter<'_> {
         let (core, context) = (&self.call.core, &self.context);
         let (current, _) = topic(self.call, resource_type, name, context).await?;
         self.call.topic(Right::Admin, name)?;
-        let Change { mut set, unset } = change(&current)?;
-        settings::fit_to_cluster(core, &mut set);
+        let mut change = change(&current)?;
+        settings::fit_to_cluster(core, &mut change);
+        let Change { set, unset } = change;
         if set.is_empty() && unset.is_empty() {
             return Ok(());
         }

@@ -4,12 +4,12 @@ use super::invalid;
 use crate::{
     config::keys,
     controller::settings::{
-        self, COMPRESSION, IGNORED_CONFIGS, Kind, MAX_BATCH_BYTES, ROWS, Row, SEGMENT_BYTES,
-        Settings, TopicSettings,
+        self, COMPACTION, Change, IGNORED_CONFIGS, Kind, MAX_BATCH_BYTES, ROWS, Row, SEGMENT_BYTES,
+        Settings, TopicSettings, Unit,
     },
     core::Core,
     failure::Failure,
-    version::PACKED_BATCHES,
+    version::{COMPACTION_SETTINGS, PACKED_BATCHES},
 };
 use std::collections::BTreeMap;
 
@@ -84,6 +84,9 @@ pub(super) fn insert(
             true => "none".to_owned(),
             false => number.max(limit.min).to_string(),
         },
+        (Kind::Number(limit), Ok(number)) if limit.unit == Unit::Milliseconds => {
+            number.min(limit.max).to_string()
+        }
         _ => value.to_owned(),
     };
     settings.insert(row.name.to_owned(), value);
@@ -92,11 +95,20 @@ pub(super) fn insert(
 
 /// Adapts what Kafka accepts, and the native call would refuse.
 ///
-/// Applications ask for a `max.message.bytes` far above what they send, so the node's ceiling takes its place. `compression.type` is
-/// dropped while the cluster stays at a logical version without that setting.
-pub(super) fn fit_to_cluster(core: &Core, settings: &mut Settings) {
-    if !core.control.is_or_becomes_active(PACKED_BATCHES) {
-        settings.remove(COMPRESSION.name);
+/// Applications ask for a `max.message.bytes` far above what they send, so the node's ceiling takes its place. Configs that
+/// earlier logical versions ignore are dropped while the cluster stays at one of those.
+pub(super) fn fit_to_cluster(core: &Core, change: &mut Change) {
+    let Change {
+        set: settings,
+        unset,
+    } = change;
+    for feature in [PACKED_BATCHES, COMPACTION_SETTINGS] {
+        if !core.control.is_or_becomes_active(feature) {
+            for row in ROWS.iter().filter(|row| row.feature == Some(feature)) {
+                settings.remove(row.name);
+                unset.retain(|name| name != row.name);
+            }
+        }
     }
     let ceiling = core.node.batch_sizes.ceiling.bytes;
     if TopicSettings::of(settings).max_batch_bytes > Some(ceiling) {
@@ -151,8 +163,12 @@ fn implicit(core: &Core) -> Settings {
 }
 
 pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) -> Vec<Config> {
-    let implicit = implicit(core);
-    let mapped = mapped().map(|(name, row)| Config {
+    let mut implicit = implicit(core);
+    // Kafka refuses this name, so it must not look like an override to a tool that copies configs.
+    implicit.insert(COMPACTION.name.to_owned(), true.to_string());
+    let compacts = TopicSettings::of(settings).cleanup_policy.compacts();
+    let shown = mapped().filter(|(_, row)| compacts || row.name != COMPACTION.name);
+    let mapped = shown.map(|(name, row)| Config {
         name,
         value: value(core, settings, row),
         kind: Type::of(row.kind),

@@ -3,7 +3,7 @@
 use super::{invalid, outcome, settings};
 use crate::{
     config::keys,
-    controller::is_internal,
+    controller::{is_internal, settings::Change},
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
     request_context::CallContext,
@@ -81,11 +81,14 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
     if !topic.assignments.is_empty() {
         return Err(manual_assignment());
     }
-    let mut settings = settings::initial_settings();
+    let mut change = Change {
+        set: settings::initial_settings(),
+        unset: Vec::new(),
+    };
     for config in &topic.configs {
-        settings::insert(&mut settings, &config.name, config.value.as_deref())?;
+        settings::insert(&mut change.set, &config.name, config.value.as_deref())?;
     }
-    settings::fit_to_cluster(&call.core, &mut settings);
+    settings::fit_to_cluster(&call.core, &mut change);
     Ok(v1::CreateTopicRequest {
         name: topic.name.to_string(),
         partitions: match topic.num_partitions {
@@ -96,7 +99,7 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
             -1 => 0,
             given => positive("replication", given.into())?,
         },
-        settings: settings.into_iter().collect(),
+        settings: change.set.into_iter().collect(),
     })
 }
 

@@ -312,6 +312,7 @@ impl Client {
             at_node: options.at_node,
             isolation: self.isolation.into(),
             packed: form == BatchForm::Stored,
+            gaps: false,
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

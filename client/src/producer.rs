@@ -15,6 +15,7 @@
 //! * `throttle`: the write quota, and the deadlines that it extends.
 //! * `buffer_pool`: a pool of batch buffers.
 //! * `identity`: the producer id and epochs.
+//! * `tombstone`: messages with a null value.
 //! * `ack`: a batch's result.
 //! * `transactional`: transactions, on top of one producer per topic.
 //!
@@ -31,6 +32,7 @@ mod router;
 mod sender;
 mod stream;
 mod throttle;
+mod tombstone;
 mod transactional;
 
 pub use transactional::{TransactionOptions, TransactionalProducer};

@@ -125,6 +125,7 @@ impl Client {
             at_node: options.at_node,
             isolation: self.isolation.into(),
             packed: form == BatchForm::Stored,
+            gaps: false,
             idle_ms: u32::try_from(idle.as_millis()).unwrap_or(u32::MAX).max(1),
         };
         let plan = Plan {

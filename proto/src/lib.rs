@@ -5,6 +5,7 @@
 //! * [`envelope`](mod@envelope) and [`frame`]: what nodes say to each other, and how it is framed on a connection.
 //! * [`kafka`]: Kafka's requests and record batches.
 //! * [`packing`]: compression of a native batch, and expansion of a packed one.
+//! * [`compaction`]: rewriting batches to the records that survive.
 //! * [`v1`]: the generated gRPC contract with clients and operators.
 //! * [`ids`] and [`limits`]: the positions and the bounds that all of the above share.
 //!
@@ -14,6 +15,7 @@
 //! What this crate must not know: files, sockets, clocks, Raft.
 
 pub mod batch;
+pub mod compaction;
 pub mod envelope;
 pub mod envelopes;
 pub mod frame;

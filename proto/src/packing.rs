@@ -1,6 +1,6 @@
 //! Conversions between plain and packed batches that need both the batch layout and Kafka's records.
 
-use crate::batch::packed::frames;
+use crate::batch::packed::{frames, runs::Runs};
 use crate::batch::{AdmittedBatch, Codec, Encoding, PackedError, StampedBatch};
 use crate::kafka::{Pieces, highest_time};
 
@@ -17,13 +17,16 @@ impl AdmittedBatch {
 }
 
 impl StampedBatch {
-    /// The batch's messages as plain batches, or *pieces*, from the piece that holds `from_offset`. A plain batch is its own only
+    /// The batch's messages as plain batches, or *pieces*, from the first piece that ends after `from_offset`. A plain batch is its own only
     /// piece. The pieces depend on nothing but the batch, so they are the same on every replica and client.
     ///
     /// Kafka records are cut into pieces of at most [`DEFAULT_MAX_BATCH_BYTES`](crate::limits::DEFAULT_MAX_BATCH_BYTES), or of
     /// one larger record. Each has the producer header, with its own first sequence.
+    ///
+    /// After compaction a piece also ends wherever records were removed. So there may be gaps before and between the pieces,
+    /// and an empty batch has none.
     pub fn expand(&self, from_offset: u64) -> Expansion {
-        let wanted = from_offset < self.next_offset();
+        let wanted = from_offset < self.next_offset() && self.record_count() > 0;
         Expansion {
             state: wanted.then(|| State::Unread(self.clone())),
             from_offset,
@@ -40,6 +43,7 @@ pub struct Expansion {
 enum State {
     Unread(StampedBatch),
     Records(Box<Pieces>),
+    Frames(Box<Runs>),
 }
 
 impl std::fmt::Debug for Expansion {
@@ -49,25 +53,30 @@ impl std::fmt::Debug for Expansion {
 }
 
 impl Expansion {
+    /// Also keeps the state, unless the piece is the last.
     fn next_piece(&mut self, state: State) -> Result<StampedBatch, PackedError> {
-        let mut pieces = match state {
-            State::Records(pieces) => pieces,
+        let piece;
+        (piece, self.state) = match state {
             State::Unread(batch) => {
                 let Some(packed) = batch.packed()? else {
                     return Ok(batch);
                 };
-                match packed.encoding() {
-                    Encoding::Frames => return frames::expand(&batch, &packed),
-                    Encoding::Kafka => Box::new(Pieces::new(&batch, &packed)?),
-                }
+                let state = match (packed.encoding(), packed.plain_checksum()) {
+                    (Encoding::Kafka, _) => State::Records(Box::new(Pieces::new(&batch, &packed)?)),
+                    (_, Some(_)) => return frames::expand(&batch, &packed),
+                    (_, None) => State::Frames(Box::new(Runs::new(&batch, &packed)?)),
+                };
+                return self.next_piece(state);
             }
+            State::Records(mut pieces) => (
+                pieces.next_piece()?,
+                (!pieces.is_done()).then_some(State::Records(pieces)),
+            ),
+            State::Frames(mut runs) => (
+                runs.next_piece()?,
+                (!runs.is_done()).then_some(State::Frames(runs)),
+            ),
         };
-        let mut piece = pieces.next_piece()?;
-        while piece.next_offset() <= self.from_offset {
-            drop(piece);
-            piece = pieces.next_piece()?;
-        }
-        self.state = (!pieces.is_done()).then_some(State::Records(pieces));
         Ok(piece)
     }
 }
@@ -76,7 +85,12 @@ impl Iterator for Expansion {
     type Item = Result<StampedBatch, PackedError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let state = self.state.take()?;
-        Some(self.next_piece(state))
+        loop {
+            let state = self.state.take()?;
+            match self.next_piece(state) {
+                Ok(piece) if piece.next_offset() <= self.from_offset => {}
+                wanted => return Some(wanted),
+            }
+        }
     }
 }

@@ -145,6 +145,7 @@ fn damaged_packed_batches() {
     target::run("pack", &produced, 10_000, packed::pack);
     let mut stored = packed::native_specimens();
     stored.extend(produced.iter().map(|bytes| packed::kafka_specimen(bytes)));
+    let stored = packed::with_rewrites(stored);
     target::run("expand", &stored, 20_000, |input| {
         let ((), held) = peak_of(|| packed::expand(input));
         // One piece, and LZ4's buffers for its largest block.

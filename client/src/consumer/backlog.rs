@@ -46,27 +46,31 @@ impl Backlog {
         }
     }
 
-    /// The next part, all plain. It ends before a packed batch that would take it above `max_bytes`, unless that batch
-    /// is its first, and after a piece that is not its batch's last.
+    /// The next part, all plain. It ends before a packed batch that would take it above `max_bytes`, unless that batch is its
+    /// first, and inside a batch where one more piece of the same size would.
     pub fn next_part(&mut self, max_bytes: u64) -> Result<Fetched, PackedError> {
         let from = self.position();
         let (mut batches, mut bytes, mut cut_at) = (Vec::new(), 0, None);
         while let Some(stored) = self.stored.front() {
-            if stored.is_packed() && bytes > 0 && bytes + stored.plain_length() > max_bytes {
+            let begins = self.expansion.is_none() && stored.is_packed();
+            if begins && bytes > 0 && bytes + stored.plain_length() > max_bytes {
                 cut_at = Some(stored.base_offset());
                 break;
             }
             let expansion = self.expansion.get_or_insert_with(|| stored.expand(from));
             let piece = expansion.next().transpose()?;
-            cut_at = piece.as_ref().map(StampedBatch::next_offset);
-            cut_at.take_if(|end| *end == stored.next_offset());
-            bytes += piece.as_ref().map_or(0, StampedBatch::len);
+            let (end, length) = piece.as_ref().map_or((stored.next_offset(), 0), |piece| {
+                (piece.next_offset(), piece.len())
+            });
+            bytes += length;
             batches.extend(piece);
-            if cut_at.is_some() {
+            if end == stored.next_offset() {
+                self.expansion = None;
+                self.stored.pop_front();
+            } else if bytes + length > max_bytes {
+                cut_at = Some(end);
                 break;
             }
-            self.expansion = None;
-            self.stored.pop_front();
         }
         let mut part = Fetched {
             batches,

@@ -6,7 +6,7 @@ use imprint_proto::batch::{
     BatchError, FrameView, PRODUCER_HEADER_KEY, StampedBatch, UserHeaderView, split_batches,
     user_headers,
 };
-use imprint_proto::v1;
+use imprint_proto::{kafka::is_tombstone, v1};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,6 +59,11 @@ impl<'a> Record<'a> {
         self.payload
     }
 
+    /// Whether the value is null instead of empty. In a compacted topic that deletes the message's key.
+    pub fn is_tombstone(&self) -> bool {
+        is_tombstone(self.payload, self.headers)
+    }
+
     /// The message id, chosen by the producer.
     pub fn id(&self) -> u128 {
         self.id
@@ -101,7 +106,7 @@ impl Fetched {
     }
 
     /// The batches, with packed ones expanded, and without transaction markers and transactions that the isolation level hides.
-    /// The first and last may extend beyond the requested offset range.
+    /// Compaction leaves gaps between them. The first and last may extend beyond the requested offset range.
     pub fn batches(&self) -> &[StampedBatch] {
         &self.batches
     }
@@ -124,7 +129,8 @@ impl Fetched {
         self.next_offset >= self.visible_end
     }
 
-    /// Whether the position moved. It can move without any record, past markers, aborted transactions or trimmed offsets.
+    /// Whether the position moved. It can move without any record, past markers, aborted transactions, and offsets that were
+    /// trimmed or compacted.
     pub fn has_advanced(&self) -> bool {
         self.next_offset > self.requested_range.start || self.skipped > 0
     }

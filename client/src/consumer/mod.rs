@@ -3,7 +3,7 @@
 //! One task per partition fetches and verifies the next reply while the caller processes the previous one. Plain batches are
 //! passed on as received, and iterating over their records copies nothing.
 //!
-//! * A partition's records arrive in offset order; only transactions leave gaps. There is no order between partitions.
+//! * A partition's records arrive in offset order; transactions and compaction leave gaps. There is no order between partitions.
 //! * Checksums are verified here, end to end.
 //! * At most (partitions + 1) replies are buffered, so the fetch size is `buffer_bytes` divided by that number. A larger batch
 //!   is still returned whole.

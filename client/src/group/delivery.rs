@@ -160,7 +160,7 @@ impl GroupConsumer {
             self.delivery_queue
                 .add(BufferedReply::new(partition, generation, fetched, turn));
         } else if held.next_offset < Some(fetched.next_offset) {
-            // Only markers and aborted messages: they are finished when the messages before them are.
+            // Only markers, aborted messages and removed offsets: they are finished when the messages before them are.
             let is_idle = held.delivered_end_offset.is_none();
             held.next_offset = Some(fetched.next_offset);
             held.delivered_end_offset = held.next_offset;

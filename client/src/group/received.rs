@@ -25,8 +25,8 @@ pub struct Received {
     /// The group's generation in which this member owned the partition.
     pub generation: u64,
     id: u128,
-    /// The offset to commit after this message. For the last message of a reply, it skips trailing markers and aborted
-    /// messages.
+    /// The offset to commit after this message. For the last message of a reply, it skips trailing markers, aborted
+    /// messages and offsets that compaction removed.
     pub(super) next_offset: u64,
     headers: Bytes,
 }
@@ -47,6 +47,11 @@ impl Received {
     /// The payload as text, if it is valid UTF-8.
     pub fn text(&self) -> Option<&str> {
         std::str::from_utf8(&self.payload).ok()
+    }
+
+    /// Whether the value is null instead of empty. In a compacted topic that deletes the message's key.
+    pub fn is_tombstone(&self) -> bool {
+        self.record().is_tombstone()
     }
 
     /// The message's key, if it was sent with one.

@@ -1,4 +1,4 @@
-//! Packing and expansion: see `proto/tests/targets/packed.rs`, which stable builds run too.
+//! Packing, expansion and rewriting: see `proto/tests/targets/packed.rs`, which stable builds run too.
 
 #![no_main]
 
@@ -12,7 +12,7 @@ use std::sync::LazyLock;
 #[path = "../../tests/targets/packed.rs"]
 mod target;
 
-static SPECIMENS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(target::native_specimens);
+static SPECIMENS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| target::with_rewrites(target::native_specimens()));
 
 fuzz_target!(|data: &[u8]| {
     target::pack(data);

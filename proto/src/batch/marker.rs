@@ -124,7 +124,7 @@ impl TransactionFilter {
         Self(aborted)
     }
 
-    /// False for markers and for batches of aborted transactions.
+    /// False for markers, fillers and batches of aborted transactions.
     pub fn shows(&self, batch: &StampedBatch) -> bool {
         let Some((stamp, flags)) = batch.producer_header() else {
             return true;

@@ -18,12 +18,12 @@ pub const MAX_PRODUCER_EPOCH: u16 = 32_767;
 pub const MAX_SEQUENCE: u32 = i32::MAX as u32;
 
 /// Flag: the batch is part of a transaction.
-pub(super) const TRANSACTIONAL_FLAG: u8 = 1;
-/// Flag: the batch is a marker. Always set together with [`TRANSACTIONAL_FLAG`].
-pub(super) const CONTROL_FLAG: u8 = 2;
+pub(crate) const TRANSACTIONAL_FLAG: u8 = 1;
+/// Flag: the batch is a marker, or a [filler](crate::compaction::filler). Always set together with [`TRANSACTIONAL_FLAG`].
+pub(crate) const CONTROL_FLAG: u8 = 2;
 
 /// A decoded producer header: id, epoch and sequence, then the flags.
-pub(super) type StampWithFlags = (ProducerStamp, u8);
+pub(crate) type StampWithFlags = (ProducerStamp, u8);
 
 crate::envelope! {
     /// The encoded value of the producer header.
@@ -83,7 +83,7 @@ impl ProducerStamp {
         self.encode_with_flags(0)
     }
 
-    pub(super) fn encode_with_flags(self, flags: u8) -> Bytes {
+    pub(crate) fn encode_with_flags(self, flags: u8) -> Bytes {
         envelope::encode(&ProducerRecord {
             producer_id: self.producer_id,
             epoch: self.epoch,

@@ -226,7 +226,7 @@ impl StampedBatch {
         self.producer_header().map(|(stamp, _)| stamp)
     }
 
-    /// Whether the batch belongs to a transaction, as data or as its marker.
+    /// Whether the batch belongs to a transaction, as data or as its marker. Also true for a filler.
     pub fn is_transactional(&self) -> bool {
         self.producer_header().is_some_and(|(_, flags)| flags != 0)
     }
@@ -236,7 +236,7 @@ impl StampedBatch {
         Marker::from_frames(self.frames())
     }
 
-    pub(super) fn producer_header(&self) -> Option<StampWithFlags> {
+    pub(crate) fn producer_header(&self) -> Option<StampWithFlags> {
         ProducerStamp::from_frames(self.frames(), TRANSACTIONAL_FLAG | CONTROL_FLAG).ok()?
     }
 

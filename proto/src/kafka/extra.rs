@@ -1,11 +1,16 @@
 //! The extra: the parts of a Kafka record that a frame cannot express. Ordinary records have none.
 
 use super::wire::{put_nullable, put_varint};
-use crate::envelope;
+use crate::{batch::user_headers, envelope};
 use bytes::Bytes;
 
 /// The raw header that holds the extra, in a checksummed envelope.
 pub const EXTRA_HEADER: &str = "imprint.kafka";
+
+/// Whether the message with this payload and block of user headers has a null value, which deletes its key in a compacted topic.
+pub fn is_tombstone(payload: &[u8], user_headers: &[u8]) -> bool {
+    payload.is_empty() && KafkaExtra::find(user_headers).is_some_and(|extra| extra.nulls(payload))
+}
 
 /// Builds the value of [`EXTRA_HEADER`], with which a native producer writes a tombstone, or a header that a frame cannot hold.
 #[derive(Clone, Debug, Default)]
@@ -57,8 +62,14 @@ crate::envelope! {
 }
 
 impl KafkaExtra {
-    /// `None` for a user's header of the same name.
-    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+    /// The extra in a block of user headers. `None` also for a user's header of the same name.
+    pub(super) fn find(block: &[u8]) -> Option<Self> {
+        let value = user_headers::find(block, EXTRA_HEADER)?.value;
         envelope::decode_checked(Bytes::copy_from_slice(value)).ok()
+    }
+
+    /// Whether the value is null. The flag means nothing beside a payload.
+    pub(crate) fn nulls(&self, payload: &[u8]) -> bool {
+        self.null_value && payload.is_empty()
     }
 }

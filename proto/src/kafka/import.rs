@@ -4,7 +4,7 @@
 //! to its final place and hashes it there.
 
 use super::extra::{EXTRA_HEADER, KafkaExtra};
-use super::wire::{Reader, put_nullable, put_varint};
+use super::wire::{Reader, put_nullable, put_varint, varint_len};
 use super::{
     CODEC, CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, MAGIC, MAX_REPORTED_RECORDS, RECORDS_AT,
     RecordError, TRANSACTIONAL,
@@ -63,6 +63,11 @@ impl RecordBatch {
     /// # Errors
     /// The first fault of the header.
     pub fn parse(bytes: &Bytes) -> Result<Self, RecordError> {
+        Self::parse_spanning(bytes, None)
+    }
+
+    /// `offsets` is how many the batch takes, if that may be more than its records.
+    pub(super) fn parse_spanning(bytes: &Bytes, offsets: Option<u32>) -> Result<Self, RecordError> {
         use RecordError::{Invalid, Truncated};
         let mut header = Reader(bytes);
         let _base_offset = header.i64();
@@ -93,7 +98,7 @@ impl RecordBatch {
         if attributes & CONTROL != 0 {
             return Err(Invalid("clients may not write control batches"));
         }
-        if count < 1 || last_offset_delta != count - 1 {
+        if count < 1 || last_offset_delta != offsets.map_or(count, |offsets| offsets as i32) - 1 {
             return Err(Invalid(
                 "the record count must be positive and match the last offset delta",
             ));
@@ -258,23 +263,29 @@ fn check_fits(out: &impl FrameSink, more: usize, limit: u64) -> Result<(), Recor
 }
 
 /// A record whose headers have not been read.
-pub(super) struct Record<'a> {
+pub(crate) struct Record<'a> {
     index: u32,
     pub timestamp_ms: i64,
     pub key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     header_count: usize,
     headers: Reader<'a>,
+    /// Admission ignores it: the position in a producer's batch decides the offset.
+    pub offset_delta: i64,
+    /// The record's bytes between its length and its offset delta, and after that.
+    around_offset_delta: [&'a [u8]; 2],
 }
 
 impl<'a> Record<'a> {
     #[inline]
     fn read(rest: &mut Reader<'a>, index: u32, base_timestamp: i64) -> Option<Self> {
         let mut record = Reader(rest.nullable()??);
+        let whole = record.0;
         let _attributes = record.u8()?;
         let timestamp_ms = base_timestamp.wrapping_add(record.varint()?);
-        // The position in the batch decides the offset.
-        let _offset_delta = record.varint()?;
+        let before = &whole[..whole.len() - record.0.len()];
+        let offset_delta = record.varint()?;
+        let around_offset_delta = [before, record.0];
         let (key, value) = (record.nullable()?, record.nullable()?);
         let header_count = usize::try_from(record.varint()?).ok()?;
         (header_count <= record.0.len()).then_some(Self {
@@ -284,7 +295,36 @@ impl<'a> Record<'a> {
             value,
             header_count,
             headers: record,
+            offset_delta,
+            around_offset_delta,
         })
+    }
+
+    pub fn key(&self) -> Option<&'a [u8]> {
+        self.key
+    }
+
+    pub fn is_tombstone(&self) -> bool {
+        self.value.is_none()
+    }
+
+    /// The most bytes that [`Record::put`] appends.
+    pub fn max_len(&self) -> usize {
+        let [before, after] = self.around_offset_delta;
+        before.len() + after.len() + 2 * varint_len(u32::MAX.into())
+    }
+
+    /// Appends the record with another offset delta.
+    #[inline]
+    pub fn put(&self, out: &mut Vec<u8>, offset_delta: u32) {
+        let ([before, after], offset_delta) = (self.around_offset_delta, offset_delta.into());
+        put_varint(
+            out,
+            (before.len() + varint_len(offset_delta) + after.len()) as i64,
+        );
+        out.extend_from_slice(before);
+        put_varint(out, offset_delta);
+        out.extend_from_slice(after);
     }
 
     #[inline]

@@ -15,22 +15,25 @@ mod pack;
 mod pieces;
 mod render;
 pub mod requests;
+mod stored;
 mod stream;
 mod verbatim;
 mod wire;
 
-pub use extra::{EXTRA_HEADER, ExtraBuilder};
+pub use extra::{EXTRA_HEADER, ExtraBuilder, is_tombstone};
+pub(crate) use import::Record;
 pub use import::{ImportOptions, RecordBatch};
 pub use pack::PackOptions;
-pub(crate) use pieces::Pieces;
-pub(crate) use render::highest_time;
+pub(crate) use pieces::{Cuts, Pieces};
+pub(crate) use render::{create_time, extra_of, has_log_append_time, highest_time};
 pub use render::{render, timestamps};
+pub(crate) use stored::{StoredRecords, rewritten_header};
 pub use verbatim::{Verbatim, max_timestamp, record_times, verbatim};
 
 use crate::batch::ProducerHeaderError;
 
 /// The header that holds a record's key.
-const KEY_HEADER: &str = "imprint.key";
+pub(crate) const KEY_HEADER: &str = "imprint.key";
 
 /// Invalid records that an error names.
 pub const MAX_REPORTED_RECORDS: usize = 1000;

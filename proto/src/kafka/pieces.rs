@@ -1,8 +1,7 @@
 //! The expansion of a packed record batch, and where it is cut.
 
 use super::import::{Record, RecordBatch};
-use super::stream::RecordStream;
-use super::{RecordError, wire::Reader};
+use super::{RecordError, stored::StoredRecords};
 use crate::batch::assemble::{Assembler, FrameSink};
 use crate::batch::producer::{self, ProducerRecord};
 use crate::batch::{
@@ -10,6 +9,7 @@ use crate::batch::{
 };
 use crate::envelope;
 use crate::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
+use std::ops::Range;
 
 const MAX_PIECE_BYTES: u64 = DEFAULT_MAX_BATCH_BYTES;
 const _: () = assert!(
@@ -17,9 +17,9 @@ const _: () = assert!(
     "stored plain lengths depend on where expansions are cut"
 );
 
-/// Measures an expansion. Packing and expanding both cut with it, so they agree.
+/// Measures an expansion. Packing, rewriting and expanding all cut with it, so they agree.
 #[derive(Clone, Copy)]
-pub(super) struct Cuts {
+pub(crate) struct Cuts {
     /// `None` while it is unknown: each record is then measured as if its time were near the origin.
     origin_us: Option<u64>,
     log_append_time: bool,
@@ -35,12 +35,24 @@ impl Cuts {
     pub fn new(batch: &RecordBatch, origin_us: Option<u64>, log_append_time: bool) -> Self {
         let producer = batch.producer.map_or(0, |_| producer::header_len());
         Self {
+            piece_overhead: (HEADER_LEN + producer) as u64,
+            ..Self::without_producer(origin_us, log_append_time)
+        }
+    }
+
+    pub fn without_producer(origin_us: Option<u64>, log_append_time: bool) -> Self {
+        Self {
             origin_us,
             log_append_time,
-            piece_overhead: (HEADER_LEN + producer) as u64,
+            piece_overhead: HEADER_LEN as u64,
             piece: 0,
             total: 0,
         }
+    }
+
+    /// Makes the next record begin a piece, because a gap precedes it.
+    pub fn end_piece(&mut self) {
+        self.piece = 0;
     }
 
     /// Adds a record. True if it begins a piece.
@@ -64,93 +76,77 @@ impl Cuts {
 pub(crate) struct Pieces {
     stored: BatchHeader,
     plain_length: u64,
-    batch: RecordBatch,
-    stream: RecordStream,
+    /// The bytes to allocate for a piece, if that many remain.
+    usual_length: u64,
+    records: StoredRecords,
     cuts: Cuts,
-    /// Of the next record.
-    index: u32,
 }
 
 impl Pieces {
     pub fn new(stored: &StampedBatch, packed: &Packed) -> Result<Self, PackedError> {
-        let batch = RecordBatch::parse(packed.payload()).map_err(PackedError::payload)?;
-        if batch.count != packed.records() {
-            return Err(PackedError::Mismatch("record count"));
-        }
-        if batch.codec() != Ok(packed.codec()) {
-            return Err(PackedError::Mismatch("codec"));
-        }
-        if batch.producer() != stored.producer() {
-            return Err(PackedError::Mismatch("producer"));
-        }
-        // A frame is longer than its record, so the plain length bounds the inflated one.
-        let (plain_length, records) = (packed.plain_length(), batch.records.clone());
-        let stream = RecordStream::new(
-            packed.codec(),
-            records,
-            plain_length,
-            CEILING_MAX_BATCH_BYTES,
-        );
-        let origin_us = Some(stored.header().origin_timestamp);
+        let records = StoredRecords::new(stored, packed)?;
+        let (origin_us, plain_length) = (stored.header().origin_timestamp, packed.plain_length());
+        let removed = stored.span() - packed.skip() - packed.records();
+        let most_runs = packed.records().min(removed + 1);
         Ok(Self {
             stored: *stored.header(),
             plain_length,
-            stream: stream.map_err(PackedError::payload)?,
-            cuts: Cuts::new(&batch, origin_us, packed.log_append_time()),
-            batch,
-            index: 0,
+            usual_length: MAX_PIECE_BYTES.min(plain_length / u64::from(most_runs)),
+            cuts: Cuts::new(&records.batch, Some(origin_us), packed.log_append_time()),
+            records,
         })
     }
 
     pub fn is_done(&self) -> bool {
-        self.index == self.batch.count
+        self.records.is_done()
     }
 
     pub fn next_piece(&mut self) -> Result<StampedBatch, PackedError> {
         assert!(!self.is_done(), "no piece follows the last record");
-        let first = self.index;
-        let expected = (self.plain_length - self.cuts.total).min(MAX_PIECE_BYTES);
-        let mut out = Assembler::with_capacity(self.batch.count - first, expected as usize);
-        while !self.is_done() && self.add_record(&mut out, first)? {}
+        let expected = (self.plain_length - self.cuts.total).min(self.usual_length);
+        let records_left = self.records.batch.count - self.records.index;
+        let mut out = Assembler::with_capacity(records_left, expected as usize);
+        let mut offsets = 0..0;
+        self.cuts.end_piece();
+        while !self.is_done() && self.add_record(&mut out, &mut offsets)? {}
         if self.is_done() && self.cuts.total != self.plain_length {
             return Err(PackedError::Mismatch("plain length"));
         }
-        let stored = &self.stored;
-        out.finish(stored.partition_id, stored.origin_timestamp)
-            .map_err(PackedError::payload)?
-            .stamp(stored.base_offset + u64::from(first), stored.base_timestamp)
-            .map_err(|(error, _)| PackedError::payload(error))
+        Ok(out.finish_at(&self.stored, offsets.start))
     }
 
-    /// Adds the next record to the piece that begins with record `first`. False if it belongs to the next piece.
+    /// Adds the next record to the piece that has `offsets` so far. False if it belongs to the next piece.
     #[inline]
-    fn add_record(&mut self, out: &mut Assembler, first: u32) -> Result<bool, PackedError> {
-        let unread = self.stream.peek().map_err(PackedError::payload)?;
-        let (mut rest, mut cuts) = (Reader(unread), self.cuts);
-        let record = self.batch.next_record(&mut rest, self.index);
-        let record = record.map_err(PackedError::payload)?;
-        let begins = cuts.add(&record).map_err(PackedError::payload)?;
-        if begins && self.index > first {
-            return Ok(false);
-        }
-        if cuts.total > self.plain_length || cuts.piece > CEILING_MAX_BATCH_BYTES {
-            return Err(PackedError::Mismatch("plain length"));
-        }
-        let (origin_us, flagged) = (self.stored.origin_timestamp, begins && cuts.log_append_time);
-        record
-            .write(out, origin_us, flagged, u64::MAX)
-            .map_err(PackedError::payload)?;
-        if begins && let Some(producer) = self.batch.producer {
-            let producer = ProducerRecord {
-                first_sequence: sequence_after(producer.first_sequence, first),
-                ..producer
-            };
-            out.add_header(PRODUCER_HEADER_KEY.as_bytes(), &envelope::encode(&producer));
-        }
-        out.end_frame();
-        let read = unread.len() - rest.0.len();
-        self.stream.advance(read);
-        (self.cuts, self.index) = (cuts, self.index + 1);
-        Ok(true)
+    fn add_record(
+        &mut self,
+        out: &mut Assembler,
+        offsets: &mut Range<u64>,
+    ) -> Result<bool, PackedError> {
+        let (producer, index) = (self.records.batch.producer, self.records.index);
+        self.records.offer(|offset, record| {
+            let mut cuts = self.cuts;
+            let begins = cuts.add(record).map_err(PackedError::payload)?;
+            if !offsets.is_empty() && (begins || offset != offsets.end) {
+                return Ok(false);
+            }
+            if cuts.total > self.plain_length || cuts.piece > CEILING_MAX_BATCH_BYTES {
+                return Err(PackedError::Mismatch("plain length"));
+            }
+            let flagged = begins && cuts.log_append_time;
+            record
+                .write(out, self.stored.origin_timestamp, flagged, u64::MAX)
+                .map_err(PackedError::payload)?;
+            if begins && let Some(producer) = producer {
+                let producer = ProducerRecord {
+                    first_sequence: sequence_after(producer.first_sequence, index),
+                    ..producer
+                };
+                out.add_header(PRODUCER_HEADER_KEY.as_bytes(), &envelope::encode(&producer));
+            }
+            out.end_frame();
+            *offsets = if begins { offset } else { offsets.start }..offset + 1;
+            self.cuts = cuts;
+            Ok(true)
+        })
     }
 }

@@ -8,9 +8,7 @@ use super::{
     CONTROL, CRC_COVERS, KEY_HEADER, LENGTH_COVERS, LOG_APPEND_TIME, MAGIC, RECORDS_AT,
     TRANSACTIONAL,
 };
-use crate::batch::{
-    FrameIter, FrameView, HeaderKind, Marker, PRODUCER_HEADER_KEY, StampedBatch, user_headers,
-};
+use crate::batch::{FrameIter, FrameView, HeaderKind, Marker, PRODUCER_HEADER_KEY, StampedBatch};
 use bytes::BufMut;
 
 /// Appends a plain `batch` to `out` as a record batch. For a packed one, see [`verbatim`](super::verbatim()).
@@ -38,7 +36,7 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
             let has_producer = producer.is_some() && frame.offset_delta == 0;
             (headers.collect(&frame, extra, has_producer), &headers)
         };
-        let is_null = frame.payload.is_empty() && extra.is_some_and(|extra| extra.null_value);
+        let is_null = extra.is_some_and(|extra| extra.nulls(frame.payload));
         let value = (!is_null).then_some(frame.payload);
         put_record(
             out,
@@ -68,6 +66,18 @@ pub fn render(batch: &StampedBatch, leader_epoch: i32, out: &mut Vec<u8>) {
     header.put_i32(sequenced.map_or(-1, |stamp| stamp.first_sequence as i32));
     header.put_u32(batch.message_count());
     seal(&mut out[start..], batch.base_offset(), leader_epoch);
+}
+
+/// A record batch without records, which moves a consumer's position past the span of an empty batch.
+pub(super) fn empty_record_batch(batch: &StampedBatch, leader_epoch: i32) -> [u8; RECORDS_AT] {
+    // No timestamps and no producer.
+    let mut out = [0xff; RECORDS_AT];
+    let mut header = &mut out[CRC_COVERS..];
+    header.put_i16(0);
+    header.put_u32(batch.span() - 1);
+    (&mut out[RECORDS_AT - size_of::<u32>()..]).put_u32(0);
+    seal(&mut out, batch.base_offset(), leader_epoch);
+    out
 }
 
 /// The offset of each record of a plain batch, and its timestamp as a Kafka consumer sees it.
@@ -134,20 +144,24 @@ fn put_control_record(out: &mut Vec<u8>, marker: &Marker) {
     put_record(out, 0, 0, Some(&key), Some(&value), &Headers::default());
 }
 
-fn extra_of(frame: &FrameView<'_>) -> Option<KafkaExtra> {
-    KafkaExtra::decode(user_headers::find(frame.user_headers, EXTRA_HEADER)?.value)
+pub(crate) fn extra_of(frame: &FrameView<'_>) -> Option<KafkaExtra> {
+    KafkaExtra::find(frame.user_headers)
 }
 
 fn log_append_time(batch: &StampedBatch) -> Option<i64> {
     has_log_append_time(batch.frames()).then(|| server_time(batch))
 }
 
-fn has_log_append_time(mut frames: FrameIter<'_>) -> bool {
+pub(crate) fn has_log_append_time(mut frames: FrameIter<'_>) -> bool {
     let extra = frames.next().and_then(|first| extra_of(&first));
     extra.is_some_and(|extra| extra.log_append_time)
 }
 
-fn create_time(origin_us: u64, frame: &FrameView<'_>, extra: Option<&KafkaExtra>) -> i64 {
+pub(crate) fn create_time(
+    origin_us: u64,
+    frame: &FrameView<'_>,
+    extra: Option<&KafkaExtra>,
+) -> i64 {
     let stored = frame.origin_timestamp(origin_us) / 1000;
     extra
         .and_then(|extra| extra.timestamp_ms)

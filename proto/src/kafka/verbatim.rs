@@ -1,6 +1,6 @@
 //! What Kafka's readers get of a packed batch: its record batch, and its timestamps.
 
-use super::render::{highest_time, server_time, timestamps};
+use super::render::{empty_record_batch, highest_time, server_time, timestamps};
 use super::{CRC_COVERS, LENGTH_COVERS, LOG_APPEND_TIME, RECORDS_AT};
 use crate::batch::{Codec, Encoding, PackedError, StampedBatch};
 use bytes::{Buf, BufMut, Bytes};
@@ -22,7 +22,8 @@ pub struct Verbatim {
 }
 
 /// The record batch that `batch` holds, with its offset and leader epoch. `None` if it holds none that a client of
-/// `fetch_version` can read: then [`render`](super::render()) each piece of [`StampedBatch::expand`].
+/// `fetch_version` can read: then [`render`](super::render()) each piece of [`StampedBatch::expand`]. An empty
+/// batch gives a record batch without records.
 ///
 /// # Errors
 /// As [`StampedBatch::packed`].
@@ -34,13 +35,17 @@ pub fn verbatim(
     let Some(packed) = batch.packed()? else {
         return Ok(None);
     };
+    if packed.encoding() == Encoding::Empty {
+        let (header, records) = (empty_record_batch(batch, leader_epoch), Bytes::new());
+        return Ok(Some(Verbatim { header, records }));
+    }
     let unreadable = packed.codec() == Some(Codec::Zstd) && fetch_version < ZSTD_FETCH;
     if packed.encoding() != Encoding::Kafka || unreadable {
         return Ok(None);
     }
     let (mut header, mut records) = ([0; RECORDS_AT], packed.payload().clone());
     records.copy_to_slice(&mut header);
-    (&mut header[..]).put_u64(batch.base_offset());
+    (&mut header[..]).put_u64(batch.base_offset() + u64::from(packed.skip()));
     (&mut header[LENGTH_COVERS..]).put_i32(leader_epoch);
     if packed.log_append_time() {
         let attributes = (&header[CRC_COVERS..]).get_i16() | LOG_APPEND_TIME;
@@ -49,7 +54,7 @@ pub fn verbatim(
     Ok(Some(Verbatim { header, records }))
 }
 
-/// The highest timestamp that a Kafka consumer sees in a plain or packed batch. Does not decompress.
+/// The highest timestamp that a Kafka consumer sees in a plain or packed batch, or -1 in an empty one. Does not decompress.
 ///
 /// # Errors
 /// As [`StampedBatch::packed`].

@@ -10,6 +10,7 @@ mod batch_rules;
 mod batch_spans;
 mod batch_stamped;
 mod batch_vectors;
+mod compaction;
 mod envelope_declarations;
 mod envelope_properties;
 mod envelope_refusals;

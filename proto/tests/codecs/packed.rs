@@ -394,9 +394,10 @@ fn what_this_release_cannot_read_is_refused() {
         assert!(pieces.next().is_none());
         error
     };
-    for (at, field) in [(0, "encoding"), (1, "codec"), (6, "skip")] {
+    for (at, field) in [(0, "encoding"), (1, "codec")] {
         assert_eq!(error(at, 9), PackedError::Unsupported { field, value: 9 });
     }
     assert_eq!(error(2, 9), PackedError::Mismatch("record count"));
+    assert_eq!(error(6, 9), PackedError::Mismatch("record count"));
     assert_eq!(error(12, 1), PackedError::Mismatch("plain length"));
 }

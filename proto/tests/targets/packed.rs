@@ -1,7 +1,8 @@
-//! Packing a producer's record batch, and reading a stored packed batch.
+//! Packing a producer's record batch, and reading and rewriting a stored packed batch.
 
 use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, BatchBuilder, Codec, Message, StampedBatch};
+use imprint_proto::compaction::{Rewriter, for_each_digest, for_each_record};
 use imprint_proto::kafka::{
     ImportOptions, PackOptions, RecordBatch, max_timestamp, record_times, verbatim,
 };
@@ -58,7 +59,8 @@ pub fn pack(input: &[u8]) {
     }
 }
 
-/// A stored batch, whose checksums are not compared, gives valid pieces that tile its span, or an error.
+/// A stored batch, whose checksums are not compared, gives valid pieces in order up to the end of its span, or an error. If it
+/// can be expanded, a rewrite keeps its survivors.
 pub fn expand(input: &[u8]) {
     let parse = |bytes: &[u8]| StampedBatch::from_contiguous(Bytes::copy_from_slice(bytes));
     let Some(damaged) = parse(input).ok().filter(StampedBatch::is_packed) else {
@@ -75,18 +77,59 @@ pub fn expand(input: &[u8]) {
     if let Ok(Some(packed)) = stored.packed() {
         assert!(packed.working_memory() > 0 || packed.codec().is_none());
     }
-    let (mut next, mut length) = (stored.base_offset(), 0);
+    let (mut next, mut length, mut records) = (stored.first_record_offset(), 0, 0);
     for piece in stored.expand(0) {
-        let Ok(piece) = piece else { return };
+        let Ok(piece) = piece else {
+            let _ = for_each_record(&stored, |_| {});
+            return;
+        };
         StampedBatch::verify(piece.to_contiguous(), stored.partition_id()).unwrap();
         assert!(!piece.is_packed());
-        assert_eq!(piece.base_offset(), next);
+        assert!(piece.base_offset() == next || records > 0 && piece.base_offset() > next);
         (next, length) = (piece.next_offset(), length + piece.len());
+        records += piece.span();
     }
     assert_eq!(
-        (next, length),
-        (stored.next_offset(), stored.plain_length())
+        (next, length, records),
+        (
+            stored.next_offset(),
+            stored.plain_length(),
+            stored.record_count()
+        )
     );
+    let mut survivors = digests(std::slice::from_ref(&stored));
+    survivors.retain(|(offset, _)| survives(*offset));
+    assert_eq!(digests(&rewritten(&stored)), survivors);
+}
+
+fn survives(offset: u64) -> bool {
+    !offset.is_multiple_of(5)
+}
+
+fn rewritten(stored: &StampedBatch) -> Vec<StampedBatch> {
+    let mut rewriter = Rewriter::new(stored.partition_id(), stored.base_offset());
+    let mut out = Vec::new();
+    let filtered = rewriter.filter(stored, |record| survives(record.offset), &mut out);
+    filtered.unwrap();
+    rewriter.finish(&mut out);
+    out
+}
+
+fn digests(batches: &[StampedBatch]) -> Vec<(u64, u64)> {
+    let mut all = Vec::new();
+    for batch in batches {
+        for_each_digest(batch, |offset, digest| all.push((offset, digest))).unwrap();
+    }
+    all
+}
+
+/// The specimens, and what compaction makes of them: batches with gaps, and empty ones.
+pub fn with_rewrites(mut specimens: Vec<Vec<u8>>) -> Vec<Vec<u8>> {
+    let parse = |bytes: &Vec<u8>| StampedBatch::from_contiguous(bytes.clone().into()).unwrap();
+    let stored: Vec<_> = specimens.iter().map(parse).collect();
+    let rewrites = stored.iter().flat_map(rewritten);
+    specimens.extend(rewrites.map(|batch| batch.to_contiguous().into()));
+    specimens
 }
 
 /// A stored native batch in each codec.

@@ -57,6 +57,7 @@ impl Fetch {
             at_node: request.at_node,
             isolation: request.isolation,
             packed: request.packed,
+            gaps: request.gaps,
         };
         loop {
             let slot = answers.slot().await?;

@@ -11,6 +11,7 @@ use imprint_proto::{
         FrameView, PRODUCER_HEADER_KEY, StampedBatch, TransactionFilter, split_batches,
         user_headers::HeaderValue,
     },
+    kafka::is_tombstone,
     limits::{GRPC_DEFAULT_MESSAGE_BYTES, GRPC_WRAPPER_BYTES},
     v1,
 };
@@ -38,6 +39,7 @@ impl Fetch {
             position: request.position,
             max_wait_ms: request.max_wait_ms,
             isolation: v1::Isolation::Committed.into(),
+            gaps: true,
             ..v1::PollRequest::default()
         };
         let answer = self.poll_for_client(poll, context).await?.into_response();
@@ -95,6 +97,7 @@ fn record(frame: &FrameView<'_>, offset: u64, timestamp_us: u64) -> v1::TextReco
         key: headers.get(KEY_HEADER).cloned().unwrap_or_default(),
         headers,
         truncated: false,
+        tombstone: is_tombstone(frame.payload, frame.user_headers),
     };
     let excess = record.encoded_len().saturating_sub(MAX_REPLY_BYTES);
     // Valid text is no longer than its batch. Binary grows threefold, and is lossy as text anyway.

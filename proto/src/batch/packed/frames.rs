@@ -1,6 +1,6 @@
 //! The frames encoding: a native batch, compressed.
 //!
-//! Its expansion is never cut. The batch was admitted whole, within its topic's limit, so it is what consumers would have got.
+//! Until compaction rewrites it (see `runs`), its expansion is not cut. The batch was admitted whole, within its topic's limit, so it is what consumers would have got.
 
 use super::{Codec, Encoding, Inflater, Packed, PackedError, PackedRecord, Wrapper};
 use crate::batch::frame::{CHECKSUMMED_FROM, Frames};

@@ -8,12 +8,17 @@
 //! |---|---|---|
 //! | Kafka | the producer's record batch | [`RecordBatch::pack`](crate::kafka::RecordBatch::pack) |
 //! | frames | a native batch's frames with their checksums zeroed, compressed | [`AdmittedBatch::compress`] |
+//! | empty | none | [`empty_batches`](crate::compaction::empty_batches) |
+//!
+//! After [compaction](crate::compaction) a batch may have fewer records than offsets. The first record is then `skip` offsets
+//! into the span, the offset deltas in the payload count from it and have gaps, and the last record ends the span.
 //!
 //! Invariant: whatever was packed can be expanded, with [`StampedBatch::expand`], to the messages that a plain batch would hold.
 
 mod codec;
 pub(crate) mod frames;
 mod inflate;
+pub(crate) mod runs;
 
 pub use codec::Codec;
 pub(crate) use inflate::{InflateError, Inflater};
@@ -39,7 +44,7 @@ crate::envelope! {
         /// Kafka's number of a [`Codec`], or 0 for none.
         codec: u8,
         records: u32,
-        /// Removed offsets before the first record. Always 0.
+        /// Removed offsets before the first record. The whole span if there is none.
         skip: u32,
         /// Bytes of all pieces of the expansion.
         plain_length: u64,
@@ -47,7 +52,7 @@ crate::envelope! {
         max_timestamp_ms: i64,
         /// Every record's time is the batch's server time.
         log_append_time: bool,
-        /// The batch checksum that a native producer sent.
+        /// The batch checksum that a native producer sent, until compaction rewrites the batch.
         plain_checksum: Option<u64>,
     }
 }
@@ -58,8 +63,10 @@ crate::envelope! {
 pub enum Encoding {
     /// A Kafka record batch.
     Kafka = 1,
-    /// Compressed native frames.
+    /// Native frames. Only compaction leaves them uncompressed.
     Frames = 2,
+    /// Nothing: every record of the span was removed.
+    Empty = 3,
 }
 
 impl Encoding {
@@ -67,6 +74,7 @@ impl Encoding {
         match self {
             Self::Kafka => "kafka",
             Self::Frames => "frames",
+            Self::Empty => "empty",
         }
     }
 }
@@ -112,7 +120,7 @@ impl Packed {
         self.encoding
     }
 
-    /// `None` for an uncompressed Kafka batch.
+    /// `None` if the payload is not compressed.
     pub fn codec(&self) -> Option<Codec> {
         self.codec
     }
@@ -121,17 +129,22 @@ impl Packed {
         self.record.records
     }
 
+    /// Removed offsets before the first record. The whole span if there is none.
+    pub fn skip(&self) -> u32 {
+        self.record.skip
+    }
+
     /// Bytes of all pieces of the expansion.
     pub fn plain_length(&self) -> u64 {
         self.record.plain_length
     }
 
-    /// The whole Kafka record batch, or the compressed frames.
+    /// The whole Kafka record batch, or the frames.
     pub fn payload(&self) -> &Bytes {
         &self.payload
     }
 
-    /// The batch checksum that a native producer sent.
+    /// The batch checksum that a native producer sent, until compaction rewrites the batch.
     pub fn plain_checksum(&self) -> Option<u64> {
         self.record.plain_checksum
     }
@@ -142,7 +155,12 @@ impl Packed {
             return 0;
         };
         match self.encoding {
-            Encoding::Frames => Inflater::memory(codec, &self.payload, plain),
+            Encoding::Empty => 0,
+            Encoding::Frames => {
+                // A rewritten batch's pieces are copied from its inflated frames.
+                let inflated = self.plain_checksum().map_or(plain, |_| 0);
+                Inflater::memory(codec, &self.payload, plain) + inflated
+            }
             Encoding::Kafka => {
                 let records = &self.payload[KAFKA_HEADER_LEN..];
                 Inflater::memory(codec, records, plain) + plain.min(DEFAULT_MAX_BATCH_BYTES)
@@ -160,29 +178,39 @@ impl Packed {
 
     fn new(record: PackedRecord, payload: Bytes, span: u32) -> Result<Self, PackedError> {
         let unsupported = |field, value| PackedError::Unsupported { field, value };
-        let encoding = [Encoding::Kafka, Encoding::Frames]
+        let encoding = [Encoding::Kafka, Encoding::Frames, Encoding::Empty]
             .into_iter()
             .find(|encoding| *encoding as u8 == record.encoding)
             .ok_or(unsupported("encoding", record.encoding.into()))?;
         let codec = Codec::from_number(record.codec);
-        if codec.is_none() && (record.codec != 0 || encoding == Encoding::Frames) {
+        if codec.is_none() && record.codec != 0 {
             return Err(unsupported("codec", record.codec.into()));
         }
-        if record.skip != 0 {
-            return Err(unsupported("skip", record.skip.into()));
-        }
-        if record.records != span {
+        let records = u64::from(record.records);
+        let most_records = span.checked_sub(record.skip).map(u64::from);
+        let fits_span = match encoding {
+            Encoding::Empty => most_records == Some(0) && records == 0,
+            _ if record.plain_checksum.is_some() => record.skip == 0 && record.records == span,
+            _ => most_records.is_some_and(|most| (1..=most).contains(&records)),
+        };
+        if !fits_span {
             return Err(PackedError::Mismatch("record count"));
         }
-        if encoding == Encoding::Kafka && payload.len() < KAFKA_HEADER_LEN {
+        let fits_payload = match encoding {
+            Encoding::Kafka => payload.len() >= KAFKA_HEADER_LEN,
+            Encoding::Frames => true,
+            Encoding::Empty => payload.is_empty() && codec.is_none(),
+        };
+        if !fits_payload {
             return Err(PackedError::Mismatch("encoding"));
         }
-        let least = HEADER_LEN as u64 + u64::from(span) * FRAME_HEADER_LEN as u64;
-        let most = match encoding {
-            Encoding::Kafka => u64::from(span) * CEILING_MAX_BATCH_BYTES,
-            Encoding::Frames => CEILING_MAX_BATCH_BYTES,
+        let least = HEADER_LEN as u64 + records * FRAME_HEADER_LEN as u64;
+        let plain_lengths = match encoding {
+            Encoding::Kafka => least..=records * CEILING_MAX_BATCH_BYTES,
+            Encoding::Frames => least..=CEILING_MAX_BATCH_BYTES,
+            Encoding::Empty => 0..=0,
         };
-        if !(least..=most).contains(&record.plain_length) {
+        if !plain_lengths.contains(&record.plain_length) {
             return Err(PackedError::Mismatch("plain length"));
         }
         Ok(Self {
@@ -217,6 +245,20 @@ impl StampedBatch {
         let packed = self.packed().ok().flatten();
         packed.map_or(self.len(), |packed| packed.plain_length())
     }
+
+    /// The records in the batch, without decompressing: fewer than its span after compaction, and 0 in an empty batch. Its
+    /// span if it can't be read.
+    pub fn record_count(&self) -> u32 {
+        let packed = self.packed().ok().flatten();
+        packed.map_or(self.span(), |packed| packed.records())
+    }
+
+    /// The offset of the first record, without decompressing. [`StampedBatch::next_offset`] for an empty batch, and the base
+    /// offset for one that can't be read.
+    pub fn first_record_offset(&self) -> u64 {
+        let packed = self.packed().ok().flatten();
+        self.base_offset() + u64::from(packed.map_or(0, |packed| packed.skip()))
+    }
 }
 
 /// Everything of a packed batch but its payload.
@@ -244,9 +286,15 @@ impl Wrapper<'_> {
 
     /// Copies the parts of the payload, so that the batch does not keep a request's buffer alive.
     pub fn wrap(&self, payload: &[&[u8]]) -> Result<AdmittedBatch, ProducerHeaderError> {
+        self.assemble(self.record.records, payload)
+            .finish(self.partition_id, self.origin_timestamp)
+    }
+
+    /// The one frame of a batch that takes `span` offsets.
+    pub fn assemble(&self, span: u32, payload: &[&[u8]]) -> Assembler {
         let length = self.batch_length(payload.iter().map(|part| part.len()).sum());
         let mut out = Assembler::with_capacity(1, length as usize - HEADER_LEN);
-        out.begin_frame_with(PACKED_MESSAGE_ID, self.record.records - 1, 0, payload);
+        out.begin_frame_with(PACKED_MESSAGE_ID, span - 1, 0, payload);
         if let Some(producer) = self.producer {
             out.add_header(PRODUCER_HEADER_KEY.as_bytes(), producer);
         }
@@ -255,6 +303,6 @@ impl Wrapper<'_> {
             &envelope::encode(&self.record),
         );
         out.end_frame();
-        out.finish(self.partition_id, self.origin_timestamp)
+        out
     }
 }

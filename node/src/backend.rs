@@ -8,7 +8,7 @@ pub use crate::controller::RollSettings;
 use crate::controller::{ControllerState, Volumes};
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, future::BoxFuture};
 use imprint_proto::{
     batch::{AdmittedBatch, Ticket},
     ids::{GroupId, NodeId, ReplicaId},
@@ -17,6 +17,7 @@ use imprint_proto::{
 use imprint_raft::consensus::Machine;
 pub use imprint_raft::consensus::ReplicationProgress;
 pub use imprint_raft::journal::ProducerRefusal;
+use imprint_raft::journal::TransactionRefusal;
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -137,6 +138,19 @@ pub struct SegmentSummary {
 /// What came of a batch that was submitted; at the latest by its deadline.
 pub type Outcome = BoxFuture<'static, Result<Proposed, ProposeError>>;
 
+/// A proposal's result. A transaction refusal is the inner error, since [`ProposeError`] is exhaustive and could only hold its text.
+pub type Appended = Result<Result<Proposed, TransactionRefusal>, ProposeError>;
+
+/// For a backend that implements only the methods that return [`ProposeError`].
+fn parse_refusal(result: Result<Proposed, ProposeError>) -> Appended {
+    if let Err(ProposeError::Refused(text)) = &result
+        && let Some(refusal) = TransactionRefusal::of_text(text)
+    {
+        return Ok(Err(refusal));
+    }
+    result.map(Ok)
+}
+
 /// Batches of one proposer, many of them under way, stored in the order submitted. None is stored behind one that failed, and
 /// all belong to one leadership.
 #[async_trait]
@@ -150,6 +164,16 @@ pub trait Lane: Send + Sync {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError>;
+    /// As [`Lane::submit`], with a typed transaction refusal.
+    async fn append(
+        &mut self,
+        batch: AdmittedBatch,
+        expected_offset: Option<u64>,
+        deadline: Instant,
+    ) -> Result<BoxFuture<'static, Appended>, ProposeError> {
+        let outcome = self.submit(batch, expected_offset, deadline).await?;
+        Ok(Box::pin(outcome.map(parse_refusal)))
+    }
 }
 
 /// One replica on this node.
@@ -177,6 +201,15 @@ pub trait Replica: Send + Sync {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError>;
+    /// As [`Replica::propose`], with a typed transaction refusal.
+    async fn append(
+        &self,
+        batch: AdmittedBatch,
+        expected_offset: Option<u64>,
+        deadline: Instant,
+    ) -> Appended {
+        parse_refusal(self.propose(batch, expected_offset, deadline).await)
+    }
     /// Begins to append in order, without waiting in between. An error means that this replica doesn't lead.
     fn lane(&self) -> Result<Box<dyn Lane>, ProposeError>;
     /// Confirms that this replica leads and sees everything acknowledged before.

@@ -13,6 +13,7 @@ pub(super) use replicas::RaftReplicas;
 
 use crate::backend::*;
 use async_trait::async_trait;
+use futures_util::{FutureExt, future::BoxFuture};
 use imprint_proto::{
     batch::{AdmittedBatch, Ticket},
     ids::{NodeId, ReplicaId},
@@ -124,6 +125,15 @@ fn proposed(proposed: consensus::Proposed) -> Proposed {
     }
 }
 
+fn appended(result: consensus::Appended, deadline: Instant) -> Appended {
+    let result = result.map_err(|error| propose_error(error, deadline))?;
+    Ok(result.map(proposed))
+}
+
+fn refusal_as_text(appended: Appended) -> Result<Proposed, ProposeError> {
+    appended?.map_err(|refusal| ProposeError::Refused(refusal.to_string()))
+}
+
 #[async_trait]
 impl Lane for consensus::Lane {
     fn is_open(&self) -> bool {
@@ -136,14 +146,22 @@ impl Lane for consensus::Lane {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Outcome, ProposeError> {
+        let outcome = Lane::append(self, batch, expected_offset, deadline).await?;
+        Ok(Box::pin(outcome.map(refusal_as_text)))
+    }
+
+    async fn append(
+        &mut self,
+        batch: AdmittedBatch,
+        expected_offset: Option<u64>,
+        deadline: Instant,
+    ) -> Result<BoxFuture<'static, Appended>, ProposeError> {
         let submitted = consensus::Lane::submit(self, batch, expected_offset, deadline).await;
         let submitted = submitted.map_err(|error| propose_error(error, deadline))?;
-        Ok(Box::pin(async move {
-            let outcome = submitted.outcome().await;
-            outcome
-                .map(proposed)
-                .map_err(|error| propose_error(error, deadline))
-        }))
+        let outcome = submitted.appended();
+        Ok(Box::pin(
+            outcome.map(move |result| appended(result, deadline)),
+        ))
     }
 }
 
@@ -261,11 +279,18 @@ impl Replica for RaftReplica {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
+        refusal_as_text(self.append(batch, expected_offset, deadline).await)
+    }
+
+    async fn append(
+        &self,
+        batch: AdmittedBatch,
+        expected_offset: Option<u64>,
+        deadline: Instant,
+    ) -> Appended {
         self.check_clock()?;
-        let result = self.group.propose(batch, expected_offset, deadline).await;
-        result
-            .map(proposed)
-            .map_err(|error| propose_error(error, deadline))
+        let result = self.group.append(batch, expected_offset, deadline).await;
+        appended(result, deadline)
     }
 
     fn lane(&self) -> Result<Box<dyn Lane>, ProposeError> {

@@ -84,6 +84,13 @@ pub enum ProposeError {
     Stopped(String),
 }
 
+/// A proposal's result. A transaction refusal is the inner error, since [`ProposeError`] is exhaustive and could only hold its text.
+pub type Appended = Result<Result<Proposed, TransactionRefusal>, ProposeError>;
+
+pub(super) fn refusal_as_text(appended: Appended) -> Result<Proposed, ProposeError> {
+    appended?.map_err(|refusal| ProposeError::Refused(refusal.to_string()))
+}
+
 /// Why a linearizable read can't be served here.
 #[derive(Debug, thiserror::Error)]
 pub enum LinearizeError {
@@ -273,9 +280,19 @@ impl Group {
         expected_offset: Option<u64>,
         deadline: Instant,
     ) -> Result<Proposed, ProposeError> {
+        refusal_as_text(self.append(batch, expected_offset, deadline).await)
+    }
+
+    /// As [`Group::propose`], with a typed transaction refusal.
+    pub async fn append(
+        &self,
+        batch: AdmittedBatch,
+        expected_offset: Option<u64>,
+        deadline: Instant,
+    ) -> Appended {
         let messages = batch.span();
         if let Some(known) = self.outcome_from_producer_state(&batch) {
-            return known;
+            return known.map(Ok);
         }
         if self.is_out_of_space() && !self.may_use_reserved_space(batch.marker(), batch.frames()) {
             return Err(ProposeError::NoRoom);
@@ -286,7 +303,7 @@ impl Group {
             turn: None,
         };
         let (epoch, applied) = self.propose_and_wait(record, deadline).await?;
-        to_propose_result(epoch, messages, applied)
+        to_appended(epoch, messages, applied)
     }
 
     /// The outcome, if committed producer state already decides it. This keeps retries from adding entries to the log.
@@ -447,28 +464,24 @@ fn duplicate_result(epoch: u64, messages: u32, stored: StoredBefore) -> Proposed
     }
 }
 
-pub(super) fn to_propose_result(
-    epoch: u64,
-    messages: u32,
-    applied: Applied,
-) -> Result<Proposed, ProposeError> {
+pub(super) fn to_appended(epoch: u64, messages: u32, applied: Applied) -> Appended {
     match applied {
         Applied::Batch {
             base_offset,
             next_offset,
             base_timestamp_us,
             reply,
-        } => Ok(Proposed {
+        } => Ok(Ok(Proposed {
             base_offset,
             last_offset: next_offset.saturating_sub(1),
             timestamp_us: base_timestamp_us,
             epoch,
             reply,
             duplicate: false,
-        }),
+        })),
         Applied::Voided(outcome) => Err(match VoidOutcome::decode(outcome) {
             Ok(VoidOutcome::Repeat(stored)) => {
-                return Ok(duplicate_result(epoch, messages, stored));
+                return Ok(Ok(duplicate_result(epoch, messages, stored)));
             }
             Ok(VoidOutcome::Producer(why)) => ProposeError::Producer(why),
             Ok(VoidOutcome::OffsetMismatch { expected, next }) => {
@@ -477,12 +490,10 @@ pub(super) fn to_propose_result(
             Ok(VoidOutcome::SEQUENCE_TOO_OLD) => ProposeError::Unknown(
                 "the batch is older than all that the partition remembers of its producer".into(),
             ),
-            Ok(VoidOutcome::Other { kind }) => {
-                ProposeError::Refused(match TransactionRefusal::of_kind(kind) {
-                    Some(refusal) => refusal.to_string(),
-                    None => format!("unknown reason {kind}"),
-                })
-            }
+            Ok(VoidOutcome::Other { kind }) => match TransactionRefusal::of_kind(kind) {
+                Some(refusal) => return Ok(Err(refusal)),
+                None => ProposeError::Refused(format!("unknown reason {kind}")),
+            },
             Ok(other) => ProposeError::Refused(format!("{other:?}")),
             Err(e) => ProposeError::Refused(format!("the recorded reason can't be decoded: {e}")),
         }),

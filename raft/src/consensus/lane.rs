@@ -19,7 +19,9 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use tokio::time::Instant;
 
-use super::group::{Group, ProposeError, Proposed, propose_error, to_propose_result};
+use super::group::{
+    Appended, Group, ProposeError, Proposed, propose_error, refusal_as_text, to_appended,
+};
 use super::types::{AppRecord, CommittedLeaderId, TypeConfig};
 use crate::journal::Row;
 
@@ -169,8 +171,13 @@ impl Submitted {
     /// # Errors
     /// The same as for [`Group::propose`].
     pub async fn outcome(self) -> Result<Proposed, ProposeError> {
+        refusal_as_text(self.appended().await)
+    }
+
+    /// As [`Submitted::outcome`], with a typed transaction refusal.
+    pub async fn appended(self) -> Appended {
         let (answer, messages, deadline) = match self {
-            Self::Known(stored) => return Ok(stored),
+            Self::Known(stored) => return Ok(Ok(stored)),
             Self::UnderWay {
                 answer,
                 messages,
@@ -180,7 +187,7 @@ impl Submitted {
         match tokio::time::timeout_at(deadline, answer).await {
             Ok(Ok(Ok(response))) => {
                 let epoch = response.log_id.leader_id.term;
-                to_propose_result(epoch, messages, response.data)
+                to_appended(epoch, messages, response.data)
             }
             Ok(Ok(Err(error))) => Err(propose_error(RaftError::APIError(error))),
             Ok(Err(_)) => Err(ProposeError::Stopped(

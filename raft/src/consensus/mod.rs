@@ -50,7 +50,7 @@ pub(crate) use integrity::suspect;
 pub(crate) use membership::volume_replacement;
 
 pub use dispatch::RaftDispatcher;
-pub use group::{Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
+pub use group::{Appended, Group, LinearizeError, ProposeError, Proposed, RESERVE_COMMAND_ID};
 pub use groups::{GroupSpec, Groups, NewGroupsError, OpenGroupError};
 pub use integrity::scrub::ScrubConfig;
 pub use lane::{Lane, Submitted};

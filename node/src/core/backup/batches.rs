@@ -8,7 +8,7 @@ use crate::{
     backend::{ProposeError, Replica},
     controller::ControllerState,
     core::routing::{
-        leader::{Effect, LeaderCall, linearize_failure, propose_failure},
+        leader::{Effect, LeaderCall, linearize_failure, propose_failure, transaction_failure},
         lookup::Found,
         query::questions,
     },
@@ -24,6 +24,7 @@ use imprint_proto::{
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
 };
+use imprint_raft::journal::TransactionRefusal;
 use prost::Message;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -91,7 +92,8 @@ impl Backups<'_> {
                 // Another attempt got ahead of this one.
                 Err(ProposeError::OffsetMismatch { expected, next })
                     if end <= expected && expected < next => {}
-                appended => appended.map_err(propose_failure)?,
+                Err(error) => return Err(propose_failure(error)),
+                Ok(appended) => appended.map_err(transaction_failure)?,
             }
         }
         if request.start_offset > replica.offsets().start {
@@ -131,14 +133,16 @@ async fn append(
     replica: &dyn Replica,
     batches: Vec<AdmittedBatch>,
     deadline: Instant,
-) -> Result<(), ProposeError> {
+) -> Result<Result<(), TransactionRefusal>, ProposeError> {
     let (mut lane, mut outcomes) = (replica.lane()?, Vec::new());
     for batch in batches {
         let offset = batch.header().base_offset;
-        outcomes.push(lane.submit(batch, Some(offset), deadline).await?);
+        outcomes.push(lane.append(batch, Some(offset), deadline).await?);
     }
     for outcome in outcomes {
-        outcome.await?;
+        if let Err(refusal) = outcome.await? {
+            return Ok(Err(refusal));
+        }
     }
-    Ok(())
+    Ok(Ok(()))
 }

@@ -9,13 +9,17 @@
 
 use super::Produce;
 use crate::{
-    backend::{Lane, Outcome, ProducerRefusal, ProposeError, Proposed, Replica},
-    core::routing::{leader::propose_failure, lookup::Found},
+    backend::{Appended, Lane, ProducerRefusal, ProposeError, Proposed, Replica},
+    core::routing::{
+        leader::{propose_failure, transaction_failure},
+        lookup::Found,
+    },
     failure::{Failure, Reason},
     metrics::Metrics,
     request_context::CallContext,
     version::{CAPACITY, IDEMPOTENT_PRODUCERS},
 };
+use futures_util::future::BoxFuture;
 use imprint_proto::{
     batch::{AdmittedBatch, PRODUCER_HEADER_KEY},
     v1,
@@ -54,7 +58,7 @@ impl From<Failure> for NotAppended {
 
 /// A batch in flight.
 pub(super) struct Pending {
-    outcome: Outcome,
+    outcome: BoxFuture<'static, Appended>,
     metrics: Arc<Metrics>,
     topic_id: u64,
     bytes: u64,
@@ -81,15 +85,15 @@ impl Produce {
         let (bytes, messages) = (batch.batch_length(), batch.span());
         let (expected, deadline) = (target.expected_offset, context.deadline);
         let proposed_at = Instant::now();
-        let outcome: Outcome = match target.lane {
+        let outcome: BoxFuture<'static, Appended> = match target.lane {
             Some(lane) => {
-                let submitted = lane.submit(batch, expected, deadline).await;
+                let submitted = lane.append(batch, expected, deadline).await;
                 submitted.map_err(|error| NotAppended {
                     failure: append_failure(metrics, error),
                     by_lane: true,
                 })?
             }
-            None => Box::pin(async move { replica.propose(batch, expected, deadline).await }),
+            None => Box::pin(async move { replica.append(batch, expected, deadline).await }),
         };
         Ok(Pending {
             outcome,
@@ -170,7 +174,8 @@ impl Pending {
     pub async fn outcome(self) -> Result<Proposed, Failure> {
         let metrics = &self.metrics;
         let outcome = self.outcome.await;
-        let proposed = outcome.map_err(|error| append_failure(metrics, error))?;
+        let appended = outcome.map_err(|error| append_failure(metrics, error))?;
+        let proposed = appended.map_err(transaction_failure)?;
         if proposed.duplicate {
             metrics.repeated();
         } else {

@@ -315,15 +315,19 @@ pub(crate) fn propose_failure(error: ProposeError) -> Failure {
                 .with_fact("next-offset", next)
         }
         ProposeError::Producer(refusal) => producer_failure(refusal, message),
-        ProposeError::Refused(text) => match TransactionRefusal::of_text(&text) {
-            Some(TransactionRefusal::Unconfirmed) => Subreason::ConcurrentTransaction.failure(text),
-            Some(TransactionRefusal::TooManyOpen) => Subreason::TransactionLimit.failure(text),
-            Some(_) => Subreason::InvalidTransactionState.failure(text),
-            None => Failure::new(Reason::AppendRefused, message),
-        },
+        ProposeError::Refused(_) => Failure::new(Reason::AppendRefused, message),
         ProposeError::NoRoom => Failure::new(Reason::DiskLowHere, message),
         ProposeError::Unknown { detail, deadline } => unknown_outcome(detail, deadline),
     }
+}
+
+pub(crate) fn transaction_failure(refusal: TransactionRefusal) -> Failure {
+    let subreason = match refusal {
+        TransactionRefusal::Unconfirmed => Subreason::ConcurrentTransaction,
+        TransactionRefusal::TooManyOpen => Subreason::TransactionLimit,
+        _ => Subreason::InvalidTransactionState,
+    };
+    subreason.failure(refusal.to_string())
 }
 
 fn producer_failure(refusal: ProducerRefusal, message: String) -> Failure {

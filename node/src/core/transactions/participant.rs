@@ -11,7 +11,10 @@ use crate::{
         pending::{AnyCommit, OffsetsMarker, StageOffsets},
     },
     core::{
-        routing::{leader::propose_failure, lookup::Found},
+        routing::{
+            leader::{propose_failure, transaction_failure},
+            lookup::Found,
+        },
         verifier::VerifyTransaction,
     },
     failure::Failure,
@@ -90,8 +93,9 @@ impl Transactions {
             .verifier
             .verify_batch(batch, replica.as_ref(), context)
             .await?;
-        let proposed = replica.propose(batch, None, context.deadline).await;
-        proposed.map(drop).map_err(propose_failure)
+        let appended = replica.append(batch, None, context.deadline).await;
+        let appended = appended.map_err(propose_failure)?;
+        appended.map(drop).map_err(transaction_failure)
     }
 }
 

@@ -1,10 +1,11 @@
-//! A transaction refusal crosses [`ProposeError::Refused`] as text, and must come out as it went in.
+//! A transaction refusal keeps its type, and can be recovered from the text in [`ProposeError::Refused`].
 
-use super::super::{ProposeError, group::to_propose_result, types::Applied};
+use super::super::group::{refusal_as_text, to_appended};
+use super::super::{ProposeError, types::Applied};
 use crate::journal::{TransactionRefusal, VoidOutcome};
 
 fn text_of(outcome: VoidOutcome) -> String {
-    match to_propose_result(1, 1, Applied::Voided(outcome.encode())) {
+    match refusal_as_text(to_appended(1, 1, Applied::Voided(outcome.encode()))) {
         Err(ProposeError::Refused(text)) => text,
         other => panic!("{outcome:?} gave {other:?}"),
     }
@@ -20,6 +21,8 @@ fn every_transaction_refusal_is_recognised_from_its_text() {
         TooManyOpen => None,
     });
     for refusal in all {
+        let voided = Applied::Voided(VoidOutcome::from(refusal).encode());
+        assert_eq!(to_appended(1, 1, voided).unwrap(), Err(refusal));
         let text = text_of(refusal.into());
         assert_eq!(TransactionRefusal::of_text(&text), Some(refusal));
     }

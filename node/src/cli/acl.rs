@@ -9,15 +9,8 @@ use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::v1::{self, AclResource, AclRight};
 use serde_json::{Value, json};
 
-/// `imprint acl`.
-#[derive(Debug, Args)]
-pub struct AclArgs {
-    #[command(subcommand)]
-    command: AclCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum AclCommand {
+pub enum AclCommand {
     /// Grant rights to a user
     #[command(
         after_help = "Example: imprint acl grant billing read --topic 'orders.*' --group billing"
@@ -92,9 +85,9 @@ impl Rights {
 }
 
 /// Runs an ACL command.
-pub async fn run(context: &Context, args: AclArgs) -> Result<(), CliError> {
+pub async fn run(context: &Context, command: AclCommand) -> Result<(), CliError> {
     let access = context.client.access();
-    match args.command {
+    match command {
         AclCommand::Grant(rights) => {
             let acls = rights.acls();
             access.grant(acls.clone()).await?;

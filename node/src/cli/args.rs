@@ -1,10 +1,9 @@
-//! The shape of the command line: every command, flag, default and environment variable.
+//! The global flags and the top-level commands. A family of subcommands is declared in its own module.
 
-use super::time::{StartAt, TrimBefore};
+use super::time::StartAt;
 use super::units;
-use clap::{ArgGroup, Args, Parser, Subcommand, ValueEnum};
+use clap::{Args, Parser, Subcommand, ValueEnum};
 use imprint_client::ReadFrom;
-use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -84,27 +83,33 @@ pub enum Command {
     /// Run a whole cluster in one process, by default on loopback
     Dev(crate::dev::DevCommand),
     /// Create, list, describe, change, trim and delete topics
-    Topic(TopicArgs),
+    #[command(subcommand)]
+    Topic(super::topic::TopicCommand),
     /// Append messages from stdin or a file
     Produce(ProduceArgs),
     /// Read messages
     Consume(ConsumeArgs),
     /// List, describe, reset and delete consumer groups
-    Group(GroupArgs),
+    #[command(subcommand)]
+    Group(super::group::GroupCommand),
     /// List, describe and abort transactions
     #[command(subcommand)]
     Transaction(super::transaction::TransactionCommand),
     /// Show cluster status, health and features
-    Cluster(super::cluster::ClusterArgs),
+    #[command(subcommand)]
+    Cluster(super::cluster::ClusterCommand),
     /// Manage the nodes of the cluster
-    Member(MemberArgs),
+    #[command(subcommand)]
+    Member(super::member::MemberCommand),
     /// Transfer and balance the leadership of partitions
     #[command(subcommand)]
-    Leader(super::operations::leader::LeaderCommand),
+    Leader(super::leader::LeaderCommand),
     /// Manage users, their passwords, tokens and quotas
-    User(super::user::UserArgs),
+    #[command(subcommand)]
+    User(super::user::UserCommand),
     /// Grant, revoke and list rights
-    Acl(super::acl::AclArgs),
+    #[command(subcommand)]
+    Acl(super::acl::AclCommand),
     /// Copy a running cluster to a directory or S3; a repeated run copies only what is missing
     Backup(super::backup::BackupArgs),
     /// Fill an empty cluster from a backup, or verify one; exit status 5 if it is damaged or incomplete
@@ -112,15 +117,19 @@ pub enum Command {
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),
     /// Record a workload under your own faults, then check every replica against it
-    Audit(super::audit::AuditArgs),
+    #[command(subcommand)]
+    Audit(super::audit::AuditCommand),
     /// Inspect, check and repair the files of a stopped node
     Log(super::log::LogArgs),
     /// Benchmark producing or consuming
-    Bench(super::bench::BenchArgs),
+    #[command(subcommand)]
+    Bench(super::bench::BenchCommand),
     /// Create a certificate authority and issue certificates
-    Tls(super::tls::TlsArgs),
+    #[command(subcommand)]
+    Tls(super::tls::TlsCommand),
     /// Save servers and credentials under a name
-    Context(super::contexts::ContextArgs),
+    #[command(subcommand)]
+    Context(super::contexts::ContextCommand),
     /// Explain an error reason, such as NO_LEADER
     Explain {
         /// The reason from an error message [default: list all]
@@ -135,83 +144,6 @@ pub enum Command {
     },
     /// Print the version
     Version,
-}
-
-/// `imprint topic`.
-#[derive(Debug, Args)]
-pub struct TopicArgs {
-    #[command(subcommand)]
-    pub command: TopicCommand,
-}
-
-/// What to do with topics.
-#[derive(Debug, Subcommand)]
-pub enum TopicCommand {
-    /// Create topics; they are usable when the command returns
-    Create(CreateArgs),
-    /// List topics
-    List,
-    /// Describe a topic: settings, partitions, leaders, replicas and offsets
-    Describe {
-        /// Name
-        name: String,
-    },
-    /// Change settings of a topic; `imprint topic options` lists them
-    #[command(group(ArgGroup::new("change").args(["set", "unset"]).required(true).multiple(true)))]
-    Alter {
-        /// Name
-        name: String,
-        /// Change a setting; may be repeated
-        #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
-        set: Vec<(String, String)>,
-        /// Reset a setting to its default; may be repeated
-        #[arg(long, value_name = "KEY")]
-        unset: Vec<String>,
-    },
-    /// Add partitions to a topic; keys then map to other partitions
-    AddPartitions(super::operations::partitions::AddPartitionsArgs),
-    #[command(flatten)]
-    Replicas(super::moves::ReplicaCommand),
-    /// Permanently delete the oldest messages of a topic
-    Trim(TrimArgs),
-    /// List the topic settings with their ranges and defaults
-    Options,
-    /// Delete topics and their messages
-    Delete(DeleteArgs),
-}
-
-/// `imprint topic create`.
-#[derive(Debug, Args)]
-pub struct CreateArgs {
-    /// Topic names: 1 to 249 letters, digits, dots, underscores or hyphens. With several, `-o json` writes an array
-    #[arg(required = true, value_name = "NAME")]
-    pub names: Vec<String>,
-    /// Number of partitions
-    #[arg(long, short = 'p', default_value_t = 1, value_name = "N", value_parser = units::count::<MAX_PARTITIONS_PER_TOPIC>)]
-    pub partitions: u32,
-    /// Replication factor; 0 means 3, or the number of nodes if fewer
-    #[arg(long, short = 'r', default_value_t = 0, value_name = "N")]
-    pub replication: u32,
-    /// Topic setting, such as retention.ms=7d; may be repeated
-    #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
-    pub set: Vec<(String, String)>,
-    /// Succeed if a topic already exists, leaving it unchanged
-    #[arg(long)]
-    pub if_not_exists: bool,
-}
-
-/// `imprint topic delete`.
-#[derive(Debug, Args)]
-pub struct DeleteArgs {
-    /// Topics
-    #[arg(required = true)]
-    pub names: Vec<String>,
-    /// Skip the confirmation
-    #[arg(long, short = 'y')]
-    pub yes: bool,
-    /// Succeed if a topic does not exist
-    #[arg(long)]
-    pub if_exists: bool,
 }
 
 /// Which partitions of a topic a command is about.
@@ -239,24 +171,6 @@ impl PartitionArgs {
             .filter(|number| seen.insert(*number))
             .collect()
     }
-}
-
-/// `imprint topic trim`.
-#[derive(Debug, Args)]
-pub struct TrimArgs {
-    /// Name
-    pub name: String,
-    #[command(flatten)]
-    pub partitions: PartitionArgs,
-    /// Delete messages before this position: an offset, end, or a time as in `consume --from`
-    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = TrimBefore::parse)]
-    pub before: TrimBefore,
-    /// Skip the confirmation
-    #[arg(long, short = 'y')]
-    pub yes: bool,
-    /// Show the result without changing anything
-    #[arg(long)]
-    pub dry_run: bool,
 }
 
 /// `imprint produce`.
@@ -467,84 +381,6 @@ pub enum OnTrimmed {
     #[value(alias = "latest")]
     End,
     Fail,
-}
-
-/// `imprint group`.
-#[derive(Debug, Args)]
-pub struct GroupArgs {
-    #[command(subcommand)]
-    pub command: GroupCommand,
-}
-
-/// What to do with consumer groups.
-#[derive(Debug, Subcommand)]
-pub enum GroupCommand {
-    /// List consumer groups
-    List,
-    /// Show a consumer group's members, assignments, committed offsets and lag
-    Describe {
-        /// Name
-        group: String,
-    },
-    /// Reset a consumer group's offsets, creating the group if needed; fails for partitions assigned to a member
-    Seek(SeekArgs),
-    /// Delete consumer groups and their committed offsets; fails while they have members
-    Delete {
-        /// Names
-        #[arg(required = true)]
-        groups: Vec<String>,
-        /// Skip the confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
-    },
-}
-
-/// `imprint group seek`.
-#[derive(Debug, Args)]
-pub struct SeekArgs {
-    /// Consumer group
-    pub group: String,
-    /// Topic
-    pub topic: String,
-    #[command(flatten)]
-    pub partitions: PartitionArgs,
-    /// Position of the next message to consume, as in `consume --from`
-    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = StartAt::parse)]
-    pub to: StartAt,
-    /// Skip the confirmation
-    #[arg(long, short = 'y')]
-    pub yes: bool,
-    /// Show the result without changing anything
-    #[arg(long)]
-    pub dry_run: bool,
-}
-
-/// `imprint member`.
-#[derive(Debug, Args)]
-pub struct MemberArgs {
-    #[command(subcommand)]
-    pub command: MemberCommand,
-}
-
-/// What to do with a member.
-#[derive(Debug, Subcommand)]
-pub enum MemberCommand {
-    #[command(flatten)]
-    Roster(super::roster::RosterCommand),
-    #[command(flatten)]
-    Maintenance(super::operations::maintenance::MaintenanceCommand),
-    /// Retire the lost volume of a stopped node, so that the node can rejoin with an empty data directory. The old
-    /// volume can never rejoin
-    Replace {
-        /// Node ID
-        node: u64,
-        /// Skip the confirmation
-        #[arg(long, short = 'y')]
-        yes: bool,
-        /// Show the result without changing anything
-        #[arg(long)]
-        dry_run: bool,
-    },
 }
 
 /// `imprint verify`.

@@ -6,17 +6,11 @@ use super::exit::CliError;
 use super::output::{self, Table, say};
 use crate::contexts::{Profile, Store};
 use crate::private_file::name;
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use serde_json::{Value, json};
 
-#[derive(Debug, Args)]
-pub struct ContextArgs {
-    #[command(subcommand)]
-    command: ContextCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum ContextCommand {
+pub enum ContextCommand {
     /// Create or update a context from --server and the TLS and login flags
     #[command(
         after_help = "Passwords and tokens are copied into the context, which only you can read. Certificates and keys \
@@ -46,9 +40,9 @@ enum ContextCommand {
     },
 }
 
-pub fn run(global: &GlobalArgs, args: ContextArgs) -> Result<(), CliError> {
+pub fn run(global: &GlobalArgs, command: ContextCommand) -> Result<(), CliError> {
     let store = Store::locate()?;
-    match args.command {
+    match command {
         ContextCommand::Set { name } => set(global, &store, &name),
         ContextCommand::Use { name, .. } => {
             name.as_deref().map(saved).transpose()?;

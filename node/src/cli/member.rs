@@ -1,23 +1,42 @@
 //! `imprint member`.
 
-use super::args::{MemberArgs, MemberCommand};
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
 use super::output;
+use clap::Subcommand;
 use imprint_client::v1;
 use serde_json::json;
 
 /// Partitions that a warning names; the JSON has all.
 const NAMED_AT_MOST: usize = 10;
 
+/// What to do with a member.
+#[derive(Debug, Subcommand)]
+pub enum MemberCommand {
+    #[command(flatten)]
+    Roster(super::roster::RosterCommand),
+    #[command(flatten)]
+    Maintenance(super::maintenance::MaintenanceCommand),
+    /// Retire the lost volume of a stopped node, so that the node can rejoin with an empty data directory. The old
+    /// volume can never rejoin
+    Replace {
+        /// Node ID
+        node: u64,
+        /// Skip the confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+        /// Show the result without changing anything
+        #[arg(long)]
+        dry_run: bool,
+    },
+}
+
 /// Runs a member command.
-pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CliError> {
-    match args.command {
+pub async fn run(context: &Context, command: MemberCommand) -> Result<(), CliError> {
+    match command {
         MemberCommand::Roster(command) => super::roster::run(context, command).await,
-        MemberCommand::Maintenance(command) => {
-            super::operations::maintenance::run(context, command).await
-        }
+        MemberCommand::Maintenance(command) => super::maintenance::run(context, command).await,
         MemberCommand::Replace { node, yes, dry_run } => replace(context, node, yes, dry_run).await,
     }
 }
@@ -58,10 +77,9 @@ fn warnings(node: u64, plan: &v1::ReplaceVolumeResponse) -> Vec<String> {
         ));
     }
     if !plan.waits_for.is_empty() {
-        let nodes: Vec<String> = plan.waits_for.iter().map(ToString::to_string).collect();
         warnings.push(format!(
             "warning: replicas that node {node} shares with node {} recover once both are up",
-            nodes.join(", ")
+            output::joined(&plan.waits_for, ", ")
         ));
     }
     warnings

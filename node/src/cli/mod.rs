@@ -6,8 +6,8 @@
 //!   reason, followed by a hint where there is one.
 //! * A reader that goes away (`| head`) ends a command quietly.
 //!
-//! A command family is a variant of `args::Command` and a module with its own arguments and `run`, like `cluster`. These types
-//! are private, so they can grow; only `ServeArgs` and `DevArgs` are public API.
+//! A command family is a variant of `args::Command` and a module whose one file declares the subcommands and runs them, like `user`.
+//! These types are private, so they can grow; only `ServeArgs` and `DevArgs` are public API.
 //!
 //! What this module must not know: anything of a node's inside. `serve` and `dev` are handed their
 //! arguments; `log` looks at files through `imprint_raft::offline`; every other command is a client like
@@ -35,11 +35,12 @@ mod explain;
 mod group;
 mod input;
 mod json;
+mod leader;
 mod lines;
 mod log;
+mod maintenance;
 mod member;
 mod moves;
-mod operations;
 mod output;
 mod produce;
 mod progress;
@@ -78,8 +79,8 @@ pub fn main() -> ExitCode {
     match cli.command {
         Command::Serve(args) => crate::serve::run(args),
         Command::Dev(args) => crate::dev::run_command(args),
-        Command::Tls(args) => ended(&cli.global, tls::run(cli.global.output, args)),
-        Command::Context(args) => ended(&cli.global, contexts::run(&cli.global, args)),
+        Command::Tls(command) => ended(&cli.global, tls::run(cli.global.output, command)),
+        Command::Context(command) => ended(&cli.global, contexts::run(&cli.global, command)),
         Command::Log(args) => ended(&cli.global, log::run(&cli.global, args)),
         Command::Completion { shell } => ended(&cli.global, completion(shell)),
         Command::Explain { reason } => ended(
@@ -130,8 +131,8 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
         // These end in good order when interrupted, so they listen for it themselves.
         Command::Produce(args) => produce::run(context, args).await,
         Command::Consume(args) => consume::run(context, args).await,
-        Command::Bench(args) => bench::run(context, args).await,
-        Command::Audit(args) => audit::run(context, args).await,
+        Command::Bench(command) => bench::run(context, command).await,
+        Command::Audit(command) => audit::run(context, command).await,
         other => tokio::select! {
             ended = quick(context, other) => ended,
             ended = context::interrupted() => Err(ended),
@@ -141,14 +142,14 @@ async fn dispatch(context: &Context, command: Command) -> Result<(), CliError> {
 
 async fn quick(context: &Context, command: Command) -> Result<(), CliError> {
     match command {
-        Command::Topic(args) => topic::run(context, args).await,
-        Command::Group(args) => group::run(context, args).await,
+        Command::Topic(command) => topic::run(context, command).await,
+        Command::Group(command) => group::run(context, command).await,
         Command::Transaction(command) => transaction::run(context, command).await,
-        Command::Cluster(args) => cluster::run(context, args).await,
-        Command::Member(args) => member::run(context, args).await,
-        Command::Leader(command) => operations::leader::run(context, command).await,
-        Command::User(args) => user::run(context, args).await,
-        Command::Acl(args) => acl::run(context, args).await,
+        Command::Cluster(command) => cluster::run(context, command).await,
+        Command::Member(command) => member::run(context, command).await,
+        Command::Leader(command) => leader::run(context, command).await,
+        Command::User(command) => user::run(context, command).await,
+        Command::Acl(command) => acl::run(context, command).await,
         Command::Backup(args) => Box::pin(backup::run(context, args)).await,
         Command::Restore(args) => Box::pin(backup::restore::run(context, args)).await,
         Command::Verify(args) => verify::run(context, args).await,

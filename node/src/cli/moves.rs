@@ -1,4 +1,4 @@
-//! `imprint topic move`, `topic set-replication` and `cluster moves`, and waiting for moves.
+//! `imprint topic move`, `topic set-replication`, `cluster moves` and `cluster rebalance`, and waiting for moves.
 
 use super::args::PartitionArgs;
 use super::context::Context;
@@ -80,6 +80,15 @@ enum MovesChange {
     },
 }
 
+#[derive(Debug, Clone, Args)]
+pub struct RebalanceArgs {
+    /// The same as --dry-run
+    #[arg(long, conflicts_with = "wait")]
+    plan: bool,
+    #[command(flatten)]
+    long: LongArgs,
+}
+
 pub async fn run_topic(context: &Context, command: ReplicaCommand) -> Result<(), CliError> {
     let admin = context.admin();
     match command {
@@ -150,6 +159,17 @@ pub async fn run_cluster(context: &Context, args: MovesArgs) -> Result<(), CliEr
     output::document(context.format, &value(&status), || {
         format!("{}throttle: {throttle}\n", table(&status))
     })
+}
+
+pub async fn rebalance(context: &Context, args: RebalanceArgs) -> Result<(), CliError> {
+    let (admin, mut long) = (context.admin(), args.long);
+    long.dry_run |= args.plan;
+    let plan = admin.plan_rebalance().await?;
+    for line in &plan.skipped {
+        output::say(&format!("skipped: {line}"));
+    }
+    let status = admin.apply_rebalance(plan, long.dry_run).await?;
+    finish(context, status, long).await
 }
 
 /// Prints the moves that a call has started or planned, after waiting for them if asked to.

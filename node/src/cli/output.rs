@@ -90,6 +90,11 @@ pub fn version(format: Format) -> Result<(), CliError> {
     })
 }
 
+/// The items with a separator between them.
+pub fn joined(items: impl IntoIterator<Item: ToString>, separator: &str) -> String {
+    Vec::from_iter(items.into_iter().map(|item| item.to_string())).join(separator)
+}
+
 /// Columns aligned by their widest cell.
 #[derive(Debug)]
 pub struct Table {

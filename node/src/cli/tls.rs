@@ -13,14 +13,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-#[derive(Debug, Args)]
-pub struct TlsArgs {
-    #[command(subcommand)]
-    command: TlsCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum TlsCommand {
+pub enum TlsCommand {
     /// Create a CA, node certificates and a client certificate for the user admin
     #[command(
         after_help = "Without --node, it issues certificates for nodes 1 to 3 on loopback. The CA is valid for ten years.\n\n  \
@@ -56,8 +50,8 @@ struct Request {
     valid_for: Duration,
 }
 
-pub fn run(format: Format, args: TlsArgs) -> Result<(), CliError> {
-    let written = match args.command {
+pub fn run(format: Format, command: TlsCommand) -> Result<(), CliError> {
+    let written = match command {
         TlsCommand::Init {
             request,
             if_not_exists,

@@ -20,15 +20,8 @@ const PASSWORD_VARIABLE: &str = "IMPRINT_NEW_PASSWORD";
 /// More than any password has.
 const MAX_FILE_BYTES: u64 = 4096;
 
-/// `imprint user`.
-#[derive(Debug, Args)]
-pub struct UserArgs {
-    #[command(subcommand)]
-    command: UserCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum UserCommand {
+pub enum UserCommand {
     /// Create a user without rights; `imprint acl grant` adds them
     Create {
         /// Name: letters, digits, '.', '_', '@' and '-'
@@ -152,9 +145,9 @@ fn quota(text: &str) -> Result<u64, String> {
 }
 
 /// Runs a user command.
-pub async fn run(context: &Context, args: UserArgs) -> Result<(), CliError> {
+pub async fn run(context: &Context, command: UserCommand) -> Result<(), CliError> {
     let access = context.client.access();
-    let (name, done) = match args.command {
+    let (name, done) = match command {
         UserCommand::List => return list(context).await,
         UserCommand::Whoami => return whoami(context).await,
         UserCommand::Token(command) => return token(context, command).await,

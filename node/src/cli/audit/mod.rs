@@ -21,15 +21,8 @@ use workload::{Workload, read_newest};
 /// The pause before replicas that lag are read again.
 const RETRY_AFTER: Duration = Duration::from_millis(250);
 
-/// `imprint audit`.
-#[derive(Debug, Args)]
-pub struct AuditArgs {
-    #[command(subcommand)]
-    command: AuditCommand,
-}
-
 #[derive(Debug, Subcommand)]
-enum AuditCommand {
+pub enum AuditCommand {
     /// Create a topic and record appends and linearizable reads while you inject faults
     Run(RunArgs),
     /// Check every replica against a ledger; exit status 5 on a finding
@@ -74,8 +67,8 @@ struct VerifyArgs {
 }
 
 /// Runs an audit command.
-pub async fn run(context: &Context, args: AuditArgs) -> Result<(), CliError> {
-    match args.command {
+pub async fn run(context: &Context, command: AuditCommand) -> Result<(), CliError> {
+    match command {
         AuditCommand::Run(args) => record(context, &args).await,
         AuditCommand::Verify(args) => tokio::select! {
             ended = verify(context, &args) => ended,

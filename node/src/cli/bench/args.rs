@@ -4,13 +4,6 @@ use crate::cli::args::PartitionArgs;
 use crate::cli::units;
 use clap::{Args, Subcommand};
 
-/// `imprint bench`.
-#[derive(Debug, Args)]
-pub struct BenchArgs {
-    #[command(subcommand)]
-    pub command: BenchCommand,
-}
-
 /// What to measure.
 #[derive(Debug, Subcommand)]
 pub enum BenchCommand {

@@ -9,9 +9,8 @@ mod end_to_end;
 mod produce;
 mod topic;
 
-pub use args::BenchArgs;
+pub use args::BenchCommand;
 
-use self::args::BenchCommand;
 use super::context::Context;
 use super::exit::CliError;
 use hdrhistogram::Histogram;
@@ -28,8 +27,8 @@ const DIGITS: u8 = 3;
 const NOISE_BYTES: usize = 4 << 20;
 
 /// Runs a benchmark.
-pub async fn run(context: &Context, args: BenchArgs) -> Result<(), CliError> {
-    match args.command {
+pub async fn run(context: &Context, command: BenchCommand) -> Result<(), CliError> {
+    match command {
         BenchCommand::Produce(args) => produce::run(context, args).await,
         BenchCommand::Consume(args) => consume::run(context, args).await,
         BenchCommand::EndToEnd(args) => end_to_end::run(context, args).await,

@@ -1,11 +1,26 @@
 //! `imprint cluster features`.
 
-use super::args::FeatureChange;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
+use clap::Subcommand;
 use imprint_client::v1;
 use serde_json::{Value, json};
+
+/// What to change about a feature.
+#[derive(Debug, Clone, Subcommand)]
+pub enum FeatureChange {
+    /// Enable a feature
+    Enable {
+        /// Feature name
+        name: String,
+    },
+    /// Disable a feature
+    Disable {
+        /// Feature name
+        name: String,
+    },
+}
 
 /// Shows the versions and features, after a change if there is one.
 pub(super) async fn run(context: &Context, change: Option<FeatureChange>) -> Result<(), CliError> {

@@ -1,23 +1,46 @@
 //! `imprint cluster`.
 
-mod args;
 mod features;
 mod health;
 pub(super) mod ready;
 mod replication;
 
-pub use args::ClusterArgs;
-
-use self::args::ClusterCommand;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
+use clap::Subcommand;
 use imprint_client::v1;
 use serde_json::{Value, json};
 
+/// What to ask about the cluster.
+#[derive(Debug, Clone, Subcommand)]
+pub enum ClusterCommand {
+    /// Show nodes, controller and readiness as the answering node sees them; works without a leader
+    Status,
+    /// Check nodes, disks, leaders and replicas once; exit status 4 if there is any problem
+    Health,
+    /// Wait until every node is up and every replica has caught up; exit status 4 on timeout
+    WaitReady {
+        /// Wait only until the node given by --server can serve writes, even if others are down; for health checks
+        #[arg(long)]
+        local: bool,
+    },
+    /// Show, await, cancel or throttle replica moves
+    Moves(crate::cli::moves::MovesArgs),
+    /// Make a stopped node a new cluster of one, after the majority is lost for good; may lose acknowledged messages
+    Recover(crate::cli::recover::RecoverArgs),
+    /// Move replicas to even out nodes and racks; `imprint cluster moves` throttles and cancels
+    Rebalance(crate::cli::moves::RebalanceArgs),
+    /// Show the logical version, each node's supported versions, the features, and what blocks an upgrade
+    Features {
+        #[command(subcommand)]
+        change: Option<features::FeatureChange>,
+    },
+}
+
 /// Runs a cluster command.
-pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
-    match args.command {
+pub async fn run(context: &Context, command: ClusterCommand) -> Result<(), CliError> {
+    match command {
         ClusterCommand::Status => replication::show_status(context).await,
         ClusterCommand::WaitReady { local: true } => show(context, &ready::node(context).await?),
         ClusterCommand::WaitReady { local: false } => {
@@ -25,7 +48,7 @@ pub async fn run(context: &Context, args: ClusterArgs) -> Result<(), CliError> {
         }
         ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
         ClusterCommand::Recover(args) => super::recover::run(context, args).await,
-        ClusterCommand::Rebalance(args) => super::operations::rebalance::run(context, args).await,
+        ClusterCommand::Rebalance(args) => super::moves::rebalance(context, args).await,
         ClusterCommand::Health => health::run(context).await,
         ClusterCommand::Features { change } => features::run(context, change).await,
     }

@@ -3,16 +3,39 @@
 mod describe;
 mod seek;
 
-use super::args::{GroupArgs, GroupCommand};
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, Table};
+use clap::Subcommand;
 use serde_json::{Value, json};
 
+/// What to do with consumer groups.
+#[derive(Debug, Subcommand)]
+pub enum GroupCommand {
+    /// List consumer groups
+    List,
+    /// Show a consumer group's members, assignments, committed offsets and lag
+    Describe {
+        /// Name
+        group: String,
+    },
+    /// Reset a consumer group's offsets, creating the group if needed; fails for partitions assigned to a member
+    Seek(seek::SeekArgs),
+    /// Delete consumer groups and their committed offsets; fails while they have members
+    Delete {
+        /// Names
+        #[arg(required = true)]
+        groups: Vec<String>,
+        /// Skip the confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+}
+
 /// Runs a group command.
-pub async fn run(context: &Context, args: GroupArgs) -> Result<(), CliError> {
-    match args.command {
+pub async fn run(context: &Context, command: GroupCommand) -> Result<(), CliError> {
+    match command {
         GroupCommand::List => list(context).await,
         GroupCommand::Describe { group } => describe::run(context, &group).await,
         GroupCommand::Seek(args) => seek::run(context, args).await,

@@ -1,13 +1,34 @@
 //! `imprint group seek`: resets a consumer group's offsets.
 
-use crate::cli::args::SeekArgs;
+use crate::cli::args::PartitionArgs;
 use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, Table};
-use crate::cli::time::now_micros;
+use crate::cli::time::{StartAt, now_micros};
+use clap::Args;
 use imprint_client::{SeekGroup, v1};
 use serde_json::{Value, json};
+
+/// `imprint group seek`.
+#[derive(Debug, Args)]
+pub struct SeekArgs {
+    /// Consumer group
+    group: String,
+    /// Topic
+    topic: String,
+    #[command(flatten)]
+    partitions: PartitionArgs,
+    /// Position of the next message to consume, as in `consume --from`
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = StartAt::parse)]
+    to: StartAt,
+    /// Skip the confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+    /// Show the result without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
 
 /// Moves committed offsets, or says where they would go.
 pub(super) async fn run(context: &Context, args: SeekArgs) -> Result<(), CliError> {

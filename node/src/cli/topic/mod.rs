@@ -2,28 +2,99 @@
 
 mod describe;
 mod options;
+mod partitions;
 mod trim;
 
-use super::args::{CreateArgs, DeleteArgs, TopicArgs, TopicCommand};
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
 use super::output::{self, Table};
+use super::units;
 use crate::controller::redundancy;
+use clap::{ArgGroup, Args, Subcommand};
 use imprint_client::{ClientError, Code, NewTopic, v1};
+use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
+/// What to do with topics.
+#[derive(Debug, Subcommand)]
+pub enum TopicCommand {
+    /// Create topics; they are usable when the command returns
+    Create(CreateArgs),
+    /// List topics
+    List,
+    /// Describe a topic: settings, partitions, leaders, replicas and offsets
+    Describe {
+        /// Name
+        name: String,
+    },
+    /// Change settings of a topic; `imprint topic options` lists them
+    #[command(group(ArgGroup::new("change").args(["set", "unset"]).required(true).multiple(true)))]
+    Alter {
+        /// Name
+        name: String,
+        /// Change a setting; may be repeated
+        #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
+        set: Vec<(String, String)>,
+        /// Reset a setting to its default; may be repeated
+        #[arg(long, value_name = "KEY")]
+        unset: Vec<String>,
+    },
+    /// Add partitions to a topic; keys then map to other partitions
+    AddPartitions(partitions::AddPartitionsArgs),
+    #[command(flatten)]
+    Replicas(super::moves::ReplicaCommand),
+    /// Permanently delete the oldest messages of a topic
+    Trim(trim::TrimArgs),
+    /// List the topic settings with their ranges and defaults
+    Options,
+    /// Delete topics and their messages
+    Delete(DeleteArgs),
+}
+
+/// `imprint topic create`.
+#[derive(Debug, Args)]
+pub struct CreateArgs {
+    /// Topic names: 1 to 249 letters, digits, dots, underscores or hyphens. With several, `-o json` writes an array
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+    /// Number of partitions
+    #[arg(long, short = 'p', default_value_t = 1, value_name = "N", value_parser = units::count::<MAX_PARTITIONS_PER_TOPIC>)]
+    partitions: u32,
+    /// Replication factor; 0 means 3, or the number of nodes if fewer
+    #[arg(long, short = 'r', default_value_t = 0, value_name = "N")]
+    replication: u32,
+    /// Topic setting, such as retention.ms=7d; may be repeated
+    #[arg(long, value_name = "KEY=VALUE", value_parser = units::key_value)]
+    set: Vec<(String, String)>,
+    /// Succeed if a topic already exists, leaving it unchanged
+    #[arg(long)]
+    if_not_exists: bool,
+}
+
+/// `imprint topic delete`.
+#[derive(Debug, Args)]
+pub struct DeleteArgs {
+    /// Topics
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Skip the confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+    /// Succeed if a topic does not exist
+    #[arg(long)]
+    if_exists: bool,
+}
+
 /// Runs a topic command.
-pub async fn run(context: &Context, args: TopicArgs) -> Result<(), CliError> {
-    match args.command {
+pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliError> {
+    match command {
         TopicCommand::Create(args) => create(context, &args).await,
         TopicCommand::List => list(context).await,
         TopicCommand::Describe { name } => describe::run(context, &name).await,
         TopicCommand::Alter { name, set, unset } => alter(context, &name, set, unset).await,
-        TopicCommand::AddPartitions(args) => {
-            super::operations::partitions::run(context, args).await
-        }
+        TopicCommand::AddPartitions(args) => partitions::run(context, args).await,
         TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Options => options::run(context),

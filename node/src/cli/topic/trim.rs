@@ -1,13 +1,32 @@
 //! `imprint topic trim`: permanently deletes the oldest messages.
 
-use crate::cli::args::TrimArgs;
+use crate::cli::args::PartitionArgs;
 use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
 use crate::cli::output::{self, Table};
-use crate::cli::time::now_micros;
+use crate::cli::time::{TrimBefore, now_micros};
+use clap::Args;
 use imprint_client::{TrimTopic, v1};
 use serde_json::{Value, json};
+
+/// `imprint topic trim`.
+#[derive(Debug, Args)]
+pub struct TrimArgs {
+    /// Name
+    name: String,
+    #[command(flatten)]
+    partitions: PartitionArgs,
+    /// Delete messages before this position: an offset, end, or a time as in `consume --from`
+    #[arg(long, value_name = "POSITION", allow_hyphen_values = true, value_parser = TrimBefore::parse)]
+    before: TrimBefore,
+    /// Skip the confirmation
+    #[arg(long, short = 'y')]
+    yes: bool,
+    /// Show the result without changing anything
+    #[arg(long)]
+    dry_run: bool,
+}
 
 /// Trims, or says what would go.
 pub(super) async fn run(context: &Context, args: TrimArgs) -> Result<(), CliError> {
@@ -38,10 +57,7 @@ fn question(trim: &TrimTopic, before: &str) -> String {
     let partitions = match trim.partitions.as_slice() {
         [] => "every partition".to_owned(),
         [one] => format!("partition {one}"),
-        many => {
-            let many: Vec<String> = many.iter().map(ToString::to_string).collect();
-            format!("partitions {}", many.join(", "))
-        }
+        many => format!("partitions {}", output::joined(many, ", ")),
     };
     format!(
         "Delete everything before {before} in {partitions} of {}?",

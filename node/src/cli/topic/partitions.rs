@@ -1,6 +1,5 @@
 //! `imprint topic add-partitions`.
 
-use super::node_list;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
 use crate::cli::output::{self, Table};
@@ -42,7 +41,7 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
             .iter()
             .map(|replica| replica.node_id)
             .collect();
-        table.row([partition.index.to_string(), node_list(&nodes)]);
+        table.row([partition.index.to_string(), output::joined(&nodes, ",")]);
         added.push(json!({ "partition": partition.index, "nodes": nodes }));
     }
     let total = partitions.len();

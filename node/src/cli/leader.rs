@@ -1,9 +1,9 @@
 //! `imprint leader`.
 
-use crate::cli::args::PartitionArgs;
-use crate::cli::context::Context;
-use crate::cli::exit::{CliError, several};
-use crate::cli::output;
+use super::args::PartitionArgs;
+use super::context::Context;
+use super::exit::{CliError, several};
+use super::output;
 use clap::{Args, Subcommand, ValueEnum};
 use serde_json::{Value, json};
 

@@ -1,10 +1,9 @@
 //! `imprint member drain`, `undrain` and `can-stop`.
 
-use super::node_list;
-use crate::cli::context::Context;
-use crate::cli::exit::{CliError, ExitStatus, status_of};
-use crate::cli::output;
-use crate::cli::progress::Progress;
+use super::context::Context;
+use super::exit::{CliError, ExitStatus, status_of};
+use super::output;
+use super::progress::Progress;
 use clap::{Args, Subcommand};
 use imprint_client::{ClientError, v1};
 use serde_json::json;
@@ -178,7 +177,7 @@ async fn can_stop(context: &Context, nodes: &[u64], waits: bool) -> Result<(), C
     let who = format!(
         "node{} {}",
         if nodes.len() == 1 { "" } else { "s" },
-        node_list(nodes)
+        output::joined(nodes, ",")
     );
     if blockers.is_empty() {
         return output::document(context.format, &value, || format!("{who} can stop\n"));

@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::exit::CliError;
-use super::output::{self, Table};
+use super::output::{self, table};
 use crate::access::rights::{describe, kind_name, right_name};
 use crate::failure::Subreason;
 use clap::{ArgGroup, Args, Subcommand};
@@ -134,14 +134,11 @@ pub(super) fn value(acls: &[v1::Acl]) -> Value {
 }
 
 pub(super) fn table(acls: &[v1::Acl]) -> String {
-    let mut table = Table::new(&["USER", "RIGHT", "RESOURCE", "NAME"]);
-    for acl in acls {
-        table.row([
-            acl.user.clone(),
-            right_name(acl.right()).to_owned(),
-            kind_name(acl.resource()).to_owned(),
-            format!("{}{}", acl.name, if acl.prefix { "*" } else { "" }),
-        ]);
+    table! {
+        for acl in acls,
+        "USER" => acl.user,
+        "RIGHT" => right_name(acl.right()),
+        "RESOURCE" => kind_name(acl.resource()),
+        "NAME" => format!("{}{}", acl.name, if acl.prefix { "*" } else { "" }),
     }
-    table.render()
 }

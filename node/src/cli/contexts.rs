@@ -101,7 +101,7 @@ fn list(format: Format, store: &Store) -> Result<(), CliError> {
             if is_current { "*" } else { "" }.to_owned(),
             name,
             profile.servers.join(","),
-            if profile.uses_tls() { "yes" } else { "no" }.to_owned(),
+            output::yes_no(profile.uses_tls()).to_owned(),
             login(&profile).to_owned(),
             profile.user.unwrap_or_default(),
         ]);

@@ -2,7 +2,7 @@
 
 use super::args::Format;
 use super::exit::{CliError, reason_hint, status_of};
-use super::output::{self, Table};
+use super::output::{self, table};
 use crate::failure::catalog;
 use imprint_client::{CONNECTION_LOST, Code, NO_ANSWER, TLS_FAILED, UNREACHABLE};
 use serde_json::{Value, json};
@@ -63,11 +63,11 @@ pub fn run(format: Format, reason: Option<&str>) -> Result<(), CliError> {
         if reason.is_some() {
             return found.iter().map(Entry::text).collect::<Vec<_>>().join("\n");
         }
-        let mut table = Table::new(&["REASON", "MEANING"]);
-        for entry in &found {
-            table.row([entry.name.to_owned(), entry.meaning.clone()]);
+        table! {
+            for entry in &found,
+            "REASON" => entry.name,
+            "MEANING" => entry.meaning,
         }
-        table.render()
     })
 }
 

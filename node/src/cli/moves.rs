@@ -3,7 +3,7 @@
 use super::args::PartitionArgs;
 use super::context::Context;
 use super::exit::CliError;
-use super::output::{self, Table};
+use super::output::{self, or_dash, table};
 use super::progress::Progress;
 use super::units;
 use crate::retention::format;
@@ -333,27 +333,19 @@ pub fn table(status: &v1::MovesStatus) -> String {
     if status.moves.is_empty() {
         return "no moves\n".to_owned();
     }
-    let list = |nodes: &[u64]| Vec::from_iter(nodes.iter().map(u64::to_string)).join(",");
-    let mut table = Table::new(&["PARTITION", "FROM", "TO", "STATE", "COPIED", "BLOCKED BY"]);
-    for one in &status.moves {
-        let copied = match one.total_bytes {
-            0 => "-".to_owned(),
-            total => format!(
-                "{} of {}",
-                format::size(one.copied_bytes),
-                format::size(total)
-            ),
-        };
-        table.row([
-            format!("{}/{}", one.topic, one.partition),
-            list(&one.from_nodes),
-            list(&one.to_nodes),
-            one.state.clone(),
-            copied,
-            one.blocked_by.clone(),
-        ]);
+    let copied = |one: &v1::ReplicaMove| {
+        let (copied, total) = (one.copied_bytes, one.total_bytes);
+        format!("{} of {}", format::size(copied), format::size(total))
+    };
+    table! {
+        for one in &status.moves,
+        "PARTITION" => format!("{}/{}", one.topic, one.partition),
+        "FROM" => output::joined(&one.from_nodes, ","),
+        "TO" => output::joined(&one.to_nodes, ","),
+        "STATE" => one.state,
+        "COPIED" => or_dash((one.total_bytes > 0).then(|| copied(one))),
+        "BLOCKED BY" => one.blocked_by,
     }
-    table.render()
 }
 
 pub fn value(status: &v1::MovesStatus) -> Value {

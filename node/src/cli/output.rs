@@ -141,6 +141,28 @@ impl Table {
     }
 }
 
+/// The text of a [`Table`] with a row for each item: `table! { for item in items, "HEADING" => cell, ... }`.
+macro_rules! table {
+    (for $item:pat in $items:expr, $($heading:expr => $cell:expr,)+) => {{
+        let mut table = $crate::cli::output::Table::new(&[$($heading),+]);
+        for $item in $items {
+            table.row([$(ToString::to_string(&$cell)),+]);
+        }
+        table.render()
+    }};
+}
+pub(super) use table;
+
+/// The cell for a flag.
+pub fn yes_no(is: bool) -> &'static str {
+    if is { "yes" } else { "no" }
+}
+
+/// The cell for a value that may be absent.
+pub fn or_dash(value: Option<impl ToString>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
+}
+
 /// A JSON value as a YAML document. Strings and keys are written in YAML's double-quoted form, which
 /// JSON's strings are a part of, so that nothing is ever read as another type.
 pub fn yaml(value: &Value) -> String {

@@ -101,7 +101,7 @@ fn transactions(recovery: &Recovery) -> String {
                 None => format!("of producer {}", orphan.producer_id),
             },
             format!("{}/{}", kept.topic.name, kept.index),
-            first.map_or("-".to_owned(), |offset| offset.to_string()),
+            output::or_dash(first),
             format!("{}: {}", outcome(orphan), reason(orphan)),
         ]);
     }

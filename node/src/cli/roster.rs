@@ -4,10 +4,10 @@ use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
 use super::moves::{self, LongArgs, Waiter};
-use super::output::{self, Table};
+use super::output::{self, table, yes_no};
 use clap::Subcommand;
 use imprint_client::v1;
-use serde_json::{Value, json};
+use serde_json::json;
 
 #[derive(Debug, Subcommand)]
 pub enum RosterCommand {
@@ -64,19 +64,9 @@ pub async fn run(context: &Context, command: RosterCommand) -> Result<(), CliErr
 }
 
 async fn list(context: &Context) -> Result<(), CliError> {
-    let mut table = Table::new(&[
-        "NODE",
-        "STATE",
-        "ALIVE",
-        "CONTROLLER VOTER",
-        "REPLICAS",
-        "PEER ADDRESS",
-        "WAITING FOR",
-    ]);
-    let mut values = Vec::new();
-    let yes_no = |is: bool| if is { "yes" } else { "no" }.to_owned();
-    for member in context.admin().list_members().await? {
-        values.push(json!({
+    let members = context.admin().list_members().await?;
+    let values = members.iter().map(|member| {
+        json!({
             "node_id": member.node_id,
             "state": member.state,
             "alive": member.alive,
@@ -84,18 +74,19 @@ async fn list(context: &Context) -> Result<(), CliError> {
             "replicas": member.replicas,
             "peer_address": member.peer_address,
             "waiting_for": (!member.waiting_for.is_empty()).then_some(&member.waiting_for),
-        }));
-        table.row([
-            member.node_id.to_string(),
-            member.state,
-            yes_no(member.alive),
-            yes_no(member.controller_voter),
-            member.replicas.to_string(),
-            member.peer_address,
-            member.waiting_for,
-        ]);
-    }
-    output::document(context.format, &Value::Array(values), || table.render())
+        })
+    });
+    let text = table! {
+        for member in &members,
+        "NODE" => member.node_id,
+        "STATE" => member.state,
+        "ALIVE" => yes_no(member.alive),
+        "CONTROLLER VOTER" => yes_no(member.controller_voter),
+        "REPLICAS" => member.replicas,
+        "PEER ADDRESS" => member.peer_address,
+        "WAITING FOR" => member.waiting_for,
+    };
+    output::document(context.format, &values.collect(), || text)
 }
 
 async fn add(context: &Context, node: u64, address: &str, long: LongArgs) -> Result<(), CliError> {

@@ -3,7 +3,7 @@
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
-use super::output::{self, Table};
+use super::output::{self, or_dash, table};
 use super::time::format_micros;
 use clap::Subcommand;
 use imprint_client::v1::{TransactionDescription, TransactionState};
@@ -60,11 +60,12 @@ async fn describe(context: &Context, id: &str) -> Result<(), CliError> {
         if one.partitions.is_empty() {
             return head;
         }
-        let mut partitions = Table::new(&["TOPIC", "PARTITION"]);
-        for partition in &one.partitions {
-            partitions.row([partition.topic.clone(), partition.partition.to_string()]);
-        }
-        format!("{head}\n{}", partitions.render())
+        let partitions = table! {
+            for partition in &one.partitions,
+            "TOPIC" => partition.topic,
+            "PARTITION" => partition.partition,
+        };
+        format!("{head}\n{partitions}")
     })
 }
 
@@ -103,30 +104,15 @@ fn value(one: &TransactionDescription) -> Value {
 }
 
 fn table(all: &[TransactionDescription]) -> String {
-    let mut table = Table::new(&[
-        "ID",
-        "STATE",
-        "NUMBER",
-        "PRODUCER",
-        "EPOCH",
-        "COORDINATOR",
-        "TIMEOUT",
-        "OPENED",
-    ]);
-    for one in all {
-        table.row([
-            one.transactional_id.clone(),
-            state(one),
-            one.number.to_string(),
-            one.producer_id.to_string(),
-            one.epoch.to_string(),
-            one.coordinator_node.to_string(),
-            format!(
-                "{:?}",
-                std::time::Duration::from_millis(one.timeout_ms.into())
-            ),
-            one.opened_at_us.map_or("-".to_owned(), format_micros),
-        ]);
+    table! {
+        for one in all,
+        "ID" => one.transactional_id,
+        "STATE" => state(one),
+        "NUMBER" => one.number,
+        "PRODUCER" => one.producer_id,
+        "EPOCH" => one.epoch,
+        "COORDINATOR" => one.coordinator_node,
+        "TIMEOUT" => format!("{:?}", std::time::Duration::from_millis(one.timeout_ms.into())),
+        "OPENED" => or_dash(one.opened_at_us.map(format_micros)),
     }
-    table.render()
 }

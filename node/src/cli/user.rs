@@ -3,7 +3,7 @@
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::CliError;
-use super::output::{self, Table};
+use super::output::{self, Table, table, yes_no};
 use super::time::format_micros;
 use super::{acl, units};
 use crate::config::format_size;
@@ -207,17 +207,14 @@ async fn list(context: &Context) -> Result<(), CliError> {
     });
     let shown = |quota| limit(quota).map_or("-".to_owned(), |bytes| format_size(bytes) + "/s");
     output::document(context.format, &values.collect(), || {
-        let mut table = Table::new(&["USER", "PASSWORD", "TOKENS", "WRITE-QUOTA", "READ-QUOTA"]);
-        for user in &users {
-            table.row([
-                user.name.clone(),
-                if user.has_password { "yes" } else { "no" }.to_owned(),
-                user.tokens.len().to_string(),
-                shown(user.write_bytes_per_second),
-                shown(user.read_bytes_per_second),
-            ]);
+        table! {
+            for user in &users,
+            "USER" => user.name,
+            "PASSWORD" => yes_no(user.has_password),
+            "TOKENS" => user.tokens.len(),
+            "WRITE-QUOTA" => shown(user.write_bytes_per_second),
+            "READ-QUOTA" => shown(user.read_bytes_per_second),
         }
-        table.render()
     })
 }
 

@@ -3,9 +3,10 @@
 use super::args::VerifyArgs;
 use super::context::Context;
 use super::exit::CliError;
-use super::output::{self, Table};
+use super::output::{self, table};
 use imprint_client::v1;
 use serde_json::{Value, json};
+use std::iter::repeat;
 use std::time::Duration;
 
 /// Time for the servers to read everything, unless told otherwise.
@@ -40,38 +41,31 @@ fn equality(partition: &v1::PartitionVerification) -> &'static str {
 }
 
 fn described(partitions: &[v1::PartitionVerification]) -> String {
-    let mut table = Table::new(&[
-        "TOPIC",
-        "PARTITION",
-        "EQUAL",
-        "UP TO",
-        "NODE",
-        "BYTES",
-        "DIGEST",
-        "PROBLEM",
-    ]);
-    for partition in partitions {
-        for replica in &partition.replicas {
-            // What is wrong with one replica stands in its row only.
-            let own = &replica.error;
-            let is_one_replicas = partition.replicas.iter().any(|one| !one.error.is_empty());
-            let problem = match is_one_replicas {
-                true => own.clone(),
-                false => partition.problem.clone(),
-            };
-            table.row([
-                partition.topic.clone(),
-                partition.partition.to_string(),
-                equality(partition).to_owned(),
-                partition.compared_to_offset.to_string(),
-                replica.node_id.to_string(),
-                replica.bytes.to_string(),
-                replica.digest.clone(),
-                problem,
-            ]);
-        }
+    let rows = partitions
+        .iter()
+        .flat_map(|partition| repeat(partition).zip(&partition.replicas));
+    table! {
+        for (partition, replica) in rows,
+        "TOPIC" => partition.topic,
+        "PARTITION" => partition.partition,
+        "EQUAL" => equality(partition),
+        "UP TO" => partition.compared_to_offset,
+        "NODE" => replica.node_id,
+        "BYTES" => replica.bytes,
+        "DIGEST" => replica.digest,
+        "PROBLEM" => problem(partition, replica),
     }
-    table.render()
+}
+
+/// What is wrong with one replica stands in its row only.
+fn problem<'a>(
+    partition: &'a v1::PartitionVerification,
+    replica: &'a v1::ReplicaDigest,
+) -> &'a str {
+    match partition.replicas.iter().any(|one| !one.error.is_empty()) {
+        true => &replica.error,
+        false => &partition.problem,
+    }
 }
 
 fn partition_value(partition: &v1::PartitionVerification) -> Value {

@@ -2,7 +2,7 @@
 
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, table, yes_no};
 use clap::Subcommand;
 use imprint_client::v1;
 use serde_json::{Value, json};
@@ -42,28 +42,25 @@ fn described(status: &v1::FeaturesStatus) -> String {
     for blocker in &status.blocked_by {
         text.push_str(&format!("blocked by       {blocker}\n"));
     }
-    let mut nodes = Table::new(&["NODE", "ALIVE", "SUPPORTS", "ON DISK"]);
-    for node in &status.nodes {
-        let alive = if node.alive { "yes" } else { "no" };
-        let (runs, marked) = match node.known {
-            true => (
-                format!("{} to {}", node.earliest, node.latest),
-                node.noted.to_string(),
-            ),
-            false => ("unknown".to_owned(), "unknown".to_owned()),
-        };
-        nodes.row([node.node_id.to_string(), alive.to_owned(), runs, marked]);
-    }
-    let mut features = Table::new(&["FEATURE", "SINCE", "STATE", "DESCRIPTION"]);
-    for feature in &status.features {
-        features.row([
-            feature.name.clone(),
-            feature.since_version.to_string(),
-            feature.state.clone(),
-            feature.about.clone(),
-        ]);
-    }
-    format!("{text}\n{}\n{}", nodes.render(), features.render())
+    let if_known = |node: &v1::NodeVersions, text: String| match node.known {
+        true => text,
+        false => "unknown".to_owned(),
+    };
+    let nodes = table! {
+        for node in &status.nodes,
+        "NODE" => node.node_id,
+        "ALIVE" => yes_no(node.alive),
+        "SUPPORTS" => if_known(node, format!("{} to {}", node.earliest, node.latest)),
+        "ON DISK" => if_known(node, node.noted.to_string()),
+    };
+    let features = table! {
+        for feature in &status.features,
+        "FEATURE" => feature.name,
+        "SINCE" => feature.since_version,
+        "STATE" => feature.state,
+        "DESCRIPTION" => feature.about,
+    };
+    format!("{text}\n{nodes}\n{features}")
 }
 
 fn value(status: &v1::FeaturesStatus) -> Value {

@@ -7,7 +7,7 @@ mod replication;
 
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, table, yes_no};
 use clap::Subcommand;
 use imprint_client::v1;
 use serde_json::{Value, json};
@@ -59,12 +59,9 @@ fn show(context: &Context, status: &v1::GetStatusResponse) -> Result<(), CliErro
 }
 
 fn described(status: &v1::GetStatusResponse) -> String {
-    let or_none = |text: &str| {
-        if text.is_empty() {
-            "not formed yet".to_owned()
-        } else {
-            text.to_owned()
-        }
+    let cluster = match status.cluster_id.as_str() {
+        "" => "not formed yet",
+        id => id,
     };
     let leader = match status.controller_leader {
         0 => "none known".to_owned(),
@@ -75,34 +72,20 @@ fn described(status: &v1::GetStatusResponse) -> String {
         false => format!("no: {}", status.not_ready_reason),
     };
     let mut text = format!(
-        "cluster              {}\nanswered by          node {}\nready                {ready}\n\
+        "cluster              {cluster}\nanswered by          node {}\nready                {ready}\n\
          controller           {leader}\ntopics               {}\npartitions           {}\n\
          without leader here  {}\n\n",
-        or_none(&status.cluster_id),
-        status.answered_by,
-        status.topics,
-        status.partitions,
-        status.partitions_without_leader,
+        status.answered_by, status.topics, status.partitions, status.partitions_without_leader,
     );
-    let mut table = Table::new(&[
-        "NODE",
-        "ALIVE",
-        "VERSION",
-        "DISK",
-        "CLIENT ADDRESS",
-        "PEER ADDRESS",
-    ]);
-    for node in &status.nodes {
-        table.row([
-            node.node_id.to_string(),
-            if node.alive { "yes" } else { "no" }.to_owned(),
-            node.version.clone(),
-            disk_text(node.disk.as_ref()),
-            node.client_address.clone(),
-            node.peer_address.clone(),
-        ]);
-    }
-    text.push_str(&table.render());
+    text += &table! {
+        for node in &status.nodes,
+        "NODE" => node.node_id,
+        "ALIVE" => yes_no(node.alive),
+        "VERSION" => node.version,
+        "DISK" => disk_text(node.disk.as_ref()),
+        "CLIENT ADDRESS" => node.client_address,
+        "PEER ADDRESS" => node.peer_address,
+    };
     if !status.problems.is_empty() {
         text.push_str("\nproblems\n");
     }

@@ -3,7 +3,7 @@
 use super::{described, status_value};
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, table, yes_no};
 use crate::escape;
 use imprint_client::v1;
 use serde_json::{Value, json};
@@ -55,25 +55,22 @@ fn value(status: &v1::ReplicationStatus) -> Value {
 }
 
 fn text(status: &v1::ReplicationStatus) -> String {
-    let mut table = Table::new(&["NODE", "REPLICAS", "LEADERS", "DRAINED", "RACK"]);
-    for node in &status.nodes {
-        table.row([
-            node.node_id.to_string(),
-            node.replicas.to_string(),
-            node.leaders.to_string(),
-            if node.drained { "yes" } else { "no" }.to_owned(),
-            node.rack.clone(),
-        ]);
-    }
+    let nodes = table! {
+        for node in &status.nodes,
+        "NODE" => node.node_id,
+        "REPLICAS" => node.replicas,
+        "LEADERS" => node.leaders,
+        "DRAINED" => yes_no(node.drained),
+        "RACK" => node.rack,
+    };
     let warnings = status.warnings.iter();
     let warnings = warnings.map(|text| format!("warning: {}\n", escape::line(text)));
     format!(
-        "leaderless           {}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{}{}",
+        "leaderless           {}\nunder-replicated     {}\nmoving               {}\nleader balance       {}\n\n{nodes}{}",
         status.leaderless_partitions,
         status.under_replicated_partitions,
         status.moves,
         if status.leader_balance { "on" } else { "off" },
-        table.render(),
         String::from_iter(warnings),
     )
 }

@@ -4,7 +4,7 @@
 
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, or_dash, table};
 use crate::retention::format;
 use imprint_client::v1;
 use serde_json::{Value, json};
@@ -36,11 +36,11 @@ fn described(group: &v1::GroupDescription) -> String {
     }
     if !group.members.is_empty() {
         text.push('\n');
-        text.push_str(&member_table(group).render());
+        text.push_str(&member_table(group));
     }
     if !group.partitions.is_empty() {
         text.push('\n');
-        text.push_str(&partition_table(group).render());
+        text.push_str(&partition_table(group));
     }
     text
 }
@@ -124,51 +124,31 @@ fn named<'a>(partitions: impl Iterator<Item = (&'a str, u32)>) -> String {
     text
 }
 
-fn member_table(group: &v1::GroupDescription) -> Table {
-    let mut table = Table::new(&["MEMBER", "ID", "HEARTBEAT", "SESSION", "PARTITIONS"]);
-    for member in &group.members {
-        table.row([
-            name_of(member),
-            member.member_id.clone(),
-            member
-                .last_heartbeat_ms
-                .map_or("not yet".to_owned(), |heard| {
-                    format!("{} ago", millis(heard))
-                }),
-            millis(member.session_timeout_ms.into()),
-            match member.partitions.as_slice() {
-                [] => "none".to_owned(),
-                owned => named(owned.iter().map(|one| (&*one.topic, one.partition))),
-            },
-        ]);
+fn member_table(group: &v1::GroupDescription) -> String {
+    table! {
+        for member in &group.members,
+        "MEMBER" => name_of(member),
+        "ID" => member.member_id,
+        "HEARTBEAT" => member.last_heartbeat_ms.map_or("not yet".to_owned(), |heard| millis(heard) + " ago"),
+        "SESSION" => millis(member.session_timeout_ms.into()),
+        "PARTITIONS" => match member.partitions.as_slice() {
+            [] => "none".to_owned(),
+            owned => named(owned.iter().map(|one| (&*one.topic, one.partition))),
+        },
     }
-    table
 }
 
-fn partition_table(group: &v1::GroupDescription) -> Table {
-    let mut table = Table::new(&[
-        "TOPIC",
-        "PARTITION",
-        "COMMITTED",
-        "END",
-        "LAG",
-        "BEHIND",
-        "OWNER",
-    ]);
-    let or_dash = |number: Option<u64>| number.map_or("-".to_owned(), |number| number.to_string());
-    for one in &group.partitions {
-        let behind = one.lag_ms.filter(|_| one.lag_messages != Some(0));
-        table.row([
-            one.topic.clone(),
-            one.partition.to_string(),
-            or_dash(one.next_offset),
-            or_dash(known_end(one)),
-            or_dash(one.lag_messages),
-            behind.map_or("-".to_owned(), millis),
-            owner(group, one),
-        ]);
+fn partition_table(group: &v1::GroupDescription) -> String {
+    table! {
+        for one in &group.partitions,
+        "TOPIC" => one.topic,
+        "PARTITION" => one.partition,
+        "COMMITTED" => or_dash(one.next_offset),
+        "END" => or_dash(known_end(one)),
+        "LAG" => or_dash(one.lag_messages),
+        "BEHIND" => or_dash(one.lag_ms.filter(|_| one.lag_messages != Some(0)).map(millis)),
+        "OWNER" => owner(group, one),
     }
-    table
 }
 
 /// Where the log ends, if its leader could say so.

@@ -6,7 +6,7 @@ mod seek;
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
-use super::output::{self, Table};
+use super::output::{self, table};
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -54,16 +54,13 @@ async fn list(context: &Context) -> Result<(), CliError> {
         })
     });
     output::document(context.format, &value.collect(), || {
-        let mut table = Table::new(&["GROUP", "MEMBERS", "PARTITIONS", "GENERATION"]);
-        for group in &groups {
-            table.row([
-                group.group.clone(),
-                group.members.to_string(),
-                group.partitions.to_string(),
-                group.generation.to_string(),
-            ]);
+        table! {
+            for group in &groups,
+            "GROUP" => group.group,
+            "MEMBERS" => group.members,
+            "PARTITIONS" => group.partitions,
+            "GENERATION" => group.generation,
         }
-        table.render()
     })
 }
 

@@ -4,7 +4,7 @@ use crate::cli::args::PartitionArgs;
 use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::{StartAt, now_micros};
 use clap::Args;
 use imprint_client::{SeekGroup, v1};
@@ -76,18 +76,14 @@ fn table(results: &[v1::SeekResult], dry_run: bool) -> String {
         return String::new();
     }
     let to = if dry_run { "WOULD BE" } else { "NOW" };
-    let mut table = Table::new(&["TOPIC", "PARTITION", "BEFORE", to, "MESSAGES"]);
-    for one in done {
-        let before = one.previous_offset;
-        table.row([
-            one.topic.clone(),
-            one.partition.to_string(),
-            before.map_or("-".to_owned(), |offset| offset.to_string()),
-            one.next_offset.to_string(),
-            before.map_or("-".to_owned(), |before| moved(before, one.next_offset)),
-        ]);
+    table! {
+        for one in done,
+        "TOPIC" => one.topic,
+        "PARTITION" => one.partition,
+        "BEFORE" => or_dash(one.previous_offset),
+        to => one.next_offset,
+        "MESSAGES" => or_dash(one.previous_offset.map(|before| moved(before, one.next_offset))),
     }
-    table.render()
 }
 
 /// `5 replayed`, `5 skipped`, `none`.

@@ -3,7 +3,7 @@
 use super::super::args::{Format, GlobalArgs};
 use super::super::confirm::confirm;
 use super::super::exit::CliError;
-use super::super::output::{self, Table, say};
+use super::super::output::{self, say, table};
 use super::args::RepairArgs;
 use super::directory::{self, Directory, relative, report_value};
 use imprint_raft::causes::with_causes;
@@ -132,19 +132,17 @@ fn step_value(place: &Place, one: &Done) -> Value {
 }
 
 fn table(place: &Place, done: &[Done], report: &Report) -> String {
-    let mut table = Table::new(&["PATH", "REPAIR", "OUTCOME"]);
-    for one in done {
-        table.row([
-            relative(place, &one.step.path),
-            one.step.what.clone(),
-            outcome(one.result.as_ref()).to_owned(),
-        ]);
-    }
+    let repairs = table! {
+        for one in done,
+        "PATH" => relative(place, &one.step.path),
+        "REPAIR" => one.step.what,
+        "OUTCOME" => outcome(one.result.as_ref()),
+    };
     let is_damaged = report.of(Verdict::Damaged).next().is_some();
     let mut text = match (done.is_empty(), is_damaged) {
         (true, false) => "nothing to repair\n".to_owned(),
         (true, true) => "nothing that could be repaired\n".to_owned(),
-        (false, _) => table.render(),
+        (false, _) => repairs,
     };
     // What a plan says is not done yet.
     let when = match done.iter().any(|one| one.result.is_none()) {

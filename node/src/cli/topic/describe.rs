@@ -4,11 +4,12 @@ use super::{options, topic_value};
 use crate::cli::cluster::ready::replica_lag;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::format_micros;
 use crate::retention::format;
 use imprint_client::v1;
 use serde_json::{Value, json};
+use std::iter::repeat;
 
 /// Describes one topic.
 pub(super) async fn run(context: &Context, name: &str) -> Result<(), CliError> {
@@ -21,54 +22,38 @@ pub(super) async fn run(context: &Context, name: &str) -> Result<(), CliError> {
 }
 
 fn described(topic: &v1::Topic, partitions: &[v1::PartitionDescription]) -> String {
-    let mut text = format!(
+    let head = format!(
         "topic        {}\nid           {}\nreplication  {}\n",
         topic.name, topic.topic_id, topic.replication
     );
-    text.push('\n');
-    text.push_str(&options::in_force(topic).render());
-    text.push('\n');
-    text.push_str(&partition_table(partitions).render());
-    text.push('\n');
-    text.push_str(&replica_table(partitions).render());
-    text
+    let settings = options::in_force(topic).render();
+    [
+        head,
+        settings,
+        partition_table(partitions),
+        replica_table(partitions),
+    ]
+    .join("\n")
 }
 
-fn partition_table(partitions: &[v1::PartitionDescription]) -> Table {
-    let mut table = Table::new(&[
-        "PARTITION",
-        "LEADER",
-        "START",
-        "COMMIT",
-        "END",
-        "BYTES",
-        "SEGMENTS",
-        "OLDEST",
-        "NEXT DELETION",
-    ]);
-    for partition in partitions {
-        let known = |number: u64| match partition.next_deletion {
-            Some(_) => number.to_string(),
-            None => "-".to_owned(),
-        };
-        table.row([
-            partition.index.to_string(),
-            leader(partition),
-            known(partition.start_offset),
-            known(partition.commit_offset),
-            known(partition.end_offset),
-            known(partition.bytes),
-            known(partition.segments.into()),
-            partition
-                .oldest_timestamp_us
-                .map_or("-".to_owned(), format_micros),
-            partition
-                .next_deletion
-                .as_ref()
-                .map_or("-".to_owned(), next_deletion),
-        ]);
+/// A figure of a partition, if a replica could describe it.
+fn known(partition: &v1::PartitionDescription, figure: impl Into<u64>) -> Option<u64> {
+    partition.next_deletion.is_some().then_some(figure.into())
+}
+
+fn partition_table(partitions: &[v1::PartitionDescription]) -> String {
+    table! {
+        for one in partitions,
+        "PARTITION" => one.index,
+        "LEADER" => leader(one),
+        "START" => or_dash(known(one, one.start_offset)),
+        "COMMIT" => or_dash(known(one, one.commit_offset)),
+        "END" => or_dash(known(one, one.end_offset)),
+        "BYTES" => or_dash(known(one, one.bytes)),
+        "SEGMENTS" => or_dash(known(one, one.segments)),
+        "OLDEST" => or_dash(one.oldest_timestamp_us.map(format_micros)),
+        "NEXT DELETION" => or_dash(one.next_deletion.as_ref().map(next_deletion)),
     }
-    table
 }
 
 /// `below 1200 (8 MiB) at 2026-01-31T…: its newest message is kept for 7d, 2d more`.
@@ -85,26 +70,24 @@ fn next_deletion(next: &v1::NextDeletion) -> String {
     }
 }
 
-fn replica_table(partitions: &[v1::PartitionDescription]) -> Table {
-    let mut table = Table::new(&[
-        "PARTITION",
-        "NODE",
-        "START",
-        "COMMIT",
-        "END",
-        "SYNCED",
-        "BYTES",
-        "SEGMENTS",
-        "EPOCH",
-        "LAG",
-        "STATE",
-    ]);
-    for partition in partitions {
-        for replica in &partition.replicas {
-            table.row(replica_row(partition, replica));
-        }
+fn replica_table(partitions: &[v1::PartitionDescription]) -> String {
+    let rows = partitions
+        .iter()
+        .flat_map(|partition| repeat(partition).zip(&partition.replicas));
+    table! {
+        for (partition, one) in rows,
+        "PARTITION" => partition.index,
+        "NODE" => one.node_id,
+        "START" => or_dash(one.reachable.then_some(one.start_offset)),
+        "COMMIT" => or_dash(one.reachable.then_some(one.commit_offset)),
+        "END" => or_dash(one.reachable.then_some(one.end_offset)),
+        "SYNCED" => or_dash(one.reachable.then_some(one.synced_offset)),
+        "BYTES" => or_dash(one.reachable.then_some(one.bytes)),
+        "SEGMENTS" => or_dash(one.reachable.then_some(one.segments)),
+        "EPOCH" => partition.leader_epoch,
+        "LAG" => or_dash(replica_lag(partition, one)),
+        "STATE" => state(one, replica_lag(partition, one)),
     }
-    table
 }
 
 fn leader(partition: &v1::PartitionDescription) -> String {
@@ -114,41 +97,18 @@ fn leader(partition: &v1::PartitionDescription) -> String {
     }
 }
 
-fn replica_row(
-    partition: &v1::PartitionDescription,
-    replica: &v1::ReplicaDescription,
-) -> [String; 11] {
-    let lag = replica_lag(partition, replica);
-    let state = match (replica.reachable, replica.error.as_str()) {
+fn state(replica: &v1::ReplicaDescription, lag: Option<u64>) -> String {
+    match (replica.reachable, replica.error.as_str()) {
         (true, "") if !replica.damaged.is_empty() => {
             let ranges = replica.damaged.iter();
-            let ranges: Vec<String> = ranges
-                .map(|range| format!("{}..{}", range.from_offset, range.to_offset))
-                .collect();
-            format!("damaged: offsets {}", ranges.join(", "))
+            let ranges = ranges.map(|range| format!("{}..{}", range.from_offset, range.to_offset));
+            format!("damaged: offsets {}", output::joined(ranges, ", "))
         }
         (true, "") if lag != Some(0) => "lagging".to_owned(),
         (true, "") => "ok".to_owned(),
         (false, "") => "unreachable".to_owned(),
         (_, error) => error.to_owned(),
-    };
-    let position = |offset: u64| match replica.reachable {
-        true => offset.to_string(),
-        false => "-".to_owned(),
-    };
-    [
-        partition.index.to_string(),
-        replica.node_id.to_string(),
-        position(replica.start_offset),
-        position(replica.commit_offset),
-        position(replica.end_offset),
-        position(replica.synced_offset),
-        position(replica.bytes),
-        position(replica.segments.into()),
-        partition.leader_epoch.to_string(),
-        lag.map_or("-".to_owned(), |lag| lag.to_string()),
-        state,
-    ]
+    }
 }
 
 fn next_deletion_value(next: &v1::NextDeletion) -> Value {
@@ -163,17 +123,16 @@ fn next_deletion_value(next: &v1::NextDeletion) -> Value {
 }
 
 fn partition_value(partition: &v1::PartitionDescription) -> Value {
-    let known = |number: u64| partition.next_deletion.is_some().then_some(number);
     json!({
         "partition": partition.index,
         "partition_id": partition.partition_id,
         "leader_node": (partition.leader_node != 0).then_some(partition.leader_node),
         "leader_epoch": partition.leader_epoch,
-        "start_offset": known(partition.start_offset),
-        "commit_offset": known(partition.commit_offset),
-        "end_offset": known(partition.end_offset),
-        "bytes": known(partition.bytes),
-        "segments": known(partition.segments.into()),
+        "start_offset": known(partition, partition.start_offset),
+        "commit_offset": known(partition, partition.commit_offset),
+        "end_offset": known(partition, partition.end_offset),
+        "bytes": known(partition, partition.bytes),
+        "segments": known(partition, partition.segments),
         "oldest_timestamp_us": partition.oldest_timestamp_us,
         "oldest_time": partition.oldest_timestamp_us.map(format_micros),
         "next_deletion": partition.next_deletion.as_ref().map(next_deletion_value),

@@ -8,7 +8,7 @@ mod trim;
 use super::confirm::confirm;
 use super::context::Context;
 use super::exit::{CliError, several};
-use super::output::{self, Table};
+use super::output::{self, table};
 use super::units;
 use crate::controller::redundancy;
 use clap::{ArgGroup, Args, Subcommand};
@@ -161,15 +161,12 @@ async fn list(context: &Context) -> Result<(), CliError> {
     let topics = context.admin().list_topics().await?;
     let value: Value = topics.iter().map(topic_value).collect();
     output::document(context.format, &value, || {
-        let mut table = Table::new(&["NAME", "PARTITIONS", "REPLICATION"]);
-        for topic in &topics {
-            table.row([
-                topic.name.clone(),
-                topic.partitions.len().to_string(),
-                topic.replication.to_string(),
-            ]);
+        table! {
+            for topic in &topics,
+            "NAME" => topic.name,
+            "PARTITIONS" => topic.partitions.len(),
+            "REPLICATION" => topic.replication,
         }
-        table.render()
     })
 }
 

@@ -2,7 +2,7 @@
 
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, Table, table};
 use crate::controller::settings::{
     self, CLEANUP_POLICY, Kind, ROWS, Row, SETTINGS, TopicSettings, Unit,
 };
@@ -14,16 +14,13 @@ use std::collections::BTreeMap;
 pub(super) fn run(context: &Context) -> Result<(), CliError> {
     let value: Value = ROWS.iter().map(described).collect();
     output::document(context.format, &value, || {
-        let mut table = Table::new(&["NAME", "ALLOWED", "DEFAULT", "MEANING"]);
-        for row in ROWS {
-            table.row([
-                row.name.to_owned(),
-                row.kind.allowed(),
-                settings::show(row.name, row.default),
-                row.meaning.to_owned(),
-            ]);
+        table! {
+            for row in ROWS,
+            "NAME" => row.name,
+            "ALLOWED" => row.kind.allowed(),
+            "DEFAULT" => settings::show(row.name, row.default),
+            "MEANING" => row.meaning,
         }
-        table.render()
     })
 }
 

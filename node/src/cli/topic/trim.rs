@@ -4,7 +4,7 @@ use crate::cli::args::PartitionArgs;
 use crate::cli::confirm::confirm;
 use crate::cli::context::Context;
 use crate::cli::exit::{CliError, several};
-use crate::cli::output::{self, Table};
+use crate::cli::output::{self, table};
 use crate::cli::time::{TrimBefore, now_micros};
 use clap::Args;
 use imprint_client::{TrimTopic, v1};
@@ -83,14 +83,11 @@ fn table(partitions: &[v1::TrimmedPartition], dry_run: bool) -> String {
         return String::new();
     }
     let gone = if dry_run { "TO DELETE" } else { "DELETED" };
-    let mut table = Table::new(&["PARTITION", gone, "START", "END"]);
-    for one in partitions.iter().filter(|one| one.reason.is_empty()) {
-        table.row([
-            one.partition.to_string(),
-            (one.start_offset - one.previous_start_offset).to_string(),
-            one.start_offset.to_string(),
-            one.end_offset.to_string(),
-        ]);
+    table! {
+        for one in partitions.iter().filter(|one| one.reason.is_empty()),
+        "PARTITION" => one.partition,
+        gone => one.start_offset - one.previous_start_offset,
+        "START" => one.start_offset,
+        "END" => one.end_offset,
     }
-    table.render()
 }

@@ -28,7 +28,7 @@ pub enum AclCommand {
 
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("resources").args(["topic", "group", "transactional_id", "cluster", "cluster_only"]).required(true).multiple(true)))]
-struct Rights {
+pub struct Rights {
     /// User
     #[arg(value_name = "USER")]
     name: String,

@@ -288,6 +288,15 @@ impl CliError {
     }
 }
 
+/// An error of one file; a missing file has its own exit status.
+pub fn file_error(path: &Path, error: io::Error) -> CliError {
+    let path = path.display().to_string();
+    match error.kind() {
+        io::ErrorKind::NotFound => CliError::NoSuchFile { path },
+        _ => CliError::File { path, error },
+    }
+}
+
 /// One failed item out of one is that item's error; out of several, each is reported.
 pub fn several(
     all: usize,

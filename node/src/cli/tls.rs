@@ -36,7 +36,7 @@ pub enum TlsCommand {
 }
 
 #[derive(Debug, Args)]
-struct Request {
+pub struct Request {
     /// Directory of the CA and the certificates
     dir: PathBuf,
     /// A node with the host names and IP addresses that it is reached at, besides loopback; may be repeated

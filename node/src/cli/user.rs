@@ -67,7 +67,7 @@ pub enum UserCommand {
 }
 
 #[derive(Debug, Subcommand)]
-enum TokenCommand {
+pub enum TokenCommand {
     /// Print a new token, which has its user's rights; it is shown only once
     Create {
         /// User
@@ -90,7 +90,7 @@ enum TokenCommand {
 }
 
 #[derive(Debug, Args)]
-struct NewPassword {
+pub struct NewPassword {
     /// File with the new password, or - for stdin [default: IMPRINT_NEW_PASSWORD, else a prompt]
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,

@@ -4,7 +4,7 @@ mod history;
 mod workload;
 
 use super::context::{Context, interrupted};
-use super::exit::CliError;
+use super::exit::{CliError, file_error};
 use super::{output, units};
 use crate::audit::{AuditError, audit};
 use clap::{Args, Subcommand, value_parser};
@@ -12,7 +12,7 @@ use history::History;
 use imprint_client::{Client, NewTopic};
 use serde_json::{Value, json};
 use std::fs::File;
-use std::io::{self, BufReader};
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -30,7 +30,7 @@ pub enum AuditCommand {
 }
 
 #[derive(Debug, Args)]
-struct RunArgs {
+pub struct RunArgs {
     /// The topic to create, with one partition
     topic: String,
     /// The ledger file to create
@@ -54,7 +54,7 @@ struct RunArgs {
 }
 
 #[derive(Debug, Args)]
-struct VerifyArgs {
+pub struct VerifyArgs {
     /// The file that `audit run` wrote
     #[arg(long, value_name = "FILE")]
     ledger: PathBuf,
@@ -155,14 +155,6 @@ fn load(path: &Path) -> Result<History, CliError> {
     File::open(path)
         .and_then(|file| History::read(BufReader::new(file)))
         .map_err(|error| file_error(path, error))
-}
-
-fn file_error(path: &Path, error: io::Error) -> CliError {
-    let path = path.display().to_string();
-    match error.kind() {
-        io::ErrorKind::NotFound => CliError::NoSuchFile { path },
-        _ => CliError::File { path, error },
-    }
 }
 
 fn counts(history: &History) -> Value {

@@ -3,20 +3,17 @@
 //! Whoever stops the next node relies on all other replicas, so the cluster is ready only when they have caught up. That is decided
 //! here, from offsets that every server version reports, so it also holds during a rolling upgrade.
 
+use super::health::describe_all;
 use crate::cli::context::Context;
 use crate::cli::dial;
 use crate::cli::exit::CliError;
-use crate::core::replicated::InternalTopic;
-use futures_util::{StreamExt, stream};
-use imprint_client::{Admin, ClientError, Code, v1};
+use imprint_client::{Admin, ClientError, v1};
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
-/// Topics that are described concurrently.
-const TOPICS_AT_ONCE: usize = 8;
 
 enum Check {
     Ready(v1::GetStatusResponse),
@@ -121,24 +118,12 @@ struct CatchUp {
 impl CatchUp {
     /// Checks every partition, internal ones too, and returns the first problem.
     async fn check_all(&mut self, admin: &Admin) -> Result<Option<String>, ClientError> {
-        let topics = admin.list_topics().await?.into_iter();
-        let names = topics.map(|topic| topic.name).chain(InternalTopic::names());
-        let mut described = stream::iter(names)
-            .map(|name| async move { (admin.describe_partitions(&name).await, name) })
-            .buffered(TOPICS_AT_ONCE);
         let mut first = None;
-        while let Some((partitions, topic)) = described.next().await {
-            let partitions = match partitions {
-                // Deleted since it was listed, or an internal topic that was never used.
-                Err(error) if error.code() == Code::NotFound => continue,
-                partitions => partitions?,
-            };
-            for partition in &partitions {
-                if let Some(problem) = self.check(partition) {
-                    first.get_or_insert_with(|| {
-                        format!("partition {topic}/{}: {problem}", partition.index)
-                    });
-                }
+        for (topic, partition) in describe_all(admin).await? {
+            if let Some(problem) = self.check(&partition) {
+                first.get_or_insert_with(|| {
+                    format!("partition {topic}/{}: {problem}", partition.index)
+                });
             }
         }
         Ok(first)

@@ -1,7 +1,7 @@
 //! What `check` and `repair` share: the directory, its lock, how long things take, and the report on stdout.
 
 use super::super::args::Format;
-use super::super::exit::CliError;
+use super::super::exit::{CliError, file_error};
 use super::super::output::{self, Table, say};
 use super::super::progress;
 use super::inspect::formation;
@@ -31,7 +31,7 @@ impl Directory {
     /// Finds out what was named and locks it; beside a running node only if that is allowed.
     pub fn open(dir: &Path, while_running: bool) -> Result<Directory, CliError> {
         // "." has no name, and a group is known by its directory's.
-        let full = std::fs::canonicalize(dir).map_err(|e| super::show::file_error(dir, e))?;
+        let full = std::fs::canonicalize(dir).map_err(|e| file_error(dir, e))?;
         let place = check::locate(&RealDisk, &full).map_err(said)?;
         let lock = match check::lock(&RealDisk, &place) {
             Err(CheckError::Lock(IdentityError::InUse { path, .. })) if while_running => {
@@ -69,7 +69,7 @@ pub fn said(error: CheckError) -> CliError {
         CheckError::NotThere(path) => CliError::NoSuchFile {
             path: path.display().to_string(),
         },
-        CheckError::Io { path, source } => super::show::file_error(&path, source),
+        CheckError::Io { path, source } => file_error(&path, source),
         other => CliError::Usage(other.to_string()),
     }
 }

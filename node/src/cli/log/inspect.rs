@@ -4,10 +4,10 @@ mod segment;
 mod statelog;
 
 use super::super::args::GlobalArgs;
-use super::super::exit::CliError;
+use super::super::exit::{CliError, file_error};
 use super::super::output;
 use super::args::InspectArgs;
-use super::show::{Out, file_error, lines, value_of};
+use super::show::{Out, lines, value_of};
 use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 use imprint_raft::disk::{Disk, DiskFile, OpenMode, RealDisk};

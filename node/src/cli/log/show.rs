@@ -1,4 +1,4 @@
-//! Writing what the offline tools found, and the errors of files.
+//! Writing what the offline tools found.
 
 use super::super::args::Format;
 use super::super::exit::CliError;
@@ -8,7 +8,6 @@ use imprint_raft::offline::{Field, Fields};
 use serde_json::{Map, Value};
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
-use std::path::Path;
 
 /// Bytes of a payload shown where it is not asked for whole.
 const PREVIEW_BYTES: usize = 48;
@@ -56,15 +55,6 @@ impl Out {
     /// Writes what is held back.
     pub fn finish(mut self) -> io::Result<()> {
         self.to.flush()
-    }
-}
-
-/// An error of one file.
-pub fn file_error(path: &Path, error: io::Error) -> CliError {
-    let path = path.display().to_string();
-    match error.kind() {
-        io::ErrorKind::NotFound => CliError::NoSuchFile { path },
-        _ => CliError::File { path, error },
     }
 }
 

@@ -23,9 +23,8 @@ impl Client {
 
 impl Backups {
     /// Every call is idempotent. Each may do a lot of work, so one attempt gets the client's whole deadline.
-    fn policy(&self, want: Want) -> Policy {
+    fn policy(&self) -> Policy {
         Policy {
-            want,
             wait: self.client.options().deadline,
             ..Policy::idempotent().large_replies(&self.client)
         }
@@ -39,7 +38,7 @@ impl Backups {
         call!(
             self.client,
             Service.get_checkpoint(v1::GetCheckpointRequest {}),
-            self.policy(Want::Any)
+            self.policy()
         )
         .await
     }
@@ -52,12 +51,7 @@ impl Backups {
         let (mut groups, mut partition) = (Vec::new(), 0);
         loop {
             let request = v1::ExportOffsetsRequest { partition };
-            let reply = call!(
-                self.client,
-                Service.export_offsets(request),
-                self.policy(Want::Any)
-            )
-            .await?;
+            let reply = call!(self.client, Service.export_offsets(request), self.policy()).await?;
             groups.extend(reply.groups);
             partition += 1;
             if partition >= reply.partitions {
@@ -75,12 +69,7 @@ impl Backups {
         &self,
         request: v1::BeginRestoreRequest,
     ) -> Result<v1::BeginRestoreResponse, ClientError> {
-        call!(
-            self.client,
-            Service.begin_restore(request),
-            self.policy(Want::Any)
-        )
-        .await
+        call!(self.client, Service.begin_restore(request), self.policy()).await
     }
 
     /// Appends batches with their original offsets and timestamps, and returns the partition's high watermark.
@@ -93,12 +82,11 @@ impl Backups {
         request: v1::RestoreBatchesRequest,
     ) -> Result<u64, ClientError> {
         let key = partition_key(&request.topic, request.partition);
-        let reply = call!(
-            self.client,
-            Service.restore_batches(request),
-            self.policy(Want::Leader(key.clone()))
-        )
-        .await?;
+        let policy = Policy {
+            want: Want::Leader(key.clone()),
+            ..self.policy()
+        };
+        let reply = call!(self.client, Service.restore_batches(request), policy).await?;
         if let Some(leader) = &reply.served_by {
             self.client.learn_leader(&key, leader);
         }
@@ -114,13 +102,9 @@ impl Backups {
         &self,
         request: v1::RestoreOffsetsRequest,
     ) -> Result<(), ClientError> {
-        call!(
-            self.client,
-            Service.restore_offsets(request),
-            self.policy(Want::Any)
-        )
-        .await
-        .map(drop)
+        call!(self.client, Service.restore_offsets(request), self.policy())
+            .await
+            .map(drop)
     }
 
     /// Opens the restored topics to clients.
@@ -132,12 +116,8 @@ impl Backups {
         let request = v1::FinishRestoreRequest {
             backup_id: backup_id.to_owned(),
         };
-        call!(
-            self.client,
-            Service.finish_restore(request),
-            self.policy(Want::Any)
-        )
-        .await
-        .map(drop)
+        call!(self.client, Service.finish_restore(request), self.policy())
+            .await
+            .map(drop)
     }
 }

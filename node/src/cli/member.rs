@@ -62,9 +62,7 @@ fn warnings(node: u64, plan: &v1::ReplaceVolumeResponse) -> Vec<String> {
     let mut warnings = Vec::new();
     if !plan.only_replica.is_empty() {
         let named = plan.only_replica.iter().take(NAMED_AT_MOST);
-        let named: Vec<String> = named
-            .map(|one| format!("{}/{}", one.topic, one.partition))
-            .collect();
+        let named = named.map(|one| format!("{}/{}", one.topic, one.partition));
         let more = plan.only_replica.len().saturating_sub(NAMED_AT_MOST);
         let more = if more > 0 {
             format!(" and {more} more")
@@ -73,7 +71,7 @@ fn warnings(node: u64, plan: &v1::ReplaceVolumeResponse) -> Vec<String> {
         };
         warnings.push(format!(
             "warning: node {node} held the only replica of {}{more}: their data is lost with the volume",
-            named.join(", ")
+            output::joined(named, ", ")
         ));
     }
     if !plan.waits_for.is_empty() {

@@ -6,7 +6,8 @@
 //!   reason, followed by a hint where there is one.
 //! * A reader that goes away (`| head`) ends a command quietly.
 //!
-//! A command family is a variant of `args::Command` and a module whose one file declares the subcommands and runs them, like `user`.
+//! A command family is a variant of `args::Command` and a module with its own arguments and `run`. One that makes admin calls
+//! declares and runs its subcommands in one file, like `user`.
 //! These types are private, so they can grow; only `ServeArgs` and `DevArgs` are public API.
 //!
 //! What this module must not know: anything of a node's inside. `serve` and `dev` are handed their

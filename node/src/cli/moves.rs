@@ -91,7 +91,7 @@ pub struct RebalanceArgs {
 
 pub async fn run_topic(context: &Context, command: ReplicaCommand) -> Result<(), CliError> {
     let admin = context.admin();
-    match command {
+    let (started, long) = match command {
         ReplicaCommand::Move {
             name,
             partitions,
@@ -105,28 +105,18 @@ pub async fn run_topic(context: &Context, command: ReplicaCommand) -> Result<(),
                 nodes: to.clone(),
             };
             let moves = numbers.into_iter().map(assign).collect();
-            finish(
-                context,
-                admin.move_replicas(moves, long.dry_run).await?,
-                long,
-            )
-            .await
+            (admin.move_replicas(moves, long.dry_run).await, long)
         }
         ReplicaCommand::SetReplication {
             name,
             replication,
             long,
         } => {
-            finish(
-                context,
-                admin
-                    .set_replication(&name, replication, long.dry_run)
-                    .await?,
-                long,
-            )
-            .await
+            let started = admin.set_replication(&name, replication, long.dry_run);
+            (started.await, long)
         }
-    }
+    };
+    finish(context, started?, long).await
 }
 
 pub async fn run_cluster(context: &Context, args: MovesArgs) -> Result<(), CliError> {

@@ -145,6 +145,11 @@ impl State {
             .ok_or_else(|| io::Error::other("the file is gone"))
     }
 
+    fn inode_at(&mut self, path: &Path) -> io::Result<&mut Inode> {
+        let id = self.inode_by_path.get(path).copied();
+        self.inode_mut(id.ok_or_else(|| not_found(path))?)
+    }
+
     fn cut_power(&mut self, loss: Loss, draw: &mut SplitMix) {
         let kept = match loss {
             Loss::DropAll => 0,
@@ -281,11 +286,7 @@ impl SimDisk {
     /// Applies `change` to both the durable and the cached contents of a file, bypassing fault hooks and counters.
     pub fn rewrite(&self, path: &Path, change: impl Fn(&mut Vec<u8>)) -> io::Result<()> {
         let mut state = self.state.lock();
-        let id = *state
-            .inode_by_path
-            .get(path)
-            .ok_or_else(|| not_found(path))?;
-        let node = state.inode_mut(id)?;
+        let node = state.inode_at(path)?;
         change(&mut node.contents);
         change(&mut node.durable_contents);
         Ok(())
@@ -294,11 +295,7 @@ impl SimDisk {
     /// The contents as the running system sees them.
     pub fn contents(&self, path: &Path) -> io::Result<Vec<u8>> {
         let mut state = self.state.lock();
-        let id = *state
-            .inode_by_path
-            .get(path)
-            .ok_or_else(|| not_found(path))?;
-        Ok(state.inode_mut(id)?.contents.clone())
+        Ok(state.inode_at(path)?.contents.clone())
     }
 
     /// The paths of all files, sorted.
@@ -456,11 +453,7 @@ impl Disk for SimDisk {
     fn file_len(&self, path: &Path) -> io::Result<u64> {
         let mut state = self.state.lock();
         state.begin_call(Call::Stat, path)?;
-        let id = *state
-            .inode_by_path
-            .get(path)
-            .ok_or_else(|| not_found(path))?;
-        Ok(state.inode_mut(id)?.contents.len() as u64)
+        Ok(state.inode_at(path)?.contents.len() as u64)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DirLock>> {

@@ -96,32 +96,15 @@ fn problems(group: &v1::GroupDescription) -> Vec<String> {
 
 /// Partitions in as few words as they take: `orders/0-3,7 returns/0`. They come in order.
 fn named<'a>(partitions: impl Iterator<Item = (&'a str, u32)>) -> String {
-    let mut text = String::new();
-    // The topic, and the run that is not written yet.
-    let mut open: Option<(&str, u32, u32)> = None;
-    let close = |text: &mut String, open: Option<(&str, u32, u32)>| match open {
-        Some((_, first, last)) if last > first => text.push_str(&format!("{first}-{last}")),
-        Some((_, first, _)) => text.push_str(&first.to_string()),
-        None => {}
-    };
-    for (topic, partition) in partitions {
-        open = match open {
-            Some((same, first, last)) if same == topic && last + 1 == partition => {
-                Some((topic, first, partition))
-            }
-            before => {
-                close(&mut text, before);
-                match before {
-                    Some((same, ..)) if same == topic => text.push(','),
-                    Some(_) => text.push_str(&format!(" {topic}/")),
-                    None => text.push_str(&format!("{topic}/")),
-                }
-                Some((topic, partition, partition))
-            }
-        };
-    }
-    close(&mut text, open);
-    text
+    let partitions = Vec::from_iter(partitions);
+    let topics = partitions.chunk_by(|a, b| a.0 == b.0).map(|topic| {
+        let runs = topic.chunk_by(|a, b| a.1 + 1 == b.1).map(|run| match run {
+            [(_, first), .., (_, last)] => format!("{first}-{last}"),
+            _ => run[0].1.to_string(),
+        });
+        format!("{}/{}", topic[0].0, output::joined(runs, ","))
+    });
+    output::joined(topics, " ")
 }
 
 fn member_table(group: &v1::GroupDescription) -> String {

@@ -83,10 +83,8 @@ fn field_value(field: &Field) -> Value {
 /// Decoded fields as `name value` on one line.
 pub fn inline(fields: &Fields) -> String {
     let words = fields.iter();
-    words
-        .map(|(name, field)| escape::line(&format!("{name} {field}")))
-        .collect::<Vec<_>>()
-        .join(", ")
+    let words = words.map(|(name, field)| escape::line(&format!("{name} {field}")));
+    output::joined(words, ", ")
 }
 
 /// Decoded fields as a line each.

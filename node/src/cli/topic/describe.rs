@@ -36,7 +36,7 @@ fn described(topic: &v1::Topic, partitions: &[v1::PartitionDescription]) -> Stri
     .join("\n")
 }
 
-/// A figure of a partition, if a replica could describe it.
+/// A figure of a partition, if its leader described it.
 fn known(partition: &v1::PartitionDescription, figure: impl Into<u64>) -> Option<u64> {
     partition.next_deletion.is_some().then_some(figure.into())
 }

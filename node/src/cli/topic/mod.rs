@@ -212,27 +212,22 @@ async fn delete(context: &Context, args: &DeleteArgs) -> Result<(), CliError> {
 }
 
 fn topic_value(topic: &v1::Topic) -> Value {
-    let partitions: Value = topic
-        .partitions
-        .iter()
-        .map(|partition| {
-            let nodes: Vec<u64> = partition
-                .replicas
-                .iter()
-                .map(|replica| replica.node_id)
-                .collect();
-            json!({
-                "partition": partition.index,
-                "partition_id": partition.partition_id,
-                "nodes": nodes,
-            })
+    let partitions = topic.partitions.iter().map(|partition| {
+        json!({
+            "partition": partition.index,
+            "partition_id": partition.partition_id,
+            "nodes": nodes_of(partition),
         })
-        .collect();
+    });
     json!({
         "name": topic.name,
         "topic_id": topic.topic_id,
         "replication": topic.replication,
         "settings": topic.settings.iter().collect::<BTreeMap<_, _>>(),
-        "partitions": partitions,
+        "partitions": partitions.collect::<Value>(),
     })
+}
+
+fn nodes_of(partition: &v1::Partition) -> Vec<u64> {
+    Vec::from_iter(partition.replicas.iter().map(|replica| replica.node_id))
 }

@@ -36,11 +36,7 @@ pub async fn run(context: &Context, args: AddPartitionsArgs) -> Result<(), CliEr
     );
     let (mut table, mut added) = (Table::new(&["PARTITION", "NODES"]), Vec::new());
     for partition in partitions.iter().skip(before as usize) {
-        let nodes: Vec<u64> = partition
-            .replicas
-            .iter()
-            .map(|replica| replica.node_id)
-            .collect();
+        let nodes = super::nodes_of(partition);
         table.row([partition.index.to_string(), output::joined(&nodes, ",")]);
         added.push(json!({ "partition": partition.index, "nodes": nodes }));
     }

@@ -13,6 +13,7 @@ use openraft::entry::RaftEntry;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 
 use crate::consensus::codec::{self, AppendMessage, StreamResult};
+use crate::consensus::history::rpc as history_rpc;
 use crate::consensus::repair::wire as repair;
 use crate::consensus::snapshot::{self, DecodedSnapshot, SnapshotOwner};
 use crate::consensus::suspect;
@@ -61,6 +62,9 @@ fn messages() -> Vec<Kind> {
         Kind::of::<repair::DigestsMessage>(),
         Kind::of::<repair::DigestWire>(),
         Kind::of::<repair::DigestsReply>(),
+        Kind::of::<history_rpc::HistoryStateMessage>(),
+        Kind::of::<history_rpc::HistoryStateReply>(),
+        Kind::of::<history_rpc::ReadFileMessage>(),
     ]
 }
 

@@ -21,6 +21,7 @@ use super::codec::{
 };
 use super::group::Group;
 use super::groups::Groups;
+use super::history::rpc as history;
 use super::inbound::{AppendQueue, answer_heartbeat, is_heartbeat};
 use super::repair;
 use super::snapshot::DecodedSnapshot;
@@ -63,7 +64,7 @@ impl RaftDispatcher {
         }
     }
 
-    /// Handles a request if `method` is a Raft or repair method, and otherwise returns it as the error. Never blocks. Must be
+    /// Handles a request if `method` is a Raft, repair or history method, and otherwise returns it as the error. Never blocks. Must be
     /// called in arrival order.
     pub fn dispatch(
         &self,
@@ -100,6 +101,11 @@ impl RaftDispatcher {
                     payload,
                     reply,
                 ));
+            }
+            methods::HISTORY_STATE => history::serve_history_state(&self.groups, payload, reply),
+            methods::READ_FILE => {
+                let groups = Arc::clone(&self.groups);
+                tokio::spawn(history::serve_read_file(groups, payload, reply));
             }
             _ => return Err((payload, reply)),
         }

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use super::freshness::Freshness;
+use super::history::ReplicaHistory;
 use super::integrity::compare::DisputedSegments;
 use super::integrity::eligibility::LeaderEligibility;
 use super::leadership::Quiescence;
@@ -119,6 +120,7 @@ pub struct Group {
     pub(super) has_state_machine: bool,
     pub(super) snapshot_files: Arc<SnapshotFiles>,
     pub(super) snapshot_task: SnapshotTaskHandle,
+    pub(super) history: ReplicaHistory,
     pub(super) assignments: Arc<ReplicaAssignments>,
     /// The reasons, if any, why this replica must not lead.
     pub(crate) leader_eligibility: LeaderEligibility,
@@ -440,6 +442,7 @@ impl Group {
             .send_replace(DamagedReadPolicy::ReplicaStopping);
         // A write that waits for disk space would block the shutdown of openraft's core.
         self.journal.stop_waiting();
+        self.history.stop().await;
         // A core that panicked has stopped too.
         let _ = self.raft.shutdown().await;
         // A blocking thread may still be writing a snapshot or the manifest for a cancelled task. Wait for it.

@@ -21,6 +21,7 @@ use tokio::sync::{Semaphore, watch};
 use super::catchup::{CatchUpLimit, QuorumMonitor};
 use super::freshness::Freshness;
 use super::group::Group;
+use super::history::{NodeHistory, ReplicaHistory};
 use super::inbound::MAX_PENDING_HEARTBEATS;
 use super::integrity::eligibility::LeaderEligibility;
 use super::integrity::reopen::ReopenRetries;
@@ -150,7 +151,8 @@ pub struct Groups {
     pub(crate) suspect_replicas: Arc<SuspectReplicas>,
     pub(super) volume_replacement: Arc<VolumeReplacement>,
     raft_config: Arc<Config>,
-    catch_up_limit: Arc<CatchUpLimit>,
+    pub(super) catch_up_limit: Arc<CatchUpLimit>,
+    history: Arc<NodeHistory>,
     bootstrap_limit: BootstrapLimit,
     pre_vote_permits: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,
@@ -167,7 +169,7 @@ pub struct Groups {
     open_counter: watch::Sender<u64>,
     /// Limits how many repair requests from other nodes are served at once.
     pub(crate) repair_permits: Semaphore,
-    pub(crate) repair_stats: RepairStats,
+    pub(crate) repair_stats: Arc<RepairStats>,
     /// Serializes opening, reopening and dropping a replica, each of which takes several steps.
     pub(super) replica_locks: ReplicaLocks,
 }
@@ -201,6 +203,7 @@ impl Groups {
                 source,
             })?;
         let catch_up = CatchUpLimit::new(config.catch_up_bytes_per_second);
+        let repair_stats = Arc::<RepairStats>::default();
         let groups = Arc::new(Groups {
             catch_up_limit: catch_up,
             bootstrap_limit: BootstrapLimit::new(),
@@ -223,7 +226,8 @@ impl Groups {
             first_offsets: RwLock::default(),
             open_counter: watch::Sender::new(0),
             repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIR_READS),
-            repair_stats: RepairStats::default(),
+            history: Arc::new(NodeHistory::new(Arc::clone(&repair_stats))),
+            repair_stats,
             replica_locks: ReplicaLocks::default(),
         });
         let weak = Arc::downgrade(&groups);
@@ -410,6 +414,7 @@ impl Groups {
             store = store.without_replay();
         }
         let config = self.raft_config_for(id);
+        let history = ReplicaHistory::open(&self.history, &journal).await;
         let raft = Raft::new(
             spec.replica_id,
             config,
@@ -454,6 +459,7 @@ impl Groups {
             snapshot_files: files,
             assignments: Arc::clone(&self.assignments),
             snapshot_task: keeper,
+            history,
             leader_eligibility: LeaderEligibility::default(),
             has_diverged: AtomicBool::new(false),
             repair_error: parking_lot::Mutex::default(),
@@ -464,6 +470,7 @@ impl Groups {
         });
         self.restrict_if_suspect(&group);
         self.restrict_if_replaced(&group);
+        group.start_copier();
         // A replica on a replaced volume never bootstraps its Raft group; the other members do, if that is still needed.
         let founds = spec.bootstrap_delay.filter(|_| !group.is_renewing());
         if let Some(delay) = founds {

@@ -22,6 +22,8 @@ mod dispatch;
 mod freshness;
 mod group;
 mod groups;
+#[doc(hidden)]
+pub mod history;
 mod inbound;
 mod integrity;
 mod lane;

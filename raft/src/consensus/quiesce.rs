@@ -79,6 +79,7 @@ impl Groups {
                     self.enforce_tail_cache_budget();
                 }
                 _ = sweep.tick() => {
+                    self.review_histories();
                     // The sweep waits for other nodes, so it runs in its own task, one at a time.
                     while asking.try_join_next().is_some() {}
                     if asking.is_empty() {

@@ -75,6 +75,11 @@ pub trait Disk: Send + Sync + fmt::Debug + 'static {
     fn list(&self, path: &Path) -> io::Result<Vec<String>>;
     /// Renames a file or directory, replacing any file at `to`.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Makes the contents of `from` available at `to`, which must not exist: by a hard link if the disk has those, or else by a
+    /// copy. Neither file may be written afterwards. The caller syncs the new file and its directory.
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        copy_file(self, from, to)
+    }
     /// Unlinks a file.
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     /// Removes a directory and everything in it.
@@ -159,6 +164,14 @@ pub(crate) fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io
         at += piece as u64;
     }
     Ok(())
+}
+
+fn copy_file(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
+    let source = disk.open(from, OpenMode::Read)?;
+    let copy = disk.open(to, OpenMode::CreateNew)?;
+    read_in_chunks(source.as_ref(), 0..source.len()?, |chunk, at| {
+        copy.write_all_at(&[chunk], at)
+    })
 }
 
 /// The error text for a data directory that was removed, moved or replaced under a running node.

@@ -121,6 +121,17 @@ impl Disk for RealDisk {
         with_path(from, fs::rename(from, to))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        use io::ErrorKind::{CrossesDevices, PermissionDenied, Unsupported};
+        match fs::hard_link(from, to) {
+            // A file system without hard links answers with one of these.
+            Err(e) if matches!(e.kind(), Unsupported | PermissionDenied | CrossesDevices) => {
+                super::copy_file(self, from, to)
+            }
+            linked => with_path(from, linked),
+        }
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         with_path(path, fs::remove_file(path))
     }

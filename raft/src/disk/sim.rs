@@ -45,7 +45,7 @@ pub enum Loss {
 /// The kinds of calls that a fault hook sees.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
-    /// `open` in a mode that creates or empties the file.
+    /// `open` in a mode that creates or empties the file, or `link` with the new path.
     Create,
     /// `open` of an existing file, `list`, `exists` or `space`.
     Open,
@@ -396,6 +396,21 @@ impl Disk for SimDisk {
         }
         state.dirs.insert(to.to_owned());
         state.change_name(NameChange::RenameTree(from.to_owned(), to.to_owned()));
+        Ok(())
+    }
+
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.begin_call(Call::Create, to)?;
+        let node = state.inode_by_path.get(from).copied();
+        let node = node.ok_or_else(|| not_found(from))?;
+        if state.inode_by_path.contains_key(to) {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        if !to.parent().is_some_and(|dir| state.dirs.contains(dir)) {
+            return Err(not_found(to));
+        }
+        state.change_name(NameChange::Link(to.to_owned(), node));
         Ok(())
     }
 

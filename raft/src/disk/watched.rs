@@ -272,6 +272,10 @@ impl Disk for WatchedDisk {
         self.track_mutation(from, "rename", || self.inner.rename(from, to))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        self.track_mutation(to, "create", || self.inner.link(from, to))
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         self.track_mutation(path, "remove", || self.inner.remove_file(path))
     }

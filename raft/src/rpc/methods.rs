@@ -1,6 +1,6 @@
 //! The one table of method ids.
 //!
-//! Ids are pinned: never reused, never derived from a type's name. New ones begin at 37. A method is added by a new line, and a server that
+//! Ids are pinned: never reused, never derived from a type's name. New ones begin at 39. A method is added by a new line, and a server that
 //! doesn't list it answers 404, which is how an older node says that it can't take part.
 
 /// First call on each connection: who is calling.
@@ -31,9 +31,16 @@ pub const READ_LOG: u32 = 34;
 pub const SEGMENT_DIGESTS: u32 = 35;
 /// Where a leader's log begins, for a replica whose whole log is below.
 pub const READ_CUT: u32 = 36;
+/// A replica's history manifest, and the files that it lacks.
+pub const HISTORY_STATE: u32 = 37;
+/// A byte range of a history file.
+pub const READ_FILE: u32 = 38;
+
+/// The methods with ids up to 36, and their names. Its length is part of its type, so it lacks the later ones.
+pub const TABLE: [(u32, &str); 14] = *ALL.first_chunk().expect("methods are never removed");
 
 /// Every method with its name in logs and metrics, in order of id.
-pub const TABLE: [(u32, &str); 14] = [
+pub(crate) const ALL: [(u32, &str); 16] = [
     (HELLO, "hello"),
     (PING, "ping"),
     (APPEND_ENTRIES, "append_entries"),
@@ -48,20 +55,22 @@ pub const TABLE: [(u32, &str); 14] = [
     (READ_LOG, "read_log"),
     (SEGMENT_DIGESTS, "segment_digests"),
     (READ_CUT, "read_cut"),
+    (HISTORY_STATE, "history_state"),
+    (READ_FILE, "read_file"),
 ];
 
 /// The methods whose requests may be worth compressing: those that carry batches between replicas. Asked for only where the
 /// cluster's setting says so, and done only to payloads that are large enough and become smaller.
 pub const COMPRESSIBLE: [u32; 2] = [APPEND_ENTRIES, SNAPSHOT];
 
-/// The method's row in [`TABLE`], if it has one.
+/// The method's position among all methods in order of id, if it is known. [`TABLE`] has the first rows.
 pub fn row(method: u32) -> Option<usize> {
-    TABLE.binary_search_by_key(&method, |(id, _)| *id).ok()
+    ALL.binary_search_by_key(&method, |(id, _)| *id).ok()
 }
 
 /// The method's name in logs and metrics.
 pub fn name(method: u32) -> &'static str {
-    row(method).map_or("unknown", |row| TABLE[row].1)
+    row(method).map_or("unknown", |row| ALL[row].1)
 }
 
 #[cfg(test)]
@@ -70,8 +79,11 @@ mod tests {
 
     #[test]
     fn ids_are_pinned_and_in_order() {
-        let ids: Vec<u32> = TABLE.iter().map(|(id, _)| *id).collect();
-        assert_eq!(ids, [1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36]);
+        let ids: Vec<u32> = ALL.iter().map(|(id, _)| *id).collect();
+        assert_eq!(
+            ids,
+            [1, 2, 10, 11, 12, 13, 14, 15, 16, 20, 30, 34, 35, 36, 37, 38]
+        );
     }
 
     #[test]

@@ -82,7 +82,7 @@ pub struct MethodStats {
 #[derive(Debug)]
 pub struct PeerStats {
     label: String,
-    methods: [MethodStats; methods::TABLE.len()],
+    methods: [MethodStats; methods::ALL.len()],
     other: MethodStats,
     /// Connections made, hello included.
     pub connects: Counter,
@@ -130,9 +130,9 @@ impl PeerStats {
         &self.label
     }
 
-    /// The counters of every method in [`methods::TABLE`], with their names.
+    /// The counters of every method, with their names.
     pub fn methods(&self) -> impl Iterator<Item = (&'static str, &MethodStats)> {
-        let names = methods::TABLE.iter().map(|(_, name)| *name);
+        let names = methods::ALL.iter().map(|(_, name)| *name);
         names.zip(&self.methods)
     }
 
@@ -156,7 +156,7 @@ pub struct ServedStats {
 /// The receiving side.
 #[derive(Debug, Default)]
 pub struct ServerStats {
-    methods: [ServedStats; methods::TABLE.len()],
+    methods: [ServedStats; methods::ALL.len()],
     unknown_method: ServedStats,
     /// Connections accepted.
     pub accepted: Counter,
@@ -193,9 +193,9 @@ pub struct ServerStats {
 }
 
 impl ServerStats {
-    /// The counters of every method in [`methods::TABLE`], with their names.
+    /// The counters of every method, with their names.
     pub fn methods(&self) -> impl Iterator<Item = (&'static str, &ServedStats)> {
-        let names = methods::TABLE.iter().map(|(_, name)| *name);
+        let names = methods::ALL.iter().map(|(_, name)| *name);
         names.zip(&self.methods)
     }
 

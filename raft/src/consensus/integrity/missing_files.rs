@@ -4,6 +4,7 @@
 //! |---|---|
 //! | the active segment | rewritten from the open file |
 //! | a sealed segment | marked as damaged, then fetched from another replica |
+//! | a history file, or a copy of its manifest | fetched from another replica, or rewritten |
 //! | a copy of the state log | both copies are rewritten |
 //! | the identity, the formation record, the version mark | rewritten as last read |
 //! | the whole data directory | the process exits: the moved directory is consistent, and further writes would not be |
@@ -82,6 +83,11 @@ impl Groups {
     }
 
     async fn check_log_files(&self, sealed_too: bool) {
+        if sealed_too {
+            self.all()
+                .iter()
+                .for_each(|group| group.look_for_history_files());
+        }
         let state = Arc::clone(&self.state_log);
         let journals: Vec<_> = self.all().iter().map(|g| Arc::clone(g.journal())).collect();
         let looked = offloaded(self.io(), move || {

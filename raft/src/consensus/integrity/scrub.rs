@@ -1,11 +1,11 @@
-//! The scrub: rereads every sealed segment within a fixed period, at a bounded rate.
+//! The scrub: rereads every sealed segment and history file within a fixed period, at a bounded rate.
 //!
 //! It starts with the last batches before a clean shutdown, which start-up does not check. It then takes one segment at
 //! a time, by Raft group id and offset. The pace follows from the amount of data and the period, and never exceeds the
 //! configured rate. The position is kept in the meta store; losing it restarts the round.
 //!
 //! The journal marks the damage that is found, and repair fixes it. Valid segments are also compared with the other
-//! replicas' copies: see [`super::compare`].
+//! replicas' copies: see [`super::compare`]. A history file is compared with its hash in the manifest instead.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,8 +13,10 @@ use std::time::Duration;
 
 use crate::consensus::group::Group;
 use crate::consensus::groups::Groups;
+use crate::consensus::history::Directory;
 use crate::disk::Offload;
 use crate::disk::offloaded;
+use crate::journal::history::Row;
 use crate::journal::{SegmentDigest, SegmentInfo};
 use crate::meta::MetaStore;
 
@@ -84,6 +86,11 @@ impl ScrubCursor {
     }
 }
 
+enum ScrubTarget {
+    Segment(SegmentInfo),
+    Row(Row),
+}
+
 /// The bytes per second that read `total` in 80% of the interval, raised to [`MIN_BYTES_PER_SECOND`] and capped at the configured rate.
 fn scrub_bytes_per_second(total: u64, config: &ScrubConfig) -> u64 {
     let seconds = (config.interval.as_secs() * 4 / 5).max(1);
@@ -140,11 +147,20 @@ impl Groups {
         loop {
             self.check_unverified_tails().await;
             match self.next_segment(&cursor) {
-                Some((group, segment)) => {
+                Some((group, target)) => {
                     let rate = scrub_bytes_per_second(self.sealed_bytes(), &config);
-                    self.scrub_segment(&group, &segment, rate).await;
                     cursor.group = group.id();
-                    cursor.offset = segment.end_offset;
+                    cursor.offset = match target {
+                        ScrubTarget::Segment(segment) => {
+                            self.scrub_segment(&group, &segment, rate).await;
+                            segment.end_offset
+                        }
+                        ScrubTarget::Row(row) => {
+                            let end = row.to;
+                            self.scrub_row(&group, row, rate).await;
+                            end
+                        }
+                    };
                     self.save_cursor(&progress, cursor).await;
                 }
                 None if self.round_is_over(&cursor, &config) => {
@@ -214,8 +230,8 @@ impl Groups {
         }
     }
 
-    /// The first sealed segment at or after the cursor.
-    fn next_segment(&self, cursor: &ScrubCursor) -> Option<(Arc<Group>, SegmentInfo)> {
+    /// The first row of history or sealed segment at or after the cursor.
+    fn next_segment(&self, cursor: &ScrubCursor) -> Option<(Arc<Group>, ScrubTarget)> {
         self.all()
             .into_iter()
             .filter(|group| group.id() >= cursor.group)
@@ -225,11 +241,15 @@ impl Groups {
                 } else {
                     0
                 };
+                let manifest = group.journal().manifest();
+                if let Some(row) = manifest.rows.iter().find(|row| row.to > from) {
+                    return Some((group, ScrubTarget::Row(row.clone())));
+                }
                 let segments = group.journal().segments();
                 let next = segments
                     .into_iter()
                     .find(|segment| segment.sealed && segment.base_offset >= from);
-                next.map(|segment| (group, segment))
+                next.map(|segment| (group, ScrubTarget::Segment(segment)))
             })
     }
 
@@ -237,13 +257,35 @@ impl Groups {
         let groups = self.all();
         groups
             .iter()
-            .map(|group| group.journal().total_bytes())
+            .map(|group| group.journal().total_bytes() + group.history_bytes())
             .sum()
     }
 
     async fn scrub_segment(&self, group: &Arc<Group>, segment: &SegmentInfo, rate: u64) {
         if let Some(digest) = self.check_segment(group, segment.base_offset, rate).await {
             self.compare_with_replicas(group, &[digest]).await;
+        }
+    }
+
+    /// Hashes the files of a row at `rate` bytes per second; with the first row, also checks the manifest's copies.
+    async fn scrub_row(&self, group: &Arc<Group>, row: Row, rate: u64) {
+        let journal = Arc::clone(group.journal());
+        if journal.manifest().rows.first() == Some(&row)
+            && let Err(error) = journal.repair_manifest_copies().await
+        {
+            tracing::warn!(group = group.id(), %error, "the manifest's copies were not checked");
+        }
+        let offload = Arc::clone(&self.io().offload);
+        let wanted = CancelOnDrop::default();
+        let (still, bytes) = (Arc::clone(&wanted.0), row.segment.bytes + row.index.bytes);
+        let check = move |directory: &Directory| {
+            // Stop if the file is deleted: it uses disk space for as long as it is open.
+            let is_wanted = || still.load(Ordering::Relaxed) && directory.keeps(&row);
+            let mut pace = |bytes| sleep_while(is_wanted, &offload, time_at_rate(bytes, rate));
+            Ok(directory.scrub(&row, &mut pace))
+        };
+        if group.history.directory.run(check).await.is_ok() {
+            self.repair_stats.record_scrub(bytes);
         }
     }
 

@@ -3,7 +3,7 @@
 //! The leader compares the membership in its log with a [`Goal`] and appends the next step:
 //!
 //! 1. Missing replicas are added as learners.
-//! 2. Once they have caught up, the group enters the joint configuration of the old and the new voters.
+//! 2. Once they have caught up, history files included, the group enters the joint configuration of the old and the new voters.
 //! 3. A leader that is not a new voter transfers leadership to one.
 //! 4. The group leaves the joint configuration, and drops the replicas that are not in the goal.
 //!
@@ -41,6 +41,10 @@ impl Goal {
     pub fn add_voter(&mut self, replica: u64, node: ReplicaNode) {
         self.add_learner(replica, node);
         self.voters.push(replica);
+    }
+
+    fn node_of(&self, member: u64) -> NodeId {
+        NodeId(self.members[&member].node_id)
     }
 }
 
@@ -116,6 +120,16 @@ fn membership_with_voter_sets(
     GroupMembership::new(configs, nodes).map_err(refused_error)
 }
 
+/// Of the new voters that are `behind`, one that blocks the promotion. Every promoted learner and a majority of the new voters
+/// must be up to date.
+fn blocking_voter(current: &GroupMembership, goal: &Goal, behind: Vec<u64>) -> Option<u64> {
+    let lacks_quorum = behind.len() * 2 >= goal.voters.len();
+    let is_promoted = |id: &u64| current.voter_ids().all(|voter| voter != *id);
+    behind
+        .into_iter()
+        .find(|id| lacks_quorum || is_promoted(id))
+}
+
 fn refused_error(error: impl ToString) -> ReconfigureError {
     ReconfigureError::Refused(error.to_string())
 }
@@ -133,7 +147,8 @@ impl Group {
         })
     }
 
-    /// On the leader, estimates how many bytes of the log `replica` has, from the fraction of entries that it has matched.
+    /// On the leader, estimates how many bytes of the log `replica` has, from the fraction of entries that it has matched and
+    /// the history files that it last reported.
     pub fn replicated_bytes(&self, replica: u64) -> u64 {
         let (matched, first, last) = self.with_metrics(|m| {
             let matched = m.replication.as_ref().and_then(|all| *all.get(&replica)?);
@@ -145,7 +160,9 @@ impl Group {
             )
         });
         let share = matched.saturating_sub(first) as f64 / last.saturating_sub(first).max(1) as f64;
-        (self.journal.total_bytes() as f64 * share.min(1.0)) as u64
+        let history = self.history.copied_bytes.lock().get(&replica).copied();
+        let history = history.unwrap_or(0).min(self.history_bytes());
+        history + (self.journal.total_bytes() as f64 * share.min(1.0)) as u64
     }
 
     /// Takes all steps towards `goal` that are possible now. The goal must have been read after this replica became
@@ -174,6 +191,8 @@ impl Group {
             .confirmed_membership(term, deadline)
             .await
             .ok_or(ReconfigureError::NoQuorum)?;
+        // Held until the joint configuration is committed, so that no Commit adds a file after the files were counted.
+        let mut _no_commit = None;
         let configs = match next_step(current.membership(), goal, self.replica) {
             None => return Ok(Some(Reconfigured::Done)),
             Some(ReconfigureStep::TransferLeadership) => {
@@ -184,10 +203,17 @@ impl Group {
             }
             Some(ReconfigureStep::AppendMembership(configs)) => configs,
             Some(ReconfigureStep::PromoteLearners(configs)) => {
-                match self.lagging_voter(current.membership(), goal).await {
-                    Some(node) => return Ok(Some(Reconfigured::WaitsFor(node))),
-                    None => configs,
+                if let Some(node) = self.lagging_voter(current.membership(), goal).await {
+                    return Ok(Some(Reconfigured::WaitsFor(node)));
                 }
+                let last_commit = self.history.voters_lock.lock().await;
+                let voters = goal.voters.iter().map(|id| (*id, goal.node_of(*id)));
+                let lacking = self.voters_without_history(voters.collect(), *last_commit);
+                if let Some(id) = blocking_voter(current.membership(), goal, lacking.await) {
+                    return Ok(Some(Reconfigured::WaitsFor(goal.node_of(id))));
+                }
+                _no_commit = Some(last_commit);
+                configs
             }
         };
         let next = membership_with_voter_sets(current.membership(), goal, configs)?;
@@ -213,7 +239,7 @@ impl Group {
     }
 
     /// The last membership, if it is committed and a quorum confirms this leader in `term`.
-    async fn confirmed_membership(
+    pub(in crate::consensus) async fn confirmed_membership(
         &self,
         term: u64,
         deadline: Instant,
@@ -228,27 +254,21 @@ impl Group {
         read.await.ok()?
     }
 
-    /// Waits briefly for the new voters to catch up, and returns the node of one that still blocks the promotion. Every
-    /// promoted learner and a majority of the new voters must be in sync, or writes would stall.
+    /// Waits briefly for the new voters' logs, and returns the node of one that still lags so that writes would stall.
     async fn lagging_voter(&self, current: &GroupMembership, goal: &Goal) -> Option<NodeId> {
         let committed = self.with_metrics(|m| m.local_committed);
-        let voters: ReplicaIds = current.voter_ids().collect();
         let lagging = |m: &crate::consensus::leadership::Metrics| {
             let matched = |id: &u64| m.replication.as_ref().and_then(|all| *all.get(id)?);
             let mut behind = goal.voters.clone();
             behind.retain(|id| {
                 *id != self.replica && (matched(id) < committed || !self.is_reachable(m, *id))
             });
-            let lacks_quorum = behind.len() * 2 >= goal.voters.len();
-            behind
-                .into_iter()
-                .find(|id| lacks_quorum || !voters.contains(id))
+            blocking_voter(current, goal, behind)
         };
         let patience = Instant::now() + self.lease_duration() / 2;
         self.wait_for_metrics(patience, |m| lagging(m).is_none().then_some(true))
             .await;
-        self.with_metrics(lagging)
-            .map(|id| NodeId(goal.members[&id].node_id))
+        self.with_metrics(lagging).map(|id| goal.node_of(id))
     }
 
     async fn transfer_to_goal_voter(

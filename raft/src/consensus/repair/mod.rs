@@ -39,7 +39,8 @@ pub use stats::{RepairCounts, RepairStats};
 
 pub(crate) use offline_replica::{DamagedLog, OfflineReplica};
 pub(crate) use serve::{
-    MAX_CONCURRENT_REPAIR_READS, serve_read_log, serve_segment_digests, serve_snapshot_point,
+    MAX_CONCURRENT_REPAIR_READS, acquire_permit, serve_read_log, serve_segment_digests,
+    serve_snapshot_point,
 };
 pub(crate) use sources::RepairSources;
 

@@ -30,7 +30,7 @@ pub(crate) const MAX_CONCURRENT_REPAIR_READS: usize = 4;
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits for a permit to serve a request. `None` if the request timed out or its sender no longer waits.
-async fn acquire_permit(
+pub(crate) async fn acquire_permit(
     groups: &Groups,
     timeout_ms: u32,
     reply: Replier,

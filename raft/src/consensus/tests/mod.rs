@@ -5,6 +5,7 @@ mod compression;
 mod conformance;
 mod durability;
 mod foreign;
+mod history_files;
 mod lane;
 mod leadership;
 mod links;

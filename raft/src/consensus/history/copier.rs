@@ -1,0 +1,371 @@
+//! The task that makes a replica's `history/` match its manifest.
+//!
+//! A pass obtains the missing files, those of the pending step first. It takes each from the first of these that has it: this
+//! replica's own build, its own segment, another replica. Then it lets the journal drop the segments that history covers, and
+//! deletes the files that are no longer needed. With nothing missing, it waits for a change and uses no timer.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::directory::{Directory, StepFailure};
+use super::download::download;
+use crate::consensus::Group;
+use crate::disk::{OpenMode, SpaceLevel, is_no_space, read_in_chunks};
+use crate::journal::history::{FileHash, Manifest, Pending, Row};
+use crate::journal::quarantine::QuarantineReason;
+
+/// The pause after a pass that left work undone; doubles up to the maximum.
+const RETRY_AFTER: Duration = Duration::from_millis(20);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(4);
+/// The pause when a file is damaged on every replica, since an attempt may read all copies.
+const CORRUPT_RETRY_AFTER: Duration = Duration::from_secs(30);
+/// A pass ends after obtaining this many rows, so that the files that they replace are deleted during a long catch-up.
+const ROWS_PER_PASS: usize = 64;
+
+/// Why a file was not obtained.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CopyError {
+    #[error("the disk is full")]
+    DiskFull,
+    #[error("the disk is low on space")]
+    DiskLow,
+    #[error("{0}")]
+    Local(io::Error),
+    #[error("the intact segment {} differs from the one that the leader adopts", .0.display())]
+    Contradiction(PathBuf),
+    #[error("{0}")]
+    Unavailable(String),
+    #[error("{0} is damaged on every replica")]
+    Corrupt(String),
+    #[error("the manifest no longer names the file")]
+    Obsolete,
+}
+
+impl From<io::Error> for CopyError {
+    fn from(error: io::Error) -> Self {
+        match is_no_space(&error) {
+            true => Self::DiskFull,
+            false => Self::Local(error),
+        }
+    }
+}
+
+impl CopyError {
+    fn is_refusal(&self) -> bool {
+        matches!(
+            self,
+            Self::DiskFull | Self::DiskLow | Self::Local(_) | Self::Contradiction(_)
+        )
+    }
+}
+
+/// What a pass left to do, least urgent first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Next {
+    WaitForChange,
+    RetryCorrupt,
+    Retry,
+    Continue,
+}
+
+/// Runs until it is aborted. Holds the replica only during a pass.
+pub(super) async fn run(group: Weak<Group>) {
+    let (mut pause, mut contradicted) = (RETRY_AFTER, BTreeSet::new());
+    while let Some(group) = group.upgrade() {
+        let directory = Arc::clone(&group.history.directory);
+        let mut manifests = group.journal.watch_manifest();
+        let manifest = Arc::clone(&manifests.borrow_and_update());
+        let mut pass = Pass {
+            group: &group,
+            directory: &directory,
+            manifest,
+            contradicted: &mut contradicted,
+        };
+        let next = Box::pin(pass.run()).await;
+        drop(group);
+        // A failed pass wakes the copier itself, by dropping its scratch files. So only a new manifest cuts a pause short.
+        let wait = async {
+            match next {
+                Next::WaitForChange => directory.copier_wake.notified().await,
+                Next::RetryCorrupt => tokio::time::sleep(CORRUPT_RETRY_AFTER).await,
+                Next::Retry => tokio::time::sleep(pause).await,
+                Next::Continue => tokio::task::yield_now().await,
+            }
+        };
+        pause = tokio::select! {
+            biased;
+            Ok(()) = manifests.changed() => RETRY_AFTER,
+            () = wait => match next {
+                Next::Retry => (pause * 2).min(RETRY_AFTER_MAX),
+                _ => RETRY_AFTER,
+            },
+        };
+    }
+}
+
+struct Pass<'a> {
+    group: &'a Group,
+    directory: &'a Arc<Directory>,
+    manifest: Arc<Manifest>,
+    /// The adopted files, by `.seg` hash, whose local segment differs and is already quarantined.
+    contradicted: &'a mut BTreeSet<FileHash>,
+}
+
+impl Pass<'_> {
+    async fn run(&mut self) -> Next {
+        let (next, error) = match self.match_manifest().await {
+            Ok(outcome) => outcome,
+            Err(error) => (Next::Retry, format!("history files: {error}")),
+        };
+        if self.directory.set_row_error(&error) && !error.is_empty() {
+            let group = self.group.id;
+            tracing::warn!(group, %error, "a replica lacks history files; retrying");
+        }
+        next
+    }
+
+    /// Also returns why a row is still missing, or an empty text.
+    async fn match_manifest(&mut self) -> io::Result<(Next, String)> {
+        self.check_and_tidy().await?;
+        let manifest = Arc::clone(&self.manifest);
+        let for_step = match &manifest.pending {
+            Some(pending) => self.obtain_outputs(pending).await,
+            None => Next::WaitForChange,
+        };
+        let (for_rows, error) = self.obtain_rows(&manifest.rows).await;
+        let for_journal = self.release_segments().await?;
+        self.directory.run(Directory::tidy).await?;
+        Ok((for_step.max(for_rows).max(for_journal), error))
+    }
+
+    /// Frees disk space before anything is copied.
+    async fn check_and_tidy(&self) -> io::Result<()> {
+        for _ in 0..self.directory.run(Directory::run_requested_checks).await? {
+            self.group.history.node.stats.record_damage_found();
+        }
+        let has_manifests = self.directory.run(Directory::tidy).await?;
+        if !has_manifests {
+            self.group.journal.repair_manifest_copies().await?;
+        }
+        self.release_segments().await.map(drop)
+    }
+
+    async fn obtain_outputs(&mut self, pending: &Pending) -> Next {
+        let mut outputs = pending.step.outputs.iter();
+        while let Some(row) = outputs.find(|row| !self.directory.has_row(row)) {
+            let _permit = self.group.history.node.step_permits.acquire().await;
+            let Err(error) = self.obtain(row, Some(pending)).await else {
+                continue;
+            };
+            self.directory.set_step_failure(Some(StepFailure {
+                prepare: pending.id,
+                reason: error.to_string(),
+                is_refusal: error.is_refusal(),
+            }));
+            return match error {
+                CopyError::Contradiction(_) => Next::WaitForChange,
+                _ => Next::Retry,
+            };
+        }
+        self.directory.set_step_failure(None);
+        Next::WaitForChange
+    }
+
+    async fn obtain_rows(&mut self, rows: &[Row]) -> (Next, String) {
+        let (mut next, mut reason, mut obtained) = (Next::WaitForChange, String::new(), 0);
+        for row in rows {
+            if self.directory.has_row(row) {
+                continue;
+            }
+            // Each pass obtains at least one row, so that a run of steps does not starve the catch-up.
+            let is_outdated = self.group.journal.manifest().last != self.manifest.last;
+            if obtained == ROWS_PER_PASS || obtained > 0 && is_outdated {
+                return (Next::Continue, reason);
+            }
+            let _permit = self.group.history.node.catch_up_permits.acquire().await;
+            let error = match self.obtain(row, None).await {
+                Ok(()) => {
+                    obtained += 1;
+                    continue;
+                }
+                Err(CopyError::Obsolete) => return (Next::Continue, reason),
+                Err(error) => error,
+            };
+            if reason.is_empty() {
+                reason = format!("offsets {}..{}: {error}", row.from, row.to);
+            }
+            next = next.max(match error {
+                CopyError::Corrupt(_) => Next::RetryCorrupt,
+                _ => Next::Retry,
+            });
+            if is_outdated {
+                break;
+            }
+        }
+        (next, reason)
+    }
+
+    /// Obtains the missing files of a row, or of an output of `pending`.
+    async fn obtain(&mut self, row: &Row, pending: Option<&Pending>) -> Result<(), CopyError> {
+        if let Some(built) = self.directory.offered(row) {
+            let row = row.clone();
+            let install = move |directory: &Directory| install_row(directory, &row, built.paths());
+            return Ok(self.directory.run(install).await?);
+        }
+        let is_adopted = pending.map_or(row.generation.is_none(), |p| p.step.is_adoption());
+        if is_adopted && self.adopt_own_segment(row, pending).await? {
+            return Ok(());
+        }
+        for (name, file) in row.files() {
+            if !self.directory.has(file.hash) {
+                download(self.group, &name, file).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the files of `row` from the journal's segment. False if they have to be downloaded.
+    async fn adopt_own_segment(
+        &mut self,
+        row: &Row,
+        pending: Option<&Pending>,
+    ) -> Result<bool, CopyError> {
+        let journal = &self.group.journal;
+        if !journal.has_segment(row.from)
+            || journal.closed_end() < row.to
+            || self.contradicted.contains(&row.segment.hash)
+        {
+            return Ok(false);
+        }
+        if journal.synced_offset() < row.to {
+            let reason = "the segment is still being written".to_owned();
+            return Err(CopyError::Unavailable(reason));
+        }
+        // Until a batch after it is committed, the journal may still extend the file with zeros, or cut those off.
+        let is_final = self.group.commit_offset() > row.to && journal.synced_offset() > row.to;
+        let scratch = self.group.history_scratch().await?;
+        let wanted = row.clone();
+        let adopt = move |directory: &Directory| {
+            adopt_segment(directory, &wanted, is_final, scratch.paths())
+        };
+        let (path, differs) = match self.directory.run(adopt).await? {
+            Adoption::Done => return Ok(true),
+            Adoption::NoUsableSegment => return Ok(false),
+            Adoption::OtherSegment(path) => (path, true),
+            Adoption::OtherIndex(path) => (path, false),
+        };
+        let error = CopyError::Contradiction(path.clone());
+        tracing::error!(group = self.group.id, %error, "replicas disagree: run imprint verify");
+        self.directory.raise_alarm(row.to, error.to_string());
+        if pending.is_some() {
+            return Err(error);
+        }
+        // A majority has the leader's bytes.
+        if differs {
+            let keep = move |directory: &Directory| quarantine_segment(directory, &path);
+            self.directory.run(keep).await?;
+        }
+        self.contradicted.insert(row.segment.hash);
+        Ok(false)
+    }
+
+    /// Raises the journal's start to the first missing row that its segments may still stand in for, or to the history end.
+    async fn release_segments(&self) -> io::Result<Next> {
+        let journal = &self.group.journal;
+        let (start, has_space) = (
+            journal.start_offset(),
+            journal.io().space.level() == SpaceLevel::Enough,
+        );
+        let is_awaited = |row: &&Row| {
+            row.to > start
+                && (has_space || row.generation.is_none())
+                && !self.directory.has_row(row)
+        };
+        let rows = &self.manifest.rows;
+        let upto = rows.iter().find(is_awaited).map(|row| row.from);
+        let upto = upto.unwrap_or(self.manifest.end());
+        if upto > start {
+            self.group.release_segments(upto).await?;
+        }
+        // A manifest that came with a snapshot is ahead of the log for a while.
+        Ok(match journal.start_offset() < upto {
+            true => Next::Retry,
+            false => Next::WaitForChange,
+        })
+    }
+}
+
+enum Adoption {
+    Done,
+    /// The journal has no such segment, or it is damaged, or its transactions have not ended here yet.
+    NoUsableSegment,
+    /// The segment at this path is intact, but has other bytes.
+    OtherSegment(PathBuf),
+    /// The bytes are the same, but the aborted ranges are not.
+    OtherIndex(PathBuf),
+}
+
+/// Hashes the journal's segment, and installs it as the files of `row`: by a link if `is_final`, or else by a copy. Blocks.
+fn adopt_segment(
+    directory: &Directory,
+    row: &Row,
+    is_final: bool,
+    temporary: [PathBuf; 2],
+) -> io::Result<Adoption> {
+    let (built, segment) = match directory.build_from_segment(row.offsets()) {
+        Ok(found) => found,
+        Err(error) => {
+            let (group, from) = (directory.journal().group(), row.from);
+            tracing::debug!(group, from, %error, "a segment can't be adopted here");
+            return Ok(Adoption::NoUsableSegment);
+        }
+    };
+    if built.row.segment != row.segment {
+        return Ok(Adoption::OtherSegment(segment));
+    }
+    if built.row.index != row.index {
+        return Ok(Adoption::OtherIndex(segment));
+    }
+    let [segment_copy, index_copy] = &temporary;
+    let disk = directory.disk();
+    if is_final && disk.file_len(&segment)? == row.segment.bytes {
+        directory.change_names(|disk| disk.link(&segment, segment_copy))?;
+        disk.open(segment_copy, OpenMode::Read)?.sync_all()?;
+    } else if directory.journal().io().space.is_full() {
+        return Err(io::ErrorKind::StorageFull.into());
+    } else {
+        let (from, to) = (
+            disk.open(&segment, OpenMode::Read)?,
+            directory.create(segment_copy)?,
+        );
+        let write = |chunk: &[u8], at| directory.write(to.as_ref(), chunk, at);
+        read_in_chunks(from.as_ref(), 0..row.segment.bytes, write)?;
+        directory.verify_and_sync(segment_copy, row.segment)?;
+    }
+    let index = directory.create(index_copy)?;
+    directory.write(index.as_ref(), &built.index, 0)?;
+    index.sync_all()?;
+    install_row(directory, row, temporary)?;
+    Ok(Adoption::Done)
+}
+
+/// Gives those of two hashed and synced files their final names that are missing. Blocks.
+fn install_row(directory: &Directory, row: &Row, temporary: [PathBuf; 2]) -> io::Result<()> {
+    for (path, (name, file)) in temporary.iter().zip(row.files()) {
+        if !directory.has(file.hash) {
+            directory.install(path, &name, file.hash)?;
+        }
+    }
+    Ok(())
+}
+
+/// Copies a segment into the quarantine; the journal deletes the original. Blocks.
+fn quarantine_segment(directory: &Directory, path: &Path) -> io::Result<()> {
+    let file = directory.disk().open(path, OpenMode::Read)?;
+    let (reason, all) = (QuarantineReason::Foreign, 0..file.len()?);
+    let quarantine = directory.quarantine()?;
+    quarantine.copy_range(reason, path, file.as_ref(), all)
+}

@@ -1,0 +1,480 @@
+//! A replica's `history/` directory, and which of its files are intact. Only the copier gives or removes a final name.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use sha2::{Digest, Sha256};
+use tokio::sync::Notify;
+
+use super::HistoryStatus;
+use crate::disk::{
+    Disk, DiskFile, OpenMode, SpaceLevel, is_media_error, offloaded, read_in_chunks,
+    remove_if_there,
+};
+use crate::journal::history::{Built, FileHash, FileRef, Manifest, Row, is_manifest_file};
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
+use crate::journal::{Journal, LogPos, Pace};
+
+const TEMPORARY_SUFFIX: &str = ".tmp";
+
+pub(in crate::consensus) struct Directory {
+    journal: Arc<Journal>,
+    inventory: Mutex<Inventory>,
+    /// Held while names change, so that none does after [`Directory::close`].
+    is_closed: Mutex<bool>,
+    pub copier_wake: Notify,
+}
+
+#[derive(Default)]
+struct Inventory {
+    /// Files that are durable under their final names, and not known to be damaged.
+    intact: BTreeSet<FileHash>,
+    /// Files that exist, and failed a check.
+    damaged: BTreeSet<FileHash>,
+    to_check: BTreeSet<FileHash>,
+    live_scratch_ids: BTreeSet<u64>,
+    /// The files that this replica built for a step, by their `.seg` hash.
+    built: Option<(FileHash, Weak<Scratch>)>,
+    row_error: String,
+    step_failure: Option<StepFailure>,
+    /// The end offset of a local segment that contradicts an adoption, and the alarm's text.
+    alarm: Option<(u64, String)>,
+}
+
+/// Why this replica lacks a file of a pending step.
+#[derive(Debug, Clone)]
+pub(super) struct StepFailure {
+    pub prepare: LogPos,
+    pub reason: String,
+    /// The cause is on this node, so waiting is unlikely to help.
+    pub is_refusal: bool,
+}
+
+/// Temporary names for the two files of a row. Files that still have them are deleted after this is dropped.
+pub struct Scratch {
+    directory: Arc<Directory>,
+    id: u64,
+}
+
+impl Scratch {
+    pub(super) async fn reserve(directory: &Arc<Directory>, id: u64) -> io::Result<Self> {
+        directory.inventory.lock().live_scratch_ids.insert(id);
+        let scratch = Self {
+            directory: Arc::clone(directory),
+            id,
+        };
+        // An earlier process may have left these names as links to a segment, which writing to them would destroy.
+        let paths = scratch.paths();
+        let clear = move |directory: &Directory| {
+            directory.change_names(|disk| {
+                let remove = |path: &PathBuf| remove_if_there(disk, path).map(drop);
+                paths.iter().try_for_each(remove)
+            })
+        };
+        directory.run(clear).await?;
+        Ok(scratch)
+    }
+
+    pub fn segment_path(&self) -> PathBuf {
+        let name = format!("{}.seg{TEMPORARY_SUFFIX}", self.id);
+        self.directory.path_of(&name)
+    }
+
+    pub fn index_path(&self) -> PathBuf {
+        let name = format!("{}.idx{TEMPORARY_SUFFIX}", self.id);
+        self.directory.path_of(&name)
+    }
+
+    /// In the order of [`Row::files`].
+    pub(super) fn paths(&self) -> [PathBuf; 2] {
+        [self.segment_path(), self.index_path()]
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let directory = &self.directory;
+        directory.inventory.lock().live_scratch_ids.remove(&self.id);
+        directory.copier_wake.notify_one();
+    }
+}
+
+impl std::fmt::Debug for Scratch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Scratch").field(&self.id).finish()
+    }
+}
+
+/// The methods that only use memory.
+impl Directory {
+    pub(super) fn new(journal: Arc<Journal>) -> Self {
+        Self {
+            journal,
+            inventory: Mutex::default(),
+            is_closed: Mutex::new(false),
+            copier_wake: Notify::new(),
+        }
+    }
+
+    pub(super) fn journal(&self) -> &Arc<Journal> {
+        &self.journal
+    }
+
+    pub(super) fn disk(&self) -> &dyn Disk {
+        self.journal.io().disk.as_ref()
+    }
+
+    pub(super) fn path_of(&self, name: &str) -> PathBuf {
+        self.journal.history_dir().join(name)
+    }
+
+    /// Runs `job`, which may block.
+    pub async fn run<T: Send + 'static>(
+        self: &Arc<Self>,
+        job: impl FnOnce(&Self) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let directory = Arc::clone(self);
+        offloaded(self.journal.io(), move || job(&directory)).await?
+    }
+
+    pub(super) fn has(&self, file: FileHash) -> bool {
+        self.inventory.lock().intact.contains(&file)
+    }
+
+    pub(super) fn has_row(&self, row: &Row) -> bool {
+        self.inventory.lock().has_row(row)
+    }
+
+    pub(super) fn is_damaged(&self, file: FileHash) -> bool {
+        self.inventory.lock().damaged.contains(&file)
+    }
+
+    /// The files of `rows` that are absent or damaged. Their manifest must be read first: see [`Directory::take_unneeded`].
+    pub(super) fn missing(&self, rows: &[Row]) -> Vec<FileRef> {
+        let inventory = self.inventory.lock();
+        let files = rows.iter().flat_map(|row| [row.segment, row.index]);
+        files
+            .filter(|file| !inventory.intact.contains(&file.hash))
+            .collect()
+    }
+
+    pub(super) fn status(&self) -> HistoryStatus {
+        let manifest = self.journal.manifest();
+        let missing = self.missing(&manifest.rows);
+        let (start, step) = (self.journal.start_offset(), self.step_failure(&manifest));
+        let inventory = self.inventory.lock();
+        let row_error = Some(&inventory.row_error).filter(|error| !error.is_empty());
+        let alarm = inventory.alarm.as_ref().filter(|(end, _)| start < *end);
+        let error = row_error.or(alarm.map(|(_, text)| text)).cloned();
+        let refusal = step.filter(|step| step.is_refusal).map(|step| step.reason);
+        HistoryStatus {
+            missing_bytes: missing.iter().map(|file| file.bytes).sum(),
+            missing: missing.iter().map(|file| file.hash).collect(),
+            error: error.or(refusal).unwrap_or_default(),
+        }
+    }
+
+    /// The last failure to obtain a file of the step that is pending in `manifest`.
+    pub(super) fn step_failure(&self, manifest: &Manifest) -> Option<StepFailure> {
+        let pending = manifest.pending.as_ref()?;
+        let failure = self.inventory.lock().step_failure.clone();
+        failure.filter(|failure| failure.prepare == pending.id)
+    }
+
+    pub(super) fn set_step_failure(&self, failure: Option<StepFailure>) {
+        self.inventory.lock().step_failure = failure;
+    }
+
+    /// Returns whether the text changed.
+    pub(super) fn set_row_error(&self, error: &str) -> bool {
+        std::mem::replace(&mut self.inventory.lock().row_error, error.to_owned()) != error
+    }
+
+    /// Raises an alarm that lasts while the journal has offsets below `end`.
+    pub(super) fn raise_alarm(&self, end: u64, text: String) {
+        self.inventory.lock().alarm = Some((end, text));
+    }
+
+    /// Lets the copier take the files of `row` from `built`, which are hashed and synced, for as long as that exists.
+    pub(super) fn offer(&self, row: &Row, built: &Arc<Scratch>) {
+        self.inventory.lock().built = Some((row.segment.hash, Arc::downgrade(built)));
+    }
+
+    pub(super) fn offered(&self, row: &Row) -> Option<Arc<Scratch>> {
+        let (hash, built) = self.inventory.lock().built.clone()?;
+        built.upgrade().filter(|_| hash == row.segment.hash)
+    }
+
+    pub(super) fn request_check(&self, file: FileHash) {
+        self.inventory.lock().to_check.insert(file);
+        self.copier_wake.notify_one();
+    }
+
+    /// Of `names`, those to delete. They stop counting as intact.
+    ///
+    /// The manifest is read under the inventory's lock. Otherwise a new Prepare could name a file again, and the leader be told
+    /// that it is here, just before it is deleted.
+    fn take_unneeded(&self, mut names: Vec<String>) -> Vec<String> {
+        let has_space = self.journal.io().space.level() == SpaceLevel::Enough;
+        let mut inventory = self.inventory.lock();
+        let manifest = self.journal.manifest();
+        let files = || manifest.named_rows().flat_map(Row::files);
+        let (named, hashes): (BTreeSet<_>, BTreeSet<_>) =
+            files().map(|(name, file)| (name, file.hash)).unzip();
+        inventory.intact.retain(|file| hashes.contains(file));
+        inventory.damaged.retain(|file| hashes.contains(file));
+        names.retain(|name| {
+            let number = name.split(['-', '.']).next().and_then(|n| n.parse().ok());
+            match number {
+                // Not a name that this code gives.
+                None => false,
+                Some(id) if name.ends_with(TEMPORARY_SUFFIX) => {
+                    !inventory.live_scratch_ids.contains(&id)
+                }
+                // A replaced file stays until its replacement is here: after the loss of a majority it may be all that is left.
+                Some(from) => {
+                    let is_awaited = |row: &Row| has_space && !inventory.has_row(row);
+                    !named.contains(name) && !manifest.row_at(from).is_some_and(is_awaited)
+                }
+            }
+        });
+        names
+    }
+}
+
+impl Inventory {
+    fn has_row(&self, row: &Row) -> bool {
+        self.intact.contains(&row.segment.hash) && self.intact.contains(&row.index.hash)
+    }
+}
+
+/// The methods that block.
+impl Directory {
+    pub(super) fn close(&self) {
+        *self.is_closed.lock() = true;
+    }
+
+    pub(super) fn change_names<T>(
+        &self,
+        change: impl FnOnce(&dyn Disk) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let is_closed = self.is_closed.lock();
+        match *is_closed {
+            true => Err(io::Error::other("the replica has stopped")),
+            false => change(self.disk()),
+        }
+    }
+
+    fn sync_names(&self) -> io::Result<()> {
+        let dir = self.journal.history_dir();
+        let synced = self.change_names(|disk| Ok(disk.sync_dir(&dir)))?;
+        synced.inspect_err(|error| {
+            if error.kind() != io::ErrorKind::NotFound {
+                let what = format!("{}: {error}", dir.display());
+                self.journal.io().fatal(Some(self.journal.group()), &what);
+            }
+        })
+    }
+
+    /// Updates the inventory from the directory, and returns the names in it.
+    pub(super) fn list(&self) -> io::Result<Vec<String>> {
+        let dir = self.journal.history_dir();
+        let names = match self.disk().list(&dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.change_names(|disk| disk.create_dir(&dir))?;
+                Vec::new()
+            }
+            listed => listed?,
+        };
+        let manifest = self.journal.manifest();
+        let mut found = Vec::new();
+        for (name, file) in manifest.named_rows().flat_map(Row::files) {
+            if names.binary_search(&name).is_err() {
+                self.forget_vanished(&name, file.hash);
+            } else if !self.has(file.hash) && !self.is_damaged(file.hash) {
+                let len = self.disk().file_len(&self.path_of(&name))?;
+                found.push((file.hash, len == file.bytes));
+            }
+        }
+        if !found.is_empty() {
+            // An earlier process may have ended between a rename and its sync.
+            self.sync_names()?;
+        }
+        for (file, is_intact) in found {
+            self.set_intact(file, is_intact);
+        }
+        Ok(names)
+    }
+
+    fn forget_vanished(&self, name: &str, file: FileHash) {
+        let mut inventory = self.inventory.lock();
+        inventory.damaged.remove(&file);
+        if inventory.intact.remove(&file) {
+            let group = self.journal.group();
+            tracing::error!(group, name, "a history file was removed or moved");
+        }
+    }
+
+    fn set_intact(&self, file: FileHash, is_intact: bool) {
+        let inventory = &mut *self.inventory.lock();
+        let (add, remove) = match is_intact {
+            true => (&mut inventory.intact, &mut inventory.damaged),
+            false => (&mut inventory.damaged, &mut inventory.intact),
+        };
+        add.insert(file);
+        remove.remove(&file);
+    }
+
+    /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. Returns whether both
+    /// copies of the manifest exist.
+    pub(super) fn tidy(&self) -> io::Result<bool> {
+        let names = self.list()?;
+        let manifest_files = names.iter().filter(|name| is_manifest_file(name)).count();
+        // A deletion needs no sync: one that a crash undoes is repeated.
+        for name in self.take_unneeded(names) {
+            self.change_names(|disk| remove_if_there(disk, &self.path_of(&name)))?;
+        }
+        Ok(manifest_files >= 2)
+    }
+
+    /// Hashes the files for which a check was requested, and returns how many it newly found damaged.
+    pub(super) fn run_requested_checks(&self) -> io::Result<usize> {
+        let requested = std::mem::take(&mut self.inventory.lock().to_check);
+        let (manifest, mut found) = (self.journal.manifest(), 0);
+        for hash in requested {
+            let Some((name, file)) = find_file(&manifest, hash) else {
+                continue;
+            };
+            let (path, was_intact) = (self.path_of(&name), self.has(hash));
+            if !was_intact && !self.is_damaged(hash) {
+                continue;
+            }
+            let is_intact = self.is_intact_on_device(&path, file, &mut |_| true)?;
+            self.set_intact(hash, is_intact);
+            if was_intact && !is_intact {
+                let (group, path) = (self.journal.group(), path.display());
+                tracing::error!(group, %path, "a history file is damaged");
+                found += 1;
+            }
+        }
+        Ok(found)
+    }
+
+    /// False once the replica has stopped, or its manifest no longer has `row`.
+    pub fn keeps(&self, row: &Row) -> bool {
+        !*self.is_closed.lock() && self.journal.manifest().row_at(row.from) == Some(row)
+    }
+
+    /// Hashes the files of `row`, and returns those that are not known to be intact. The copier checks a finding again.
+    pub fn scrub(&self, row: &Row, pace: Pace<'_>) -> Vec<FileHash> {
+        let mut bad = Vec::new();
+        for (name, file) in row.files() {
+            let is_intact = self.is_intact_on_device(&self.path_of(&name), file, pace);
+            if is_intact
+                .as_ref()
+                .is_ok_and(|is| *is != self.has(file.hash))
+            {
+                self.request_check(file.hash);
+            }
+            if !is_intact.unwrap_or(false) {
+                bad.push(file.hash);
+            }
+        }
+        bad
+    }
+
+    /// An error says nothing about the file: `pace` stopped the check, or the process is out of some resource.
+    fn is_intact_on_device(&self, path: &Path, file: FileRef, pace: Pace<'_>) -> io::Result<bool> {
+        let checked = self.disk().open(path, OpenMode::Read).and_then(|open| {
+            open.drop_cached()?;
+            has_contents(open.as_ref(), file, pace)
+        });
+        match checked {
+            Err(error) if is_media_error(&error) => Ok(false),
+            checked => checked,
+        }
+    }
+
+    /// As [`Journal::build_from_segment`], and has the journal mark any damage, so that it is repaired.
+    pub(super) fn build_from_segment(&self, offsets: Range<u64>) -> io::Result<(Built, PathBuf)> {
+        let base = offsets.start;
+        let built = self.journal.build_from_segment(offsets);
+        let is_bad = |e: &io::Error| e.kind() == io::ErrorKind::InvalidData || is_media_error(e);
+        if built.as_ref().is_err_and(is_bad) && !self.journal.is_damaged() {
+            // A segment that is not sealed, or gone, can't be checked. The caller has the first error.
+            let _ = self.journal.check_segment(base, &mut |_| true);
+        }
+        built
+    }
+
+    /// Checks a temporary file's length and hash, and syncs it.
+    pub(super) fn verify_and_sync(&self, path: &Path, file: FileRef) -> io::Result<()> {
+        let open = self.disk().open(path, OpenMode::Read)?;
+        if !has_contents(open.as_ref(), file, &mut |_| true)? {
+            let what = format!("{} does not have the hash {}", path.display(), file.hash);
+            return Err(io::Error::new(io::ErrorKind::InvalidData, what));
+        }
+        open.sync_all()
+    }
+
+    /// Creates a temporary file, or replaces it.
+    pub(super) fn create(&self, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
+        self.change_names(|disk| {
+            // Never truncate: the name may be a link to a segment.
+            remove_if_there(disk, path)?;
+            disk.open(path, OpenMode::CreateNew)
+        })
+    }
+
+    /// Writes to a temporary file, leaving the disk space that Raft needs.
+    pub(super) fn write(&self, file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
+        let (space, dir) = (&self.journal.io().space, self.journal.dir());
+        let write = || file.write_all_at(&[bytes], at);
+        space.with_room(self.disk(), dir, bytes.len() as u64, write)
+    }
+
+    /// Gives a hashed and synced temporary file its final name, durably. A damaged file of that name is quarantined.
+    pub(super) fn install(&self, temporary: &Path, name: &str, file: FileHash) -> io::Result<()> {
+        let path = self.path_of(name);
+        self.change_names(|disk| {
+            if self.is_damaged(file) && disk.exists(&path)? {
+                self.quarantine()?
+                    .move_file(QuarantineReason::Damaged, &path)?;
+            }
+            disk.rename(temporary, &path)
+        })?;
+        self.sync_names()?;
+        self.set_intact(file, true);
+        Ok(())
+    }
+
+    pub(super) fn quarantine(&self) -> io::Result<Quarantine<'_>> {
+        Quarantine::of(self.disk(), self.journal.dir(), self.journal.group())
+    }
+}
+
+/// The name and length of a file that `manifest` names.
+pub(super) fn find_file(manifest: &Manifest, hash: FileHash) -> Option<(String, FileRef)> {
+    let has = |row: &&Row| row.segment.hash == hash || row.index.hash == hash;
+    let mut files = manifest.named_rows().find(has)?.files().into_iter();
+    files.find(|(_, file)| file.hash == hash)
+}
+
+fn has_contents(open: &dyn DiskFile, file: FileRef, pace: Pace<'_>) -> io::Result<bool> {
+    if open.len()? != file.bytes {
+        return Ok(false);
+    }
+    let mut hasher = Sha256::new();
+    read_in_chunks(open, 0..file.bytes, |chunk, _| {
+        hasher.update(chunk);
+        match pace(chunk.len() as u64) {
+            true => Ok(()),
+            false => Err(io::ErrorKind::Interrupted.into()),
+        }
+    })?;
+    Ok(FileHash(hasher.finalize().into()) == file.hash)
+}

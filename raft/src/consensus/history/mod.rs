@@ -1,0 +1,212 @@
+//! Replicates the files of a partition's [history](crate::journal::history), whose manifest goes through Raft.
+//!
+//! | module | job |
+//! |---|---|
+//! | `step` | the leader's side: Prepare, wait for the copies, Commit; and the same check before a change of voters |
+//! | `copier` | one task per replica with history, which makes its directory match its manifest |
+//! | `directory` | the local files, and which of them are intact |
+//! | `download` | fetches a file from other replicas |
+//! | `rpc` | the two requests between replicas |
+//!
+//! Invariants:
+//! * A file gets its final name only after it was hashed and synced, and is reported only after its name is durable.
+//! * Commit is proposed only when a majority of the voters has reported the step's files, and the voters change only when a
+//!   majority of the new ones has all files. One lock keeps the two apart.
+//! * Copying uses no Raft message, so it does not wake a Raft group.
+
+mod copier;
+mod directory;
+mod download;
+pub(crate) mod rpc;
+mod step;
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use tokio::sync::Semaphore;
+use tokio::task::AbortHandle;
+
+pub use directory::Scratch;
+pub use rpc::HistoryState;
+pub use step::StepError;
+
+pub(super) use directory::Directory;
+
+use super::repair::RepairStats;
+use super::{Group, Groups};
+use crate::disk::offloaded;
+use crate::journal::history::{FileHash, Row};
+use crate::journal::{Journal, LogPos};
+
+/// The most rows that a node obtains at once for pending steps, and the most for catch-up and repair. Each holds about 1 MiB.
+const MAX_CONCURRENT_COPIES: usize = 4;
+
+/// The files of its manifest's rows that a replica lacks.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryStatus {
+    /// The files that are absent or damaged.
+    pub missing: Vec<FileHash>,
+    pub missing_bytes: u64,
+    /// Why copying is stuck, or that a local segment contradicts an adoption. Empty otherwise.
+    pub error: String,
+}
+
+/// What the replicas of one node share.
+pub(super) struct NodeHistory {
+    /// Separate from `catch_up_permits`, so that throttled copies do not delay a step.
+    step_permits: Semaphore,
+    pub catch_up_permits: Semaphore,
+    /// Not per replica: a reopened replica must not reuse a name that a writer of the old one still has.
+    next_scratch_id: AtomicU64,
+    stats: Arc<RepairStats>,
+}
+
+impl NodeHistory {
+    pub fn new(stats: Arc<RepairStats>) -> Self {
+        Self {
+            step_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
+            catch_up_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
+            next_scratch_id: AtomicU64::new(0),
+            stats,
+        }
+    }
+}
+
+/// One replica's history files, their task and the leader's locks.
+pub(super) struct ReplicaHistory {
+    pub node: Arc<NodeHistory>,
+    pub directory: Arc<Directory>,
+    copier: Mutex<CopierTask>,
+    /// Held from before a Prepare until its step has ended.
+    step_lock: Arc<tokio::sync::Mutex<()>>,
+    /// Held from counting copies until the Commit or membership entry that relies on the count is applied. Holds the last step
+    /// for which a Commit was proposed.
+    pub voters_lock: tokio::sync::Mutex<Option<LogPos>>,
+    /// By replica id, the bytes of history that each had at the last check before a change of voters.
+    pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
+}
+
+enum CopierTask {
+    NotStarted,
+    Running(AbortHandle),
+    Stopped,
+}
+
+impl ReplicaHistory {
+    /// Lists the files of a replica that has history, so that they count from the moment it opens.
+    pub async fn open(node: &Arc<NodeHistory>, journal: &Arc<Journal>) -> Self {
+        let directory = Arc::new(Directory::new(Arc::clone(journal)));
+        if journal.has_history() {
+            // The copier lists them again, and reports an error.
+            let _ = directory.run(Directory::list).await;
+        }
+        Self {
+            node: Arc::clone(node),
+            directory,
+            copier: Mutex::new(CopierTask::NotStarted),
+            step_lock: Arc::default(),
+            voters_lock: tokio::sync::Mutex::default(),
+            copied_bytes: Mutex::default(),
+        }
+    }
+
+    /// Stops the copier, and waits until it changes no more names.
+    pub async fn stop(&self) {
+        if self.abort_copier() || self.directory.journal().has_history() {
+            let directory = Arc::clone(&self.directory);
+            // The job fails only if the runtime is shutting down.
+            let _ = offloaded(self.directory.journal().io(), move || directory.close()).await;
+        }
+    }
+
+    /// True if it was running.
+    fn abort_copier(&self) -> bool {
+        let before = std::mem::replace(&mut *self.copier.lock(), CopierTask::Stopped);
+        let CopierTask::Running(task) = before else {
+            return false;
+        };
+        task.abort();
+        true
+    }
+}
+
+impl Drop for ReplicaHistory {
+    fn drop(&mut self) {
+        self.abort_copier();
+    }
+}
+
+impl Groups {
+    /// Starts the copier of each replica that has got its first manifest, and cancels abandoned steps. Called periodically.
+    pub(super) fn review_histories(&self) {
+        let open = self.open_replicas.read();
+        for group in open.values().filter(|group| group.journal.has_history()) {
+            group.start_copier();
+            group.cancel_abandoned_step();
+        }
+    }
+}
+
+impl Group {
+    /// Starts the copier if this replica has history and the copier never ran.
+    pub(super) fn start_copier(self: &Arc<Self>) {
+        let mut task = self.history.copier.lock();
+        if matches!(*task, CopierTask::NotStarted) && self.journal.has_history() {
+            let running = tokio::spawn(copier::run(Arc::downgrade(self)));
+            *task = CopierTask::Running(running.abort_handle());
+        }
+    }
+
+    /// Has the copier, if there is one, list its directory again.
+    pub(super) fn look_for_history_files(&self) {
+        self.history.directory.copier_wake.notify_one();
+    }
+
+    #[doc(hidden)]
+    pub fn history_status(&self) -> HistoryStatus {
+        self.history.directory.status()
+    }
+
+    /// The total length of the files of the manifest's rows.
+    #[doc(hidden)]
+    pub fn history_bytes(&self) -> u64 {
+        let length = |row: &Row| row.segment.bytes + row.index.bytes;
+        self.journal.manifest().rows.iter().map(length).sum()
+    }
+
+    /// Has a history file hashed again, and replaced if it is damaged or gone. Never blocks.
+    #[doc(hidden)]
+    pub fn report_history_damage(&self, file: FileHash) {
+        if self.history.directory.has(file) {
+            self.history.directory.request_check(file);
+        }
+    }
+
+    /// Hashes the local files of all rows, and returns the absent and the damaged ones. Their repair follows.
+    #[doc(hidden)]
+    pub async fn check_history_files(&self) -> Vec<FileHash> {
+        let mut bad = Vec::new();
+        for row in self.journal.manifest().rows.clone() {
+            let all: Vec<_> = row.files().map(|(_, file)| file.hash).into();
+            let check = move |directory: &Directory| Ok(directory.scrub(&row, &mut |_| true));
+            bad.extend(self.history.directory.run(check).await.unwrap_or(all));
+        }
+        // A step or a trim may have removed files meanwhile.
+        let manifest = self.journal.manifest();
+        let is_in = |row: &Row, file| row.segment.hash == file || row.index.hash == file;
+        bad.retain(|file| manifest.rows.iter().any(|row| is_in(row, *file)));
+        bad
+    }
+
+    /// Reserves temporary names for the files of one row. The partition must have history.
+    #[doc(hidden)]
+    pub async fn history_scratch(&self) -> io::Result<Scratch> {
+        let ids = &self.history.node.next_scratch_id;
+        let id = ids.fetch_add(1, Ordering::Relaxed);
+        Scratch::reserve(&self.history.directory, id).await
+    }
+}

@@ -1,0 +1,419 @@
+//! The leader's side of a step: Prepare, wait until a majority has the files, Commit.
+//!
+//! A step that fails, or whose caller or leader is gone, just stays pending. Whoever leads then cancels it:
+//! see [`Group::cancel_abandoned_step`].
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use imprint_proto::ids::NodeId;
+use tokio::time::Instant;
+
+use super::Scratch;
+use super::directory::Directory;
+use super::rpc::HistoryStateReply;
+use crate::consensus::{Group, ProposeError};
+use crate::journal::LogPos;
+use crate::journal::history::{MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault};
+use crate::planted::Bug;
+
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause between two rounds of asking the voters; doubles up to the maximum.
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
+/// How long after a majority the leader waits for the other voters that are copying.
+const WAIT_FOR_ALL: Duration = Duration::from_secs(60);
+/// A voter counts as copying for this long after the Prepare, although it has not applied it or has had an error.
+const START_GRACE: Duration = Duration::from_secs(2);
+/// A step fails after this long without a majority that has the files or is copying them.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// A step fails after this long plus a second per MiB, even if a majority is copying.
+const COPY_TIMEOUT: Duration = Duration::from_secs(600);
+/// An adoption takes no further segment once it has this many bytes, so that little work is lost if it fails.
+const ADOPTION_BYTES: u64 = 256 << 20;
+
+/// Why a step did not take effect. Only after `Unknown` may it still do so.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StepError {
+    #[error("this replica no longer leads in that term")]
+    NotLeader,
+    #[error("the topic is no longer compacted")]
+    NotWanted,
+    #[error("the step's inputs were trimmed or replaced")]
+    Void,
+    #[error("no majority of the voters has the step's files: {0}")]
+    NoMajority(String),
+    /// The leader's own files: a full disk, or damage.
+    #[error("{0}")]
+    Files(String),
+    #[error("history has reached its limit of {MAX_ROWS} files; raise segment_bytes")]
+    TooManyRows,
+    #[error("the outcome is unknown: {0}")]
+    Unknown(String),
+}
+
+impl From<ProposeError> for StepError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { .. } => Self::NotLeader,
+            ProposeError::Refused(_) => Self::Void,
+            other => Self::Unknown(other.to_string()),
+        }
+    }
+}
+
+/// How far one voter is with the files of a step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Progress {
+    Complete,
+    Copying,
+    /// Not worth waiting for, but it may yet get the files.
+    Behind(String),
+    Refused(String),
+}
+
+/// A step between its Prepare and its Commit.
+struct Prepared<'a> {
+    group: &'a Group,
+    id: LogPos,
+    /// The manifest's last entry before the Prepare.
+    before: Option<LogPos>,
+    since: Instant,
+    timeout: Duration,
+}
+
+impl Group {
+    /// Adopts the next closed segments below the last stable offset, in one step, and returns their number. With none to adopt
+    /// it wakes nothing.
+    #[doc(hidden)]
+    pub async fn adopt(
+        self: &Arc<Self>,
+        term: u64,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<usize, StepError> {
+        let mut segments = self.adoptable_segments();
+        if segments.is_empty() {
+            return Ok(0);
+        }
+        segments.truncate(MAX_ROWS.saturating_sub(self.journal.manifest().rows.len()));
+        if segments.is_empty() {
+            return Err(StepError::TooManyRows);
+        }
+        let mut rows = Vec::new();
+        for offsets in segments {
+            self.check_still_wanted(term, &is_wanted)?;
+            let range = offsets.clone();
+            let build = move |directory: &Directory| directory.build_from_segment(range);
+            match self.history.directory.run(build).await {
+                Ok((built, _)) => rows.push(built.row),
+                Err(_) if !rows.is_empty() => break,
+                Err(_) if self.journal.log_start() >= offsets.end => return Err(StepError::Void),
+                Err(error) => {
+                    let what = format!("the segment at offset {}: {error}", offsets.start);
+                    return Err(StepError::Files(what));
+                }
+            }
+        }
+        let count = rows.len();
+        let step = self.run_history_step(term, Step::adopt(rows), None, is_wanted);
+        step.await.map(|_| count)
+    }
+
+    /// The offsets of the segments that the next adoption takes.
+    fn adoptable_segments(&self) -> Vec<Range<u64>> {
+        let (journal, commit) = (&self.journal, self.commit_offset());
+        let stable = match Bug::AdoptAboveStable.is_planted() {
+            true => Some(commit),
+            false => journal.stable_offset(commit),
+        };
+        let limit = journal.closed_end().min(journal.synced_offset());
+        let limit = limit.min(stable.unwrap_or(0));
+        let from = journal.log_start().max(journal.manifest().end());
+        if limit <= from {
+            return Vec::new();
+        }
+        let mut unproved = journal.unverified_segments();
+        unproved.extend(journal.damage().iter().map(|bad| bad.segment_base));
+        let mut bytes = 0;
+        let segments = journal.segments().into_iter();
+        segments
+            .filter(|s| s.end_offset > from.max(s.base_offset))
+            .take_while(|s| s.end_offset <= limit && !unproved.contains(&s.base_offset))
+            .take_while(|s| {
+                let has_room = bytes < ADOPTION_BYTES;
+                bytes += s.bytes;
+                has_room
+            })
+            .take(MAX_STEP_ROWS)
+            .map(|s| s.base_offset..s.end_offset)
+            .collect()
+    }
+
+    /// Runs one step as the leader of `term`, and returns the manifest after it. `built` holds the files of a compaction's
+    /// output. `is_wanted` is asked before the Prepare, while waiting, and before the Commit.
+    #[doc(hidden)]
+    pub async fn run_history_step(
+        self: &Arc<Self>,
+        term: u64,
+        step: Step,
+        built: Option<Scratch>,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<Arc<Manifest>, StepError> {
+        let _only_step = self.history.step_lock.lock().await;
+        let _offered = match built {
+            Some(built) => Some(self.offer_output(&step, built).await?),
+            None => None,
+        };
+        self.check_still_wanted(term, &is_wanted)?;
+        let before = self.journal.manifest();
+        before.check_step(&step).map_err(|fault| match fault {
+            StepFault::TooManyRows => StepError::TooManyRows,
+            _ => StepError::Void,
+        })?;
+        let bytes: u64 = step.outputs.iter().map(|row| row.segment.bytes).sum();
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        let id = self.prepare_step(step, deadline).await?;
+        if id.term != term {
+            return Err(StepError::NotLeader);
+        }
+        self.start_copier();
+        let prepared = Prepared {
+            group: self,
+            id,
+            before: before.last,
+            since: Instant::now(),
+            timeout: COPY_TIMEOUT + Duration::from_secs(bytes >> 20),
+        };
+        prepared.commit_when_copied(&is_wanted).await?;
+        Ok(self.journal.manifest())
+    }
+
+    /// Checks and syncs the files that were built for `step`, and offers them to the copier.
+    async fn offer_output(&self, step: &Step, built: Scratch) -> Result<Arc<Scratch>, StepError> {
+        let [row] = &step.outputs[..] else {
+            let what = "files were built for a step that does not have exactly one output";
+            return Err(StepError::Files(what.to_owned()));
+        };
+        let (built, files) = (Arc::new(built), [row.segment, row.index]);
+        let paths = built.paths();
+        let verify = move |directory: &Directory| {
+            let mut files = paths.iter().zip(files);
+            files.try_for_each(|(path, file)| directory.verify_and_sync(path, file))
+        };
+        let verified = self.history.directory.run(verify).await;
+        verified.map_err(|error| StepError::Files(error.to_string()))?;
+        self.history.directory.offer(row, &built);
+        Ok(built)
+    }
+
+    fn check_still_wanted(
+        &self,
+        term: u64,
+        is_wanted: &impl Fn() -> bool,
+    ) -> Result<(), StepError> {
+        if self.leader_term() != Some(term) || self.has_stopped() {
+            return Err(StepError::NotLeader);
+        }
+        is_wanted().then_some(()).ok_or(StepError::NotWanted)
+    }
+
+    /// On the leader, cancels a pending step that nobody runs, so that the replicas delete its files.
+    pub(super) fn cancel_abandoned_step(self: &Arc<Self>) {
+        if self.journal.manifest().pending.is_none() || !self.is_leader() {
+            return;
+        }
+        let Ok(only_step) = Arc::clone(&self.history.step_lock).try_lock_owned() else {
+            return;
+        };
+        let group = Arc::clone(self);
+        tokio::spawn(async move {
+            let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+            if let Err(error) = group.prepare_step(Step::cancel(), deadline).await {
+                tracing::debug!(group = group.id, %error, "a pending step is cancelled later");
+            }
+            drop(only_step);
+        });
+    }
+
+    /// The short state of each of `members`, by replica id, with its node.
+    async fn history_states(
+        &self,
+        members: impl Iterator<Item = (u64, NodeId)>,
+    ) -> BTreeMap<u64, (NodeId, Result<HistoryStateReply, String>)> {
+        let ask = |(replica, node): (u64, NodeId)| async move {
+            let state = if replica == self.replica {
+                Ok(self.own_history_state(false))
+            } else if self.peers.is_alive(node) {
+                self.ask_history_state(node, false).await
+            } else {
+                Err("it is down".to_owned())
+            };
+            let state = state.and_then(|state| match state.replica == replica {
+                true => Ok(state),
+                false => Err(format!("it has replica {}, not {replica}", state.replica)),
+            });
+            (replica, (node, state))
+        };
+        let asks: Vec<_> = members.map(ask).collect();
+        join_all(asks).await.into_iter().collect()
+    }
+
+    /// Of the voters that a change would leave, the ids of those that lack a history file. `last_commit` is the content of
+    /// `voters_lock`, which the caller holds.
+    pub(in crate::consensus) async fn voters_without_history(
+        &self,
+        voters: Vec<(u64, NodeId)>,
+        last_commit: Option<LogPos>,
+    ) -> Vec<u64> {
+        let manifest = self.journal.manifest();
+        // A Commit whose proposal timed out may still take effect.
+        let is_in_doubt = manifest.pending.as_ref().map(|pending| pending.id) == last_commit;
+        let is_in_doubt = is_in_doubt && last_commit.is_some();
+        if manifest.rows.is_empty() && !is_in_doubt || Bug::PromoteWithoutFiles.is_planted() {
+            return Vec::new();
+        }
+        let has_all = |state: &HistoryStateReply| {
+            let has_outputs = state.has_outputs || !is_in_doubt;
+            state.last >= manifest.last && state.missing_bytes == 0 && has_outputs
+        };
+        let mut states = self.history_states(voters.into_iter()).await;
+        let total = self.history_bytes();
+        let copied = states.iter().filter_map(|(id, (_, state))| {
+            let state = state.as_ref().ok().filter(|state| state.last.is_some())?;
+            Some((*id, total.saturating_sub(state.missing_bytes)))
+        });
+        *self.history.copied_bytes.lock() = copied.collect();
+        states.retain(|_, (_, state)| !state.as_ref().is_ok_and(has_all));
+        states.into_keys().collect()
+    }
+}
+
+/// Each voter's node and progress, by replica id.
+type Voters = BTreeMap<u64, (NodeId, Progress)>;
+
+impl Prepared<'_> {
+    async fn commit_when_copied(
+        &self,
+        is_wanted: &(impl Fn() -> bool + Sync),
+    ) -> Result<(), StepError> {
+        let (mut pause, mut hopeful_at, mut majority_at) = (POLL_INTERVAL, self.since, None);
+        loop {
+            self.check_still_pending(is_wanted)?;
+            let voters = self.ask_voters().await;
+            let count = |is: fn(&Progress) -> bool| voters.values().filter(|(_, p)| is(p)).count();
+            let complete = count(|p| *p == Progress::Complete);
+            let copying = count(|p| *p == Progress::Copying);
+            let willing = count(|p| !matches!(p, Progress::Refused(_)));
+            let majority = voters.len() / 2 + 1;
+            let own = voters.get(&self.group.replica).map(|(_, own)| own);
+            if let Some(Progress::Refused(reason)) = own {
+                return Err(StepError::Files(reason.clone()));
+            }
+            let is_ready = own == Some(&Progress::Complete) && complete >= majority;
+            let waited = is_ready.then(|| majority_at.get_or_insert_with(Instant::now).elapsed());
+            let is_due = waited.is_some_and(|waited| copying == 0 || waited >= WAIT_FOR_ALL);
+            let is_early = Bug::CommitBeforeCopy.is_planted() && own == Some(&Progress::Complete);
+            if (is_due || is_early) && self.commit(&voters, is_wanted).await? {
+                return Ok(());
+            }
+            if copying > 0 && complete + copying >= majority {
+                hopeful_at = Instant::now();
+            }
+            if willing < majority
+                || hopeful_at.elapsed() >= STALL_TIMEOUT
+                || self.since.elapsed() >= self.timeout
+            {
+                return Err(StepError::NoMajority(describe(&voters)));
+            }
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(POLL_INTERVAL_MAX);
+        }
+    }
+
+    fn check_still_pending(&self, is_wanted: &impl Fn() -> bool) -> Result<(), StepError> {
+        self.group.check_still_wanted(self.id.term, is_wanted)?;
+        match &self.group.journal.manifest().pending {
+            Some(pending) if pending.id == self.id => Ok(()),
+            _ => Err(StepError::Void),
+        }
+    }
+
+    async fn ask_voters(&self) -> Voters {
+        let members = self.group.members().into_iter();
+        let voters = members.filter_map(|(id, node, votes)| votes.then_some((id, node)));
+        let states = self.group.history_states(voters).await.into_iter();
+        states
+            .map(|(id, (node, state))| (id, (node, self.progress(state))))
+            .collect()
+    }
+
+    fn progress(&self, state: Result<HistoryStateReply, String>) -> Progress {
+        let state = match state {
+            Ok(state) => state,
+            Err(reason) => return Progress::Behind(reason),
+        };
+        let is_starting = self.since.elapsed() < START_GRACE;
+        // A later entry leaves the step pending, or else makes its Commit void.
+        if state.last < Some(self.id) {
+            return match is_starting && state.last >= self.before {
+                true => Progress::Copying,
+                false => Progress::Behind("it has not applied the step".to_owned()),
+            };
+        }
+        let is_leader = state.replica == self.group.replica;
+        match state {
+            _ if state.has_outputs => Progress::Complete,
+            _ if state.is_refusal => Progress::Refused(state.error),
+            _ if !state.error.is_empty() && !is_starting => Progress::Behind(state.error),
+            _ if state.missing_bytes > 0 && !is_leader => {
+                Progress::Behind("it is still copying earlier files".to_owned())
+            }
+            _ => Progress::Copying,
+        }
+    }
+
+    /// Proposes the Commit, if a majority of the current voters is complete in `counted`. False if the voters are changing.
+    async fn commit(
+        &self,
+        counted: &Voters,
+        is_wanted: &(impl Fn() -> bool + Sync),
+    ) -> Result<bool, StepError> {
+        let group = self.group;
+        let mut last_commit = group.history.voters_lock.lock().await;
+        let deadline = Instant::now() + group.lease_duration() * 2;
+        let current = group.confirmed_membership(self.id.term, deadline).await;
+        let Some([voters]) = current.as_ref().map(|m| &m.get_joint_config()[..]) else {
+            return Ok(false);
+        };
+        let is_complete = |id: &&u64| matches!(counted.get(id), Some((_, Progress::Complete)));
+        let has_majority = voters.iter().filter(is_complete).count() * 2 > voters.len();
+        if !has_majority && !Bug::CommitBeforeCopy.is_planted() {
+            return Ok(false);
+        }
+        self.check_still_pending(is_wanted)?;
+        *last_commit = Some(self.id);
+        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
+        match group.commit_step(self.id, deadline).await? {
+            true => Ok(true),
+            false => Err(StepError::Void),
+        }
+    }
+}
+
+/// Why the voters that lack the files do.
+fn describe(voters: &Voters) -> String {
+    let reason = |(node, progress): &(NodeId, Progress)| match progress {
+        Progress::Complete => None,
+        Progress::Copying => Some(format!("node {node}: it is still copying")),
+        Progress::Behind(why) | Progress::Refused(why) => Some(format!("node {node}: {why}")),
+    };
+    let reasons: Vec<String> = voters.values().filter_map(reason).collect();
+    match reasons.is_empty() {
+        true => "the voters are changing".to_owned(),
+        false => reasons.join("; "),
+    }
+}

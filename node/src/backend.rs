@@ -4,11 +4,15 @@
 //! implements them over the Raft groups. Each error says whether the request may have taken effect, which alone decides
 //! whether it can be retried.
 
+mod history;
+
 pub use crate::controller::RollSettings;
 use crate::controller::{ControllerState, Volumes};
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
+#[doc(hidden)]
+pub use history::History;
 use imprint_proto::{
     batch::{AdmittedBatch, Ticket},
     ids::{GroupId, NodeId, ReplicaId},
@@ -252,7 +256,7 @@ pub trait Replica: Send + Sync {
     ) -> Option<imprint_raft::journal::TimeStep> {
         None
     }
-    /// The segments that are stored, in order; a trimmed one may still be among them.
+    /// The segments that are stored, in order, with history files as sealed ones. A trimmed one may still be among them.
     fn segments(&self) -> Vec<SegmentSummary>;
     /// First offset of the segment that is written; `None` before the first message.
     fn active_segment(&self) -> Option<u64>;
@@ -328,6 +332,11 @@ pub trait Replica: Send + Sync {
     /// How far the Raft log is committed and replicated.
     fn replication_progress(&self) -> ReplicationProgress {
         ReplicationProgress::default()
+    }
+    /// `None` if this kind of replica cannot have history.
+    #[doc(hidden)]
+    fn history(&self) -> Option<&dyn History> {
+        None
     }
 }
 

@@ -89,6 +89,7 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<producers::RememberedRow>(),
         Kind::of::<crate::journal::producers::transactions::TransactionRow>(),
         Kind::of::<crate::journal::producers::transactions::MarkerRow>(),
+        Kind::of::<history::index::FileIndex>(),
         Kind::of::<crate::journal::transactions::AbortedRange>(),
         Kind::of::<crate::journal::transactions::AbortedIndex>(),
         Kind::of::<crate::journal::time_index::TimeSummary>(),

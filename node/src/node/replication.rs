@@ -5,6 +5,7 @@
 
 mod cluster_view;
 mod counts;
+mod history;
 mod replicas;
 
 pub(super) use cluster_view::Formed;
@@ -24,7 +25,7 @@ use imprint_raft::disk::offloaded;
 use imprint_raft::{
     consensus::{self, Group},
     disk::Io,
-    journal::{self, BadRange, Journal, SegmentInfo},
+    journal::{self, BadRange, Journal, SegmentInfo, history::LogReader},
     rpc::PeerTable,
 };
 use std::{sync::Arc, time::Duration};
@@ -40,6 +41,10 @@ struct RaftReplica {
 impl RaftReplica {
     fn journal(&self) -> &Arc<Journal> {
         self.group.journal()
+    }
+
+    fn log(&self) -> LogReader<'_> {
+        LogReader::new(self.journal(), self)
     }
 
     /// A leader stamps nothing before its node has compared clocks: timestamps never decrease, so a wrong one would stay.
@@ -188,7 +193,7 @@ impl Replica for RaftReplica {
         let commit = self.group.commit_offset();
         let journal = self.journal();
         LogOffsets {
-            start: journal.start_offset(),
+            start: journal.log_start(),
             commit,
             end: journal.next_offset(),
             synced: journal.synced_offset(),
@@ -196,9 +201,9 @@ impl Replica for RaftReplica {
     }
 
     fn size(&self) -> (u64, u32) {
-        let journal = self.journal();
-        let segments = u32::try_from(journal.segments().len()).unwrap_or(u32::MAX);
-        (journal.total_bytes(), segments)
+        let segments = self.log().segments();
+        let bytes = segments.iter().map(|segment| segment.bytes).sum();
+        (bytes, u32::try_from(segments.len()).unwrap_or(u32::MAX))
     }
 
     fn producers(&self) -> u64 {
@@ -242,13 +247,7 @@ impl Replica for RaftReplica {
         &self,
         offsets: std::ops::Range<u64>,
     ) -> Result<Vec<AbortedTransaction>, ReadError> {
-        let ranges = match self.journal().aborted_cached(offsets.clone()) {
-            Some(ranges) => ranges,
-            None => {
-                self.off_runtime(move |journal| journal.aborted(offsets))
-                    .await?
-            }
-        };
+        let ranges = self.log().aborted(offsets).await.map_err(read_error)?;
         let ranges = ranges.into_iter().map(|range| AbortedTransaction {
             producer_id: range.producer_id,
             first_offset: range.first_offset,
@@ -318,17 +317,12 @@ impl Replica for RaftReplica {
         below: u64,
         max_bytes: u64,
     ) -> Result<ReadBatches, ReadError> {
-        // What is in memory needs no thread that may block.
-        if let Some(read) = self.try_read(offset, below, max_bytes) {
-            return Ok(read);
-        }
-        let read = self.off_runtime(move |journal| journal.read_stamped(offset, below, max_bytes));
-        read.await.map(in_pieces)
+        let read = self.log().read(offset, below, max_bytes).await;
+        read.map(in_pieces).map_err(read_error)
     }
 
     fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<ReadBatches> {
-        let read = self.journal().try_read_stamped(offset, below, max_bytes);
-        read.map(in_pieces)
+        self.log().try_read(offset, below, max_bytes).map(in_pieces)
     }
 
     async fn read_at_most(
@@ -337,19 +331,12 @@ impl Replica for RaftReplica {
         below: u64,
         max_bytes: u64,
     ) -> Result<Result<ReadBatches, u64>, ReadError> {
-        if let Some(read) = self.journal().read_stamped_cached(offset, below, max_bytes) {
-            return Ok(match read.batches.first() {
-                Some(first) if first.len() > max_bytes => Err(first.len()),
-                _ => Ok(in_pieces(read)),
-            });
-        }
-        let read =
-            self.off_runtime(move |journal| journal.read_stamped_at_most(offset, below, max_bytes));
-        Ok(read.await?.map(in_pieces))
+        let read = self.log().read_at_most(offset, below, max_bytes).await;
+        Ok(read.map_err(read_error)?.map(in_pieces))
     }
 
     fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
-        self.journal().end_of_epoch(epoch)
+        self.log().end_of_epoch(epoch)
     }
 
     fn staleness(&self) -> Option<Duration> {
@@ -357,8 +344,8 @@ impl Replica for RaftReplica {
     }
 
     async fn offset_for_time(&self, timestamp_us: u64) -> Result<u64, ReadError> {
-        self.off_runtime(move |journal| journal.offset_for_time(timestamp_us))
-            .await
+        let found = self.log().offset_for_time(timestamp_us).await;
+        found.map_err(read_error)
     }
 
     async fn step_by_record_time(
@@ -367,10 +354,8 @@ impl Replica for RaftReplica {
         target_ms: Option<i64>,
         max_bytes: u64,
     ) -> Option<journal::TimeStep> {
-        let step = self.off_runtime(move |journal| {
-            Ok(journal.step_by_record_time(offsets, target_ms, max_bytes))
-        });
-        step.await.ok()?
+        let log = self.log();
+        log.step_by_record_time(offsets, target_ms, max_bytes).await
     }
 
     fn segments(&self) -> Vec<SegmentSummary> {
@@ -380,7 +365,7 @@ impl Replica for RaftReplica {
             bytes: info.bytes,
             sealed: info.sealed,
         };
-        self.journal().segments().into_iter().map(summary).collect()
+        self.log().segments().into_iter().map(summary).collect()
     }
 
     fn active_segment(&self) -> Option<u64> {
@@ -388,13 +373,10 @@ impl Replica for RaftReplica {
     }
 
     async fn stamp_at(&self, offset: u64) -> Result<Option<u64>, ReadError> {
-        let stamp = move |journal: &Arc<Journal>| {
-            let read = journal.read_stamped(offset, journal.next_offset(), 1)?;
-            Ok(read.batches.first().map(|batch| batch.base_timestamp()))
-        };
-        match self.off_runtime(stamp).await {
-            Err(ReadError::BelowStart { .. }) => Ok(None),
-            other => other,
+        match self.log().read(offset, u64::MAX, 1).await {
+            Ok(read) => Ok(read.batches.first().map(|batch| batch.base_timestamp())),
+            Err(journal::ReadError::BelowStart { .. }) => Ok(None),
+            Err(error) => Err(read_error(error)),
         }
     }
 
@@ -489,6 +471,10 @@ impl Replica for RaftReplica {
 
     fn replication_progress(&self) -> crate::backend::ReplicationProgress {
         self.group.replication_progress()
+    }
+
+    fn history(&self) -> Option<&dyn History> {
+        Some(self)
     }
 
     fn voter_nodes(&self) -> Vec<NodeId> {

@@ -52,7 +52,7 @@ pub struct RetentionState {
     clock: Mutex<SteadyClock>,
     /// Each partition's tail at its last check. One entry for each partition led here at some time.
     pub(crate) active: Mutex<HashMap<GroupId, Tail>>,
-    /// Of each partition the oldest segment and its last stamp: finding that out may mean to walk
+    /// The end offset and last stamp of each partition's oldest segment: finding that out may mean to walk
     /// through the segment. One entry for each partition led here at some time.
     oldest: Mutex<HashMap<GroupId, (u64, u64)>>,
 }
@@ -113,7 +113,8 @@ impl RetentionState {
         Ok(decision)
     }
 
-    /// Stamp of a sealed and committed segment's last batch: it doesn't change any more.
+    /// Stamp of a sealed and committed segment's last batch. It is cached by the end offset: a history file keeps its base offset
+    /// when compaction merges it with later ones.
     async fn last_stamp(
         &self,
         group: GroupId,
@@ -121,8 +122,8 @@ impl RetentionState {
         segment: &SegmentFacts,
     ) -> Result<Option<u64>, ReadError> {
         let known = self.oldest.lock().get(&group).copied();
-        if let Some((base_offset, stamp)) = known
-            && base_offset == segment.base_offset
+        if let Some((end_offset, stamp)) = known
+            && end_offset == segment.end_offset
         {
             return Ok(Some(stamp));
         }
@@ -132,7 +133,7 @@ impl RetentionState {
         if let Some(stamp) = stamp {
             self.oldest
                 .lock()
-                .insert(group, (segment.base_offset, stamp));
+                .insert(group, (segment.end_offset, stamp));
         }
         Ok(stamp)
     }

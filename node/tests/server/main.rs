@@ -9,6 +9,7 @@ mod access;
 mod cluster;
 mod console;
 mod deadlines;
+mod history;
 mod kafka;
 mod layering;
 mod names;

@@ -168,6 +168,7 @@ pub struct Journal {
     inner: Mutex<JournalState>,
     damage: DamageMap,
     unverified_segments: UnverifiedSegments,
+    history_indexes: history::index::IndexCache,
     aborted_index_cache: transactions::AbortedIndexCache,
     unsynced_bytes_freed: Notify,
     manifest_store: history::ManifestStore,

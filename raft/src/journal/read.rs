@@ -590,7 +590,7 @@ impl Journal {
 
 /// Splits `bytes` into whole batches, not yet verified; an invalid header is the last item. Frees a trailing partial batch, which
 /// the whole ones would keep in memory outside any budget.
-fn whole_batches(mut bytes: Vec<u8>) -> impl Iterator<Item = Result<Bytes, BatchError>> {
+pub(super) fn whole_batches(mut bytes: Vec<u8>) -> impl Iterator<Item = Result<Bytes, BatchError>> {
     let (mut lengths, mut end, mut invalid) = (Vec::new(), 0, None);
     while invalid.is_none() && bytes.len() - end >= HEADER_LEN {
         match peek_length(&bytes[end..]) {
@@ -608,7 +608,7 @@ fn whole_batches(mut bytes: Vec<u8>) -> impl Iterator<Item = Result<Bytes, Batch
     batches.chain(invalid.map(Err))
 }
 
-fn verify_batch(
+pub(super) fn verify_batch(
     bytes: Bytes,
     group: u64,
     offset: u64,
@@ -623,4 +623,4 @@ fn verify_batch(
 }
 
 /// Bytes read from a segment at a time, unless one batch is larger.
-const READ_CHUNK_BYTES: u64 = 4 << 20;
+pub(super) const READ_CHUNK_BYTES: u64 = 4 << 20;

@@ -23,7 +23,7 @@ use super::segment::{INDEX_STEP, Segment};
 use crate::disk::{OpenMode, read_if_file, replace_file};
 
 /// The maximum of a batch whose times can't be read. A segment that has one is searched without its index.
-const UNKNOWN: i64 = i64::MAX;
+pub(super) const UNKNOWN: i64 = i64::MAX;
 
 imprint_proto::envelope! {
     /// The start of an index file.
@@ -78,11 +78,41 @@ impl TimeBlocks {
     }
 
     fn summary(&self) -> TimeSummary {
-        let times = self.blocks.iter().map(|block| block.max_time_ms);
         TimeSummary {
             xxh3: self.xxh3,
-            max_time_ms: times.max().unwrap_or(UNKNOWN),
+            max_time_ms: self.max_time_ms(),
         }
+    }
+
+    pub(super) fn max_time_ms(&self) -> i64 {
+        let times = self.blocks.iter().map(|block| block.max_time_ms);
+        times.max().unwrap_or(UNKNOWN)
+    }
+}
+
+/// A [`TimeBlock`] with its ends.
+pub(crate) struct Block {
+    pub offsets: Range<u64>,
+    pub bytes: Range<u64>,
+    pub stamp_us: u64,
+    max_time_ms: i64,
+}
+
+impl Block {
+    /// The `blocks` of a file that ends at `end_offset` and byte `end_pos`.
+    pub fn all(blocks: &[TimeBlock], end_offset: u64, end_pos: u64) -> impl Iterator<Item = Self> {
+        let starts = blocks.iter().map(|block| (block.offset, block.pos));
+        let ends = starts.skip(1).chain([(end_offset, end_pos)]);
+        blocks.iter().zip(ends).map(|(block, (offset, pos))| Self {
+            offsets: block.offset..offset,
+            bytes: block.pos..pos,
+            stamp_us: block.stamp_us,
+            max_time_ms: block.max_time_ms,
+        })
+    }
+
+    fn len(&self) -> u64 {
+        self.bytes.end.saturating_sub(self.bytes.start)
     }
 }
 
@@ -120,6 +150,47 @@ impl TimeStep {
     }
 }
 
+/// The arguments of [`Journal::step_by_record_time`].
+pub(super) struct TimeSearch {
+    pub offsets: Range<u64>,
+    pub target_ms: Option<i64>,
+    pub max_bytes: u64,
+}
+
+impl TimeSearch {
+    fn may_skip(&self, covered: &Range<u64>, max_time_ms: i64) -> bool {
+        self.offsets.start <= covered.start
+            && covered.end <= self.offsets.end
+            && self.target_ms.is_none_or(|target| max_time_ms < target)
+    }
+
+    /// The step over a whole file, if the search can skip it.
+    pub fn skip_file(&self, offsets: Range<u64>, bytes: u64, max_time_ms: i64) -> Option<TimeStep> {
+        let mut step = TimeStep::at(self.offsets.start);
+        step.skip(offsets.end, bytes, max_time_ms);
+        self.may_skip(&offsets, max_time_ms).then_some(step)
+    }
+
+    /// The step over the blocks that the search can skip, and the block that the caller must read into it.
+    pub fn skip_blocks(&self, blocks: impl Iterator<Item = Block>) -> (TimeStep, Option<Block>) {
+        let mut step = TimeStep::at(self.offsets.start);
+        for block in blocks {
+            if block.offsets.end <= self.offsets.start || self.offsets.end <= block.offsets.start {
+                continue;
+            }
+            if self.may_skip(&block.offsets, block.max_time_ms) {
+                step.skip(block.offsets.end, block.len(), block.max_time_ms);
+            } else if block.len() > self.max_bytes {
+                step.oversized_block = Some(block.len());
+                break;
+            } else {
+                return (step, Some(block));
+            }
+        }
+        (step, None)
+    }
+}
+
 impl Journal {
     /// Advances a search of the committed `offsets` for a record time at or after `target_ms`. Skips the blocks of one segment
     /// that are wholly inside `offsets` and below the target, if there is one, and reads the next block unless it exceeds
@@ -134,46 +205,32 @@ impl Journal {
         max_bytes: u64,
     ) -> Option<TimeStep> {
         let (segment, digest) = self.indexable_segment(offsets.start)?;
-        let may_skip = |covered: Range<u64>, max_time_ms: i64| {
-            offsets.start <= covered.start
-                && covered.end <= offsets.end
-                && target_ms.is_none_or(|target| max_time_ms < target)
+        let search = TimeSearch {
+            offsets,
+            target_ms,
+            max_bytes,
         };
-        let mut step = TimeStep::at(offsets.start);
         if let Some(TimeSummary { max_time_ms, .. }) = self.load_time_summary(&segment, &digest) {
             if max_time_ms == UNKNOWN {
                 return None;
             }
-            if may_skip(digest.base_offset..digest.end_offset, max_time_ms) {
-                step.skip(digest.end_offset, digest.bytes, max_time_ms);
+            let whole = digest.base_offset..digest.end_offset;
+            if let Some(step) = search.skip_file(whole, digest.bytes, max_time_ms) {
                 return Some(step);
             }
         }
         let index = self
             .load_time_blocks(&segment, &digest)
             .or_else(|| self.rebuild_time_index(&segment, &digest))
-            .filter(|index| index.summary().max_time_ms != UNKNOWN)?;
-        let starts = index.blocks.iter().map(|block| (block.offset, block.pos));
-        let ends = starts.skip(1).chain([(digest.end_offset, digest.bytes)]);
-        for (block, (end_offset, end_pos)) in index.blocks.iter().zip(ends) {
-            if end_offset <= offsets.start || offsets.end <= block.offset {
-                continue;
-            }
-            let bytes = end_pos.checked_sub(block.pos)?;
-            if may_skip(block.offset..end_offset, block.max_time_ms) {
-                step.skip(end_offset, bytes, block.max_time_ms);
-                continue;
-            }
-            if bytes > max_bytes {
-                step.oversized_block = Some(bytes);
-                break;
-            }
-            let Some(batches) = self.read_block(&segment, block, end_offset, bytes) else {
+            .filter(|index| index.max_time_ms() != UNKNOWN)?;
+        let blocks = Block::all(&index.blocks, digest.end_offset, digest.bytes);
+        let (mut step, block) = search.skip_blocks(blocks);
+        if let Some(block) = block {
+            let Some(batches) = self.read_block(&segment, &block) else {
                 self.recheck_segment(digest.base_offset);
                 return None;
             };
-            step.block = StampedRead::of(&self.inner.lock().metadata, block.offset, batches);
-            break;
+            step.block = StampedRead::of(&self.inner.lock().metadata, block.offsets.start, batches);
         }
         Some(step)
     }
@@ -224,16 +281,10 @@ impl Journal {
     }
 
     /// Reads and verifies a block; `None` if it is unreadable or not what the index describes.
-    fn read_block(
-        &self,
-        segment: &Arc<Segment>,
-        block: &TimeBlock,
-        end_offset: u64,
-        bytes: u64,
-    ) -> Option<Vec<StampedBatch>> {
+    fn read_block(&self, segment: &Arc<Segment>, block: &Block) -> Option<Vec<StampedBatch>> {
         let file = self.open_for_read(segment).ok()?;
-        let bytes = file.read_to_vec(usize::try_from(bytes).ok()?, block.pos);
-        let (mut batches, mut offset) = (Vec::new(), block.offset);
+        let bytes = file.read_to_vec(usize::try_from(block.len()).ok()?, block.bytes.start);
+        let (mut batches, mut offset) = (Vec::new(), block.offsets.start);
         for batch in split_batches(Bytes::from(bytes.ok()?)) {
             let batch = StampedBatch::verify(batch.ok()?, self.group).ok()?;
             batch.verify_chain(offset, block.stamp_us).ok()?;
@@ -241,7 +292,7 @@ impl Journal {
             batches.push(batch);
         }
         let first_stamp_us = batches.first()?.base_timestamp();
-        ((first_stamp_us, offset) == (block.stamp_us, end_offset)).then_some(batches)
+        ((first_stamp_us, offset) == (block.stamp_us, block.offsets.end)).then_some(batches)
     }
 
     /// Writes the index of a segment that was intact at `version`, unless the file has it already. A failure is only logged,

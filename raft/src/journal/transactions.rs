@@ -51,18 +51,24 @@ imprint_proto::envelope! {
 /// An LRU cache of indexes, keyed by their segment's base offset. The most recently used is last.
 pub(super) type AbortedIndexCache = Mutex<VecDeque<(u64, Arc<AbortedIndex>)>>;
 
+impl AbortedRange {
+    /// `None` unless `batch` is a marker that aborts messages in this partition.
+    pub(super) fn ended_by(batch: &StampedBatch) -> Option<Self> {
+        let marker = batch.marker()?;
+        (!marker.committed && marker.first_offset < batch.base_offset()).then_some(Self {
+            producer_id: marker.producer_id,
+            first_offset: marker.first_offset,
+            marker_offset: batch.base_offset(),
+        })
+    }
+}
+
 impl AbortedIndex {
     fn push(&mut self, batch: &StampedBatch) {
         self.upto = batch.next_offset();
         let Some(marker) = batch.marker() else { return };
         self.stable_offset = marker.stable_offset;
-        if !marker.committed && marker.first_offset < batch.base_offset() {
-            self.aborted.push(AbortedRange {
-                producer_id: marker.producer_id,
-                first_offset: marker.first_offset,
-                marker_offset: batch.base_offset(),
-            });
-        }
+        self.aborted.extend(AbortedRange::ended_by(batch));
     }
 
     fn overlapping(&self, offsets: Range<u64>) -> impl Iterator<Item = AbortedRange> {

@@ -12,7 +12,7 @@ use imprint_raft::journal::{
     ControlKind, Journal, NewEntry, ProducerRefusal, StoredEntry, TransactionRefusal, VoidOutcome,
 };
 
-type Appended = Result<u64, VoidOutcome>;
+pub type Appended = Result<u64, VoidOutcome>;
 
 fn started(disk: &SimDisk) -> Storage {
     let storage = open_sim(disk, small());
@@ -20,7 +20,7 @@ fn started(disk: &SimDisk) -> Storage {
     storage
 }
 
-fn message(producer_id: u64, epoch: u16, first_sequence: u32) -> AdmittedBatch {
+pub fn message(producer_id: u64, epoch: u16, first_sequence: u32) -> AdmittedBatch {
     let limits = BatchLimits::default();
     let mut builder = BatchBuilder::for_transaction(limits);
     builder.push(Message::default()).unwrap();
@@ -32,13 +32,13 @@ fn message(producer_id: u64, epoch: u16, first_sequence: u32) -> AdmittedBatch {
     AdmittedBatch::admit_transactional(built.unwrap().into_bytes(), GROUP, &limits).unwrap()
 }
 
-fn abort(producer_id: u64, epoch: u16, number: u64) -> AdmittedBatch {
+pub fn abort(producer_id: u64, epoch: u16, number: u64) -> AdmittedBatch {
     Marker::abort(producer_id, epoch, number)
         .batch(GROUP, 1)
         .unwrap()
 }
 
-fn commit(producer_id: u64, epoch: u16, number: u64) -> AdmittedBatch {
+pub fn commit(producer_id: u64, epoch: u16, number: u64) -> AdmittedBatch {
     let mut marker = Marker::abort(producer_id, epoch, number);
     marker.committed = true;
     marker.batch(GROUP, 1).unwrap()
@@ -75,7 +75,7 @@ fn propose(journal: &Arc<Journal>, batch: AdmittedBatch) -> Appended {
 }
 
 /// Confirms, appends and commits.
-fn write(journal: &Arc<Journal>, batch: AdmittedBatch) -> Appended {
+pub fn write(journal: &Arc<Journal>, batch: AdmittedBatch) -> Appended {
     let appended = propose(journal, confirmed(journal, batch));
     journal.note_committed(journal.last().unwrap());
     appended

@@ -1,4 +1,4 @@
-//! What a read may return of transactions. Batches are never rewritten or left out, so clients do the filtering.
+//! What a read may return of transactions. A read leaves out no stored batch, so clients do the filtering.
 
 use super::poll::failed_read;
 use crate::{
@@ -10,6 +10,7 @@ use imprint_proto::{
     batch::{StampedBatch, batches_in},
     v1::{self, Isolation, position::At},
 };
+use imprint_raft::{journal::history::TransactionalBatches, planted::Bug};
 
 /// The offset below which a read stays.
 pub(super) fn visible_end(
@@ -47,7 +48,12 @@ pub(super) async fn complete(
     offset: u64,
     read: &mut ReadBatches,
 ) -> Result<Vec<v1::AbortedTransaction>, Failure> {
-    if isolation == Isolation::Uncommitted || !replica.has_transactions() {
+    if isolation == Isolation::Uncommitted {
+        return Ok(Vec::new());
+    }
+    // The producer table says nothing of history, since a repair can lose it.
+    let is_history = offset < replica.history_end();
+    if !is_history && !replica.has_transactions() {
         return Ok(Vec::new());
     }
     let batches = batches_in(&read.pieces).map_err(Failure::internal)?;
@@ -58,10 +64,22 @@ pub(super) async fn complete(
     let Some(last) = batches.iter().rfind(|batch| batch.is_transactional()) else {
         return Ok(Vec::new());
     };
-    replica
-        .aborted(offset..last.next_offset())
-        .await
-        .map_err(|error| failed_read(error, replica))
+    let aborted = replica.aborted(offset..last.next_offset()).await;
+    let mut aborted = aborted.map_err(|error| failed_read(error, replica))?;
+    if is_history && !Bug::RangeOutlivesMarker.is_planted() {
+        retain_with_data(&mut aborted, &batches);
+    }
+    Ok(aborted)
+}
+
+/// Keeps the transactions that have a data batch among `batches`. Only a marker ends one in a Kafka client, and compaction keeps a
+/// marker only as long as its data.
+fn retain_with_data(aborted: &mut Vec<v1::AbortedTransaction>, batches: &[StampedBatch]) {
+    let mut data = TransactionalBatches::default();
+    for batch in batches {
+        data.add(batch);
+    }
+    aborted.retain(|one| data.has_any(one.producer_id, one.first_offset..one.marker_offset));
 }
 
 /// Ends a read before its first transactional batch, for a client that would hand markers and aborted messages to the

@@ -17,7 +17,7 @@ use imprint_proto::{
     batch::{StampedBatch, batches_in},
     v1::{self, Isolation},
 };
-use imprint_raft::planted::Bug;
+use imprint_raft::{journal::LogPos, planted::Bug};
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use tokio::{sync::watch, time::Instant};
 
@@ -66,6 +66,8 @@ pub(crate) struct Cursor<S> {
     seen_end: u64,
     /// The high watermark and last stable offset of the last read. Another replica may have served it, and be ahead of this one.
     read_bounds: (u64, u64),
+    /// From before the first read.
+    history_version: Option<LogPos>,
     offset: u64,
     max_bytes: usize,
     /// More is committed than fits.
@@ -149,6 +151,10 @@ impl Fetch {
                 let polled = self
                     .read_hosted(form, hosted, offset, space as u64, isolation, &context)
                     .await;
+                if cursor.may_have_lost_marker() {
+                    cursor.is_full = true;
+                    continue;
+                }
                 let read = polled.as_ref().map_or(0, Polled::bytes);
                 match polled
                     .and_then(|polled| cursor.take(&polled, space, total, &self.lent_budget))
@@ -225,6 +231,7 @@ impl<S: Sink> Cursor<S> {
             aborted: BTreeSet::new(),
             failure: None,
             commit: hosted.replica.watch_commit(),
+            history_version: hosted.replica.history_version(),
             hosted,
             isolation,
             seen_end: 0,
@@ -251,6 +258,12 @@ impl<S: Sink> Cursor<S> {
         self.seen_end =
             visible_end(self.isolation, self.hosted.replica.as_ref(), commit).unwrap_or(u64::MAX);
         self.seen_end != self.offset && !self.is_full
+    }
+
+    /// Whether a compaction may have removed the marker of an aborted transaction in the sink. A Kafka client would then hide that
+    /// producer's later commits in the same response, so no further read may be added.
+    fn may_have_lost_marker(&self) -> bool {
+        !self.aborted.is_empty() && self.hosted.replica.history_version() != self.history_version
     }
 
     fn is_in_range(&self) -> bool {

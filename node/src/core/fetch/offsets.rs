@@ -4,7 +4,7 @@ use super::Fetch;
 use crate::{
     backend::Replica,
     core::routing::{
-        leader::{Effect, LeaderCall, linearize_failure, read_failure},
+        leader::{Effect, LeaderCall, linearize_failure, read_failure_at},
         lookup::Found,
         query::QUESTIONS_AT_A_TIME,
     },
@@ -141,7 +141,7 @@ impl Fetch {
     async fn time_here(&self, found: &Found, timestamp_us: u64) -> Result<v1::TimeOffset, Failure> {
         let replica = self.node.open_replica(found.group())?;
         let offset = replica.offset_for_time(timestamp_us).await;
-        let offset = offset.map_err(read_failure)?;
+        let offset = offset.map_err(|error| read_failure_at(replica.as_ref(), error))?;
         let log = replica.offsets();
         Ok(v1::TimeOffset {
             partition: found.index,

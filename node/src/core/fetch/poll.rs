@@ -2,7 +2,8 @@
 //!
 //! Any replica serves, only below its own commit point. The answer holds whole batches as they are
 //! stored, from the one that has the asked offset; only packed batches are expanded, unless the request sets `packed`.
-//! What is damaged here is served by another replica, unless this one was asked for by name.
+//! What is damaged here is served by another replica, unless this one was asked for by name. So is a compacted topic while this
+//! replica is stale.
 //!
 //! | requested offset | result |
 //! |---|---|
@@ -20,8 +21,9 @@ use super::{
 };
 use crate::{
     backend::{ReadBatches, ReadError, Replica},
+    controller::settings::{COMPACTION, TopicSettings},
     core::routing::{
-        leader::{Effect, linearize_failure, read_failure},
+        leader::{Effect, linearize_failure, read_failure_at},
         lookup::Found,
         position,
     },
@@ -46,6 +48,9 @@ const ANSWER_MARGIN: Duration = Duration::from_millis(50);
 
 /// How long replicas that can't be asked are waited for where all others are damaged.
 const DAMAGED_PATIENCE: Duration = Duration::from_secs(3);
+
+/// A replica of a compacted topic serves reads at least this long after it was last up to date.
+const MIN_STALENESS_LIMIT: Duration = Duration::from_secs(10);
 
 /// Which replicas have damage at the place that is read.
 #[derive(Default)]
@@ -298,6 +303,7 @@ impl Fetch {
         if request.linearizable && !Bug::SkipReadIndex.is_planted() {
             self.confirm(found, replica.as_ref(), context).await?;
         }
+        check_staleness(found, replica.as_ref())?;
         let want = Wanted {
             form,
             ..self.wanted(request, context)
@@ -370,10 +376,20 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<(ReadBatches, Permit, Vec<v1::AbortedTransaction>), Failure> {
         self.check_within(found, replica, offset, context).await?;
-        let stored = self.read_when_there(found, replica, offset, want).await?;
-        let (mut read, held) = self.expand(replica, offset, want, stored).await?;
-        let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
-        Ok((read, held, aborted))
+        loop {
+            let version = replica.history_version();
+            let stored = self.read_when_there(found, replica, offset, want).await?;
+            let (mut read, held) = self.expand(replica, offset, want, stored).await?;
+            let aborted = isolation::complete(want.isolation, replica, offset, &mut read).await?;
+            // If a compaction came between, it may have removed batches of this read, and their aborted ranges with them.
+            if want.isolation != v1::Isolation::Committed
+                || read.pieces.is_empty()
+                || replica.history_version() == version
+                || Bug::AbortedFromNewerManifest.is_planted()
+            {
+                return Ok((read, held, aborted));
+            }
+        }
     }
 
     /// After this, the replica shows everything that was acknowledged before the call.
@@ -545,6 +561,32 @@ impl Fetch {
     }
 }
 
+/// A replica that was long out of touch could serve a value whose tombstone the others have compacted away. The reader would
+/// then keep that value for ever.
+fn check_staleness(found: &Found, replica: &dyn Replica) -> Result<(), Failure> {
+    let settings = &found.topic.settings;
+    // The first test saves parsing the settings of other topics.
+    let topic = (settings.contains_key(COMPACTION.name)).then(|| TopicSettings::of(settings));
+    let topic = topic.filter(|topic| topic.compaction || replica.history_version().is_some());
+    let Some(topic) = topic.filter(|_| !Bug::StaleReplicaServes.is_planted()) else {
+        return Ok(());
+    };
+    let tombstones_stay = Duration::from_millis(topic.delete_retention_ms);
+    let limit = MIN_STALENESS_LIMIT.max(tombstones_stay / 10);
+    let message = match replica.staleness() {
+        Some(age) if age <= limit => return Ok(()),
+        Some(age) => format!(
+            "this replica was last up to date {} s ago; a compacted topic allows {} s",
+            age.as_secs(),
+            limit.as_secs()
+        ),
+        None => {
+            "this replica of a compacted topic does not know whether it is up to date".to_owned()
+        }
+    };
+    Err(Failure::new(Reason::ReplicaNotOpen, message))
+}
+
 fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
     let message = format!("offset {offset} is outside of the log, {start} to {end}");
     Failure::new(Reason::OffsetOutOfRange, message).with_range(start, end)
@@ -575,7 +617,7 @@ pub(super) fn failed_read(error: ReadError, replica: &dyn Replica) -> Failure {
         ReadError::BelowStart { offset, start } => {
             out_of_range(offset, start, replica.offsets().end)
         }
-        error => read_failure(error),
+        error => read_failure_at(replica, error),
     }
 }
 

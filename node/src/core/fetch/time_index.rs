@@ -3,8 +3,8 @@
 //! Kafka searches by the records' timestamps, which are in no order. This index divides the committed log into spans and keeps
 //! the highest timestamp of each, so a search reads only the span that has its answer.
 //!
-//! It lives in memory and searches extend it as far as they need. A sealed segment becomes one span, from the journal's index
-//! on disk, which also narrows a search in it to one block. Other segments are scanned. A search that is cancelled keeps its
+//! It lives in memory and searches extend it as far as they need. A sealed segment or history file becomes one span, from its
+//! index on disk, which also narrows a search in it to one block. Other segments are scanned. A search that is cancelled keeps its
 //! progress.
 
 use super::{Fetch, expand::Form, locate::Located};
@@ -21,7 +21,7 @@ use imprint_proto::{
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1::Isolation,
 };
-use imprint_raft::journal::TimeStep;
+use imprint_raft::journal::{LogPos, TimeStep};
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 use tokio::sync::Mutex;
 
@@ -45,15 +45,23 @@ struct Span {
     max_timestamp: i64,
 }
 
+/// One partition's spans.
 #[derive(Default)]
-pub(crate) struct TimeIndexes(parking_lot::Mutex<BTreeMap<GroupId, Arc<Mutex<Vec<Span>>>>>);
+struct Index {
+    /// The spans are valid for this version of history: a compaction may remove the records with their highest timestamps.
+    history_version: Option<LogPos>,
+    spans: Vec<Span>,
+}
+
+#[derive(Default)]
+pub(crate) struct TimeIndexes(parking_lot::Mutex<BTreeMap<GroupId, Arc<Mutex<Index>>>>);
 
 impl TimeIndexes {
     pub fn forget(&self, group: GroupId) {
         self.0.lock().remove(&group);
     }
 
-    fn of(&self, group: GroupId) -> Arc<Mutex<Vec<Span>>> {
+    fn of(&self, group: GroupId) -> Arc<Mutex<Index>> {
         Arc::clone(self.0.lock().entry(group).or_default())
     }
 }
@@ -66,7 +74,27 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<Option<Located>, Failure> {
         let index = self.times.of(hosted.found.group());
-        let mut spans = index.lock().await;
+        let mut index = index.lock().await;
+        loop {
+            let version = hosted.replica.history_version();
+            if std::mem::replace(&mut index.history_version, version) != version {
+                index.spans.clear();
+            }
+            let found = self.search_spans(&mut index.spans, hosted, search, context);
+            let found = found.await?;
+            if hosted.replica.history_version() == version {
+                return Ok(found);
+            }
+        }
+    }
+
+    async fn search_spans(
+        &self,
+        spans: &mut Vec<Span>,
+        hosted: &Hosted,
+        search: Search,
+        context: &CallContext,
+    ) -> Result<Option<Located>, Failure> {
         let (log, bounds) = (
             Log {
                 fetch: self,
@@ -97,7 +125,7 @@ impl Fetch {
                 _ => {}
             }
             let (span, _) = log.read(indexed..bounds.commit, None).await?;
-            push(&mut spans, span);
+            push(spans, span);
         };
         match spans.iter().position(|span| span.max_timestamp >= target) {
             Some(at) => Ok(log.scan(spans[at].offsets.clone(), Some(target)).await?.1),
@@ -315,6 +343,8 @@ impl Chunk {
                     return Ok((span, Some(found)));
                 }
             }
+            // The batch may have no records in the offsets, after a compaction.
+            span.include(batch.next_offset().min(self.offsets.end) - 1, -1);
         }
         Ok((span, None))
     }

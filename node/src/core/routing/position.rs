@@ -1,6 +1,6 @@
 //! Resolves a client's position to an offset.
 
-use super::leader::read_failure;
+use super::leader::read_failure_at;
 use crate::{
     backend::{LogOffsets, Replica},
     failure::Failure,
@@ -37,7 +37,8 @@ pub(crate) async fn resolve(
         Some(At::Offset(offset)) => Ok(offset),
         Some(At::Last(count)) => Ok(commit.saturating_sub(count).max(start)),
         Some(At::TimestampUs(time)) => {
-            let offset = replica.offset_for_time(time).await.map_err(read_failure)?;
+            let offset = replica.offset_for_time(time).await;
+            let offset = offset.map_err(|error| read_failure_at(replica, error))?;
             Ok(offset.clamp(start, commit.max(start)))
         }
     }

@@ -15,15 +15,22 @@
 //!
 //! Clients see the manifest's log start. The journal's start follows the history end, once this replica has the files.
 //!
-//! `manifest` is the state, `step` the entries that change it, and `store` keeps it on disk. This module must not know consensus.
+//! `manifest` is the state, `step` the entries that change it, and `store` keeps it on disk. `file` and `index` are a row's two
+//! files, and `read` serves clients from them or from the journal. This module must not know consensus.
 
+mod file;
+pub(crate) mod index;
 mod manifest;
+mod read;
 mod step;
 mod store;
 #[cfg(test)]
 mod tests;
 
+pub use file::{Built, FileBuilder, RowReader};
+pub use index::TransactionalBatches;
 pub use manifest::{FileHash, FileRef, MAX_ROWS, Manifest, ManifestError, Pending, Row};
+pub use read::{FileCopies, LogReader};
 pub use step::{MAX_STEP_ROWS, Step, StepFault};
 pub use store::{DIR_NAME, is_manifest_file};
 

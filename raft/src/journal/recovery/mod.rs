@@ -237,6 +237,7 @@ impl Journal {
             inner,
             damage,
             unverified_segments: UnverifiedSegments::new(unproved),
+            history_indexes: Default::default(),
             aborted_index_cache: Mutex::default(),
             unsynced_bytes_freed: Notify::new(),
             manifest_store,

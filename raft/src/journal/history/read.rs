@@ -1,0 +1,467 @@
+//! Reads of a partition by offset and time. This is the one place that chooses between history and the journal.
+//!
+//! Offsets below the history end always come from history, even while the journal still has them: only history is compacted.
+//! A read returns batches of one file. If the local copy is missing or damaged, it reads a peer's; checksums, partition and spans
+//! are verified either way. A read that a Commit overtakes starts again.
+
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
+use imprint_proto::ids::NodeId;
+
+use super::file::{BatchStart, invalid, read_range};
+use super::index::FileIndex;
+use super::{FileHash, Manifest, Row};
+use crate::disk::{OpenMode, is_media_error, offloaded};
+use crate::journal::segment::INDEX_STEP;
+use crate::journal::time_index::{Block, TimeSearch, UNKNOWN};
+use crate::journal::{
+    AbortedRange, BadRange, DamageKind, Journal, ReadError, SegmentInfo, StampedRead, TimeStep,
+};
+
+/// The other replicas' copies of history files.
+#[async_trait]
+pub trait FileCopies: Send + Sync {
+    /// The nodes to ask, in order.
+    fn peers(&self) -> Vec<NodeId>;
+    /// These bytes of a peer's file, not verified.
+    async fn read_at(&self, peer: NodeId, file: FileHash, bytes: Range<u64>) -> io::Result<Bytes>;
+    /// The local file is missing or damaged, and should be fetched again.
+    fn report_damage(&self, file: FileHash);
+}
+
+/// A partition's whole log: its history, then its journal.
+#[derive(Clone, Copy)]
+pub struct LogReader<'a> {
+    journal: &'a Arc<Journal>,
+    copies: &'a dyn FileCopies,
+}
+
+impl<'a> LogReader<'a> {
+    pub fn new(journal: &'a Arc<Journal>, copies: &'a dyn FileCopies) -> Self {
+        Self { journal, copies }
+    }
+
+    /// The history files, which count as sealed, and then the segments after them.
+    pub fn segments(&self) -> Vec<SegmentInfo> {
+        let (segments, manifest) = (self.journal.segments(), self.journal.manifest());
+        if manifest.rows.is_empty() {
+            return segments;
+        }
+        let dir = self.journal.history_dir();
+        let rows = manifest.rows.iter().map(|row| SegmentInfo {
+            base_offset: row.from,
+            end_offset: row.to,
+            bytes: row.segment.bytes,
+            sealed: true,
+            path: dir.join(row.segment_name()),
+        });
+        let later = segments.into_iter();
+        rows.chain(later.filter(|segment| segment.end_offset > manifest.end()))
+            .collect()
+    }
+
+    /// As [`Journal::end_of_epoch`]. The journal forgets the epochs that it purges; the manifest has those of history.
+    pub fn end_of_epoch(&self, epoch: u64) -> (u64, u64) {
+        let ((term, end), manifest) = (self.journal.end_of_epoch(epoch), self.journal.manifest());
+        if manifest.rows.is_empty() {
+            return (term, end);
+        }
+        let later = manifest.epochs.partition_point(|(of, _)| *of <= epoch);
+        let found = manifest.epochs[..later].last().map_or(0, |(of, _)| *of);
+        match manifest.epochs.get(later) {
+            Some((_, start)) => (found, *start),
+            None => (found.max(term), end.max(manifest.end())),
+        }
+    }
+
+    /// As [`Journal::try_read_stamped`]. Never blocks.
+    pub fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<StampedRead> {
+        self.journal_at(offset)?
+            .try_read_stamped(offset, below, max_bytes)
+    }
+
+    /// As [`Journal::read_stamped`].
+    pub async fn read(
+        &self,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<StampedRead, ReadError> {
+        if let Some(read) = self.try_read(offset, below, max_bytes) {
+            return Ok(read);
+        }
+        self.route(
+            offset,
+            |file| async move {
+                let first = file.batch_at(offset).await?;
+                file.read(first, offset..below, max_bytes).await
+            },
+            move |journal| journal.read_stamped(offset, below, max_bytes),
+        )
+        .await
+    }
+
+    /// As [`Journal::read_stamped_at_most`].
+    pub async fn read_at_most(
+        &self,
+        offset: u64,
+        below: u64,
+        max_bytes: u64,
+    ) -> Result<Result<StampedRead, u64>, ReadError> {
+        let journal = self.journal_at(offset);
+        if let Some(read) = journal.and_then(|j| j.read_stamped_cached(offset, below, max_bytes)) {
+            return Ok(match read.batches.first() {
+                Some(first) if first.len() > max_bytes => Err(first.len()),
+                _ => Ok(read),
+            });
+        }
+        self.route(
+            offset,
+            |file| async move {
+                let first = file.batch_at(offset).await?;
+                match first.1.header().batch_length {
+                    length if length > max_bytes => Ok(Err(length)),
+                    _ => file.read(first, offset..below, max_bytes).await.map(Ok),
+                }
+            },
+            move |journal| journal.read_stamped_at_most(offset, below, max_bytes),
+        )
+        .await
+    }
+
+    /// As [`Journal::aborted`]. A history file lists only transactions that have a data batch in it. They match the batches of an
+    /// earlier read only if [`Manifest::last_committed`] has not changed since.
+    pub async fn aborted(&self, offsets: Range<u64>) -> Result<Vec<AbortedRange>, ReadError> {
+        let (mut found, mut at, end) = (Vec::new(), offsets.start, offsets.end);
+        while at < end {
+            let cached = self.journal_at(at).and_then(|j| j.aborted_cached(at..end));
+            let (ranges, upto) = match cached {
+                Some(ranges) => (ranges, end),
+                None => {
+                    let in_file = |file: RowFile<'a>| async move {
+                        let ranges = Vec::from_iter(file.index().await?.aborted_within(at..end));
+                        Ok::<_, ReadError>((ranges, file.row.to))
+                    };
+                    let in_journal = move |journal: &Journal| Ok((journal.aborted(at..end)?, end));
+                    self.route(at, in_file, in_journal).await?
+                }
+            };
+            // One that began earlier may have been found in the previous file.
+            let known = found.len();
+            for range in ranges {
+                if range.first_offset >= at || !found[..known].contains(&range) {
+                    found.push(range);
+                }
+            }
+            at = upto;
+        }
+        Ok(found)
+    }
+
+    /// The offset of the first record with a server time at or after `stamp_us`, or the log end offset.
+    pub async fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
+        let mut offset = self.batch_for_time(stamp_us).await?;
+        // Compaction may have removed the first records of that batch, or all. The reader will meet any error itself.
+        while let Ok(read) = self.read(offset, u64::MAX, 1).await
+            && let Some(batch) = read.batches.first()
+        {
+            offset = offset.max(batch.first_record_offset());
+            if offset < batch.next_offset() {
+                break;
+            }
+        }
+        Ok(offset)
+    }
+
+    async fn batch_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
+        loop {
+            let manifest = self.journal.manifest();
+            let rows = &manifest.rows;
+            let older = rows.partition_point(|row| row.last_stamp_us < stamp_us);
+            let found = match rows.get(older) {
+                Some(row) => {
+                    let file = self.file(&manifest, row);
+                    let found = file.batch_for_time(stamp_us).await;
+                    found.map(|offset| offset.max(manifest.log_start))
+                }
+                None => {
+                    let found = self.blocking(move |journal| journal.offset_for_time(stamp_us));
+                    found.await.map(|offset| offset.max(manifest.end()))
+                }
+            };
+            if self.journal.manifest().last == manifest.last {
+                return found;
+            }
+        }
+    }
+
+    /// As [`Journal::step_by_record_time`].
+    pub async fn step_by_record_time(
+        &self,
+        offsets: Range<u64>,
+        target_ms: Option<i64>,
+        max_bytes: u64,
+    ) -> Option<TimeStep> {
+        let (from, to) = (offsets.start, offsets.end);
+        let search = &TimeSearch {
+            offsets,
+            target_ms,
+            max_bytes,
+        };
+        let step = self.route(
+            from,
+            |file| async move { file.step(search).await },
+            move |journal| Ok(journal.step_by_record_time(from..to, target_ms, max_bytes)),
+        );
+        step.await.ok()?
+    }
+
+    /// The journal, unless `offset` is below the history end.
+    fn journal_at(&self, offset: u64) -> Option<&'a Journal> {
+        (offset >= self.journal.manifest().end()).then_some(self.journal.as_ref())
+    }
+
+    /// Runs `in_file` or `in_journal`, by where `offset` is. An error counts only if the manifest did not change meanwhile, since
+    /// that deletes files and segments.
+    async fn route<T: Send + 'static, F: Future<Output = Result<T, ReadError>>>(
+        &self,
+        offset: u64,
+        in_file: impl Fn(RowFile<'a>) -> F,
+        in_journal: impl FnOnce(&Journal) -> Result<T, ReadError> + Copy + Send + 'static,
+    ) -> Result<T, ReadError> {
+        loop {
+            let manifest = self.journal.manifest();
+            let result = match manifest.row_at(offset) {
+                _ if offset < manifest.log_start => Err(ReadError::BelowStart {
+                    offset,
+                    start: self.journal.log_start(),
+                    end: self.journal.next_offset(),
+                }),
+                Some(row) => in_file(self.file(&manifest, row)).await,
+                None => self.blocking(in_journal).await,
+            };
+            if result.is_ok() || self.journal.manifest().last == manifest.last {
+                return result;
+            }
+        }
+    }
+
+    fn file(&self, manifest: &Arc<Manifest>, row: &Row) -> RowFile<'a> {
+        RowFile {
+            log: *self,
+            manifest: Arc::clone(manifest),
+            row: row.clone(),
+        }
+    }
+
+    async fn blocking<T: Send + 'static, E: From<io::Error> + Send + 'static>(
+        &self,
+        work: impl FnOnce(&Journal) -> Result<T, E> + Send + 'static,
+    ) -> Result<T, E> {
+        let journal = Arc::clone(self.journal);
+        offloaded(self.journal.io(), move || work(&journal)).await?
+    }
+}
+
+/// A batch in a history file. Only its header has been checked.
+type FoundBatch = (BatchStart, BatchPrefix);
+
+/// The files of one row of one manifest.
+struct RowFile<'a> {
+    log: LogReader<'a>,
+    manifest: Arc<Manifest>,
+    row: Row,
+}
+
+impl RowFile<'_> {
+    async fn index(&self) -> Result<Arc<FileIndex>, ReadError> {
+        let (journal, row) = (self.log.journal, &self.row);
+        let (cache, warm) = (&journal.history_indexes, &journal.io.warm);
+        if let Some(index) = cache.get(warm, row.index.hash) {
+            return Ok(index);
+        }
+        let decode = |row: &Row, bytes: Vec<u8>| FileIndex::decode(row, bytes.into());
+        let index = self.load(row.index_name(), row.index.hash, 0..row.index.bytes, decode);
+        let index = Arc::new(index.await?);
+        cache.insert(warm, row.index.hash, &index);
+        Ok(index)
+    }
+
+    /// The batch that holds `offset`.
+    async fn batch_at(&self, offset: u64) -> Result<FoundBatch, ReadError> {
+        let index = self.index().await?;
+        let block = index.last_block(&self.row, |block| block.offset <= offset);
+        self.find(block, move |batch| batch.next_offset() > offset)
+            .await
+    }
+
+    /// The base offset of the first batch with a server time at or after `stamp_us`, which the row's last batch has.
+    async fn batch_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
+        if self.row.first_stamp_us >= stamp_us {
+            return Ok(self.row.from);
+        }
+        let index = self.index().await?;
+        let block = index.last_block(&self.row, |block| block.stamp_us < stamp_us);
+        let end = block.as_ref().map_or(0, |block| block.offsets.end);
+        let is_late = move |batch: &BatchPrefix| batch.header().base_timestamp >= stamp_us;
+        let found = self.find(block, move |b| is_late(b) || b.next_offset() >= end);
+        let (start, batch) = found.await?;
+        Ok(if is_late(&batch) { start.offset } else { end })
+    }
+
+    /// The first batch of `block` that `is_wanted`. There must be one.
+    async fn find(
+        &self,
+        block: Option<Block>,
+        is_wanted: impl Fn(&BatchPrefix) -> bool + Copy + Send + 'static,
+    ) -> Result<FoundBatch, ReadError> {
+        let block = block.ok_or_else(|| invalid("the index has no blocks"))?;
+        let first = BatchStart::from(&block);
+        let end = first.pos + INDEX_STEP + PREFIX_LEN as u64;
+        let walk = move |row: &Row, headers: Vec<u8>| {
+            let mut next = first;
+            loop {
+                let rest = headers.get((next.pos - first.pos) as usize..);
+                let (start, batch) = (next, next.prefix(rest.unwrap_or_default())?);
+                next.advance(&batch, row)?;
+                if is_wanted(&batch) {
+                    return Ok((start, batch));
+                }
+            }
+        };
+        self.load_segment(first.pos..end.min(block.bytes.end), walk)
+            .await
+    }
+
+    /// Reads from the `first` batch, which holds the start of `offsets`, to the last that ends within them.
+    async fn read(
+        &self,
+        (start, first): FoundBatch,
+        offsets: Range<u64>,
+        max_bytes: u64,
+    ) -> Result<StampedRead, ReadError> {
+        let bytes = start.bytes_for(&first, max_bytes, &self.row);
+        let mut batches = self.load_batches(start, bytes).await?;
+        batches.retain(|batch| batch.next_offset() <= offsets.end);
+        Ok(self.with_epochs(offsets.start, batches))
+    }
+
+    async fn step(&self, search: &TimeSearch) -> Result<Option<TimeStep>, ReadError> {
+        let row = &self.row;
+        if row.max_time_ms == UNKNOWN {
+            return Ok(None);
+        }
+        if let Some(step) = search.skip_file(row.offsets(), row.segment.bytes, row.max_time_ms) {
+            return Ok(Some(step));
+        }
+        let (mut step, block) = search.skip_blocks(self.index().await?.blocks_from(row, 0));
+        if let Some(block) = block {
+            let batches = self.load_batches(BatchStart::from(&block), block.bytes);
+            step.block = self.with_epochs(block.offsets.start, batches.await?);
+        }
+        Ok(Some(step))
+    }
+
+    fn with_epochs(&self, offset: u64, batches: Vec<StampedBatch>) -> StampedRead {
+        let from = batches.first().map_or(offset, StampedBatch::base_offset);
+        let next_offset = batches.last().map_or(offset, StampedBatch::next_offset);
+        let epochs = &self.manifest.epochs;
+        let begun = epochs.partition_point(|(_, start)| *start <= from);
+        let within = epochs.partition_point(|(_, start)| *start < next_offset);
+        StampedRead {
+            batches,
+            next_offset,
+            epochs: epochs[begun.saturating_sub(1)..within.max(begun)].to_vec(),
+        }
+    }
+
+    async fn load_batches(
+        &self,
+        start: BatchStart,
+        bytes: Range<u64>,
+    ) -> Result<Vec<StampedBatch>, ReadError> {
+        let group = self.log.journal.group;
+        let split = move |row: &Row, bytes| { start }.split(bytes, group, row);
+        self.load_segment(bytes, split).await
+    }
+
+    async fn load_segment<T: Send + 'static>(
+        &self,
+        bytes: Range<u64>,
+        verify: impl FnOnce(&Row, Vec<u8>) -> io::Result<T> + Copy + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let row = &self.row;
+        self.load(row.segment_name(), row.segment.hash, bytes, verify)
+            .await
+    }
+
+    /// Reads `bytes` of one of the row's files from the first copy that passes `verify`: the local one, then each peer's.
+    async fn load<T: Send + 'static>(
+        &self,
+        name: String,
+        file: FileHash,
+        bytes: Range<u64>,
+        verify: impl FnOnce(&Row, Vec<u8>) -> io::Result<T> + Copy + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let LogReader { journal, copies } = self.log;
+        let path = journal.history_dir().join(name);
+        let (row, local_path, range) = (self.row.clone(), path.clone(), bytes.clone());
+        let local = self.log.blocking(move |journal| {
+            let opened = journal.io.disk.open(&local_path, OpenMode::Read)?;
+            verify(&row, read_range(opened.as_ref(), range)?)
+        });
+        let error = match local.await {
+            Ok(loaded) => return Ok(loaded),
+            Err(error) => error,
+        };
+        if journal.manifest().row_at(self.row.from) != Some(&self.row) {
+            // The row was replaced or trimmed, and its files with it.
+            return Err(error.into());
+        }
+        let is_missing = error.kind() == io::ErrorKind::NotFound;
+        let is_damage = error.kind() == io::ErrorKind::InvalidData || is_media_error(&error);
+        if is_damage {
+            copies.report_damage(file);
+        }
+        for peer in copies.peers() {
+            let loaded = match copies.read_at(peer, file, bytes.clone()).await {
+                Ok(copy) => {
+                    let row = self.row.clone();
+                    self.log.blocking(move |_| verify(&row, copy.into())).await
+                }
+                Err(error) => Err(error),
+            };
+            match loaded {
+                Ok(loaded) => return Ok(loaded),
+                Err(error) => {
+                    tracing::debug!(group = journal.group, %peer, %file, %error, "a peer can't serve a history file");
+                }
+            }
+        }
+        let found = format!("{error}; no other replica can serve the file");
+        Err(match is_damage && !is_missing {
+            true => ReadError::Corrupt(BadRange::from_segment_start(
+                path,
+                self.row.offsets(),
+                DamageKind::Bytes,
+                found,
+            )),
+            false => io::Error::new(error.kind(), format!("{}: {found}", path.display())).into(),
+        })
+    }
+}
+
+impl From<&Block> for BatchStart {
+    fn from(block: &Block) -> Self {
+        Self {
+            pos: block.bytes.start,
+            offset: block.offsets.start,
+            stamp_us: block.stamp_us,
+        }
+    }
+}

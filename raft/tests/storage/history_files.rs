@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use imprint_proto::batch::StampedBatch;
+use imprint_proto::compaction::Rewriter;
 use imprint_proto::ids::NodeId;
 use imprint_raft::disk::sim::SimDisk;
 use imprint_raft::disk::{Disk, read_file};
@@ -249,5 +250,55 @@ fn an_index_lists_the_aborts_of_its_own_batches_whatever_was_trimmed() {
     assert_eq!(
         builder.finish(reader.aborted()).unwrap(),
         plain.finish(&[]).unwrap()
+    );
+}
+
+#[test]
+fn a_compacted_file_is_read_across_its_gaps_and_times_lead_to_its_records() {
+    let disk = SimDisk::new();
+    let journal = open_sim(&disk, small()).journal;
+    append_ok(&journal, vec![blank(1, 0)]);
+    for _ in 0..6 {
+        write(&journal, batch(0, 2, 300)).unwrap();
+    }
+    let peers = adopt(&disk, &journal, vec![(1, 0), (2, 1), (3, 4)]);
+    let log = LogReader::new(&journal, &peers);
+    let (before, mut manifest) = (all_batches(log, 0, 1), (*journal.manifest()).clone());
+    assert_eq!(manifest.end(), 8);
+
+    // Of both rows, only offset 3 survives.
+    let (mut rewriter, mut output) = (Rewriter::new(GROUP, 0), Vec::new());
+    for batch in &before[..4] {
+        let filtered = rewriter.filter(batch, |record| record.offset == 3, &mut output);
+        filtered.unwrap();
+    }
+    rewriter.finish(&mut output);
+    let (mut builder, mut bytes) = (FileBuilder::new(GROUP, 0), Vec::new());
+    for batch in &output {
+        builder.push(batch).unwrap();
+        bytes.extend(batch.to_contiguous());
+    }
+    let Built { row, index } = builder.finish(&[]).unwrap();
+    assert_eq!((row.offsets(), row.records), (0..8, 1));
+    put(
+        &disk,
+        &journal.history_dir().join(row.segment_name()),
+        &bytes,
+    );
+    put(&disk, &journal.history_dir().join(row.index_name()), &index);
+    (manifest.rows, manifest.last) = (vec![row], Some(at(3, 100)));
+    now(journal.install_manifest(manifest)).unwrap();
+
+    assert!(all_batches(log, 0, 1) == [&output[..], &before[4..]].concat());
+    let read = |offset| now(log.read(offset, u64::MAX, 1)).unwrap();
+    assert_eq!(
+        (read(2).next_offset, read(2).epochs),
+        (4, vec![(1, 0), (2, 1)])
+    );
+    assert_eq!((read(5).next_offset, read(5).epochs), (8, vec![(3, 4)]));
+    let by_time = |batch: &StampedBatch| now(log.offset_for_time(batch.base_timestamp())).unwrap();
+    assert_eq!(
+        Vec::from_iter(before.iter().map(by_time)),
+        [3, 3, 8, 8, 8, 10]
     );
 }

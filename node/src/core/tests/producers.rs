@@ -3,7 +3,7 @@
 use super::*;
 use crate::controller::{Command, MoveVersion, batch_for};
 use crate::core::CONTROLLER;
-use crate::version::{FIRST, IDEMPOTENT_PRODUCERS, LATEST};
+use crate::version::{FEATURES, FIRST, LATEST};
 use imprint_proto::batch::ProducerStamp;
 use imprint_proto::limits::MAX_PRODUCER_NAME_BYTES;
 use imprint_raft::journal::ProducerRefusal;
@@ -16,10 +16,16 @@ async fn with_producers() -> Arc<FakeCluster> {
 }
 
 async fn activate_producers(cluster: &FakeCluster) {
+    activate_version(cluster, 2).await;
+}
+
+/// Moves the cluster from the previous logical version to `to`, with all its features.
+pub(super) async fn activate_version(cluster: &FakeCluster, to: u32) {
+    let brought = FEATURES.iter().filter(|feature| feature.since == to);
     let step = MoveVersion {
-        from: 1,
-        to: 2,
-        features: vec![IDEMPOTENT_PRODUCERS.to_owned()],
+        from: to - 1,
+        to,
+        features: brought.map(|feature| feature.name.to_owned()).collect(),
     };
     let command = Command::ActivateVersion(step).encode();
     let controller = cluster.core(1).parts.replicas.get(CONTROLLER);

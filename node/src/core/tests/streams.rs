@@ -542,3 +542,29 @@ async fn an_answer_says_how_stale_it_is() {
         assert_eq!(answer.expect("polled").staleness_ms, staleness);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stale_replica_leaves_a_compacted_topic_to_the_others() {
+    let cluster = with_topic().await;
+    for version in 2..=4 {
+        super::producers::activate_version(&cluster, version).await;
+    }
+    let compact = v1::UpdateTopicRequest {
+        name: "t".into(),
+        set: [("cleanup_policy".into(), "compact".into())].into(),
+        unset: Vec::new(),
+    };
+    let stale = cluster.core(3);
+    stale.update_topic(compact, &context()).await.expect("set");
+    cluster.group(1).state.lock().lagging.insert(3);
+    let at = |at_node| v1::PollRequest {
+        at_node,
+        ..poll(At::First(true))
+    };
+    let refused = stale.poll(at(Some(3)), &context()).await;
+    assert_eq!(refused.expect_err("stale").reason, Reason::ReplicaNotOpen);
+    for at_node in [None, Some(2)] {
+        let answer = stale.poll(at(at_node), &context()).await.expect("polled");
+        assert!(answer.staleness_ms <= 7);
+    }
+}

@@ -18,10 +18,12 @@ dir=$(installed python)
 "$dir/bin/ruff" format --no-cache --check
 "$dir/bin/mypy" --cache-dir "$dir/mypy-cache" .
 
-cd ../go
 installed go >/dev/null
-[[ -z $(gofmt -l .) ]] || die "run gofmt in $PWD"
-go vet .
+for module in kafka/go kload; do
+  cd "$ROOT/cluster-tests/$module"
+  [[ -z $(gofmt -l .) ]] || die "run gofmt in $PWD"
+  go vet .
+done
 
 # The installed copy has the packages beside it.
 dir=$(installed node)

@@ -1,0 +1,207 @@
+package main
+
+import (
+	"encoding/binary"
+	"fmt"
+	"math/rand"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// A workload runs once on a topic of its own. Only the bulk ones use scale.
+type workload func(c cluster, scale float64) figures
+
+var workloads = map[string]workload{
+	"single":     singles(1, 1),
+	"singles-1":  singles(16, 1),
+	"singles-16": singles(16, 16),
+	"small":      bulk(1e6, func() [][]byte { return random(100) }, kgo.NoCompression()),
+	"large":      bulk(2e5, func() [][]byte { return random(1024) }, kgo.NoCompression()),
+	// Enough for each partition to seal a segment of 128 MiB, so that the CPU time includes that.
+	"json-zstd":   bulk(8e6, events, kgo.ZstdCompression()),
+	"steady-100":  steady(100, 5000),
+	"steady-1000": steady(1000, 500),
+}
+
+// random returns incompressible values, the same in every run.
+func random(size int) [][]byte {
+	g := rand.New(rand.NewSource(int64(size)))
+	pool := make([][]byte, 8192)
+	for i := range pool {
+		pool[i] = make([]byte, size)
+		g.Read(pool[i])
+	}
+	return pool
+}
+
+// events returns synthetic web-request records of about 330 bytes.
+func events() [][]byte {
+	const format = `{"time":"2026-01-05T10:%02d:%02d.%03dZ","level":"%s","service":"%s","region":"%s","trace_id":"%016x","user_id":%d,` +
+		`"http":{"method":"%s","path":"/api/v2/%s/%d","status":%s,"duration_ms":%d,"user_agent":"%s"},"message":"request completed"}`
+	g := rand.New(rand.NewSource(1))
+	pick := func(s ...string) string { return s[g.Intn(len(s))] }
+	pool := make([][]byte, 200000)
+	for i := range pool {
+		pool[i] = fmt.Appendf(nil, format, i/60000, i/1000%60, i%1000,
+			pick("info", "info", "warn"), pick("checkout", "catalog", "search"), pick("eu-west", "us-east"), g.Uint64(), g.Intn(1e6),
+			pick("GET", "GET", "POST"), pick("orders", "items", "carts"), g.Intn(1e5), pick("200", "200", "404"), g.Intn(900),
+			pick("Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101 Firefox/140.0", "Mozilla/5.0 (iPhone; CPU iPhone OS 18_0) Mobile Safari/604.1"))
+	}
+	return pool
+}
+
+func mustDeliver(_ *kgo.Record, err error) { must(err) }
+
+func poll(reader *kgo.Client) kgo.Fetches {
+	fetches := reader.PollFetches(ctx)
+	must(fetches.Err())
+	return fetches
+}
+
+func (f figures) addPercentiles(latencies []time.Duration) {
+	slices.Sort(latencies)
+	for _, p := range []int{50, 99} {
+		f[fmt.Sprintf("p%d ms", p)] = latencies[len(latencies)*p/100].Seconds() * 1e3
+	}
+}
+
+// singles has producers that wait for the acknowledgement of each 1 KiB record.
+func singles(producers, partitions int) workload {
+	return func(c cluster, _ float64) figures {
+		topic, drop := c.topic(partitions)
+		defer drop()
+		value := random(1024)[0]
+		var sends []func()
+		for p := range producers {
+			client := c.client(kgo.ProducerLinger(0), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			defer client.Close()
+			sends = append(sends, func() {
+				must(client.ProduceSync(ctx, &kgo.Record{Topic: topic, Partition: int32(p % partitions), Value: value}).FirstErr())
+			})
+			sends[p]()
+		}
+		f := figures{}
+		c.measure(f, "", func() int {
+			latencies := make([][]time.Duration, producers)
+			var wg sync.WaitGroup
+			for p, send := range sends {
+				wg.Go(func() {
+					for end := time.Now().Add(*length); time.Now().Before(end); {
+						at := time.Now()
+						send()
+						latencies[p] = append(latencies[p], time.Since(at))
+					}
+				})
+			}
+			wg.Wait()
+			all := slices.Concat(latencies...)
+			f.addPercentiles(all)
+			return len(all)
+		}, 0)
+		return f
+	}
+}
+
+// traffic counts what a client sends and receives.
+type traffic struct{ batchesSent, bytesSent, bytesRead atomic.Int64 }
+
+func (t *traffic) OnProduceBatchWritten(kgo.BrokerMetadata, string, int32, kgo.ProduceBatchMetrics) {
+	t.batchesSent.Add(1)
+}
+
+func (t *traffic) OnBrokerWrite(_ kgo.BrokerMetadata, _ int16, n int, _, _ time.Duration, _ error) {
+	t.bytesSent.Add(int64(n))
+}
+
+func (t *traffic) OnBrokerRead(_ kgo.BrokerMetadata, _ int16, n int, _, _ time.Duration, _ error) {
+	t.bytesRead.Add(int64(n))
+}
+
+// bulk writes keyed records to three partitions as fast as it can, then reads them back, repeatedly if that is quick.
+func bulk(records float64, values func() [][]byte, codec kgo.CompressionCodec) workload {
+	const partitions = 3
+	return func(c cluster, scale float64) figures {
+		n, keys, pool := max(int(records*scale), 1), random(8), values()
+		empty := allocated(c.dir)
+		topic, drop := c.topic(partitions)
+		defer drop()
+		f := figures{}
+
+		var sent traffic
+		writer := c.client(kgo.ProducerLinger(5*time.Millisecond), kgo.ProducerBatchCompression(codec),
+			kgo.MaxBufferedRecords(1e5), kgo.MaxBufferedBytes(16<<20), kgo.WithHooks(&sent))
+		defer writer.Close()
+		// A majority acknowledges, so the last replica gets a second to finish.
+		c.measure(f, "write: ", func() int {
+			for i := range n {
+				writer.Produce(ctx, &kgo.Record{Topic: topic, Key: keys[i%len(keys)], Value: pool[i%len(pool)]}, mustDeliver)
+			}
+			must(writer.Flush(ctx))
+			return n
+		}, time.Second)
+		f["write: records/batch"] = float64(n) / float64(sent.batchesSent.Load())
+		f["write: sent bytes/record"] = float64(sent.bytesSent.Load()) / float64(n)
+
+		syscall.Sync()
+		all, written := allocated(c.dir).since(empty)
+		f["disk: allocated bytes/record"] = float64(all) / float64(replicas*n)
+		f["disk: written bytes/record"] = float64(written) / float64(replicas*n)
+
+		var fetched traffic
+		c.measure(f, "read: ", func() (total int) {
+			for end := time.Now().Add(*length); time.Now().Before(end); total += n {
+				reader := c.client(kgo.ConsumeTopics(topic), kgo.WithHooks(&fetched))
+				for got := 0; got < n+partitions; {
+					got += poll(reader).NumRecords()
+				}
+				reader.Close()
+			}
+			f["read: fetched bytes/record"] = float64(fetched.bytesRead.Load()) / float64(total)
+			return total
+		}, 0)
+		return f
+	}
+}
+
+// steady sends keyed 1 KiB records on a schedule. Latency runs from the scheduled time until the consumer has the record.
+func steady(partitions, rate int) workload {
+	return func(c cluster, _ float64) figures {
+		topic, drop := c.topic(partitions)
+		defer drop()
+		writer := c.client(kgo.ProducerLinger(5 * time.Millisecond))
+		defer writer.Close()
+		reader := c.client(kgo.ConsumeTopics(topic), kgo.FetchMaxWait(500*time.Millisecond))
+		defer reader.Close()
+		must(writer.ProduceSync(ctx, &kgo.Record{Topic: topic, Value: []byte("x")}).FirstErr())
+		for got := 0; got <= partitions; {
+			got += poll(reader).NumRecords()
+		}
+		f, pool, n := figures{}, random(1024), int(2*length.Seconds())*rate
+		c.measure(f, "", func() int {
+			began := time.Now()
+			go func() {
+				for i := range n {
+					due := time.Duration(i) * time.Second / time.Duration(rate)
+					time.Sleep(time.Until(began.Add(due)))
+					key := binary.BigEndian.AppendUint64(nil, uint64(due))
+					writer.Produce(ctx, &kgo.Record{Topic: topic, Key: key, Value: pool[i%len(pool)]}, mustDeliver)
+				}
+			}()
+			var latencies []time.Duration
+			for len(latencies) < n {
+				poll(reader).EachRecord(func(r *kgo.Record) {
+					latencies = append(latencies, time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Key)))
+				})
+			}
+			must(writer.Flush(ctx))
+			f.addPercentiles(latencies)
+			return n
+		}, 0)
+		return f
+	}
+}

@@ -22,7 +22,8 @@ const RETRY_AFTER: Duration = Duration::from_millis(20);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(4);
 /// The pause when a file is damaged on every replica, since an attempt may read all copies.
 const CORRUPT_RETRY_AFTER: Duration = Duration::from_secs(30);
-/// A pass ends after obtaining this many rows, so that the files that they replace are deleted during a long catch-up.
+/// A pass ends after obtaining this many rows, so that the files that they replace are deleted during a long catch-up. It also
+/// ends after this many failures that would probably repeat for the next row.
 const ROWS_PER_PASS: usize = 64;
 
 /// Why a file was not obtained.
@@ -176,6 +177,7 @@ impl Pass<'_> {
 
     async fn obtain_rows(&mut self, rows: &[Row]) -> (Next, String) {
         let (mut next, mut reason, mut obtained) = (Next::WaitForChange, String::new(), 0);
+        let mut failures = 0;
         for row in rows {
             if self.directory.has_row(row) {
                 continue;
@@ -197,11 +199,12 @@ impl Pass<'_> {
             if reason.is_empty() {
                 reason = format!("offsets {}..{}: {error}", row.from, row.to);
             }
-            next = next.max(match error {
-                CopyError::Corrupt(_) => Next::RetryCorrupt,
-                _ => Next::Retry,
-            });
-            if is_outdated {
+            if matches!(error, CopyError::Corrupt(_)) {
+                next = next.max(Next::RetryCorrupt);
+                continue;
+            }
+            (next, failures) = (Next::Retry, failures + 1);
+            if is_outdated || failures == ROWS_PER_PASS {
                 break;
             }
         }

@@ -164,7 +164,7 @@ impl Download<'_> {
 
     /// Some bytes from position `at`, each as most copies have it.
     async fn majority_bytes(&self, holders: &[Holder], at: u64) -> Option<Bytes> {
-        let mut copies = Vec::new();
+        let mut copies: Vec<Bytes> = Vec::new();
         for holder in holders {
             copies.extend(self.read(*holder, at..at + MAX_READ_BYTES).await);
         }

@@ -285,7 +285,7 @@ pub(in crate::consensus) async fn serve_read_file(
     let Some(group) = groups.get(message.group) else {
         return refuse_unknown(message.group, reply);
     };
-    let is = |purpose| message.purpose == purpose as u8;
+    let is = |purpose: Purpose| message.purpose == purpose as u8;
     let (hash, directory) = (message.file, &group.history.directory);
     if is(Purpose::Check) {
         group.report_history_damage(hash);

@@ -389,7 +389,7 @@ impl Prepared<'_> {
         let Some([voters]) = current.as_ref().map(|m| &m.get_joint_config()[..]) else {
             return Ok(false);
         };
-        let is_complete = |id: &&u64| matches!(counted.get(id), Some((_, Progress::Complete)));
+        let is_complete = |id: &&u64| matches!(counted.get(*id), Some((_, Progress::Complete)));
         let has_majority = voters.iter().filter(is_complete).count() * 2 > voters.len();
         if !has_majority && !Bug::CommitBeforeCopy.is_planted() {
             return Ok(false);

@@ -12,7 +12,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 #[doc(hidden)]
-pub use history::History;
+pub use history::{History, IsWanted};
 use imprint_proto::{
     batch::{AdmittedBatch, Ticket},
     ids::{GroupId, NodeId, ReplicaId},

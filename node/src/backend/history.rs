@@ -4,8 +4,14 @@
 
 use super::Replica;
 use async_trait::async_trait;
-use imprint_raft::journal::{LogPos, history::Manifest};
-use std::sync::Arc;
+use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
+use imprint_raft::journal::LogPos;
+use imprint_raft::journal::history::{Manifest, Step};
+use std::{io, sync::Arc};
+
+/// Asked before a step's Prepare, while it waits, and before its Commit. False ends the step.
+#[doc(hidden)]
+pub type IsWanted<'a> = &'a (dyn Fn() -> bool + Send + Sync);
 
 /// The history of one replica on this node.
 #[doc(hidden)]
@@ -13,6 +19,24 @@ use std::sync::Arc;
 pub trait History: Send + Sync {
     /// The default one if the partition has never had history.
     fn manifest(&self) -> Arc<Manifest>;
+    /// The files that this replica lacks.
+    fn status(&self) -> HistoryStatus;
+    /// The current term, if this replica leads. A step takes effect only in the term that it is given.
+    fn leader_term(&self) -> Option<u64>;
+    /// The first offset of the active segment, if that has messages and no committed roll entry closes it.
+    fn open_segment(&self) -> Option<u64>;
+    /// Adopts the next closed segments in one step, and returns their number. With none to adopt it wakes nothing.
+    async fn adopt(&self, term: u64, is_wanted: IsWanted<'_>) -> Result<usize, StepError>;
+    /// Reserves temporary names for the files of one row.
+    async fn scratch(&self) -> io::Result<Scratch>;
+    /// Replicates one step, whose output is in `built`, and returns the manifest after it.
+    async fn run_step(
+        &self,
+        term: u64,
+        step: Step,
+        built: Option<Scratch>,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<Arc<Manifest>, StepError>;
 }
 
 impl dyn Replica + '_ {

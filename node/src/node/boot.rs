@@ -10,7 +10,7 @@ use crate::{
     forward::{ForwardReply, internal::Op, wire},
     listener::kafka::registered_name,
     request_context::CallContext,
-    tasks::{membership, reconciler, retention, version},
+    tasks::{compaction, membership, reconciler, retention, version},
 };
 use futures_util::future::join_all;
 use imprint_proto::{envelope, ids::NodeId};
@@ -153,6 +153,7 @@ impl Boot {
             moves,
             reconcile,
             retain,
+            Box::pin(compaction::run(Arc::clone(&self.core))),
             versions,
             join_all(coordinators),
             self.register()

@@ -2,9 +2,11 @@
 
 use super::{Decision, Log, NextDeletion, Now, Retention, format, is_expired};
 use crate::{
-    backend::{ReadError, Replica, RollSettings},
+    backend::{ProposeError, ReadError, Replica, RollSettings},
     controller::settings::{self, Settings},
 };
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// Messages expire in steps of this fraction of the retention time. Each step is a trim entry that stays in the state log, and
 /// in memory, as long as the messages around it; this bounds their number.
@@ -12,6 +14,23 @@ const STEPS_PER_RETENTION: u64 = 1000;
 /// Without `segment_ms`, a segment spans this fraction of the retention time: so long expired bytes may stay on disk.
 const SEGMENTS_PER_RETENTION: u64 = 10;
 const MIN_SEGMENT_SPAN_US: u64 = 1_000_000;
+const ROLL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Appends a roll entry, which closes the active segment on every replica. If the topic's roll settings can't be restored after
+/// it, the next retention check does that, on whichever node leads.
+pub(crate) async fn close_active_segment(
+    replica: &dyn Replica,
+    topic: &Settings,
+) -> Result<(), ProposeError> {
+    let usual = roll_settings(topic, replica.roll_settings());
+    let at_once = RollSettings {
+        segment_span_us: Some(0),
+        ..usual
+    };
+    let deadline = Instant::now() + ROLL_TIMEOUT;
+    replica.change_roll(at_once, deadline).await?;
+    replica.change_roll(usual, deadline).await
+}
 
 /// The roll settings that a topic calls for. Topics of the first release have no segment size and keep the `current` one.
 pub(crate) fn roll_settings(topic: &Settings, current: RollSettings) -> RollSettings {

@@ -198,7 +198,8 @@ impl Driver<'_> {
             one.goal.add_voter(id, replica_node(state, node.0));
             if moving.adding.contains(&id) {
                 one.report.copied_bytes += one.group.replicated_bytes(id);
-                one.report.total_bytes += one.group.journal().total_bytes();
+                one.report.total_bytes +=
+                    one.group.journal().total_bytes() + one.group.history_bytes();
             }
             if !members.contains(&(id, node, true))
                 && let Some(trouble) = self.trouble(node)

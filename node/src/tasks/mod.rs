@@ -3,6 +3,7 @@
 //! Tasks use [`crate::core`]; the core never uses a task.
 
 pub(crate) mod collect;
+pub(crate) mod compaction;
 pub(crate) mod disk_monitor;
 pub(crate) mod leadership;
 pub(crate) mod membership;

@@ -1,7 +1,7 @@
 //! The retention loop: applies [`crate::retention`] to every partition that this node leads.
 
 use crate::{
-    backend::{ProposeError, Replica, RollSettings},
+    backend::{ProposeError, Replica},
     controller::{ControllerState, TopicRecord},
     core::Core,
     disk_space::Verdict,
@@ -118,7 +118,10 @@ impl Visit<'_> {
             let trimmed = Tail::of(self.replica.as_ref());
             if trimmed.emptied_at.is_some() && state.versions.is_on(SEGMENT_EXPIRY) {
                 tail = trimmed;
-                if let Err(error) = self.roll().await {
+                // All messages are trimmed, so each replica then deletes its last segment.
+                let roll =
+                    expiry::close_active_segment(self.replica.as_ref(), &self.topic.settings);
+                if let Err(error) = roll.await {
                     self.report("could not close the last segment", &error);
                 }
             }
@@ -154,19 +157,6 @@ impl Visit<'_> {
         let log = is_blocked.then(|| self.replica.offsets())?;
         let stable = self.replica.stable_offset(log.commit);
         stable.filter(|stable| *stable > log.start)
-    }
-
-    /// Appends a roll entry to a log whose messages are all trimmed; each replica then deletes its last segment. If the usual settings
-    /// can't be restored after it, the next check does that, on whichever node leads.
-    async fn roll(&self) -> Result<(), ProposeError> {
-        let usual = self.replica.roll_settings();
-        let at_once = RollSettings {
-            segment_span_us: Some(0),
-            ..usual
-        };
-        let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        self.replica.change_roll(at_once, deadline).await?;
-        self.replica.change_roll(usual, deadline).await
     }
 
     /// Has the log's segments end as the topic says, if they don't.

@@ -1,17 +1,53 @@
 //! [`History`] over a Raft group, and the peers from which its reader gets files that are missing or damaged here.
 
 use super::RaftReplica;
-use crate::backend::History;
+use crate::backend::{History, IsWanted};
 use async_trait::async_trait;
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;
-use imprint_raft::journal::history::{FileCopies, FileHash, Manifest};
+use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
+use imprint_raft::journal::history::{FileCopies, FileHash, Manifest, Step};
 use std::{io, ops::Range, sync::Arc};
 
 #[async_trait]
 impl History for RaftReplica {
     fn manifest(&self) -> Arc<Manifest> {
         self.journal().manifest()
+    }
+
+    fn status(&self) -> HistoryStatus {
+        self.group.history_status()
+    }
+
+    fn leader_term(&self) -> Option<u64> {
+        self.group.leader_term()
+    }
+
+    fn open_segment(&self) -> Option<u64> {
+        let journal = self.journal();
+        let base = journal.active_segment()?;
+        (journal.closed_end().max(base) < journal.next_offset()).then_some(base)
+    }
+
+    async fn adopt(&self, term: u64, is_wanted: IsWanted<'_>) -> Result<usize, StepError> {
+        self.group.adopt(term, is_wanted).await
+    }
+
+    async fn scratch(&self) -> io::Result<Scratch> {
+        self.group.history_scratch().await
+    }
+
+    async fn run_step(
+        &self,
+        term: u64,
+        step: Step,
+        built: Option<Scratch>,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<Arc<Manifest>, StepError> {
+        // The Commit of a pass records the time from which its tombstones expire.
+        self.check_clock().map_err(|_| StepError::NotLeader)?;
+        let step = self.group.run_history_step(term, step, built, is_wanted);
+        step.await
     }
 }
 

@@ -193,30 +193,15 @@ impl RecordBatch {
 
     /// Checks that the records fill their bytes. Returns the earliest representable time, and an estimate of the frames' bytes.
     fn survey(&self, records: &[u8], options: &ImportOptions) -> Result<(u64, usize), RecordError> {
-        let (mut rest, mut keyless) = (Reader(records), Vec::new());
-        let (mut origin_us, mut bytes) = (None::<u64>, FIRST_FRAME_RESERVE);
+        let (mut rest, mut bytes) = (Reader(records), FIRST_FRAME_RESERVE);
+        let mut checks = RecordChecks::new(self, options);
         for index in 0..self.count {
             let record = self.next_record(&mut rest, index)?;
-            if options.require_keys && record.key.is_none() && keyless.len() < MAX_REPORTED_RECORDS
-            {
-                keyless.push(index);
-            }
-            if let Some(time) = record.time_us() {
-                origin_us = Some(origin_us.map_or(time, |origin| origin.min(time)));
-            }
+            checks.add(&record)?;
             bytes += record.frame_estimate();
         }
-        if !rest.0.is_empty() {
-            return Err(RecordError::Invalid("bytes follow the last record"));
-        }
-        if !keyless.is_empty() {
-            return Err(RecordError::MissingKeys(keyless));
-        }
-        let (count, limit) = (self.count, options.limits.max_messages);
-        if count > limit {
-            return Err(RecordError::TooManyRecords { count, limit });
-        }
-        Ok((origin_us.unwrap_or(0), bytes))
+        let times_us = checks.finish(rest.0.is_empty())?;
+        Ok((times_us.map_or(0, |(earliest, _)| earliest), bytes))
     }
 
     #[inline]
@@ -226,6 +211,53 @@ impl RecordBatch {
         index: u32,
     ) -> Result<Record<'a>, RecordError> {
         Record::read(rest, index, self.base_timestamp).ok_or(RecordError::Record { index })
+    }
+}
+
+/// What a batch's records must satisfy together, whether it is stored plain or packed.
+pub(super) struct RecordChecks<'a> {
+    options: &'a ImportOptions,
+    count: u32,
+    keyless: Vec<u32>,
+    times_us: Option<(u64, u64)>,
+}
+
+impl<'a> RecordChecks<'a> {
+    pub fn new(batch: &RecordBatch, options: &'a ImportOptions) -> Self {
+        Self {
+            options,
+            count: batch.count,
+            keyless: Vec::new(),
+            times_us: None,
+        }
+    }
+
+    #[inline]
+    pub fn add(&mut self, record: &Record<'_>) -> Result<(), RecordError> {
+        let (count, limit) = (self.count, self.options.limits.max_messages);
+        if record.index == limit {
+            return Err(RecordError::TooManyRecords { count, limit });
+        }
+        let lacks_key = self.options.require_keys && record.key.is_none();
+        if lacks_key && self.keyless.len() < MAX_REPORTED_RECORDS {
+            self.keyless.push(record.index);
+        }
+        if let Some(time) = record.time_us() {
+            let (earliest, latest) = self.times_us.unwrap_or((time, time));
+            self.times_us = Some((earliest.min(time), latest.max(time)));
+        }
+        Ok(())
+    }
+
+    /// Returns the earliest and the latest time that a frame can express.
+    pub fn finish(self, is_at_end: bool) -> Result<Option<(u64, u64)>, RecordError> {
+        if !is_at_end {
+            return Err(RecordError::Invalid("bytes follow the last record"));
+        }
+        if !self.keyless.is_empty() {
+            return Err(RecordError::MissingKeys(self.keyless));
+        }
+        Ok(self.times_us)
     }
 }
 
@@ -266,7 +298,7 @@ fn check_fits(out: &impl FrameSink, more: usize, limit: u64) -> Result<(), Recor
 pub(crate) struct Record<'a> {
     index: u32,
     pub timestamp_ms: i64,
-    pub key: Option<&'a [u8]>,
+    key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
     header_count: usize,
     headers: Reader<'a>,

@@ -3,12 +3,12 @@
 //! One pass decompresses and checks every record, keeps none, and measures the expansion. Consumers get the producer's bytes, so
 //! a batch that some of them would misread is stored plain instead.
 
-use super::import::{ImportOptions, RecordBatch};
+use super::import::{ImportOptions, RecordBatch, RecordChecks};
 use super::pieces::Cuts;
 use super::stream::RecordStream;
 use super::verbatim::amend;
 use super::wire::Reader;
-use super::{CODEC, MAX_REPORTED_RECORDS, RecordError, TRANSACTIONAL};
+use super::{CODEC, RecordError, TRANSACTIONAL};
 use crate::batch::packed::{Inflater, PackedRecord, Wrapper};
 use crate::batch::{AdmittedBatch, Codec, Encoding};
 use crate::envelope;
@@ -137,8 +137,7 @@ impl RecordBatch {
         let mut stream =
             RecordStream::new(self.codec()?, records, packing.max_inflated_bytes, limit)?;
         let mut cuts = Cuts::new(self, origin_us, options.log_append_time);
-        let (mut max_timestamp_ms, mut times_us) = (i64::MIN, None::<(u64, u64)>);
-        let mut keyless = Vec::new();
+        let (mut checks, mut max_timestamp_ms) = (RecordChecks::new(self, options), i64::MIN);
         for index in 0..self.count {
             if !stream.is_regular() {
                 return Ok(None);
@@ -147,33 +146,17 @@ impl RecordBatch {
             let mut rest = Reader(unread);
             let record = self.next_record(&mut rest, index)?;
             let read = unread.len() - rest.0.len();
-            if index == options.limits.max_messages {
-                let (count, limit) = (self.count, index);
-                return Err(RecordError::TooManyRecords { count, limit });
-            }
+            checks.add(&record)?;
             if read as u64 > limit || cuts.add(&record)? && cuts.piece > limit {
                 return Err(RecordError::TooLarge { limit });
             }
             if check_regular(Reader(unread), index).is_none() {
                 return Ok(None);
             }
-            if options.require_keys && record.key.is_none() && keyless.len() < MAX_REPORTED_RECORDS
-            {
-                keyless.push(index);
-            }
             max_timestamp_ms = max_timestamp_ms.max(record.timestamp_ms);
-            if let Some(time) = record.time_us() {
-                let (earliest, latest) = times_us.unwrap_or((time, time));
-                times_us = Some((earliest.min(time), latest.max(time)));
-            }
             stream.advance(read);
         }
-        if !stream.is_at_end()? {
-            return Err(RecordError::Invalid("bytes follow the last record"));
-        }
-        if !keyless.is_empty() {
-            return Err(RecordError::MissingKeys(keyless));
-        }
+        let times_us = checks.finish(stream.is_at_end()?)?;
         Ok(stream.is_regular().then_some(Survey {
             plain_length: cuts.total,
             max_timestamp_ms,

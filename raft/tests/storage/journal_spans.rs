@@ -10,6 +10,8 @@ use imprint_proto::limits::BatchLimits;
 use imprint_raft::disk::SimDisk;
 use imprint_raft::disk::sim::Loss;
 use imprint_raft::journal::{Journal, Judgement, NewEntry, ProducerRefusal, ReadError, StateLog};
+use imprint_raft::offline::check::{Options, Place, check};
+use imprint_raft::offline::repair;
 
 use crate::journal_support::packed::with_payload;
 use crate::journal_support::recovery::corrupt;
@@ -173,6 +175,35 @@ fn a_corrupt_span_does_not_move_a_truncation_that_a_start_finishes() {
             assert!(disk.contents(&path).unwrap() == before, "span {span}");
         }
         assert!(interrupted > 0);
+    }
+}
+
+#[test]
+fn giving_up_a_corrupt_span_names_all_that_is_lost() {
+    for (span, quick) in CORRUPT_SPANS
+        .into_iter()
+        .flat_map(|span| [(span, false), (span, true)])
+    {
+        let disk = SimDisk::new();
+        let (storage, path) = fill_evenly(&disk);
+        now(storage.journal.close()).unwrap();
+        drop(storage);
+        corrupt_span(&disk, &path, span);
+        let place = Place {
+            data: data(),
+            group: None,
+        };
+        let options = Options {
+            quick,
+            formation: &|_| Ok(String::new()),
+            meta: &|_| None,
+            progress: &|_| {},
+        };
+        let report = check(&disk, &place, &options).unwrap();
+        let loss = repair::loss(&disk, &place, &report, GROUP).unwrap();
+        assert_eq!((loss.from_offset, loss.to_offset), (2, 12), "span {span}");
+        repair::give_up(&sim_io(&disk), &place, &loss, 2..12).unwrap();
+        assert_holds(&open_sim(&disk, one_segment()).journal, &[0, 2]);
     }
 }
 

@@ -134,6 +134,10 @@ pub fn walk_log(
         }
         batch_index_at(&kept.controls, from, header.base_offset)
     })?;
+    if foreign && check == ScanDepth::Headers {
+        // A corrupt span or header looks the same. That costs one batch, and a foreign segment all of them.
+        return walk_log(file, group, name, kept, ScanDepth::Full);
+    }
     Ok(ValidPrefix { foreign, ..walked })
 }
 

@@ -87,6 +87,7 @@ pub async fn run(side: &mut Side<'_>, replicas: i16) {
     for (partition, index) in log.partitions.iter().zip(0..) {
         let request = fetch_request(&log.topic, &[index], partition.start);
         requests::fetch(side, "all", 12, request).await;
+        side.system.note_stored_forms(&log.topic, index).await;
     }
     // Last, since only Imprint stores it.
     log.produce_odd(side, 0, "future-timestamp").await;
@@ -110,7 +111,7 @@ impl Log {
 
     async fn produce_plain(&mut self, side: &mut Side<'_>, partition: i32) {
         let count = side.within(1..5);
-        let request = self.request(partition, some_batch(&some_records(side, count)));
+        let request = self.request(partition, some_batch(side, &some_records(side, count)));
         // With a follower, Kafka's high watermark moves only some time after `acks=1`.
         let acks = if self.is_replicated {
             -1

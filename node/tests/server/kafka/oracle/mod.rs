@@ -118,6 +118,9 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
     .await;
     let verdicts = verdicts.into_inner();
     verdicts.assert_clean();
+    let mixed = single.mixed_partitions.get() + pair.mixed_partitions.get();
+    println!("{mixed} partitions had plain batches and packed ones of every codec");
+    assert!(mixed > 0 || chosen_seeds().is_some());
     verdicts
 }
 

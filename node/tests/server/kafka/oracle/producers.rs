@@ -66,7 +66,7 @@ impl Producer {
             bytes: if padding > 0 {
                 batch(&records)
             } else {
-                super::requests::some_batch(&records)
+                super::requests::some_batch(side, &records)
             },
         }
     }

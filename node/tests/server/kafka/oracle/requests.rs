@@ -252,12 +252,13 @@ pub fn some_records(side: &Side, count: i32) -> Vec<Record> {
     (0..count).map(one).collect()
 }
 
-/// Half of these batches are compressed, as their first key decides. Not with zstd, which depends on the request's version.
-pub fn some_batch(records: &[Record]) -> Bytes {
+/// At least half of these batches are compressed, as their first key decides.
+pub fn some_batch(side: &Side, records: &[Record]) -> Bytes {
     let codec = match records[0].key.as_ref().and_then(|key| key.last()) {
         Some(b'0' | b'1') => Compression::Gzip,
         Some(b'2') => Compression::Snappy,
         Some(b'3' | b'4') => Compression::Lz4,
+        Some(b'5' | b'6') if side.sends_zstd => Compression::Zstd,
         _ => Compression::None,
     };
     codecs::compressed(&batch(records), codec)
@@ -313,6 +314,7 @@ fn whole_batches(mut bytes: Bytes) -> Vec<Batch> {
 /// A recorded Fetch of one topic, with its records decoded. It does not wait.
 pub async fn fetch(side: &mut Side<'_>, case: &str, version: i16, request: FetchRequest) {
     let request = request.with_max_wait_ms(0);
+    let version = side.usable_version::<FetchRequest>(version);
     let (mut response, mut read) = (side.wire().await.call(version, &request).await, Vec::new());
     for partition in response
         .responses

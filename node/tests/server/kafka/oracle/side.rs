@@ -54,6 +54,8 @@ pub struct Side<'a> {
     pub steps: Vec<Step>,
     /// To delete at the end.
     pub topics: Vec<String>,
+    /// Only some seeds do, since zstd rules out the older versions of Produce and Fetch.
+    pub sends_zstd: bool,
     wires: BTreeMap<(i32, String), Wire>,
     random: RefCell<StdRng>,
 }
@@ -68,6 +70,8 @@ impl<'a> Side<'a> {
             aliases: Aliases::new(format!("seed{seed}-")),
             steps: Vec::new(),
             topics: Vec::new(),
+            // The divisor has no factor in common with the number of scenarios.
+            sends_zstd: seed % 5 < 2,
             wires: BTreeMap::new(),
             random: RefCell::new(StdRng::seed_from_u64(seed)),
         }
@@ -99,6 +103,15 @@ impl<'a> Side<'a> {
         self.wires.get_mut(&key).expect("just connected")
     }
 
+    /// Raises a version to the first that can carry this seed's codecs.
+    pub fn usable_version<R: Request>(&self, version: i16) -> i16 {
+        match ApiKey::try_from(R::KEY) {
+            Ok(ApiKey::Produce) if self.sends_zstd => version.max(7),
+            Ok(ApiKey::Fetch) if self.sends_zstd => version.max(10),
+            _ => version,
+        }
+    }
+
     /// A request that is not recorded.
     pub async fn ask<R: Request<Response: Debug>>(
         &mut self,
@@ -127,7 +140,7 @@ impl<'a> Side<'a> {
         versions: RangeInclusive<i16>,
         request: &R,
     ) -> R::Response {
-        let version = self.within(versions);
+        let version = self.usable_version::<R>(self.within(versions));
         let response = self.ask(version, request).await;
         self.record(case, version, request, &response);
         response

@@ -4,8 +4,11 @@
 
 use super::{WORKERS, apache::Brokers, requests};
 use crate::kafka::{Broker, Wire, eventually, topic_name};
-use imprint_client::{Client, ClientOptions, Credentials, Security};
-use imprint_proto::v1;
+use imprint_client::{Client, ClientOptions, Credentials, PollOptions, Position, Security};
+use imprint_proto::{
+    batch::{Codec, StampedBatch, batches_in},
+    v1,
+};
 use kafka_protocol::messages::{
     AlterPartitionReassignmentsRequest, CreateTopicsRequest, ElectLeadersRequest,
     SaslAuthenticateRequest, SaslHandshakeRequest,
@@ -36,6 +39,8 @@ pub struct System {
     /// `None` for Kafka.
     native: Option<Client>,
     barriers: Cell<u64>,
+    /// Partitions that ended with plain batches, and packed ones of every codec.
+    pub mixed_partitions: Cell<u64>,
 }
 
 impl System {
@@ -91,6 +96,7 @@ impl System {
             tokens,
             native: Some(native.clone()),
             barriers: Cell::new(0),
+            mixed_partitions: Cell::new(0),
         };
         (system, broker)
     }
@@ -108,6 +114,7 @@ impl System {
             tokens: BTreeMap::new(),
             native: None,
             barriers: Cell::new(0),
+            mixed_partitions: Cell::new(0),
         };
         // A broker answers only when it is ready.
         system.connect(2, ROOT).await;
@@ -171,6 +178,19 @@ impl System {
             (configs.first()?.value.as_deref() == Some(value.as_str())).then_some(())
         })
         .await;
+    }
+
+    /// Looks at how Imprint stores a partition's batches, which no Kafka response shows.
+    pub async fn note_stored_forms(&self, topic: &str, partition: i32) {
+        let Some(native) = &self.native else { return };
+        let (partition, options) = (partition as u32, PollOptions::default());
+        let polled = native.poll_stored(topic, partition, Position::First, options);
+        let stored = batches_in(&[polled.await.expect("polled").batches]).expect("batches");
+        let codec_of = |batch: &StampedBatch| batch.packed().expect("readable")?.codec();
+        let has_codec = |codec| stored.iter().any(|batch| codec_of(batch) == Some(codec));
+        if stored.iter().any(|batch| !batch.is_packed()) && Codec::ALL.into_iter().all(has_codec) {
+            self.mixed_partitions.update(|count| count + 1);
+        }
     }
 
     /// Asks for partition 0 to be led by the other of its two nodes.

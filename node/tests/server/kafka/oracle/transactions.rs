@@ -234,7 +234,7 @@ impl Producer {
             (record.producer_id, record.producer_epoch) = (self.id.0, epoch);
             (record.sequence, record.transactional) = (sequence, true);
         }
-        let request = produce_request(&self.topic, partition, requests::some_batch(&records))
+        let request = produce_request(&self.topic, partition, requests::some_batch(side, &records))
             .with_transactional_id(Some(text(&self.name)));
         let response = side
             .step(&self.write_case(who, partition), 3..=9, &request)

@@ -6,7 +6,7 @@ use imprint_client::*;
 use imprint_node::{
     config::{NodeConfig, Settings},
     dev,
-    node::{Node, RunningNode, Seams},
+    node::RunningNode,
 };
 use imprint_proto::batch::{StampedBatch, batches_in};
 use imprint_raft::journal::Journal;
@@ -61,15 +61,13 @@ impl Cluster {
     }
 
     async fn start(&mut self, ids: &[u64]) {
-        for id in ids {
-            let settings = Settings::from_pairs(&[("kafka.listeners", "127.0.0.1:0")]).unwrap();
-            let config = self.configs[*id as usize - 1].clone();
-            let node = Node::start_with(config, settings, Seams::real()).await;
-            self.nodes.insert(*id, node.unwrap());
-        }
-        for id in ids {
-            self.nodes[id].wait_ready().await.unwrap();
-        }
+        let config = |id: &u64| {
+            let settings = Settings::from_pairs(&[("kafka.listeners", "127.0.0.1:0")]);
+            (self.configs[*id as usize - 1].clone(), settings.unwrap())
+        };
+        let started = dev::DevCluster::start_with(ids.iter().map(config).collect()).await;
+        let nodes = started.unwrap().nodes;
+        self.nodes.extend(ids.iter().copied().zip(nodes));
     }
 
     async fn stop(&mut self, ids: &[u64]) {

@@ -62,11 +62,34 @@ pub async fn run(context: &Context, args: RecoverArgs) -> Result<(), CliError> {
 }
 
 fn loss(partition: &Remains) -> String {
-    match &partition.offsets {
-        None => "everything: it restarts empty at offset 0".to_owned(),
-        Some(_) if partition.is_complete => "nothing".to_owned(),
-        Some(kept) => format!("messages from offset {}", kept.end),
+    let Some(kept) = &partition.offsets else {
+        return "everything: it restarts empty at offset 0".to_owned();
+    };
+    let missing = partition.missing_files.iter();
+    let mut lost: Vec<_> = missing
+        .map(|(offsets, _)| format!("offsets {offsets:?}"))
+        .collect();
+    lost.dedup();
+    if !partition.is_complete {
+        lost.push(format!("messages from offset {}", kept.end));
     }
+    match lost.is_empty() {
+        true => "nothing".to_owned(),
+        false => lost.join(", "),
+    }
+}
+
+fn missing_files(recovery: &Recovery) -> String {
+    let mut text = String::new();
+    for one in &recovery.partitions {
+        for (_, name) in &one.missing_files {
+            let (topic, index) = (&one.topic.name, one.index);
+            text += &format!(
+                "{topic}/{index} lacks history/{name}: copy it from another replica's directory, if one survives\n"
+            );
+        }
+    }
+    text
 }
 
 fn reason(orphan: &Orphan) -> &'static str {
@@ -118,6 +141,7 @@ fn losses(recovery: &Recovery) -> String {
         table.row([format!("{}/{}", one.topic.name, one.index), kept, loss(one)]);
     }
     table.render()
+        + &missing_files(recovery)
         + &transactions(recovery)
         + "Changes to topics, users and committed offsets that this node had not received are lost too.\n\
            Messages that it stored but that were never acknowledged become visible.\n"
@@ -137,6 +161,7 @@ fn value(recovery: &Recovery, new_cluster: Option<&str>) -> Value {
             "start_offset": one.offsets.as_ref().map(|kept| kept.start),
             "end_offset": one.offsets.as_ref().map(|kept| kept.end),
             "may_be_lost": loss(one),
+            "missing_files": Vec::from_iter(one.missing_files.iter().map(|(_, name)| name)),
         })
     });
     let transactions = recovery.transactions.orphans.iter().map(|orphan| {

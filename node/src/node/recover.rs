@@ -53,6 +53,8 @@ pub(crate) struct Remains {
     pub index: usize,
     /// `None`: no replica.
     pub offsets: Option<Range<u64>>,
+    /// The history files that the replica lacks, with their offsets.
+    pub missing_files: Vec<(Range<u64>, String)>,
     /// Whether there was no other replica, so that nothing is missing.
     pub is_complete: bool,
     has_transactions: bool,
@@ -144,10 +146,12 @@ impl Recovery {
         let partition = &topic.partitions[index];
         let replica = self.log.replica_marker(partition.partition_id);
         let (mut offsets, mut has_transactions) = (None, false);
+        let mut missing_files = Vec::new();
         if replica.is_some() {
             let survivor = self.open(topic, index)?;
             survivor.replay(Box::new(NoMachine)).await?;
             offsets = survivor.offsets();
+            missing_files = survivor.missing_history()?;
             has_transactions = survivor.stable_offset().is_some();
             survivor.close().await?;
         }
@@ -159,6 +163,7 @@ impl Recovery {
             topic: Arc::clone(topic),
             index,
             offsets,
+            missing_files,
             is_complete,
             has_transactions,
         })

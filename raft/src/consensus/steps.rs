@@ -41,7 +41,12 @@ impl Group {
         let entry = HistoryEntry::Prepare(step.clone());
         let (id, manifest) = self.propose_history(entry, deadline).await?;
         // A trim may have come between.
-        check(&manifest, &step).map(|()| id)
+        check(&manifest, &step)?;
+        let is_pending = manifest.pending.as_ref().is_some_and(|it| it.id == id);
+        match is_pending || step.is_empty() {
+            true => Ok(id),
+            false => Err(ProposeError::Refused("the step was cancelled".into())),
+        }
     }
 
     /// Makes the step of the entry `prepare` take effect. False if the Commit was void: the step was cancelled, a trim removed
@@ -54,9 +59,11 @@ impl Group {
         prepare: LogPos,
         deadline: Instant,
     ) -> Result<bool, ProposeError> {
+        // A time that is too early would remove tombstones too soon.
+        let now_us = self.journal.io().clock.now_micros();
         let commit = HistoryEntry::Commit(Commit {
             prepare,
-            time_us: self.journal.io().clock.now_micros(),
+            time_us: now_us.max(self.journal.last_timestamp_us()),
             log_start: self.journal.log_start(),
         });
         let (_, manifest) = self.propose_history(commit, deadline).await?;

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, StampedBatch, Ticket};
 use openraft::storage::RaftStateMachine;
 use tokio::sync::watch;
@@ -21,8 +22,8 @@ use crate::consensus::store::APPEND_ENTRIES_MAX_BYTES;
 use crate::consensus::types::{GroupMembership, ReplicaNode, encode_membership, from_journal};
 use crate::disk::{Io, remove_if_there};
 use crate::journal::{
-    ControlKind, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings, VoteRecord,
-    group_dir,
+    ControlKind, Cut, Journal, JournalConfig, LogPos, NewEntry, ProducerState, RollSettings,
+    SegmentInfo, VoteRecord, group_dir,
 };
 use crate::statelog::StateLog;
 
@@ -60,16 +61,71 @@ impl Survivor {
             config,
             &tables,
         );
-        opened
-            .map(Self)
-            .map_err(|error| io::Error::other(with_causes(&error)))
+        let journal = opened.map_err(|error| io::Error::other(with_causes(&error)))?;
+        if journal.lacks_manifest() {
+            let dir = journal.history_dir();
+            let lost = format!(
+                "{}: both copies of the manifest are lost or damaged",
+                dir.display()
+            );
+            return Err(io::Error::other(lost));
+        }
+        Ok(Self(journal))
     }
 
-    /// The offsets in the log, committed or not; `None` if it never got an entry.
+    /// The offsets in the log and its history, committed or not; `None` if it never got an entry.
     pub fn offsets(&self) -> Option<Range<u64>> {
-        self.0
-            .last()
-            .map(|_| self.0.start_offset()..self.0.next_offset())
+        let end = self.0.next_offset().max(self.0.manifest().end());
+        self.0.last().map(|_| self.0.log_start()..end)
+    }
+
+    /// The history files that this replica has not copied yet and can't make from its segments, with their offsets.
+    #[doc(hidden)]
+    pub fn missing_history(&self) -> io::Result<Vec<(Range<u64>, String)>> {
+        let (manifest, dir) = (self.0.manifest_at_log_end()?, self.0.history_dir());
+        let mut segments = self.0.segments();
+        if self.ends_inside_history() {
+            segments.clear();
+        }
+        let mut missing = Vec::new();
+        for row in &manifest.rows {
+            let holds_row =
+                |segment: &SegmentInfo| (segment.base_offset..segment.end_offset) == row.offsets();
+            if row.generation.is_none() && segments.iter().any(holds_row) {
+                continue;
+            }
+            for (name, _) in row.files() {
+                if !self.0.io().disk.exists(&dir.join(&name))? {
+                    missing.push((row.offsets(), name));
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Whether the manifest came from a leader, and the log had not caught up with it.
+    fn ends_inside_history(&self) -> bool {
+        self.0.next_offset() < self.0.manifest().end()
+    }
+
+    /// Restarts a log that ends inside its history at the history end, since new messages must not reuse those offsets. The
+    /// segments go to quarantine. No transaction is open there, so the producers can be forgotten.
+    async fn skip_to_history_end(&self) -> io::Result<()> {
+        let manifest = self.0.manifest();
+        let Some(upto) = manifest.last.filter(|_| self.ends_inside_history()) else {
+            return Ok(());
+        };
+        self.0.quarantine_after(None)?;
+        let last_row_us = manifest.rows.last().map_or(0, |row| row.last_stamp_us);
+        let cut = Cut {
+            upto,
+            next_offset: manifest.end(),
+            last_stamp_us: last_row_us.max(self.0.last_timestamp_us()),
+            membership: self.0.last_membership(upto.index.saturating_sub(1)),
+            settings: self.0.last_settings(upto.index.saturating_sub(1)),
+            producers: Bytes::new(),
+        };
+        self.0.install_cut(cut).await
     }
 
     /// An offset before which every transaction has its marker; `None` if the log never had a transaction.
@@ -93,12 +149,12 @@ impl Survivor {
         self.0.offset_for_time(stamp_us).unwrap_or(0)
     }
 
-    /// The batch that holds `offset`, unless it is trimmed or damaged.
+    /// The batch that holds `offset`, unless it is trimmed, in history or damaged.
     pub fn batch_at(&self, offset: u64) -> Option<StampedBatch> {
         self.0.read_stamped(offset, u64::MAX, 1).ok()?.batches.pop()
     }
 
-    /// Visits the retained batches from `offset` on, committed or not.
+    /// Visits the batches of the segments from `offset` on, committed or not.
     ///
     /// # Errors
     /// A segment could not be read to its end. The later ones were still visited.
@@ -161,8 +217,11 @@ impl Survivor {
         node: ReplicaNode,
         commands: Option<AdmittedBatch>,
     ) -> io::Result<()> {
+        self.skip_to_history_end().await?;
         let last = self.last_log_position()?;
-        let term = last.term.max(self.0.vote().map_or(0, |vote| vote.term)) + TERMS_SKIPPED;
+        let voted = self.0.vote().map_or(0, |vote| vote.term);
+        let in_manifest = self.0.manifest().last.map_or(0, |pos| pos.term);
+        let term = last.term.max(voted).max(in_manifest) + TERMS_SKIPPED;
         let vote = VoteRecord {
             term,
             voted_for: Some(replica),

@@ -17,7 +17,7 @@ use crate::consensus::groups::{GroupSpec, Groups};
 use crate::consensus::snapshot::{LogReset, NEWEST_FILE_NAME, decode_log_reset_point};
 use crate::disk::offloaded;
 use crate::disk::replace_file;
-use crate::journal::history::{Manifest, ManifestCopies, Replace};
+use crate::journal::history::{Manifest, Replace, store_for_next_start};
 use crate::journal::{BadRange, Journal, Mend, RepairBatch, Rescue};
 use crate::statelog::Record;
 
@@ -202,9 +202,8 @@ impl Groups {
         manifest: Manifest,
         replace: Replace,
     ) -> std::io::Result<()> {
-        ManifestCopies::of(self.io(), &self.group_dir(group), group)
-            .store_for_next_start(self.io(), &self.state_log, manifest, replace)
-            .await
+        let replica = (group, self.group_dir(group));
+        store_for_next_start(self.io(), &self.state_log, replica, manifest, replace).await
     }
 
     /// Fetches the damaged ranges, and returns how many segments were repaired in whole or in part.

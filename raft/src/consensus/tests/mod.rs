@@ -10,6 +10,7 @@ mod lane;
 mod leadership;
 mod links;
 mod lost_ends;
+mod manifest;
 mod pacing;
 mod power;
 mod producers;

@@ -35,4 +35,6 @@ pub use step::{MAX_STEP_ROWS, Step, StepFault};
 pub use store::{DIR_NAME, is_manifest_file};
 
 pub(crate) use step::{Commit, HistoryEntry, HistoryVoid};
-pub(crate) use store::{ManifestCopies, ManifestRecord, ManifestStore, Replace};
+pub(crate) use store::{
+    ManifestCopies, ManifestRecord, ManifestStore, Replace, newest_copy, store_for_next_start,
+};

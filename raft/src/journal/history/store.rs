@@ -48,13 +48,12 @@ imprint_proto::envelope! {
     }
 }
 
-/// One replica's two manifest files. The methods that are not async block.
-#[derive(Debug, Clone)]
-pub(crate) struct ManifestCopies {
-    pub disk: Arc<dyn Disk>,
-    pub group_dir: PathBuf,
-    pub group: u64,
-    pub cluster: ClusterMark,
+/// One replica's two manifest files. All methods block.
+pub(crate) struct ManifestCopies<'a> {
+    disk: &'a dyn Disk,
+    group_dir: &'a Path,
+    group: u64,
+    cluster: ClusterMark,
 }
 
 /// What one manifest file holds.
@@ -83,14 +82,18 @@ pub(crate) fn newest_copy(found: &[(PathBuf, FoundCopy)]) -> Option<&Manifest> {
     valid.max_by_key(|manifest| manifest.last)
 }
 
-impl ManifestCopies {
-    pub fn of(io: &Io, group_dir: &Path, group: u64) -> Self {
+impl<'a> ManifestCopies<'a> {
+    pub fn new(disk: &'a dyn Disk, group_dir: &'a Path, group: u64, cluster: ClusterMark) -> Self {
         Self {
-            disk: Arc::clone(&io.disk),
-            group_dir: group_dir.to_owned(),
+            disk,
+            group_dir,
             group,
-            cluster: io.cluster(),
+            cluster,
         }
+    }
+
+    pub fn of(io: &'a Io, group_dir: &'a Path, group: u64) -> Self {
+        Self::new(&*io.disk, group_dir, group, io.cluster())
     }
 
     fn paths(&self) -> [PathBuf; 2] {
@@ -100,7 +103,7 @@ impl ManifestCopies {
     /// Reads both files.
     pub fn read(&self) -> io::Result<Vec<(PathBuf, FoundCopy)>> {
         let read = |path: PathBuf| {
-            let copy = match read_if_file(&*self.disk, &path) {
+            let copy = match read_if_file(self.disk, &path) {
                 Ok(None) => FoundCopy::Missing,
                 Ok(Some(bytes)) => match self.decode(bytes) {
                     Ok(manifest) => FoundCopy::Valid(manifest),
@@ -131,7 +134,7 @@ impl ManifestCopies {
             manifest: manifest.clone(),
         });
         self.disk.create_dir_all(&self.group_dir.join(DIR_NAME))?;
-        let replace = |path: &PathBuf| replace_file(&*self.disk, path, &[&bytes]);
+        let replace = |path: &PathBuf| replace_file(self.disk, path, &[&bytes]);
         self.paths().iter().try_for_each(replace)
     }
 
@@ -144,7 +147,7 @@ impl ManifestCopies {
                 FoundCopy::Valid(_) => continue,
                 FoundCopy::Missing => "the file is missing",
                 FoundCopy::Invalid(reason) => {
-                    Quarantine::of(&*self.disk, &self.group_dir, self.group)?
+                    Quarantine::of(self.disk, self.group_dir, self.group)?
                         .move_file(QuarantineReason::Damaged, path)?;
                     reason
                 }
@@ -156,31 +159,33 @@ impl ManifestCopies {
         }
         Ok(differs)
     }
+}
 
-    /// Stores a leader's manifest for a replica that is not open.
-    pub async fn store_for_next_start(
-        self,
-        io: &Io,
-        state_log: &Arc<StateLog>,
-        manifest: Manifest,
-        replace: Replace,
-    ) -> io::Result<()> {
-        let (group, is_marked) = (self.group, state_log.has_history(self.group));
-        if manifest.last.is_none() && !is_marked {
-            return Ok(());
-        }
-        let space = Arc::clone(&io.space);
-        let store = move || {
-            let found = self.read()?;
+/// Stores a leader's manifest for a replica that is not open.
+pub(crate) async fn store_for_next_start(
+    io: &Io,
+    state_log: &Arc<StateLog>,
+    (group, group_dir): (u64, PathBuf),
+    manifest: Manifest,
+    replace: Replace,
+) -> io::Result<()> {
+    let is_marked = state_log.has_history(group);
+    if manifest.last.is_none() && !is_marked {
+        return Ok(());
+    }
+    let own_io = io.clone();
+    let store = move || {
+        let copies = ManifestCopies::of(&own_io, &group_dir, group);
+        own_io.space.with_reserve(copies.disk, || {
+            let found = copies.read()?;
             let is_kept =
                 |own: &&Manifest| replace == Replace::IfNewer && own.last >= manifest.last;
             let own = newest_copy(&found).filter(|own| is_marked && is_kept(own));
-            self.repair(&found, own.unwrap_or(&manifest))
-        };
-        let disk = Arc::clone(&io.disk);
-        offloaded(io, move || space.with_reserve(&*disk, &store)).await??;
-        state_log.mark_history(group).await
-    }
+            copies.repair(&found, own.unwrap_or(&manifest))
+        })
+    };
+    offloaded(io, store).await??;
+    state_log.mark_history(group).await
 }
 
 /// A journal's manifest.
@@ -192,7 +197,7 @@ pub(crate) struct ManifestStore {
     /// Held for a whole change.
     changing: tokio::sync::Mutex<()>,
     /// Held by a job that writes the files. It may outlive a cancelled change.
-    writing: Arc<Mutex<WriteState>>,
+    writing: Mutex<WriteState>,
 }
 
 #[derive(Default)]
@@ -224,7 +229,7 @@ fn applied(manifest: &Manifest, entries: &[Control]) -> io::Result<Option<Manife
 impl ManifestStore {
     /// Loads the manifest as the table above says, and applies `committed`, the log's committed control entries. Blocks.
     pub fn open(
-        copies: &ManifestCopies,
+        copies: &ManifestCopies<'_>,
         state_log: &Arc<StateLog>,
         committed: &[Control],
     ) -> io::Result<Self> {
@@ -252,7 +257,7 @@ impl ManifestStore {
             current: watch::Sender::new(Arc::new(manifest)),
             is_lost,
             changing: tokio::sync::Mutex::default(),
-            writing: Arc::default(),
+            writing: Mutex::default(),
         })
     }
 }
@@ -288,6 +293,14 @@ impl Journal {
         manifest.log_start_with(journal_start)
     }
 
+    /// The manifest as it will be if every entry of this log is committed.
+    pub(crate) fn manifest_at_log_end(&self) -> io::Result<Manifest> {
+        let last = self.last();
+        let entries = self.inner.lock().metadata.trims_and_voids(last);
+        let current = self.manifest();
+        Ok(applied(&current, &entries)?.unwrap_or_else(|| Manifest::clone(&current)))
+    }
+
     /// Whether both copies of the manifest are lost or damaged. The replica must not run then.
     pub(crate) fn lacks_manifest(&self) -> bool {
         self.manifest_store.is_lost
@@ -317,7 +330,7 @@ impl Journal {
         let Some(next) = change(&self.manifest())?.map(Arc::new) else {
             return Ok(());
         };
-        self.write_manifest(Arc::clone(&next), ManifestCopies::write)
+        self.write_manifest(Arc::clone(&next), |copies, next| copies.write(next))
             .await?;
         self.state_log.mark_history(self.group).await?;
         store.current.send_replace(next);
@@ -331,35 +344,38 @@ impl Journal {
         if !self.has_history() {
             return Ok(false);
         }
-        let copies = ManifestCopies::of(&self.io, &self.dir, self.group);
-        let found = offloaded(&self.io, move || copies.read()).await??;
+        let journal = Arc::clone(self);
+        let found = offloaded(&self.io, move || journal.manifest_copies().read()).await??;
         let is_valid = |(_, copy): &(_, FoundCopy)| matches!(copy, FoundCopy::Valid(_));
         if found.iter().all(is_valid) {
             return Ok(false);
         }
-        let repair = |copies: &ManifestCopies, manifest: &Manifest| {
+        let repair = |copies: &ManifestCopies<'_>, manifest: &Manifest| {
             copies.repair(&copies.read()?, manifest).map(drop)
         };
         self.write_manifest(self.manifest(), repair).await?;
         Ok(true)
     }
 
+    fn manifest_copies(&self) -> ManifestCopies<'_> {
+        ManifestCopies::of(&self.io, &self.dir, self.group)
+    }
+
     /// Runs `write` in a job, waiting for disk space if needed.
     async fn write_manifest(
-        &self,
+        self: &Arc<Self>,
         manifest: Arc<Manifest>,
-        write: fn(&ManifestCopies, &Manifest) -> io::Result<()>,
+        write: fn(&ManifestCopies<'_>, &Manifest) -> io::Result<()>,
     ) -> io::Result<()> {
-        let copies = ManifestCopies::of(&self.io, &self.dir, self.group);
-        let writing = Arc::clone(&self.manifest_store.writing);
+        let journal = Arc::clone(self);
         let job = move || {
-            let mut state = writing.lock();
+            let mut state = journal.manifest_store.writing.lock();
             if state.is_closed {
                 return Err(io::Error::other("the replica has stopped"));
             }
             // A cancelled change may have written a newer manifest, which covers this one.
             if state.written <= manifest.last {
-                write(&copies, &manifest)?;
+                write(&journal.manifest_copies(), &manifest)?;
                 state.written = manifest.last;
             }
             Ok(())

@@ -1,1 +1,443 @@
+//! What entries do to a manifest, and what a crash or damage leaves of it.
 
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use super::step::MAX_CLEANED;
+use super::{
+    Commit, FileHash, FileRef, HistoryEntry, MAX_ROWS, Manifest, ManifestError, Replace, Row, Step,
+    StepFault, store_for_next_start,
+};
+use crate::disk::sim::Loss;
+use crate::disk::{Disk, InlineOffload, Io, SimDisk};
+use crate::journal::{ControlKind, Journal, JournalConfig, LogPos, NewEntry, VoidOutcome};
+use crate::seams::SystemClock;
+use crate::statelog::StateLog;
+
+const GROUP: u64 = 5;
+const GROUP_DIR: &str = "/data/groups/5";
+
+fn row(from: u64, to: u64, hash: u8) -> Row {
+    let segment = FileRef {
+        hash: FileHash([hash; 32]),
+        bytes: 100,
+    };
+    Row {
+        from,
+        to,
+        segment,
+        ..Row::default()
+    }
+}
+
+/// A log of control entries, and the manifest after each.
+#[derive(Default)]
+struct Log {
+    entries: Vec<(LogPos, ControlKind)>,
+    manifests: Vec<Manifest>,
+    manifest: Manifest,
+    term: u64,
+}
+
+impl Log {
+    /// Rows of ten offsets, from 0 to 30.
+    fn of_three_rows() -> Self {
+        let mut log = Self::default();
+        let mut step = Step::adopt(vec![row(0, 10, 1), row(10, 20, 2), row(20, 30, 3)]);
+        step.epochs = vec![(1, 0), (2, 5), (4, 25)];
+        assert!(log.run(step));
+        log
+    }
+
+    fn push(&mut self, kind: ControlKind) -> LogPos {
+        let pos = LogPos {
+            term: self.term,
+            index: self.entries.len() as u64,
+        };
+        self.manifest.apply(pos, &kind).unwrap();
+        self.entries.push((pos, kind));
+        self.manifests.push(self.manifest.clone());
+        pos
+    }
+
+    fn prepare(&mut self, step: Step) -> LogPos {
+        self.push(ControlKind::Void(HistoryEntry::Prepare(step).encode()))
+    }
+
+    /// Returns whether the step took effect.
+    fn commit_with(&mut self, prepare: LogPos, time_us: u64, log_start: u64) -> bool {
+        let commit = Commit {
+            prepare,
+            time_us,
+            log_start,
+        };
+        self.push(ControlKind::Void(HistoryEntry::Commit(commit).encode()));
+        self.manifest.last_committed == Some(prepare)
+    }
+
+    fn commit(&mut self, prepare: LogPos) -> bool {
+        self.commit_with(prepare, 0, 0)
+    }
+
+    fn run(&mut self, step: Step) -> bool {
+        let id = self.prepare(step);
+        self.commit(id)
+    }
+
+    fn trim(&mut self, upto: u64) {
+        self.push(ControlKind::Trim { upto });
+    }
+
+    fn merge_first_two(&self) -> Step {
+        Step::compact(&self.manifest.rows[..2], row(0, 20, 9))
+    }
+
+    fn offsets(&self) -> Vec<(u64, u64)> {
+        let rows = self.manifest.rows.iter();
+        rows.map(|row| (row.from, row.to)).collect()
+    }
+}
+
+#[test]
+fn a_compaction_swaps_rows_only_at_its_commit_and_gives_them_its_generation() {
+    let mut log = Log::of_three_rows();
+    let id = log.prepare(log.merge_first_two());
+    assert_eq!(log.offsets(), [(0, 10), (10, 20), (20, 30)]);
+    assert_eq!(log.manifest.named_rows().count(), 4);
+    assert!(log.commit(id));
+    assert_eq!(log.offsets(), [(0, 20), (20, 30)]);
+    let generation = |offset| log.manifest.row_at(offset).map(|row| row.generation);
+    assert_eq!(generation(19), Some(Some(id)));
+    assert_eq!(generation(20), Some(None));
+    assert_eq!(generation(30), None);
+    assert_eq!(log.manifest.pending, None);
+}
+
+#[test]
+fn a_commit_is_void_after_a_cancellation_a_trimmed_input_or_a_new_term() {
+    let interruptions: [fn(&mut Log); 4] = [
+        |log| _ = log.prepare(Step::cancel()),
+        |log| _ = log.prepare(Step::clean_to(5)),
+        |log| log.trim(10),
+        |log| log.term += 1,
+    ];
+    for interrupt in interruptions {
+        let mut log = Log::of_three_rows();
+        let id = log.prepare(log.merge_first_two());
+        interrupt(&mut log);
+        let rows = log.manifest.rows.clone();
+        assert!(!log.commit(id));
+        assert_eq!(log.manifest.rows, rows);
+    }
+}
+
+#[test]
+fn a_trim_inside_the_first_input_does_not_cancel_the_step() {
+    let mut log = Log::of_three_rows();
+    let id = log.prepare(log.merge_first_two());
+    log.trim(9);
+    assert!(log.commit(id));
+    assert_eq!((log.manifest.log_start, log.offsets()[0]), (9, (0, 20)));
+}
+
+#[test]
+fn a_step_that_would_lose_or_repeat_offsets_never_becomes_pending() {
+    let rows = Log::of_three_rows().manifest.rows;
+    let apart = [rows[0].clone(), rows[2].clone()];
+    let many = (30..95).map(|from| row(from, from + 1, 9)).collect();
+    let no_output = Step {
+        outputs: Vec::new(),
+        ..Step::compact(&rows[..1], row(0, 10, 9))
+    };
+    let tiling = [
+        Step::adopt(vec![row(31, 40, 9)]),
+        Step::adopt(vec![row(29, 40, 9)]),
+        Step::adopt(vec![row(30, 30, 9)]),
+        Step::adopt(vec![row(30, 40, 8), row(41, 50, 9)]),
+        Step::compact(&rows[..2], row(1, 20, 9)),
+        Step::compact(&rows[..2], row(0, 19, 9)),
+        Step::compact(&rows[1..], row(0, 30, 9)),
+        no_output,
+    ];
+    let others = [
+        (
+            Step::compact(&apart, row(0, 30, 9)),
+            StepFault::UnknownInputs,
+        ),
+        (Step::clean_to(31), StepFault::CleanEndTooHigh(31)),
+        (Step::adopt(many), StepFault::TooLarge),
+    ];
+    let tiling = tiling.into_iter().map(|step| (step, StepFault::NotTiled));
+    for (step, fault) in tiling.chain(others) {
+        let mut log = Log::of_three_rows();
+        assert_eq!(log.manifest.check_step(&step), Err(fault), "{step:?}");
+        assert!(!log.run(step));
+        assert_eq!(log.manifest.rows, rows);
+    }
+}
+
+#[test]
+fn a_full_manifest_refuses_adoption_but_not_compaction_and_fits_in_a_snapshot() {
+    let end = MAX_ROWS as u64;
+    let compacted = |from| Row {
+        generation: Some(LogPos::default()),
+        ..row(from, from + 1, 1)
+    };
+    let manifest = Manifest {
+        last: Some(LogPos::default()),
+        rows: (0..end).map(compacted).collect(),
+        ..Manifest::default()
+    };
+    let adopt = Step::adopt(vec![row(end, end + 1, 2)]);
+    assert_eq!(manifest.check_step(&adopt), Err(StepFault::TooManyRows));
+    let merge = Step::compact(&manifest.rows[..2], row(0, 2, 2));
+    assert_eq!(manifest.check_step(&merge), Ok(()));
+    // The producer table takes up to 54 MiB of the frame.
+    let frame_bytes = imprint_proto::limits::DEFAULT_MAX_FRAME_BYTES as usize;
+    assert!(manifest.encode().len() + (55 << 20) < frame_bytes);
+}
+
+#[test]
+fn the_first_adoption_learns_of_earlier_trims_and_must_hold_the_log_start() {
+    for (log_start, takes_effect) in [(9, false), (10, true), (19, true), (20, false)] {
+        let mut log = Log::default();
+        log.trim(log_start);
+        assert_eq!(log.manifest, Manifest::default());
+        let id = log.prepare(Step::adopt(vec![row(10, 20, 1)]));
+        assert_eq!(log.manifest.log_start_with(log_start), log_start);
+        assert_eq!(log.commit_with(id, 0, log_start), takes_effect);
+        assert_eq!(log.manifest.log_start, log_start);
+    }
+}
+
+#[test]
+fn a_trim_drops_rows_and_epochs_below_it_and_adoption_resumes_at_the_log_start() {
+    let mut log = Log::of_three_rows();
+    log.trim(15);
+    assert_eq!(log.offsets(), [(10, 20), (20, 30)]);
+    assert_eq!(log.manifest.epochs, [(2, 5), (4, 25)]);
+    assert_eq!(log.manifest.log_start_with(30), 15);
+    assert_eq!(log.manifest.log_start_with(31), 31);
+    log.trim(3);
+    assert_eq!(log.manifest.log_start, 15);
+    log.trim(45);
+    assert_eq!((log.manifest.end(), log.offsets()), (45, vec![]));
+    assert!(log.run(Step::adopt(vec![row(40, 50, 4)])));
+    assert_eq!((log.manifest.log_start, log.manifest.end()), (45, 50));
+}
+
+#[test]
+fn the_time_at_which_an_offset_was_cleaned_never_falls_and_the_list_is_bounded() {
+    let mut log = Log::default();
+    assert!(log.run(Step::adopt(vec![row(0, 2_000, 1)])));
+    for end in 1..=1_200 {
+        let id = log.prepare(Step::clean_to(end));
+        assert!(log.commit_with(id, end * 7, 0));
+        log.manifests.clear();
+    }
+    assert_eq!(log.manifest.cleaned.len(), MAX_CLEANED);
+    assert!((0..1_200).all(|offset| log.manifest.cleaned_at(offset) >= Some((offset + 1) * 7)));
+    assert_eq!(log.manifest.cleaned_at(1_200), None);
+    // A lower clean end, and a leader whose clock is behind.
+    assert!(log.run(Step::clean_to(7)) && log.run(Step::clean_to(1_300)));
+    assert_eq!(log.manifest.cleaned_at(1_299), Some(1_200 * 7));
+    log.trim(1_500);
+    assert_eq!(log.manifest.cleaned, [(1_300, 1_200 * 7)]);
+}
+
+/// A log with every kind of change.
+fn eventful_log() -> Log {
+    let mut log = Log::of_three_rows();
+    assert!(log.run(log.merge_first_two()));
+    log.push(ControlKind::Void(VoidOutcome::OutOfTurn.encode()));
+    log.trim(22);
+    log
+}
+
+#[test]
+fn entries_that_the_manifest_covers_are_skipped() {
+    let log = eventful_log();
+    for ahead in &log.manifests {
+        let mut manifest = Manifest::decode(ahead.encode()).unwrap();
+        for (pos, kind) in &log.entries {
+            manifest.apply(*pos, kind).unwrap();
+        }
+        assert_eq!(manifest, log.manifest);
+    }
+}
+
+#[test]
+fn a_manifest_with_a_gap_is_refused() {
+    let mut manifest = Log::of_three_rows().manifest;
+    manifest.rows.remove(1);
+    let decoded = Manifest::decode(manifest.encode());
+    assert!(matches!(decoded, Err(ManifestError::NotTiled(0))));
+}
+
+/// A journal on a simulated disk.
+struct Replica {
+    journal: Arc<Journal>,
+    state_log: Arc<StateLog>,
+}
+
+impl Replica {
+    fn open(disk: &SimDisk) -> Self {
+        let (offload, clock) = (Arc::new(InlineOffload), Arc::new(SystemClock));
+        let io = Io::new(Arc::new(disk.clone()), offload, clock);
+        let state_log = StateLog::open(io.clone(), Path::new("/data/state")).unwrap();
+        let (state, config) = (Arc::clone(&state_log), JournalConfig::default());
+        let journal = Journal::open(io, GROUP_DIR.into(), state, GROUP, config).unwrap();
+        Self { journal, state_log }
+    }
+
+    /// Appends and commits an entry, as Raft would.
+    async fn commit(&self, (pos, kind): (LogPos, ControlKind)) -> io::Result<()> {
+        let entries = vec![NewEntry::Control { pos, kind }];
+        let appended = self.journal.append(entries, Box::new(drop));
+        appended.map_err(io::Error::other)?;
+        self.journal.drain().await?;
+        self.journal.note_committed(pos);
+        Ok(())
+    }
+
+    async fn apply(&self, log: &Log) -> io::Result<()> {
+        for entry in &log.entries {
+            self.commit(entry.clone()).await?;
+            let entry = std::slice::from_ref(entry);
+            self.journal.apply_to_manifest(entry).await?;
+        }
+        Ok(())
+    }
+}
+
+fn copy_path(name: &str) -> PathBuf {
+    Path::new(GROUP_DIR).join("history").join(name)
+}
+
+fn assert_equal_copies(disk: &SimDisk) {
+    let [a, b] = ["manifest.a", "manifest.b"].map(|name| disk.durable_contents(&copy_path(name)));
+    assert_eq!(a.unwrap(), b.unwrap());
+}
+
+fn quarantined(disk: &SimDisk) -> usize {
+    let names = disk.list(Path::new("/data/quarantine"));
+    names.map_or(0, |names| names.len())
+}
+
+#[tokio::test]
+async fn a_power_cut_at_any_change_leaves_at_least_the_published_manifest() {
+    let log = eventful_log();
+    for (change, loss) in (0..).flat_map(|n| [(n, Loss::DropAll), (n, Loss::KeepSome)]) {
+        let disk = SimDisk::new();
+        let replica = Replica::open(&disk);
+        disk.power_off_at(disk.changes() + change);
+        let has_finished = replica.apply(&log).await.is_ok();
+        let published = replica.journal.manifest();
+        disk.crash(change, loss);
+
+        let journal = Replica::open(&disk).journal;
+        let found = journal.manifest();
+        assert!(!journal.lacks_manifest(), "change {change}");
+        assert!(found.last >= published.last, "change {change}");
+        if let Some(last) = found.last {
+            assert_eq!(*found, log.manifests[last.index as usize]);
+            assert_equal_copies(&disk);
+        }
+        if let Some(committed) = journal.committed() {
+            assert!(found.last >= log.manifests[committed.index as usize].last);
+        }
+        if has_finished {
+            assert!(change > 50, "only {change} changes");
+            return assert_eq!(*found, log.manifest);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_start_applies_the_committed_entries_that_the_manifest_lacks() {
+    let (log, disk) = (eventful_log(), SimDisk::new());
+    let replica = Replica::open(&disk);
+    for entry in &log.entries {
+        replica.commit(entry.clone()).await.unwrap();
+    }
+    replica.state_log.flush_lazy();
+    assert!(!replica.journal.has_history());
+    assert_eq!(replica.journal.manifest_at_log_end().unwrap(), log.manifest);
+    for _ in 0..2 {
+        disk.crash(0, Loss::DropAll);
+        assert_eq!(*Replica::open(&disk).journal.manifest(), log.manifest);
+        assert_equal_copies(&disk);
+    }
+}
+
+#[tokio::test]
+async fn a_lost_or_damaged_copy_is_rewritten_at_a_start_and_by_a_scrub() {
+    let log = eventful_log();
+    for name in ["manifest.a", "manifest.b"] {
+        let disk = SimDisk::new();
+        Replica::open(&disk).apply(&log).await.unwrap();
+        disk.rot(&copy_path(name), 40).unwrap();
+        disk.crash(0, Loss::DropAll);
+        let journal = Replica::open(&disk).journal;
+        assert_eq!(*journal.manifest(), log.manifest);
+        assert_equal_copies(&disk);
+        assert_eq!(quarantined(&disk), 1);
+
+        assert!(!journal.repair_manifest_copies().await.unwrap());
+        disk.remove_file(&copy_path(name)).unwrap();
+        assert!(journal.repair_manifest_copies().await.unwrap());
+        assert_equal_copies(&disk);
+    }
+}
+
+#[tokio::test]
+async fn without_a_valid_copy_nothing_changes_until_the_leaders_manifest_is_stored() {
+    let (log, disk) = (eventful_log(), SimDisk::new());
+    let replica = Replica::open(&disk);
+    replica.apply(&log).await.unwrap();
+    // The mark must outlast a compaction of the state log, which a lost copy forces.
+    disk.remove_file(Path::new("/data/state/a.log")).unwrap();
+    replica.state_log.keep_names();
+    disk.rot(&copy_path("manifest.a"), 40).unwrap();
+    disk.rot(&copy_path("manifest.b"), 40).unwrap();
+    disk.crash(0, Loss::DropAll);
+
+    let Replica { journal, state_log } = Replica::open(&disk);
+    assert!(journal.lacks_manifest());
+    assert!(journal.apply_to_manifest(&log.entries).await.is_err());
+    assert_eq!(quarantined(&disk), 0);
+
+    for sent in [&log.manifest, &log.manifests[1], &Manifest::default()] {
+        let replica = (GROUP, PathBuf::from(GROUP_DIR));
+        store_for_next_start(
+            journal.io(),
+            &state_log,
+            replica,
+            sent.clone(),
+            Replace::IfNewer,
+        )
+        .await
+        .unwrap();
+        let copies = super::ManifestCopies::of(journal.io(), journal.dir(), GROUP);
+        assert_eq!(
+            super::newest_copy(&copies.read().unwrap()),
+            Some(&log.manifest)
+        );
+    }
+    disk.crash(0, Loss::DropAll);
+    assert_eq!(*Replica::open(&disk).journal.manifest(), log.manifest);
+    assert_eq!(quarantined(&disk), 2);
+}
+
+#[tokio::test]
+async fn a_dropped_replica_starts_again_without_history() {
+    let disk = SimDisk::new();
+    let replica = Replica::open(&disk);
+    replica.apply(&eventful_log()).await.unwrap();
+    replica.journal.drop_group().await.unwrap();
+    assert!(!replica.state_log.has_history(GROUP));
+    disk.crash(0, Loss::DropAll);
+    let journal = Replica::open(&disk).journal;
+    assert!(!journal.lacks_manifest() && !journal.has_history());
+}

@@ -151,7 +151,7 @@ impl Checker<'_> {
                 names.snapshots.push(name);
             } else if name == producers::FILE_NAME {
                 names.producers = true;
-            } else {
+            } else if name != crate::journal::history::DIR_NAME {
                 names.other.push(name);
             }
         }

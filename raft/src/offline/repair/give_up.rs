@@ -10,7 +10,8 @@ use super::super::check::{Place, Report, STATE, Verdict, kept_state};
 use super::super::segment::{Piece, SegmentReader};
 use super::recover;
 use crate::consensus::snapshot::strip_producer_tables;
-use crate::disk::{Disk, Io, OpenMode, remove_if_there};
+use crate::disk::{ClusterMark, Disk, Io, OpenMode, remove_if_there};
+use crate::journal::history::{Manifest, ManifestCopies, newest_copy};
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::position_resolver::batch_index_at;
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
@@ -126,6 +127,7 @@ pub fn loss(
             to: first.base_offset,
         });
     }
+    check_above_history(disk, &dir, group, from_offset).map_err(wrap)?;
     let to_offset = end_of(disk, &dir, group, segments.last())
         .map_err(wrap)?
         .max(kept.must_have());
@@ -145,6 +147,20 @@ pub fn loss(
         cut: segments.last().copied().zip(kept_place.map(|(pos, _)| pos)),
         segments: gone,
     })
+}
+
+/// Fails if history holds `offset`: after a truncation there, new messages would reuse its offsets.
+fn check_above_history(disk: &dyn Disk, dir: &Path, group: u64, offset: u64) -> io::Result<()> {
+    let found = ManifestCopies::new(disk, dir, group, ClusterMark::default()).read()?;
+    match newest_copy(&found)
+        .map(Manifest::end)
+        .filter(|end| offset < *end)
+    {
+        Some(end) => Err(io::Error::other(format!(
+            "the damage at offset {offset} is below the history end {end}, where the log can't be truncated"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// The offset after the last good batch of the last segment.

@@ -143,6 +143,56 @@ impl Admin {
         Ok(reply.partitions)
     }
 
+    /// Asks for everything that is now in these partitions, or in all if there are none, to be compacted. Returns at once;
+    /// follow it with [`Admin::compaction_progress`].
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `INVALID_ARGUMENT` if the topic is not compacted, or another of the [common
+    /// errors](ClientError#common-errors). Repeating the call is safe. Also check each result's `reason`.
+    pub async fn compact_topic(
+        &self,
+        topic: &str,
+        partitions: &[u32],
+    ) -> Result<Vec<v1::CompactedPartition>, ClientError> {
+        let request = v1::CompactTopicRequest {
+            topic: topic.to_owned(),
+            partitions: partitions.to_vec(),
+            ..Default::default()
+        };
+        self.compact(request).await
+    }
+
+    /// The current state of `earlier` results of [`Admin::compact_topic`]. Also repeats the request to new leaders.
+    ///
+    /// # Errors
+    /// As for [`Admin::compact_topic`].
+    pub async fn compaction_progress(
+        &self,
+        topic: &str,
+        earlier: &[v1::CompactedPartition],
+    ) -> Result<Vec<v1::CompactedPartition>, ClientError> {
+        if earlier.is_empty() {
+            return Ok(Vec::new());
+        }
+        let request = v1::CompactTopicRequest {
+            topic: topic.to_owned(),
+            partitions: earlier.iter().map(|one| one.partition).collect(),
+            target_offsets: earlier
+                .iter()
+                .map(|one| (one.partition, one.target_offset))
+                .collect(),
+        };
+        self.compact(request).await
+    }
+
+    async fn compact(
+        &self,
+        request: v1::CompactTopicRequest,
+    ) -> Result<Vec<v1::CompactedPartition>, ClientError> {
+        let reply = call!(self.client, Service.compact_topic(request), self.policy()).await?;
+        Ok(reply.partitions)
+    }
+
     /// The cluster's logical version, the versions that each node supports, and the state of each feature.
     ///
     /// # Errors

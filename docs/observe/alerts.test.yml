@@ -389,6 +389,36 @@ tests:
               runbook_url: docs/operations.md#clock-alerts
       - {alertname: ImprintExpiryPaused, eval_time: 11m}
 
+  - name: a compaction pass takes over an hour
+    interval: 1m
+    input_series:
+      - {series: 'imprint_compaction_delay_seconds{job="imprint", instance="a", topic="t", partition="0"}', values: 0+60x61 0}
+    alert_rule_test:
+      - {alertname: ImprintCompactionBehind, eval_time: 60m}
+      - alertname: ImprintCompactionBehind
+        eval_time: 61m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, topic: t, partition: "0"}
+            exp_annotations:
+              summary: "Compaction of t partition 0 has been due for over an hour."
+              runbook_url: docs/operations.md#compaction-alerts
+      - {alertname: ImprintCompactionBehind, eval_time: 62m}
+
+  - name: compaction fails for ten minutes
+    interval: 1m
+    input_series:
+      - {series: 'imprint_compaction_failing{job="imprint", instance="a", topic="t", partition="0"}', values: 1x10 0}
+    alert_rule_test:
+      - {alertname: ImprintCompactionFailing, eval_time: 9m}
+      - alertname: ImprintCompactionFailing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, topic: t, partition: "0"}
+            exp_annotations:
+              summary: "Compaction of t partition 0 keeps failing."
+              runbook_url: docs/operations.md#compaction-alerts
+      - {alertname: ImprintCompactionFailing, eval_time: 11m}
+
   - name: a certificate enters its last 14 days and is renewed
     interval: 1m
     input_series:

@@ -190,6 +190,23 @@ groups:
           summary: "Nothing expires on {{ $labels.instance }}, because no majority of clocks agrees."
           runbook_url: docs/operations.md#clock-alerts
 
+  - name: imprint-compaction
+    rules:
+      - alert: ImprintCompactionBehind
+        expr: imprint_compaction_delay_seconds > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "Compaction of {{ $labels.topic }} partition {{ $labels.partition }} has been due for over an hour."
+          runbook_url: docs/operations.md#compaction-alerts
+
+      - alert: ImprintCompactionFailing
+        expr: imprint_compaction_failing == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Compaction of {{ $labels.topic }} partition {{ $labels.partition }} keeps failing."
+          runbook_url: docs/operations.md#compaction-alerts
+
   - name: imprint-certificate
     rules:
       - alert: ImprintCertificateExpiring

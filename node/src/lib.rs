@@ -12,6 +12,7 @@ pub mod audit;
 pub mod backend;
 pub mod cli;
 mod cluster_time;
+mod compaction;
 pub mod config;
 pub mod consumer_groups;
 mod contexts;

@@ -5,8 +5,8 @@
 use super::Replica;
 use async_trait::async_trait;
 use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
-use imprint_raft::journal::LogPos;
-use imprint_raft::journal::history::{Manifest, Step};
+use imprint_raft::journal::history::{Manifest, Row, Step};
+use imprint_raft::journal::{Journal, LogPos};
 use std::{io, sync::Arc};
 
 /// Asked before a step's Prepare, while it waits, and before its Commit. False ends the step.
@@ -27,6 +27,10 @@ pub trait History: Send + Sync {
     fn open_segment(&self) -> Option<u64>;
     /// Adopts the next closed segments in one step, and returns their number. With none to adopt it wakes nothing.
     async fn adopt(&self, term: u64, is_wanted: IsWanted<'_>) -> Result<usize, StepError>;
+    /// For reading the local files whole, and for its disk.
+    fn local_journal(&self) -> Arc<Journal>;
+    /// Has the row's files checked, and fetched again if they are damaged or missing.
+    fn report_unreadable(&self, row: &Row);
     /// Reserves temporary names for the files of one row.
     async fn scratch(&self) -> io::Result<Scratch>;
     /// Replicates one step, whose output is in `built`, and returns the manifest after it.

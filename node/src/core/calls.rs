@@ -62,6 +62,9 @@ macro_rules! with_calls {
                 trim_partition(TrimPartitionRequest) -> TrimPartitionResponse
                     { admin.trim_partition, needs [(Admin, Topic(&r.topic))], audit whole(r) }
                 trim_topic(TrimTopicRequest) -> TrimTopicResponse { admin.trim_topic, needs [(Admin, Topic(&r.topic))], audit whole(r) }
+                compact_topic(CompactTopicRequest) -> CompactTopicResponse
+                    { admin.compact_topic, needs [(Admin, Topic(&r.topic))],
+                      audit whole(r).into_iter().filter(|_| r.target_offsets.is_empty()) }
                 describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse
                     { admin.describe_partitions, needs [(Describe, Topic(&r.topic))] }
                 get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }

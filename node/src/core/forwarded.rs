@@ -76,6 +76,12 @@ impl Core {
                 let answer = self.admin.trim_partition(request, context).await?;
                 Ok(answer.encode_to_vec().into())
             }
+            Op::Compact => {
+                let request = v1::CompactTopicRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
+                let reply = Box::pin(self.admin.compact_forwarded(request, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
             Op::OffsetForEpoch => {
                 let request =
                     v1::OffsetForEpochRequest::decode(body).map_err(|e| unreadable(&e))?;

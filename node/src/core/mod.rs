@@ -58,6 +58,7 @@ mod tests;
 
 use crate::{
     backend::{ClusterView, Peers, Replicas},
+    compaction::Board,
     config::{Limits, NodeConfig, Settings},
     consumer_groups::Shards,
     controller::ControllerState,
@@ -117,6 +118,7 @@ pub struct Core {
     /// For the background tasks. Request handlers hold only the parts that they use.
     pub(crate) parts: CoreParts,
     pub(crate) retention: Arc<RetentionState>,
+    pub(crate) compaction: Arc<Board>,
     pub(crate) node: Arc<LocalNode>,
     router: Arc<Router>,
     pub(crate) control: Arc<Control>,
@@ -152,6 +154,7 @@ impl Core {
         let disks = DiskGuard::new(&parts, &node);
         let produce = Produce::new(&parts, &node, &router, &control, &disks);
         let retention = Arc::new(RetentionState::default());
+        let compaction = Arc::new(Board::default());
         let health = Health::new(&parts, &node, &disks);
         let base = Base {
             parts: &parts,
@@ -165,7 +168,7 @@ impl Core {
             membership: membership::Membership::new(&node, &router, &control),
             users: access::UserAdmin::new(&base),
             fetch: Fetch::new(&parts, &node, &router),
-            admin: Admin::new(&base, &retention),
+            admin: Admin::new(&base, &retention, &compaction),
             coordinator: Coordinator::new(&base, &retention),
             operations: operations::Operations::new(&base, &health),
             health,
@@ -174,6 +177,7 @@ impl Core {
             control,
             disks,
             retention,
+            compaction,
             parts,
         })
     }

@@ -100,4 +100,6 @@ ops! {
     VerifyTransaction = 51, "verify_transaction";
     /// `RestoreBatchesRequest` to `RestoreBatchesResponse`, at the partition's leader.
     RestoreBatches = 70, "restore_batches";
+    /// `CompactTopicRequest` for one partition to `CompactedPartition`, at its leader.
+    Compact = 80, "compact";
 }

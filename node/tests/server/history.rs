@@ -1,5 +1,7 @@
 //! History on three nodes: adopting segments changes no answer, in either protocol.
 
+mod compaction;
+
 use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};
 use imprint_client::*;
@@ -62,7 +64,10 @@ impl Cluster {
 
     async fn start(&mut self, ids: &[u64]) {
         let config = |id: &u64| {
-            let settings = Settings::from_pairs(&[("kafka.listeners", "127.0.0.1:0")]);
+            let settings = Settings::from_pairs(&[
+                ("kafka.listeners", "127.0.0.1:0"),
+                ("compaction.map_bytes", "512"),
+            ]);
             (self.configs[*id as usize - 1].clone(), settings.unwrap())
         };
         let started = dev::DevCluster::start_with(ids.iter().map(config).collect()).await;

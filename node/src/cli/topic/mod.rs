@@ -1,5 +1,6 @@
 //! `imprint topic`.
 
+mod compact;
 mod describe;
 mod options;
 mod partitions;
@@ -47,6 +48,8 @@ pub enum TopicCommand {
     Replicas(super::moves::ReplicaCommand),
     /// Permanently delete the oldest messages of a topic
     Trim(trim::TrimArgs),
+    /// Compact a topic now, including its active segments
+    Compact(compact::CompactArgs),
     /// List the topic settings with their ranges and defaults
     Options,
     /// Delete topics and their messages
@@ -97,6 +100,7 @@ pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliErro
         TopicCommand::AddPartitions(args) => partitions::run(context, args).await,
         TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
+        TopicCommand::Compact(args) => compact::run(context, args).await,
         TopicCommand::Options => options::run(context),
         TopicCommand::Delete(args) => delete(context, &args).await,
     }

@@ -61,7 +61,7 @@ pub(super) fn in_force(topic: &v1::Topic) -> Table {
         let shown = match (value, settings::find(name)) {
             (Some(value), _) if name == CLEANUP_POLICY.name && is_held_back => {
                 format!(
-                    "{value} (nothing is compacted until `imprint topic update {} --set compaction=true`)",
+                    "{value} (nothing is compacted until `imprint topic alter {} --set compaction=true`)",
                     topic.name
                 )
             }

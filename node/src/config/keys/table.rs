@@ -80,6 +80,11 @@ keys! {
     STORAGE_SCRUB_INTERVAL: Duration = "storage.scrub_interval", duration(SECOND, 90 * 24 * 3600 * SECOND), "7d",
         "Every sealed segment is scrubbed within this interval, if the rate limit allows.";
 
+    COMPACTION_MAP_BYTES: u64 = "compaction.map_bytes", size(256, 64 * GIB), "128MiB",
+        "Memory for the keys of a compaction pass, about 28 bytes each. A node runs one pass at a time; more keys take several passes.";
+    COMPACTION_BYTES_PER_SECOND: u64 = "compaction.bytes_per_second", size(0, 100 * GIB), "0",
+        "Read rate limit of compaction passes; 0 sets no limit.";
+
     LIMITS_MAX_BATCH_BYTES: u64 = "limits.max_batch_bytes", size(256, 64 * MIB), "4190208",
         "Largest batch of a topic that sets no max_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.";
     LIMITS_MAX_TOPIC_BATCH_BYTES: u64 = "limits.max_topic_batch_bytes", size(256, 64 * MIB), "",

@@ -1,5 +1,6 @@
-//! Administration of topics: create, change, delete, describe, trim and verify.
+//! Administration of topics: create, change, delete, describe, trim, compact and verify.
 
+mod compact;
 mod describe;
 mod dry_run;
 mod partitions;
@@ -8,7 +9,7 @@ mod trim;
 mod verify;
 
 use super::{Base, control::Control, local::LocalNode, routing::Router};
-use crate::{disk_space::RoomBoard, retention::RetentionState};
+use crate::{compaction::Board, disk_space::RoomBoard, retention::RetentionState};
 use imprint_raft::seams::{Clock, Entropy};
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ pub(crate) struct Admin {
     router: Arc<Router>,
     control: Arc<Control>,
     retention: Arc<RetentionState>,
+    compaction: Arc<Board>,
     room: Arc<RoomBoard>,
     clock: Arc<dyn Clock>,
     entropy: Arc<dyn Entropy>,
@@ -26,12 +28,17 @@ pub(crate) struct Admin {
 }
 
 impl Admin {
-    pub(super) fn new(base: &Base<'_>, retention: &Arc<RetentionState>) -> Arc<Self> {
+    pub(super) fn new(
+        base: &Base<'_>,
+        retention: &Arc<RetentionState>,
+        compaction: &Arc<Board>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node: Arc::clone(base.node),
             router: Arc::clone(base.router),
             control: Arc::clone(base.control),
             retention: Arc::clone(retention),
+            compaction: Arc::clone(compaction),
             room: Arc::clone(&base.parts.room),
             clock: Arc::clone(&base.parts.clock),
             entropy: Arc::clone(&base.parts.entropy),

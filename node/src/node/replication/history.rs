@@ -6,7 +6,8 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use imprint_proto::ids::NodeId;
 use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
-use imprint_raft::journal::history::{FileCopies, FileHash, Manifest, Step};
+use imprint_raft::journal::Journal;
+use imprint_raft::journal::history::{FileCopies, FileHash, Manifest, Row, Step};
 use std::{io, ops::Range, sync::Arc};
 
 #[async_trait]
@@ -31,6 +32,16 @@ impl History for RaftReplica {
 
     async fn adopt(&self, term: u64, is_wanted: IsWanted<'_>) -> Result<usize, StepError> {
         self.group.adopt(term, is_wanted).await
+    }
+
+    fn local_journal(&self) -> Arc<Journal> {
+        Arc::clone(self.journal())
+    }
+
+    fn report_unreadable(&self, row: &Row) {
+        for file in [row.segment, row.index] {
+            self.group.report_history_damage(file.hash);
+        }
     }
 
     async fn scratch(&self) -> io::Result<Scratch> {

@@ -1,6 +1,7 @@
 //! Gauges that mirror the node's state, read at scrape time.
 
 mod capacity;
+mod compaction;
 mod lag;
 mod process;
 mod replication;
@@ -251,6 +252,7 @@ impl Collector for NodeCollector {
         Self::features(&mut encoder, &core)?;
         replication::encode(&mut encoder, &core)?;
         capacity::encode(&mut encoder, &core)?;
+        compaction::encode(&mut encoder, &core)?;
         lag::encode(&mut encoder, &core)?;
         transactions::encode(&mut encoder, &core)?;
         self.partitions(&mut encoder, &core)

@@ -1,22 +1,25 @@
-//! The compaction loop: on each compacted partition that this node leads, closes the active segment when it is old enough, and
-//! adopts the closed segments as history.
+//! The compaction loop: on each compacted partition that this node leads, closes the active segment when it is old enough, adopts
+//! the closed segments as history, and runs a pass if one is due. Passes run one at a time, in the order they became due.
 //!
 //! A visit that finds nothing to do uses only memory, and wakes no Raft group. Nothing that matters is remembered between
 //! visits, so a new leader simply continues.
 
+mod pass;
+
 use crate::{
     backend::{ProposeError, ReadError, Replica},
+    compaction::{Backlog, PassError, why_paused},
     controller::{ControllerState, TopicRecord, settings::TopicSettings},
     core::Core,
     retention::expiry,
-    version::COMPACTION,
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::ids::GroupId;
 use imprint_raft::consensus::history::StepError;
+use pass::Pass;
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
 use tokio::time::Instant;
@@ -51,16 +54,22 @@ enum VisitError {
     Roll(#[from] ProposeError),
     #[error("could not adopt segments: {0}")]
     Adopt(#[from] StepError),
+    #[error("could not finish a pass: {0}")]
+    Pass(#[from] PassError),
 }
 
 impl VisitError {
     /// Whether the leader, the settings or the log changed meanwhile, which is no failure.
     fn is_outdated(&self) -> bool {
-        matches!(
-            self,
-            Self::Roll(ProposeError::NotLeader { .. })
-                | Self::Adopt(StepError::NotLeader | StepError::NotWanted | StepError::Void)
-        )
+        match self {
+            Self::Adopt(error) | Self::Pass(PassError::Step(error)) => {
+                matches!(
+                    error,
+                    StepError::NotLeader | StepError::NotWanted | StepError::Void
+                )
+            }
+            other => matches!(other, Self::Roll(ProposeError::NotLeader { .. })),
+        }
     }
 }
 
@@ -69,43 +78,48 @@ pub(crate) async fn run(core: Arc<Core>) {
     let mut states = core.parts.controller.clone();
     let mut stopping = core.stopping();
     let mut partitions: BTreeMap<GroupId, Partition> = BTreeMap::new();
-    let mut queued: VecDeque<Visit<'_>> = VecDeque::new();
-    let mut running = FuturesUnordered::new();
+    let (mut queued, mut awaiting_pass) = (VecDeque::<Visit<'_>>::new(), VecDeque::new());
+    let (mut running, mut passes) = (FuturesUnordered::new(), FuturesUnordered::new());
     let mut next = Instant::now();
     states.mark_changed();
     loop {
-        tokio::select! {
+        let finished: Option<(Visit<'_>, bool)> = tokio::select! {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => return,
-            Some((group, memory)) = running.next() => {
-                if let Some(Partition { memory: slot, .. }) = partitions.get_mut(&group) {
-                    *slot = Some(memory);
-                }
-            }
+            Some(finished) = running.next() => Some(finished),
+            Some(finished) = passes.next() => Some(finished),
             () = tokio::time::sleep_until(next), if !partitions.is_empty() => {
                 next = Instant::now() + VISIT_EVERY;
+                core.compaction.retain(|group| core.parts.replicas.get(group).is_some_and(|r| r.is_leader()));
                 let due = |(group, partition)| Visit::if_due(&core, group, partition);
                 queued.extend(partitions.iter_mut().filter_map(due));
+                None
             }
-            changed = states.changed() => match changed {
-                Ok(()) => partitions = compacted_partitions(&states.borrow_and_update(), &partitions),
-                Err(_) => return,
-            },
+            changed = states.changed() => {
+                if changed.is_err() {
+                    return;
+                }
+                partitions = compacted_partitions(&states.borrow_and_update(), &partitions);
+                core.compaction.retain(|group| partitions.contains_key(&group));
+                None
+            }
+        };
+        if let Some((visit, needs_pass)) = finished {
+            match partitions.get_mut(&visit.group) {
+                Some(_) if needs_pass => awaiting_pass.push_back(visit),
+                Some(partition) => partition.memory = Some(visit.memory),
+                None => core.compaction.retain(|group| group != visit.group),
+            }
         }
         while running.len() < PARTITIONS_AT_A_TIME
             && let Some(visit) = queued.pop_front()
         {
-            running.push(visit.run());
+            running.push(visit.prepare());
+        }
+        if passes.is_empty() {
+            passes.extend(awaiting_pass.pop_front().map(Visit::compact));
         }
     }
-}
-
-/// Whether steps may run on the topic's partitions.
-fn is_compacted(state: &ControllerState, topic: &TopicRecord) -> bool {
-    state.versions.is_on(COMPACTION)
-        && !topic.is_internal()
-        && TopicSettings::of(&topic.settings).is_compacted()
-        && !state.sections.restore.is_filling(topic)
 }
 
 fn compacted_partitions(
@@ -113,7 +127,11 @@ fn compacted_partitions(
     before: &BTreeMap<GroupId, Partition>,
 ) -> BTreeMap<GroupId, Partition> {
     let mut partitions = BTreeMap::new();
-    for topic in state.topics.values().filter(|t| is_compacted(state, t)) {
+    for topic in state
+        .topics
+        .values()
+        .filter(|t| TopicSettings::of(&t.settings).is_compacted())
+    {
         for group in topic.partitions.iter().map(|p| GroupId(p.partition_id)) {
             let known = before.get(&group).map(|known| known.memory);
             let (topic, memory) = (Arc::clone(topic), known.unwrap_or(Some(Memory::default())));
@@ -135,7 +153,12 @@ struct Visit<'a> {
 impl<'a> Visit<'a> {
     fn if_due(core: &'a Core, group: &GroupId, partition: &mut Partition) -> Option<Self> {
         let replica = core.parts.replicas.get(*group).filter(|r| r.is_leader())?;
-        let is_due = |memory: &mut Memory| memory.retry.is_none_or(|(at, _)| at <= Instant::now());
+        let has_failed = core
+            .compaction
+            .update(*group, |status| status.failure.is_some());
+        let is_due = |memory: &mut Memory| {
+            !has_failed || memory.retry.is_none_or(|(at, _)| at <= Instant::now())
+        };
         Some(Self {
             core,
             memory: partition.memory.take_if(is_due)?,
@@ -145,24 +168,98 @@ impl<'a> Visit<'a> {
         })
     }
 
-    async fn run(mut self) -> (GroupId, Memory) {
-        let before = self.memory.retry.take();
-        if let Err(error) = self.roll_and_adopt().await
-            && !error.is_outdated()
-        {
+    /// Rolls and adopts. Also returns whether a pass is due.
+    async fn prepare(mut self) -> (Self, bool) {
+        let result = self.roll_and_adopt().await;
+        // A pass can free the space or the rows that adoption lacks.
+        let needs_pass = self.needs_pass();
+        if result.is_err() || !needs_pass {
+            self.record(result);
+        }
+        (self, needs_pass)
+    }
+
+    /// Runs a pass. Also returns whether the next should follow without a pause, as when the key map was full.
+    async fn compact(mut self) -> (Self, bool) {
+        let before = self.clean_end();
+        let result = self.run_pass().await;
+        self.core.compaction.update(self.group, |status| {
+            status.pass = None;
+            status.due_since.take_if(|_| result.is_ok());
+        });
+        self.record(result);
+        let needs_pass = self.needs_pass() && self.clean_end() > before;
+        (self, needs_pass)
+    }
+
+    fn record(&mut self, result: Result<(), VisitError>) {
+        let (board, before) = (&self.core.compaction, self.memory.retry.take());
+        let failure = result.err().filter(|error| !error.is_outdated());
+        if let Some(error) = &failure {
             let pause = before.map_or(VISIT_EVERY, |(_, pause)| (pause * 2).min(RETRY_AFTER_MAX));
             self.memory.retry = Some((Instant::now() + pause, pause));
+            board.failures.fetch_add(1, Relaxed);
             let (topic, group) = (&self.topic.name, self.group.0);
             tracing::warn!(topic, group, ?pause, "compaction {error}; retrying");
         }
-        (self.group, self.memory)
+        board.update(self.group, |status| {
+            status.failure = failure.map(|error| error.to_string())
+        });
     }
 
-    /// Whether the topic is still compacted, by the newest state.
+    fn clean_end(&self) -> u64 {
+        self.replica
+            .history()
+            .map_or(0, |history| history.manifest().clean_end())
+    }
+
+    /// The offset below which an operator wants the log compacted.
+    fn requested(&self) -> u64 {
+        self.core
+            .compaction
+            .update(self.group, |status| status.requested)
+    }
+
+    /// Whether a pass is due and may run. Notes since when it has been due.
+    fn needs_pass(&self) -> bool {
+        let (core, topic) = (self.core, TopicSettings::of(&self.topic.settings));
+        let now = core.retention.now(core.parts.clock.as_ref());
+        let is_due = self.replica.history().is_some_and(|history| {
+            let Backlog {
+                cleanable, is_due, ..
+            } = Backlog::of(&history.manifest(), &topic, now);
+            is_due || cleanable.start < cleanable.end.min(self.requested())
+        });
+        core.compaction.update(self.group, |status| {
+            status.due_since = is_due.then(|| status.due_since.unwrap_or_else(Instant::now));
+        });
+        is_due && self.is_wanted()
+    }
+
+    async fn run_pass(&self) -> Result<(), VisitError> {
+        let history = self.replica.history().ok_or(StepError::NotWanted)?;
+        let pass = Pass {
+            core: self.core,
+            group: self.group,
+            history,
+            term: history.leader_term().ok_or(StepError::NotLeader)?,
+            is_wanted: &|| self.is_wanted(),
+        };
+        let topic = TopicSettings::of(&self.topic.settings);
+        Ok(pass
+            .run(&topic, self.replica.roll_settings().segment_bytes)
+            .await?)
+    }
+
+    /// Whether steps may still run, by the newest state. A pass must not outlive the settings that it began with.
     fn is_wanted(&self) -> bool {
         let state = self.core.controller();
         let topic = state.topics.get(&self.topic.name);
-        topic.is_some_and(|now| now.topic_id == self.topic.topic_id && is_compacted(&state, now))
+        topic.is_some_and(|now| {
+            let is_same =
+                now.topic_id == self.topic.topic_id && now.settings == self.topic.settings;
+            is_same && why_paused(&state, now).is_none()
+        })
     }
 
     async fn roll_and_adopt(&mut self) -> Result<(), VisitError> {
@@ -172,7 +269,7 @@ impl<'a> Visit<'a> {
         };
         let term = history.leader_term().ok_or(StepError::NotLeader)?;
         if let Some(base) = history.open_segment()
-            && self.is_roll_due(base).await?
+            && (base < self.requested() || self.is_roll_due(base).await?)
             && self.is_wanted()
         {
             expiry::close_active_segment(replica.as_ref(), &self.topic.settings).await?;

@@ -20,6 +20,8 @@ use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{Journal, LogPos, Pace};
 
 const TEMPORARY_SUFFIX: &str = ".tmp";
+/// A file is synced in parts of this size, so that its last sync does not hold up the node's appends for long.
+const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 pub(in crate::consensus) struct Directory {
     journal: Arc<Journal>,
@@ -87,6 +89,11 @@ impl Scratch {
     pub fn index_path(&self) -> PathBuf {
         let name = format!("{}.idx{TEMPORARY_SUFFIX}", self.id);
         self.directory.path_of(&name)
+    }
+
+    /// Writes to `file`, which is one of the two, leaving the disk space that Raft needs. Blocks.
+    pub fn write(&self, file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
+        self.directory.write(file, bytes, at)
     }
 
     /// In the order of [`Row::files`].
@@ -434,7 +441,11 @@ impl Directory {
     pub(super) fn write(&self, file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
         let (space, dir) = (&self.journal.io().space, self.journal.dir());
         let write = || file.write_all_at(&[bytes], at);
-        space.with_room(self.disk(), dir, bytes.len() as u64, write)
+        space.with_room(self.disk(), dir, bytes.len() as u64, write)?;
+        match (at + bytes.len() as u64) / SYNC_EVERY_BYTES > at / SYNC_EVERY_BYTES {
+            true => file.sync_data(),
+            false => Ok(()),
+        }
     }
 
     /// Gives a hashed and synced temporary file its final name, durably. A damaged file of that name is quarantined.

@@ -20,8 +20,6 @@ use crate::consensus::Group;
 use crate::disk::{DiskFile, OpenMode, SpaceLevel};
 use crate::journal::history::{FileHash, FileRef};
 
-/// A download is synced in parts of this size, so that its last sync does not hold up the node's appends for long.
-const SYNC_EVERY_BYTES: u64 = 16 << 20;
 
 /// Fetches `file` and installs it as `name`.
 pub(super) async fn download(group: &Group, name: &str, file: FileRef) -> Result<(), CopyError> {
@@ -221,11 +219,7 @@ impl Output {
         let append = move |directory: &Directory| {
             directory.write(self.file.as_ref(), &bytes, self.len)?;
             self.hasher.update(&bytes);
-            let synced_parts = self.len / SYNC_EVERY_BYTES;
             self.len += bytes.len() as u64;
-            if self.len / SYNC_EVERY_BYTES > synced_parts {
-                self.file.sync_data()?;
-            }
             Ok(self)
         };
         directory.run(append).await

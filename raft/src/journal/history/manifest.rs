@@ -143,6 +143,8 @@ imprint_proto::envelope! {
         epochs: Vec<(u64, u64)>,
         /// Each pass's clean end, with the time of its Commit in microseconds, ascending.
         cleaned: Vec<(u64, u64)>,
+        /// The lowest offset of a tombstone that the last pass kept. No other below the clean end expires before it.
+        first_tombstone: Option<u64>,
     }
 }
 

@@ -33,6 +33,8 @@ imprint_proto::envelope! {
         outputs: Vec<Row>,
         /// Set by the last step of a pass.
         clean_end: Option<u64>,
+        /// With `clean_end`: the new [`Manifest::first_tombstone`].
+        first_tombstone: Option<u64>,
         /// The leader epochs of adopted segments, each with its first offset.
         epochs: Vec<(u64, u64)>,
     }
@@ -244,7 +246,8 @@ impl Manifest {
         }
         self.rows.splice(replaced, step.outputs);
         self.add_epochs(step.epochs);
-        if let Some(end) = step.clean_end {
+        if let Some(end) = step.clean_end.filter(|end| *end >= self.clean_end()) {
+            self.first_tombstone = step.first_tombstone;
             self.raise_clean_end(end, commit.time_us);
         }
         self.last_committed = Some(id);

@@ -1,0 +1,48 @@
+//! What the compaction task shares with requests and metrics. It is in memory, and only for partitions that this node leads.
+
+use imprint_proto::ids::GroupId;
+use parking_lot::Mutex;
+use std::{collections::BTreeMap, sync::atomic::AtomicU64};
+use tokio::time::Instant;
+
+/// The bytes that a pass has read, and an estimate of all that it will read.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Progress {
+    pub done: u64,
+    pub total: u64,
+}
+
+/// The compaction of one partition.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Status {
+    /// An operator wants the offsets below this compacted, whatever the dirty ratio.
+    pub requested: u64,
+    /// Since when a pass has been waiting or running.
+    pub due_since: Option<Instant>,
+    pub pass: Option<Progress>,
+    /// Why the last attempt failed, until one succeeds.
+    pub failure: Option<String>,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Board {
+    partitions: Mutex<BTreeMap<GroupId, Status>>,
+    pub passes: AtomicU64,
+    pub failures: AtomicU64,
+    pub read_bytes: AtomicU64,
+    pub removed_records: AtomicU64,
+}
+
+impl Board {
+    pub fn update<T>(&self, group: GroupId, change: impl FnOnce(&mut Status) -> T) -> T {
+        change(self.partitions.lock().entry(group).or_default())
+    }
+
+    pub fn all(&self) -> BTreeMap<GroupId, Status> {
+        self.partitions.lock().clone()
+    }
+
+    pub fn retain(&self, keep: impl Fn(GroupId) -> bool) {
+        self.partitions.lock().retain(|group, _| keep(*group));
+    }
+}

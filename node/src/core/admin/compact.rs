@@ -1,0 +1,158 @@
+//! Compacts partitions on request, and reports how far they are.
+//!
+//! A request only tells the leader's compaction task its target. The caller repeats it to follow the progress, and so also
+//! gives it to a new leader.
+
+use super::Admin;
+use crate::{
+    backend::Replica,
+    compaction::{Backlog, why_paused},
+    controller::settings::TopicSettings,
+    core::routing::{
+        leader::{Effect, LeaderCall, confirm_leader},
+        lookup::{Found, check_not_internal},
+        query::ask_each,
+    },
+    failure::Failure,
+    forward::internal::Op,
+    request_context::CallContext,
+    version::COMPACTION,
+};
+use bytes::Bytes;
+use imprint_proto::v1;
+use prost::Message;
+use std::sync::Arc;
+
+impl Admin {
+    /// Each partition succeeds or fails by itself.
+    pub async fn compact_topic(
+        &self,
+        request: v1::CompactTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::CompactTopicResponse, Failure> {
+        self.node.check_not_stopping()?;
+        check_not_internal(&request.topic)?;
+        self.node.check_formed()?;
+        self.router.catch_up_with_controller(context).await?;
+        let wanted = self
+            .router
+            .chosen_partitions(&request.topic, &request.partitions, context)
+            .await?;
+        Box::pin(self.control.need_feature(COMPACTION, context)).await?;
+        if wanted
+            .iter()
+            .any(|found| !TopicSettings::of(&found.topic.settings).is_compacted())
+        {
+            let problem = format!(
+                "{:?} is not compacted: it needs compact in cleanup_policy, and compaction=true",
+                request.topic
+            );
+            return Err(Failure::invalid("topic", problem));
+        }
+        let each = wanted.iter().map(|found| async {
+            let target = request.target_offsets.get(&found.index).copied();
+            let result = self.compact_partition(found, target, context).await;
+            result.unwrap_or_else(|failure| v1::CompactedPartition {
+                partition: found.index,
+                reason: failure.reason_name().to_owned(),
+                error: failure.message,
+                ..Default::default()
+            })
+        });
+        let partitions = ask_each(each).await;
+        Ok(v1::CompactTopicResponse { partitions })
+    }
+
+    /// Serves a request for one partition from another node.
+    pub async fn compact_forwarded(
+        &self,
+        request: v1::CompactTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::CompactedPartition, Failure> {
+        let index = request.partitions.first().copied().unwrap_or(0);
+        let found = self.router.find(&request.topic, index, context).await?;
+        let target = request.target_offsets.get(&index).copied();
+        self.compact_partition(&found, target, context).await
+    }
+
+    async fn compact_partition(
+        &self,
+        found: &Found,
+        target: Option<u64>,
+        context: &CallContext,
+    ) -> Result<v1::CompactedPartition, Failure> {
+        let request = v1::CompactTopicRequest {
+            topic: found.topic.name.clone(),
+            partitions: vec![found.index],
+            target_offsets: target
+                .map(|target| (found.index, target))
+                .into_iter()
+                .collect(),
+        };
+        let call = LeaderCall {
+            group: found.group(),
+            nodes: &found.nodes(),
+            context,
+            op: Op::Compact,
+            effect: Effect::Repeats,
+            body: &|| request.encode_to_vec().into(),
+        };
+        let local = |replica| self.compact_here(replica, found, target, context);
+        let decode =
+            |bytes: Bytes| v1::CompactedPartition::decode(bytes).map_err(Failure::internal);
+        self.router.at_leader(call, local, decode).await
+    }
+
+    async fn compact_here(
+        &self,
+        replica: Arc<dyn Replica>,
+        found: &Found,
+        target: Option<u64>,
+        context: &CallContext,
+    ) -> Result<v1::CompactedPartition, Failure> {
+        self.node.check_leads(replica.as_ref(), found.group().0)?;
+        if target.is_none_or(|target| target > replica.offsets().commit) {
+            // A leader that was just elected may not know yet what is committed.
+            confirm_leader(replica.as_ref(), context.deadline).await?;
+        }
+        let log = replica.offsets();
+        let target_offset = log.commit.min(target.unwrap_or(u64::MAX));
+        let status = self.compaction.update(found.group(), |status| {
+            status.requested = status.requested.max(target_offset);
+            // A new request retries at once, and reports only its own failure.
+            status.failure.take_if(|_| target.is_none());
+            status.clone()
+        });
+        let manifest = replica
+            .history()
+            .map(|history| history.manifest())
+            .unwrap_or_default();
+        let clean_offset = manifest.clean_end().max(log.start);
+        let topic = TopicSettings::of(&found.topic.settings);
+        let backlog = Backlog::of(&manifest, &topic, self.retention.now(self.clock.as_ref()));
+        let open = replica
+            .stable_offset(log.commit)
+            .filter(|stable| *stable < target_offset);
+        let waiting_for = match (why_paused(&self.node.controller(), &found.topic), open) {
+            _ if clean_offset >= target_offset || status.pass.is_some() => String::new(),
+            (Some(why), _) => why.to_owned(),
+            (_, Some(offset)) => format!("a transaction is open from offset {offset}"),
+            _ if backlog.cleanable.end < manifest.end().min(target_offset) => {
+                "some messages are younger than min_compaction_lag_ms".to_owned()
+            }
+            _ => String::new(),
+        };
+        let pass = status.pass.unwrap_or_default();
+        Ok(v1::CompactedPartition {
+            partition: found.index,
+            target_offset,
+            clean_offset,
+            bytes: replica.size().0,
+            pass_bytes_done: pass.done,
+            pass_bytes_total: pass.total,
+            waiting_for,
+            failure: status.failure.unwrap_or_default(),
+            ..Default::default()
+        })
+    }
+}

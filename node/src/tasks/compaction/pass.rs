@@ -1,0 +1,207 @@
+//! One compaction pass over one partition: runs the stages of [`crate::compaction`] off the runtime, and replicates each file.
+
+use crate::{
+    backend::{History, IsWanted},
+    compaction::{
+        Backlog, Fates, Inputs, Job, KeyMap, PassError, Progress, Rewrite, Scan, Survey, bytes_of,
+    },
+    config::keys,
+    controller::settings::TopicSettings,
+    core::Core,
+};
+use imprint_proto::ids::GroupId;
+use imprint_raft::{
+    consensus::history::StepError,
+    disk::offloaded,
+    journal::history::{MAX_STEP_ROWS, Row, Step},
+    planted::Bug,
+};
+use std::{
+    ops::Range,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+use tokio::time::Instant;
+
+pub(super) struct Pass<'a> {
+    pub core: &'a Core,
+    pub group: GroupId,
+    pub history: &'a dyn History,
+    /// The term in which this replica leads. No step takes effect in another.
+    pub term: u64,
+    pub is_wanted: IsWanted<'a>,
+}
+
+impl Pass<'_> {
+    /// Compacts as much of the backlog as the key map covers. Neighbouring files are merged up to `segment_bytes`.
+    pub async fn run(&self, topic: &TopicSettings, segment_bytes: u64) -> Result<(), PassError> {
+        let (core, manifest) = (self.core, self.history.manifest());
+        let now = core.retention.now(core.parts.clock.as_ref());
+        let backlog = Backlog::of(&manifest, topic, now);
+        let before =
+            |end: u64| &manifest.rows[..manifest.rows.partition_point(|row| row.from < end)];
+        let total = bytes_of(&backlog.rows) + bytes_of(before(backlog.cleanable.end));
+        let progress = Progress { done: 0, total };
+        core.compaction
+            .update(self.group, |status| status.pass = Some(progress));
+
+        let mut salt = [0; 16];
+        core.parts.entropy.fill(&mut salt);
+        let records = backlog.rows.iter().map(|row| row.records).sum();
+        let keys = KeyMap::new(
+            salt,
+            records,
+            core.node.settings.get(keys::COMPACTION_MAP_BYTES),
+        );
+        let (scan, _) = self
+            .read(&backlog.rows, Scan::new(keys, backlog.cleanable))
+            .await?;
+        let fates =
+            Arc::new(scan.into_fates(Arc::clone(&manifest), topic.delete_retention_ms, now));
+
+        let mut groups = neighbours(before(fates.map_end), segment_bytes);
+        if Bug::NewestFileFirst.is_planted() {
+            groups.reverse();
+        }
+        let mut has_changed = false;
+        for offsets in groups {
+            has_changed |= self.compact_retained(offsets, &fates).await?;
+        }
+        if has_changed || !Bug::CleanEndStays.is_planted() {
+            let step = Step {
+                first_tombstone: fates.first_tombstone(),
+                ..Step::clean_to(fates.map_end)
+            };
+            self.history
+                .run_step(self.term, step, None, self.is_wanted)
+                .await?;
+        }
+        core.compaction.passes.fetch_add(1, Relaxed);
+        Ok(())
+    }
+
+    /// Compacts the files within `offsets`, and starts over if retention drops one of them meanwhile.
+    async fn compact_retained(
+        &self,
+        offsets: Range<u64>,
+        fates: &Arc<Fates>,
+    ) -> Result<bool, PassError> {
+        let current = || {
+            let manifest = self.history.manifest();
+            let overlaps = |row: &&Row| row.from < offsets.end && offsets.start < row.to;
+            Vec::from_iter(manifest.rows.iter().filter(overlaps).cloned())
+        };
+        loop {
+            let rows = current();
+            match self.compact(&rows, fates).await {
+                Err(PassError::Step(StepError::Void)) if current() != rows => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Replaces `rows` with one file. False if that would change nothing.
+    async fn compact(&self, rows: &[Row], fates: &Arc<Fates>) -> Result<bool, PassError> {
+        let from = match rows {
+            [] => return Ok(false),
+            [_] if !self
+                .read(rows, Survey::new(Arc::clone(fates)))
+                .await?
+                .0
+                .would_change =>
+            {
+                return Ok(false);
+            }
+            [first, ..] => first.from,
+        };
+        let journal = self.history.local_journal();
+        let (io, group) = (journal.io(), self.group.0);
+        let (disk, fates, scratch) = (
+            Arc::clone(&io.disk),
+            Arc::clone(fates),
+            self.history.scratch().await?,
+        );
+        let rewrite = offloaded(io, move || {
+            Rewrite::new(fates, disk.as_ref(), scratch, group, from)
+        });
+        let (rewrite, inputs) = self.read(rows, rewrite.await??).await?;
+        let disk = Arc::clone(&io.disk);
+        let (output, scratch) =
+            offloaded(io, move || rewrite.finish(disk.as_ref(), &inputs.aborted)).await??;
+        let records: u64 = rows.iter().map(|row| row.records).sum();
+        let removed = records.saturating_sub(output.records);
+        let step = Step::compact(rows, output);
+        self.history
+            .run_step(self.term, step, Some(scratch), self.is_wanted)
+            .await?;
+        self.core
+            .compaction
+            .removed_records
+            .fetch_add(removed, Relaxed);
+        Ok(true)
+    }
+
+    /// Gives the batches of `rows` to `job`, within the node's rate limit.
+    async fn read<J: Job>(&self, rows: &[Row], mut job: J) -> Result<(J, Inputs), PassError> {
+        let journal = self.history.local_journal();
+        let mut inputs = Inputs::new(Arc::clone(&journal), rows);
+        let rate = self
+            .core
+            .node
+            .settings
+            .get(keys::COMPACTION_BYTES_PER_SECOND);
+        while !inputs.is_done() {
+            if self.history.leader_term() != Some(self.term) {
+                return Err(StepError::NotLeader.into());
+            }
+            if !(self.is_wanted)() {
+                return Err(StepError::NotWanted.into());
+            }
+            let (started, fed) = (Instant::now(), move || (inputs.feed(&mut job), job, inputs));
+            let result;
+            (result, job, inputs) = offloaded(journal.io(), fed).await?;
+            let bytes = result.map_err(|error| self.explain(error))?;
+            let board = &self.core.compaction;
+            board.read_bytes.fetch_add(bytes, Relaxed);
+            board.update(self.group, |status| {
+                if let Some(progress) = &mut status.pass {
+                    progress.done = progress.total.min(progress.done + bytes);
+                }
+            });
+            if rate > 0 {
+                tokio::time::sleep_until(
+                    started + Duration::from_secs_f64(bytes as f64 / rate as f64),
+                )
+                .await;
+            }
+        }
+        Ok((job, inputs))
+    }
+
+    /// An unreadable input was either dropped by a trim, or needs a repair.
+    fn explain(&self, error: PassError) -> PassError {
+        if let PassError::Input { row, .. } = &error {
+            if !self.history.manifest().rows.contains(row) {
+                return StepError::Void.into();
+            }
+            self.history.report_unreadable(row);
+        }
+        error
+    }
+}
+
+/// Divides `rows` into runs of at most `max_bytes`, or of one larger file, and returns their offsets.
+fn neighbours(rows: &[Row], max_bytes: u64) -> Vec<Range<u64>> {
+    let (mut runs, mut bytes, mut count) = (Vec::<Range<u64>>::new(), 0, 0);
+    for row in rows {
+        (bytes, count) = (bytes + row.segment.bytes, count + 1);
+        match runs.last_mut() {
+            Some(run) if bytes <= max_bytes && count <= MAX_STEP_ROWS => run.end = row.to,
+            _ => {
+                runs.push(row.offsets());
+                (bytes, count) = (row.segment.bytes, 1);
+            }
+        }
+    }
+    runs
+}

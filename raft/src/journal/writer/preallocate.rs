@@ -15,6 +15,11 @@ const PREALLOCATE_BELOW_COMMIT_BYTES: u64 = 256 << 10;
 const PREALLOCATED_COMMITS: u64 = 32;
 const PREALLOCATION_UNIT_BYTES: u64 = 64 << 10;
 
+/// A preallocation is at most one unit, or this fraction of the log, so that zeros add little to a small partition.
+const LOG_BYTES_PER_PREALLOCATED_BYTE: u64 = 64;
+/// A preallocation costs a sync, so one that covers fewer group commits is left out.
+const MIN_PREALLOCATED_COMMITS: u64 = 4;
+
 /// Zeros are written in pieces of this size, so that the writer waits for one piece at most.
 const ZERO_CHUNK_BYTES: usize = 128 << 10;
 
@@ -23,14 +28,20 @@ static ZEROS: [u8; ZERO_CHUNK_BYTES] = [0; ZERO_CHUNK_BYTES];
 impl Journal {
     /// Starts a preallocation job if at most half a step of zeros is left after the last batch.
     pub(super) fn preallocate_if_needed(self: &Arc<Self>, segment: &Arc<Segment>) {
-        let group_bytes = self.inner.lock().write_queue.avg_group_commit_bytes;
-        if group_bytes >= PREALLOCATE_BELOW_COMMIT_BYTES {
-            return;
-        }
-        let step = (group_bytes * PREALLOCATED_COMMITS)
-            .next_multiple_of(PREALLOCATION_UNIT_BYTES)
-            .min(self.cfg.zero_step_bytes);
+        let (group_bytes, segments) = {
+            let inner = self.inner.lock();
+            (
+                inner.write_queue.avg_group_commit_bytes,
+                inner.metadata.segments.len() as u64,
+            )
+        };
         let segment_bytes = self.roll_settings().segment_bytes;
+        // An estimate, since adding up the segments would be too slow for every commit.
+        let log_bytes = segments
+            .saturating_sub(1)
+            .saturating_mul(segment_bytes)
+            .saturating_add(segment.len());
+        let step = step_for(group_bytes, log_bytes).min(self.cfg.zero_step_bytes);
         {
             let mut extent = segment.preallocation.lock();
             let left = extent.zeroed_end.saturating_sub(extent.claimed_end);
@@ -79,6 +90,17 @@ impl Journal {
     }
 }
 
+/// How much to preallocate at a time; 0 if it would not pay.
+fn step_for(group_commit_bytes: u64, log_bytes: u64) -> u64 {
+    let limit = (log_bytes / LOG_BYTES_PER_PREALLOCATED_BYTE).max(1);
+    let step = (group_commit_bytes * PREALLOCATED_COMMITS)
+        .min(limit)
+        .next_multiple_of(PREALLOCATION_UNIT_BYTES);
+    let pays = group_commit_bytes < PREALLOCATE_BELOW_COMMIT_BYTES
+        && step >= group_commit_bytes * MIN_PREALLOCATED_COMMITS;
+    if pays { step } else { 0 }
+}
+
 /// Writes zeros into a range, but never where the writer has claimed space.
 fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io::Result<()> {
     let mut at = from;
@@ -94,4 +116,29 @@ fn zero_range(file: &dyn DiskFile, segment: &Segment, from: u64, to: u64) -> io:
         at += len as u64;
     }
     file.sync_data()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zeros_are_a_small_share_of_the_log() {
+        const KIB: u64 = 1 << 10;
+        for (commit_kib, log_mib, step_kib) in [
+            (1, 0, 64),
+            (16, 0, 64),
+            (16, 64, 512),
+            (120, 12, 0),
+            (120, 64, 1024),
+            (120, 1024, 3840),
+            (256, 1024, 0),
+        ] {
+            assert_eq!(
+                step_for(commit_kib * KIB, log_mib * KIB * KIB),
+                step_kib * KIB,
+                "{commit_kib} {log_mib}"
+            );
+        }
+    }
 }

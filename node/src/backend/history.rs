@@ -21,6 +21,9 @@ pub trait History: Send + Sync {
     fn manifest(&self) -> Arc<Manifest>;
     /// The files that this replica lacks.
     fn status(&self) -> HistoryStatus;
+    /// Reads all local files, and returns the names of the damaged and the lost ones, but not of those that are yet to be copied.
+    /// Their repair follows. A bad copy of the manifest is rewritten at once.
+    async fn check_files(&self) -> io::Result<Vec<String>>;
     /// The current term, if this replica leads. A step takes effect only in the term that it is given.
     fn leader_term(&self) -> Option<u64>;
     /// The first offset of the active segment, if that has messages and no committed roll entry closes it.
@@ -44,6 +47,16 @@ pub trait History: Send + Sync {
 }
 
 impl dyn Replica + '_ {
+    /// The committed offsets that compaction has not removed. An upper bound if a trim has cut into a compacted file.
+    pub(crate) fn stored_records(&self) -> u64 {
+        let log = self.offsets();
+        let manifest = self.history().map(|history| history.manifest());
+        let rows = manifest.iter().flat_map(|manifest| &manifest.rows);
+        let offsets = |row: &Row| row.to.saturating_sub(row.from.max(log.start));
+        let removed = rows.map(|row| offsets(row).saturating_sub(row.records));
+        log.commit.saturating_sub(log.start + removed.sum::<u64>())
+    }
+
     /// Offsets below this are read from history files; 0 without history.
     pub(crate) fn history_end(&self) -> u64 {
         self.history().map_or(0, |history| history.manifest().end())

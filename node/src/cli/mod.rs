@@ -34,6 +34,7 @@ mod dial;
 mod exit;
 mod explain;
 mod group;
+mod history;
 mod input;
 mod json;
 mod leader;

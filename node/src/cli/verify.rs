@@ -3,6 +3,7 @@
 use super::args::VerifyArgs;
 use super::context::Context;
 use super::exit::CliError;
+use super::history;
 use super::output::{self, table};
 use imprint_client::v1;
 use serde_json::{Value, json};
@@ -44,7 +45,12 @@ fn described(partitions: &[v1::PartitionVerification]) -> String {
     let rows = partitions
         .iter()
         .flat_map(|partition| repeat(partition).zip(&partition.replicas));
-    table! {
+    let histories = rows.clone().filter_map(|(partition, replica)| {
+        let name = format!("{}/{}", partition.topic, partition.partition);
+        Some((name, replica.node_id, replica.history.as_ref()?))
+    });
+    let histories = history::section(histories);
+    let digests = table! {
         for (partition, replica) in rows,
         "TOPIC" => partition.topic,
         "PARTITION" => partition.partition,
@@ -54,7 +60,8 @@ fn described(partitions: &[v1::PartitionVerification]) -> String {
         "BYTES" => replica.bytes,
         "DIGEST" => replica.digest,
         "PROBLEM" => problem(partition, replica),
-    }
+    };
+    digests + &histories
 }
 
 /// What is wrong with one replica stands in its row only.
@@ -102,5 +109,6 @@ fn replica_value(replica: &v1::ReplicaDigest) -> Value {
         "start_offset": replica.start_offset,
         "error": (!replica.error.is_empty()).then_some(&replica.error),
         "segments": segments,
+        "history": replica.history.as_ref().map(history::value),
     })
 }

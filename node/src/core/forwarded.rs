@@ -138,7 +138,7 @@ impl Core {
                 Box::pin(self.operations.transfer_here(transfer, context)).await?;
                 Ok(Bytes::new())
             }
-            Op::Describe | Op::ReadIndex | Op::Digest => {
+            Op::Describe | Op::ReadIndex | Op::Digest | Op::History => {
                 let query: ReplicaQuery = envelope::decode(body).map_err(|e| unreadable(&e))?;
                 self.answer_query(op, &query, context).await
             }
@@ -165,6 +165,10 @@ impl Core {
                     .digest_here(replica.as_ref(), query.upto, context.deadline)
                     .await?;
                 Ok(digest.encode_to_vec().into())
+            }
+            Op::History => {
+                let history = super::admin::Admin::history_here(replica.as_ref());
+                Ok(history.encode_to_vec().into())
             }
             _ if op == Op::ReadIndex || query.leader_only => {
                 let state = self

@@ -8,13 +8,14 @@ use crate::{
     cluster_time::ClusterClock,
     consumer_groups::Shards,
     controller::{ControllerState, PartitionRecord},
+    retention::format,
     tls::{NodeTls, expired_certificate},
 };
 use imprint_proto::{
     ids::{GroupId, NodeId},
     v1,
 };
-use imprint_raft::seams::Clock;
+use imprint_raft::{consensus::history::HistoryStatus, seams::Clock};
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
@@ -26,6 +27,23 @@ const MAX_PROBLEMS: usize = 100;
 fn join(ranges: &[DamagedRange]) -> String {
     let ranges: Vec<String> = ranges.iter().map(ToString::to_string).collect();
     ranges.join("; ")
+}
+
+/// What is wrong with a replica's history, as the end of a sentence about the replica.
+pub(super) fn history_problem(status: &HistoryStatus) -> Option<String> {
+    let (files, error) = (status.missing.len(), status.error.as_str());
+    let lacks = || {
+        format!(
+            "lacks {files} history file(s), {}",
+            format::size(status.missing_bytes)
+        )
+    };
+    match (files, error) {
+        (0, "") => None,
+        (0, _) => Some(format!("can't take a history file: {error}")),
+        (_, "") => Some(format!("{}; being copied", lacks())),
+        _ => Some(format!("{}; copying is stuck: {error}", lacks())),
+    }
 }
 
 /// Reports readiness and status.
@@ -189,6 +207,12 @@ impl Health {
                     self.named(group)
                 ));
             }
+            if let Some(problem) = replica
+                .history()
+                .and_then(|at| history_problem(&at.status()))
+            {
+                problems.push(format!("{} {problem}", self.named(group)));
+            }
             let (damage, unrepaired) = (replica.damage(), replica.unrepaired());
             if damage.is_empty() {
                 if !unrepaired.is_empty() {
@@ -216,6 +240,17 @@ impl Health {
         let ranges: usize = open.iter().map(|(_, one)| one.damage().len()).sum();
         let stopped = open.iter().filter(|(_, one)| one.has_stopped()).count();
         (ranges as u64, (down.len() + stopped) as u64)
+    }
+
+    /// The history files that open replicas lack, and the replicas whose copying is stuck or has raised an alarm.
+    pub(crate) fn history_for_metrics(&self) -> (u64, u64) {
+        let (mut missing, mut stuck) = (0, 0);
+        for (_, replica) in self.node.open_replicas() {
+            let status = replica.history().map(|at| at.status()).unwrap_or_default();
+            missing += status.missing.len() as u64;
+            stuck += u64::from(!status.error.is_empty());
+        }
+        (missing, stuck)
     }
 
     fn named(&self, group: GroupId) -> String {

@@ -94,6 +94,8 @@ ops! {
     TransferLeader = 31, "transfer_leader";
     /// A node's counters, for the console: an empty body to `NodeActivity`.
     Activity = 32, "activity";
+    /// The history of one replica here: `ReplicaQuery` to `imprint.v1.ReplicaHistory`.
+    History = 81, "history";
     /// A `TransactionCall` to a transaction's coordinator or participant.
     Transaction = 50, "transaction";
     /// A participant's question to the coordinator: `VerifyTransaction` to `Verified`.

@@ -2,6 +2,8 @@
 
 mod compaction;
 
+mod checks;
+
 use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};
 use imprint_client::*;

@@ -150,8 +150,11 @@ fn partition_problems(
         problems.push(format!("{name} has no leader"));
     }
     for replica in &partition.replicas {
+        let history = replica.history.as_ref().filter(|at| !at.problem.is_empty());
         let problem = if !replica.error.is_empty() {
-            &replica.error
+            replica.error.as_str()
+        } else if let Some(history) = history {
+            history.problem.as_str()
         } else if !replica.reachable {
             "unreachable"
         } else if !replica.damaged.is_empty() {

@@ -135,11 +135,12 @@ impl CatchUp {
         if failed.is_some() || partition.leader_node == 0 {
             self.previous.remove(&id);
             self.caught_up.remove(&id);
-            return Some(
-                failed
-                    .map_or("no leader", |replica| &replica.error)
-                    .to_owned(),
-            );
+            return Some(match failed {
+                None => "no leader".to_owned(),
+                // The error of an unreachable replica names its node.
+                Some(replica) if !replica.reachable => replica.error.clone(),
+                Some(replica) => format!("node {}: {}", replica.node_id, replica.error),
+            });
         }
         let committed = high_watermark(partition);
         let target = self.previous.insert(id, committed).unwrap_or(committed);
@@ -190,7 +191,7 @@ mod tests {
         let mut failed = partition([5, 5, 5]);
         assert_eq!(progress.check(&failed), None);
         failed.replicas[2].error = "closed".into();
-        assert_eq!(progress.check(&failed).as_deref(), Some("closed"));
+        assert_eq!(progress.check(&failed).as_deref(), Some("node 3: closed"));
         assert!(progress.check(&partition([90, 90, 5])).is_some());
     }
 }

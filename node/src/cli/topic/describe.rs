@@ -4,6 +4,7 @@ use super::{options, topic_value};
 use crate::cli::cluster::ready::replica_lag;
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
+use crate::cli::history;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::format_micros;
 use crate::retention::format;
@@ -74,7 +75,15 @@ fn replica_table(partitions: &[v1::PartitionDescription]) -> String {
     let rows = partitions
         .iter()
         .flat_map(|partition| repeat(partition).zip(&partition.replicas));
-    table! {
+    let histories = rows.clone().filter_map(|(partition, one)| {
+        Some((
+            partition.index.to_string(),
+            one.node_id,
+            one.history.as_ref()?,
+        ))
+    });
+    let histories = history::section(histories);
+    let replicas = table! {
         for (partition, one) in rows,
         "PARTITION" => partition.index,
         "NODE" => one.node_id,
@@ -87,7 +96,8 @@ fn replica_table(partitions: &[v1::PartitionDescription]) -> String {
         "EPOCH" => partition.leader_epoch,
         "LAG" => or_dash(replica_lag(partition, one)),
         "STATE" => state(one, replica_lag(partition, one)),
-    }
+    };
+    replicas + &histories
 }
 
 fn leader(partition: &v1::PartitionDescription) -> String {
@@ -162,5 +172,6 @@ fn replica_value(partition: &v1::PartitionDescription, replica: &v1::ReplicaDesc
         "bytes": replica.bytes,
         "segments": replica.segments,
         "damaged": replica.damaged.iter().map(damaged_value).collect::<Value>(),
+        "history": replica.history.as_ref().map(history::value),
     })
 }

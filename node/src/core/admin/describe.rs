@@ -1,6 +1,6 @@
 //! The partitions of a topic, described: every replica, and what retention deletes next.
 
-use super::Admin;
+use super::{Admin, history::may_have_history};
 use crate::{
     backend::Replica,
     core::routing::{
@@ -72,7 +72,31 @@ impl Admin {
             describe_log(&mut description, leader);
         }
         self.note_full_disks(&mut description);
+        if may_have_history(found) {
+            let replicas = description.replicas.iter_mut().filter(|one| one.reachable);
+            let asks = Vec::from_iter(replicas.map(|one| self.add_history(found, one, context)));
+            futures_util::future::join_all(asks).await;
+        }
         description
+    }
+
+    /// A replica that lacks history files gets an error, so that nobody takes it for caught up.
+    async fn add_history(
+        &self,
+        found: &Found,
+        replica: &mut v1::ReplicaDescription,
+        context: &CallContext,
+    ) {
+        match self
+            .history_at(found, NodeId(replica.node_id), context)
+            .await
+        {
+            Ok(history) => replica.history = history,
+            Err(failure) => replica.error = failure.to_string(),
+        }
+        if let Some(history) = replica.history.as_ref().filter(|at| at.missing_files > 0) {
+            replica.error.clone_from(&history.problem);
+        }
     }
 
     /// A replica that lags for want of room is reachable, and yet not well.

@@ -5,8 +5,11 @@
 //! Replicas delete trimmed segments independently, so segments are compared one by one from the highest log start
 //! offset. Internal topics are truncated by each replica's own snapshots and have different segment boundaries; there
 //! the batches are compared.
+//!
+//! With history, each replica also hashes its files against its own manifest, and then the manifests are compared. Replicas at
+//! different steps, or that are still copying files, make the result incomplete.
 
-use super::Admin;
+use super::{Admin, history::may_have_history};
 use crate::{
     backend::Replica,
     core::routing::{
@@ -14,14 +17,14 @@ use crate::{
         lookup::{Found, all_partitions},
         query::{QUESTIONS_AT_A_TIME, replica_query},
     },
-    failure::Failure,
+    failure::{Failure, Reason},
     forward::{internal::Op, ops::ContentsQuery},
     request_context::CallContext,
 };
 use futures_util::{StreamExt, stream};
 use imprint_proto::{envelope, ids::NodeId, v1};
 use prost::Message;
-use sha2::{Digest, Sha256};
+use sha2::{Digest as _, Sha256};
 use std::{ops::Range, time::Duration};
 use tokio::time::Instant;
 use tonic::Code;
@@ -36,6 +39,12 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 /// Between two looks whether this replica's disk has what is to be compared.
 const SYNC_LOOK: Duration = Duration::from_millis(5);
+
+/// How long replicas at different steps of history get to reach the same one, and the pause between two looks.
+const SAME_STEP_WAIT: Duration = Duration::from_millis(500);
+const SAME_STEP_LOOK: Duration = Duration::from_millis(20);
+
+type Digest = Result<v1::ReplicaDigest, Failure>;
 
 impl Admin {
     /// Compares the replicas of one topic, or of all.
@@ -105,7 +114,10 @@ impl Admin {
                 Err(failure) => Err(failure.clone()),
             }
         });
-        let digests = futures_util::future::join_all(asks).await;
+        let mut digests = futures_util::future::join_all(asks).await;
+        if may_have_history(found) {
+            Box::pin(self.add_histories(found, &mut digests, context)).await;
+        }
         let verdict = judge(&nodes, &digests);
         let replicas = nodes.iter().zip(digests).map(|(node, digest)| {
             digest.unwrap_or_else(|failure| v1::ReplicaDigest {
@@ -123,6 +135,39 @@ impl Admin {
             incomplete: matches!(verdict, Verdict::Unknown(_)),
             replicas: replicas.collect(),
             problem: verdict.problem(),
+        }
+    }
+
+    /// Adds each replica's history, at the same step if they reach it soon. It is asked for apart from the hashing, which may take
+    /// many steps.
+    async fn add_histories(&self, found: &Found, digests: &mut [Digest], context: &CallContext) {
+        let until = Instant::now() + SAME_STEP_WAIT.min(context.left() / 2);
+        loop {
+            let mut asks = Vec::new();
+            for digest in &mut *digests {
+                asks.push(self.add_history_to_digest(found, digest, context));
+            }
+            futures_util::future::join_all(asks).await;
+            if different_steps(digests).is_none() || Instant::now() >= until {
+                return;
+            }
+            tokio::time::sleep(SAME_STEP_LOOK).await;
+        }
+    }
+
+    async fn add_history_to_digest(
+        &self,
+        found: &Found,
+        digest: &mut Digest,
+        context: &CallContext,
+    ) {
+        let Ok(replica) = digest else { return };
+        match self
+            .history_at(found, NodeId(replica.node_id), context)
+            .await
+        {
+            Ok(history) => replica.history = history,
+            Err(failure) => *digest = Err(failure),
         }
     }
 
@@ -197,6 +242,7 @@ impl Admin {
             tokio::time::sleep(SYNC_LOOK).await;
         }
         let digest = replica.digest(upto).await.map_err(read_failure)?;
+        check_history_files(replica).await?;
         let segments = digest.segments.iter().map(|segment| v1::SegmentDigest {
             base_offset: segment.base_offset,
             end_offset: segment.end_offset,
@@ -211,15 +257,31 @@ impl Admin {
             start_offset: digest.start_offset,
             error: String::new(),
             segments: segments.collect(),
+            history: None,
         })
     }
+}
+
+/// Fails if a local history file is damaged or lost.
+async fn check_history_files(replica: &dyn Replica) -> Result<(), Failure> {
+    let Some(history) = replica.history() else {
+        return Ok(());
+    };
+    let bad = history.check_files().await;
+    let bad = bad.map_err(|error| Failure::new(Reason::ReplicaNotOpen, error.to_string()))?;
+    let Some(first) = bad.first() else {
+        return Ok(());
+    };
+    let count = bad.len();
+    let message = format!("{count} history file(s) are damaged or lost; the first is {first}");
+    Err(Failure::new(Reason::Corrupt, message))
 }
 
 /// What came of a comparison.
 #[derive(Debug, PartialEq)]
 enum Verdict {
     Equal,
-    /// Those that answered are the same; why not all did.
+    /// Nothing was found to differ; why not all could be compared.
     Unknown(String),
     /// What differs or is damaged.
     Fault(String),
@@ -235,9 +297,12 @@ impl Verdict {
 }
 
 /// A difference says more than a replica that can't be read, and that more than one that can't be asked now.
-fn judge(nodes: &[NodeId], digests: &[Result<v1::ReplicaDigest, Failure>]) -> Verdict {
+fn judge(nodes: &[NodeId], digests: &[Digest]) -> Verdict {
     let problem = compare(digests.iter().flatten());
     if !problem.is_empty() {
+        return Verdict::Fault(problem);
+    }
+    if let Some(problem) = different_manifests(digests).or_else(|| lost_file(digests)) {
         return Verdict::Fault(problem);
     }
     let failed = nodes.iter().zip(digests);
@@ -249,13 +314,62 @@ fn judge(nodes: &[NodeId], digests: &[Result<v1::ReplicaDigest, Failure>]) -> Ve
         )
     };
     let Some((node, failure)) = failed.min_by_key(|(_, failure)| is_away(failure)) else {
-        return Verdict::Equal;
+        let incomplete = different_steps(digests).or_else(|| missing_files(digests));
+        return incomplete.map_or(Verdict::Equal, Verdict::Unknown);
     };
     let problem = format!("node {node} could not be compared: {failure}");
     match is_away(failure) {
         true => Verdict::Unknown(problem),
         false => Verdict::Fault(problem),
     }
+}
+
+/// The term and index of the last entry in a replica's manifest.
+fn step_of(replica: &v1::ReplicaDigest) -> Option<(u64, u64)> {
+    replica.history.as_ref().map(|at| (at.term, at.index))
+}
+
+fn different_steps(digests: &[Digest]) -> Option<String> {
+    let behind = digests.iter().flatten().min_by_key(|one| step_of(one))?;
+    let ahead = digests.iter().flatten().max_by_key(|one| step_of(one))?;
+    let (slow, fast) = (behind.node_id, ahead.node_id);
+    (step_of(behind) != step_of(ahead))
+        .then(|| format!("node {slow} has not yet applied the last step of history on node {fast}"))
+}
+
+/// Two manifests that differ although they end with the same entry.
+fn different_manifests(digests: &[Digest]) -> Option<String> {
+    let replicas = digests.iter().flatten();
+    let histories =
+        Vec::from_iter(replicas.filter_map(|one| Some((one.node_id, one.history.as_ref()?))));
+    histories.iter().find_map(|(a, ours)| {
+        let (b, _) = histories.iter().find(|(_, theirs)| {
+            (ours.term, ours.index) == (theirs.term, theirs.index)
+                && ours.manifest_digest != theirs.manifest_digest
+        })?;
+        let (term, index) = (ours.term, ours.index);
+        Some(format!(
+            "nodes {a} and {b} have different manifests at entry {term}.{index}"
+        ))
+    })
+}
+
+/// A history file that every replica lacks.
+fn lost_file(digests: &[Digest]) -> Option<String> {
+    let histories = digests
+        .iter()
+        .map(|one| one.as_ref().ok()?.history.as_ref());
+    let histories: Vec<_> = histories.collect::<Option<_>>()?;
+    let mut names = histories.first()?.missing_names.iter();
+    let name = names.find(|name| histories.iter().all(|at| at.missing_names.contains(*name)))?;
+    Some(format!("no replica has the history file {name}"))
+}
+
+fn missing_files(digests: &[Digest]) -> Option<String> {
+    digests.iter().flatten().find_map(|one| {
+        let history = one.history.as_ref().filter(|at| at.missing_files > 0)?;
+        Some(format!("node {} {}", one.node_id, history.problem))
+    })
 }
 
 /// What differs from what most replicas have, or nothing.
@@ -309,7 +423,6 @@ fn compare_two(a: &v1::ReplicaDigest, b: &v1::ReplicaDigest, from: u64) -> Optio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::failure::Reason;
 
     /// A replica with segments of ten offsets from `start` up to `end`; `digest` tells the bytes.
     pub(crate) fn replica(node_id: u64, start: u64, end: u64, digest: &str) -> v1::ReplicaDigest {
@@ -358,6 +471,50 @@ mod tests {
             judged([away(), away(), away()]),
             Verdict::Unknown(_)
         ));
+    }
+
+    #[test]
+    fn manifests_are_compared_only_at_the_same_step() {
+        // The index of the manifest's last entry, or 0 for no manifest; its digest; the file that the replica lacks.
+        let judged = |replicas: [(u64, &str, &str); 2]| {
+            let digests = (1..).zip(replicas).map(|(node, (index, digest, missing))| {
+                let history = v1::ReplicaHistory {
+                    index,
+                    manifest_digest: digest.into(),
+                    missing_files: u64::from(!missing.is_empty()),
+                    missing_names: missing.split_whitespace().map(String::from).collect(),
+                    problem: "lacks a file".into(),
+                    ..Default::default()
+                };
+                Ok(v1::ReplicaDigest {
+                    history: (index > 0).then_some(history),
+                    ..replica(node, node * 10, 45, "x")
+                })
+            });
+            judge(&[NodeId(1), NodeId(2)], &Vec::from_iter(digests))
+        };
+        let unknown = |problem: &str| Verdict::Unknown(problem.into());
+        let fault = |problem: &str| Verdict::Fault(problem.into());
+        let behind = "node 2 has not yet applied the last step of history on node 1";
+        for (replicas, verdict) in [
+            ([(7, "a", ""), (7, "a", "")], Verdict::Equal),
+            ([(7, "a", ""), (6, "b", "")], unknown(behind)),
+            ([(7, "a", ""), (0, "", "")], unknown(behind)),
+            (
+                [(7, "a", "f"), (7, "a", "g")],
+                unknown("node 1 lacks a file"),
+            ),
+            (
+                [(7, "a", "f"), (7, "a", "f")],
+                fault("no replica has the history file f"),
+            ),
+            (
+                [(7, "a", ""), (7, "b", "")],
+                fault("nodes 1 and 2 have different manifests at entry 0.7"),
+            ),
+        ] {
+            assert_eq!(judged(replicas), verdict, "{replicas:?}");
+        }
     }
 
     #[test]

@@ -101,9 +101,8 @@ impl Core {
             };
             for partition in &topic.partitions {
                 if let Some(leader) = self.node.led_replica(GroupId(partition.partition_id)) {
-                    let log = leader.offsets();
                     activity.stored_bytes += leader.size().0;
-                    activity.stored_messages += log.commit.saturating_sub(log.start);
+                    activity.stored_messages += leader.stored_records();
                 }
             }
             topics.insert(topic.topic_id, activity);

@@ -207,12 +207,12 @@ fn stop_problem(
         voters.len()
     );
     for node in voters.difference(&group.in_sync) {
-        let state = if survey.reports.contains_key(node) {
-            "not in sync"
-        } else {
-            "down"
+        let state = match survey.reports.get(node) {
+            Some(report) if report.lacks_history.contains(&id) => "lacks history files",
+            Some(_) => "is not in sync",
+            None => "is down",
         };
-        problem.push_str(&format!("; node {node} is {state}"));
+        problem.push_str(&format!("; node {node} {state}"));
     }
     Some(problem)
 }

@@ -29,7 +29,7 @@ const RECHECK_EVERY: Duration = Duration::from_millis(200);
 envelope! {
     /// One node's reply.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct NodeReport: version 1, compat 0 {
+    pub(crate) struct NodeReport: version 2, compat 0 {
         /// It is ready, and its disk is neither low nor slow.
         fit: bool,
         /// Its setting `balance.leaders`.
@@ -49,6 +49,9 @@ envelope! {
         /// Readers that are stuck or would skip messages.
         #[since(1)]
         stalls: Vec<String> = Vec::new(),
+        /// The Raft groups whose replica there lacks history files. It is not in sync, whatever its log has.
+        #[since(2)]
+        lacks_history: BTreeSet<u64> = BTreeSet::new(),
     }
 }
 
@@ -143,6 +146,7 @@ impl Operations {
             tls_files_unusable: tls.is_some_and(NodeTls::has_unusable_files),
             warnings: tls.map(NodeTls::warnings).unwrap_or_default(),
             stalls: self.stalls.lock().clone(),
+            lacks_history: BTreeSet::new(),
         };
         report.warnings.extend(self.health.capacity_warnings());
         for (group, replica) in self.node.open_replicas() {
@@ -151,6 +155,12 @@ impl Operations {
                 && replica.replication_progress().may_lead
             {
                 report.healthy.insert(group.0);
+            }
+            if replica
+                .history()
+                .is_some_and(|at| !at.status().missing.is_empty())
+            {
+                report.lacks_history.insert(group.0);
             }
             if let Some(led) = self.tracker.led(group, replica.as_ref()) {
                 report.led.insert(group.0, led);
@@ -211,7 +221,7 @@ impl Operations {
                     survey
                         .reports
                         .get(node)
-                        .is_some_and(|at| at.healthy.contains(id))
+                        .is_some_and(|at| at.healthy.contains(id) && !at.lacks_history.contains(id))
                 });
                 survey.led.insert(*id, group);
             }

@@ -8,7 +8,7 @@ use imprint_proto::ids::NodeId;
 use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
 use imprint_raft::journal::Journal;
 use imprint_raft::journal::history::{FileCopies, FileHash, Manifest, Row, Step};
-use std::{io, ops::Range, sync::Arc};
+use std::{collections::BTreeSet, io, ops::Range, sync::Arc};
 
 #[async_trait]
 impl History for RaftReplica {
@@ -18,6 +18,24 @@ impl History for RaftReplica {
 
     fn status(&self) -> HistoryStatus {
         self.group.history_status()
+    }
+
+    async fn check_files(&self) -> io::Result<Vec<String>> {
+        self.journal().repair_manifest_copies().await?;
+        // Read first: a file that a later step names may not be here yet.
+        let (manifest, before) = (self.journal().manifest(), self.group.history_status());
+        let mut bad = BTreeSet::from_iter(self.group.check_history_files().await);
+        if self.group.has_stopped() && !bad.is_empty() {
+            return Err(io::Error::other("the replica has stopped"));
+        }
+        for awaited in before.missing {
+            if !before.damaged.contains(&awaited) {
+                bad.remove(&awaited);
+            }
+        }
+        let files = manifest.rows.iter().flat_map(Row::files);
+        let names = files.filter_map(|(name, file)| bad.contains(&file.hash).then_some(name));
+        Ok(names.collect())
     }
 
     fn leader_term(&self) -> Option<u64> {

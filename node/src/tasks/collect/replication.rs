@@ -18,6 +18,7 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
         let group = GroupId(partition.partition_id);
         tracker.led(group, core.node.replica(group)?.as_ref())
     });
+    let (missing_files, stuck_replicas) = core.health.history_for_metrics();
     let values = [
         (
             "partitions_leaderless",
@@ -33,6 +34,16 @@ pub(super) fn encode(encoder: &mut DescriptorEncoder<'_>, core: &Core) -> fmt::R
             "partitions_moving",
             "Partitions in the cluster whose replicas are being moved",
             state.sections.moves.active.len() as u64,
+        ),
+        (
+            "history_missing_files",
+            "History files of this node's replicas that are damaged, lost or not yet copied",
+            missing_files,
+        ),
+        (
+            "history_stuck_replicas",
+            "Replicas on this node that can't obtain a history file, or whose segment contradicts one",
+            stuck_replicas,
         ),
         (
             "drained",

@@ -1,0 +1,70 @@
+//! The state of each replica's history, for `describe` and `verify`.
+
+use super::Admin;
+use crate::{
+    backend::Replica,
+    controller::settings::COMPACTION,
+    core::{
+        health::history_problem,
+        routing::{lookup::Found, query::replica_query},
+    },
+    failure::Failure,
+    forward::internal::Op,
+    request_context::CallContext,
+};
+use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_raft::journal::history::Row;
+use prost::Message;
+use std::collections::BTreeSet;
+use xxhash_rust::xxh3::xxh3_64;
+
+const MAX_MISSING_NAMES: usize = 16;
+
+/// Whether the partition's replicas may have history. If so, all nodes know [`Op::History`].
+pub(super) fn may_have_history(found: &Found) -> bool {
+    found.topic.settings.contains_key(COMPACTION.name)
+}
+
+impl Admin {
+    /// `None` if the replica on `node` has no history.
+    pub(super) async fn history_at(
+        &self,
+        found: &Found,
+        node: NodeId,
+        context: &CallContext,
+    ) -> Result<Option<v1::ReplicaHistory>, Failure> {
+        let history = if node == self.node.node_id() {
+            Self::history_here(self.node.open_replica(found.group())?.as_ref())
+        } else {
+            let query = replica_query(found.group(), 0, false);
+            let reply = self.router.query(node, Op::History, query, context).await?;
+            v1::ReplicaHistory::decode(reply).map_err(Failure::internal)?
+        };
+        Ok(Some(history).filter(|history| !history.manifest_digest.is_empty()))
+    }
+
+    /// The reply to [`Op::History`]; empty without history. Reads no file.
+    pub(crate) fn history_here(replica: &dyn Replica) -> v1::ReplicaHistory {
+        let state = replica.history().map(|at| (at.manifest(), at.status()));
+        let (manifest, status) = state.unwrap_or_default();
+        let Some(last) = manifest.last else {
+            return v1::ReplicaHistory::default();
+        };
+        let (rows, missing) = (&manifest.rows, BTreeSet::from_iter(&status.missing));
+        let files = rows.iter().flat_map(Row::files);
+        let names = files.filter_map(|(name, file)| missing.contains(&file.hash).then_some(name));
+        v1::ReplicaHistory {
+            term: last.term,
+            index: last.index,
+            manifest_digest: format!("{:016x}", xxh3_64(&envelope::encode(manifest.as_ref()))),
+            end_offset: manifest.end(),
+            clean_offset: manifest.clean_end(),
+            segments: rows.len() as u64,
+            bytes: rows.iter().map(|row| row.segment.bytes).sum(),
+            records: rows.iter().map(|row| row.records).sum(),
+            missing_files: missing.len() as u64,
+            missing_names: names.take(missing.len().min(MAX_MISSING_NAMES)).collect(),
+            problem: history_problem(&status).unwrap_or_default(),
+        }
+    }
+}

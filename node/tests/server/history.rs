@@ -1,8 +1,7 @@
 //! History on three nodes: adopting segments changes no answer, in either protocol.
 
-mod compaction;
-
 mod checks;
+mod compaction;
 
 use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};

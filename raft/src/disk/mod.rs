@@ -166,7 +166,7 @@ pub(crate) fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io
     Ok(())
 }
 
-fn copy_file(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn copy_file(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
     let source = disk.open(from, OpenMode::Read)?;
     let copy = disk.open(to, OpenMode::CreateNew)?;
     read_in_chunks(source.as_ref(), 0..source.len()?, |chunk, at| {

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::statelog::LogPos;
+
 /// One value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Field {
@@ -56,6 +58,12 @@ impl From<String> for Field {
 impl From<&str> for Field {
     fn from(text: &str) -> Self {
         Self::Text(text.to_owned())
+    }
+}
+
+impl From<LogPos> for Field {
+    fn from(pos: LogPos) -> Self {
+        Self::Text(pos.to_string())
     }
 }
 

@@ -10,13 +10,14 @@ use imprint_proto::batch::{BatchHeader, HEADER_LEN};
 
 use crate::datadir::identity;
 use crate::datadir::version_mark;
+use crate::journal::history::FileHash;
 use crate::journal::{SegmentName, producers};
 use crate::statelog::record;
 
 /// What a file of a data directory is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// Batches back to back. The name is missing on a copy under another name.
+    /// Batches back to back. The name is missing on a history file, and on a copy under another name.
     Segment(Option<SegmentName>),
     /// What recovery cut off a segment, from this byte of it on.
     SegmentTail {
@@ -77,10 +78,22 @@ pub fn by_name(name: &str) -> Option<FileKind> {
         version_mark::FILE_NAME => Some(FileKind::Version),
         "renewed" => Some(FileKind::Renewed),
         "reserve" => Some(FileKind::Reserve),
+        _ if name.ends_with(".seg") && history_hash(name).is_some() => {
+            Some(FileKind::Segment(None))
+        }
         _ if segment_beside(name, ".digest") => Some(FileKind::Digest),
         _ if segment_beside(name, ".damaged") => Some(FileKind::DamageMark),
         _ => None,
     }
+}
+
+/// The hash in the name of a history file: `FROM-SHA256.seg` or `.idx`.
+pub(super) fn history_hash(name: &str) -> Option<FileHash> {
+    let stem = name.strip_suffix(".seg").or(name.strip_suffix(".idx"))?;
+    let (from, digits) = stem.split_once('-')?;
+    let mut hash = FileHash::default();
+    hex::decode_to_slice(digits, &mut hash.0).ok()?;
+    from.parse::<u64>().is_ok().then_some(hash)
 }
 
 fn segment_beside(name: &str, suffix: &str) -> bool {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 
 use super::fields::{Field, Fields, hex};
+use super::kind::history_hash;
 use crate::consensus::codec::LogIdWire;
 use crate::consensus::snapshot::{SnapshotBody, SnapshotRecord};
 use crate::consensus::suspect::SuspectRecord;
@@ -14,6 +15,8 @@ use crate::consensus::volume_replacement::RenewedRecord;
 use crate::datadir::identity::Identity;
 use crate::datadir::version_mark;
 use crate::disk::{Disk, OpenMode, read_exact_at};
+use crate::journal::history::index::FileIndex;
+use crate::journal::history::{ManifestRecord, Row, is_manifest_file};
 use crate::journal::integrity::damage::DamageRecord;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::journal::producers::record::ProducerTableRecord;
@@ -94,6 +97,68 @@ pub fn digest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
         ("first_stamp_us", first_stamp_us.into()),
         ("last_stamp_us", last_stamp_us.into()),
         ("xxh3", format!("{xxh3:016x}").into()),
+    ])
+}
+
+/// Decodes one kind of small file.
+#[doc(hidden)]
+pub type Decode = fn(Bytes) -> Result<Fields, EnvelopeError>;
+
+/// The kind and the decoder of a manifest or an index in `history/`, by its name.
+#[doc(hidden)]
+pub fn history_decoder(path: &Path) -> Option<(&'static str, Decode)> {
+    let name = path.file_name()?.to_str()?;
+    if is_manifest_file(name) {
+        return Some(("manifest", manifest as Decode));
+    }
+    let is_index = name.ends_with(".idx") && history_hash(name).is_some();
+    is_index.then_some(("history_index", history_index as Decode))
+}
+
+fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
+    let ManifestRecord {
+        group, manifest, ..
+    } = envelope::decode_checked(bytes)?;
+    let rows = |rows: &[Row]| Field::Many(rows.iter().map(row).collect());
+    let pending = manifest.pending.as_ref();
+    let outputs = pending.map(|pending| &pending.step.outputs[..]);
+    Ok(vec![
+        ("group", group.into()),
+        ("last", manifest.last.into()),
+        ("log_start", manifest.log_start.into()),
+        ("end_offset", manifest.end().into()),
+        ("clean_end", manifest.clean_end().into()),
+        ("rows", rows(&manifest.rows)),
+        ("pending", pending.map(|pending| pending.id).into()),
+        ("pending_outputs", rows(outputs.unwrap_or_default())),
+    ])
+}
+
+fn row(row: &Row) -> Fields {
+    vec![
+        ("from_offset", row.from.into()),
+        ("to_offset", row.to.into()),
+        ("records", row.records.into()),
+        ("bytes", row.segment.bytes.into()),
+        ("generation", row.generation.into()),
+        ("segment", row.segment_name().into()),
+        ("index", row.index_name().into()),
+    ]
+}
+
+fn history_index(bytes: Bytes) -> Result<Fields, EnvelopeError> {
+    let index: FileIndex = envelope::decode_checked(bytes)?;
+    let aborted = index.aborted.iter().map(|range| -> Fields {
+        vec![
+            ("producer_id", range.producer_id.into()),
+            ("first_offset", range.first_offset.into()),
+            ("marker_offset", range.marker_offset.into()),
+        ]
+    });
+    Ok(vec![
+        ("segment_sha256", index.segment.to_string().into()),
+        ("blocks", (index.blocks.len() as u64).into()),
+        ("aborted", Field::Many(aborted.collect())),
     ])
 }
 

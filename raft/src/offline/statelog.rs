@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::fields::{Field, Fields};
+use super::fields::Fields;
+use crate::journal::history::HistoryEntry;
 use crate::statelog::record::Record;
 use crate::statelog::{Control, ControlKind, LogPos};
 
@@ -36,7 +37,7 @@ pub fn describe(record: &Record) -> (&'static str, Option<u64>, Fields) {
                 ("from_index", (*from_index).into()),
                 ("offset", cut.offset.into()),
                 ("whole", cut.whole.into()),
-                ("purged", at(*purged)),
+                ("purged", (*purged).into()),
             ];
             ("cut_begin", Some(*group), fields)
         }
@@ -44,12 +45,12 @@ pub fn describe(record: &Record) -> (&'static str, Option<u64>, Fields) {
         Record::Marks { group, marks } => {
             let fields = vec![
                 ("synced_offset", marks.synced_offset.into()),
-                ("committed", at(marks.committed)),
+                ("committed", marks.committed.into()),
                 ("last_header", marks.last_header.into()),
             ];
             ("marks", Some(*group), fields)
         }
-        Record::Purged { group, pos } => ("purged", Some(*group), vec![("upto", at(Some(*pos)))]),
+        Record::Purged { group, pos } => ("purged", Some(*group), vec![("upto", (*pos).into())]),
         Record::Start {
             group,
             start_offset,
@@ -71,7 +72,7 @@ pub fn describe(record: &Record) -> (&'static str, Option<u64>, Fields) {
             cut,
         } => {
             let fields = vec![
-                ("purged", at(*purged)),
+                ("purged", (*purged).into()),
                 ("start_offset", (*start_offset).into()),
                 ("empty_end", (*empty_end).into()),
                 ("cut_at", cut.map(|cut| cut.offset).into()),
@@ -97,16 +98,13 @@ pub fn describe(record: &Record) -> (&'static str, Option<u64>, Fields) {
     }
 }
 
-fn at(pos: Option<LogPos>) -> Field {
-    pos.map(|pos| pos.to_string()).into()
-}
-
 fn control_fields(index: u64, control: &Control) -> Fields {
     let bytes = |data: &Bytes| vec![("bytes", (data.len() as u64).into())];
     let (kind, more): (_, Fields) = match &control.kind {
         ControlKind::Blank => ("blank", vec![]),
         ControlKind::Membership(data) => ("membership", bytes(data)),
         ControlKind::Trim { upto } => ("trim", vec![("upto", (*upto).into())]),
+        ControlKind::Void(data) if HistoryEntry::is_in(data) => history_fields(data),
         ControlKind::Void(data) => ("void", bytes(data)),
         ControlKind::Settings(roll) => {
             let fields = vec![
@@ -122,9 +120,26 @@ fn control_fields(index: u64, control: &Control) -> Fields {
     };
     let mut fields = vec![
         ("entry", kind.into()),
-        ("at", at(Some(pos))),
+        ("at", pos.into()),
         ("offset", control.offset.into()),
     ];
     fields.extend(more);
     fields
+}
+
+fn history_fields(payload: &Bytes) -> (&'static str, Fields) {
+    match HistoryEntry::decode(payload.clone()) {
+        Ok(HistoryEntry::Prepare(step)) => {
+            let fields = vec![
+                ("inputs", (step.inputs.len() as u64).into()),
+                ("outputs", (step.outputs.len() as u64).into()),
+                ("clean_end", step.clean_end.into()),
+            ];
+            ("history_prepare", fields)
+        }
+        Ok(HistoryEntry::Commit(commit)) => {
+            ("history_commit", vec![("prepare", commit.prepare.into())])
+        }
+        Err(error) => ("history", vec![("unreadable", error.to_string().into())]),
+    }
 }

@@ -34,8 +34,8 @@ pub enum LogCommand {
 /// `imprint log inspect`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The file may be a segment (.seg), a state log (a.log, b.log), identity, formation, a snapshot, producers, a .seg.digest, a .seg.damaged, or \
-a file in quarantine/. The type follows from the name; segments and state logs are also recognized by their first bytes.
+The file may be a segment (.seg), a state log (a.log, b.log), identity, formation, a snapshot, producers, a .seg.digest, a .seg.damaged, \
+a manifest, .seg or .idx in history/, or a file in quarantine/. The type follows from the name; segments and state logs are also recognized by their first bytes.
 
 A segment is shown batch by batch, with every checksum verified. After damage, the listing resumes at the next valid batch that fits \
 the sequence. The active segment may end in a torn write after a crash, or in preallocated zeros. `imprint log check` uses the state \
@@ -71,8 +71,8 @@ pub struct InspectArgs {
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Cross-checks identity, formation, both copies of the state log, each Raft group's segments (checksums, offsets and indexes against \
-the control entries, file names, the synced offset against the log end), digests, damage records, snapshots, quarantine/ and foreign \
-files. Nothing is written.
+the control entries, file names, the synced offset against the log end), digests, damage records, snapshots, history (both copies of the \
+manifest, and each file's hash), quarantine/ and foreign files. Nothing is written.
 
 Verdicts: `ok`; `note`, for information; `mends`, repaired automatically at the next start (a torn tail after a crash, one bad copy \
 of the state log); `damaged`, synced data is missing or corrupt: the table gives the bytes, the offsets and what to do.
@@ -105,7 +105,7 @@ a metadata store that does not open. Log data is moved to quarantine/, never del
 
 Damage to synced data is best left to a running node, which fetches the data from another replica. --from reads it from a copy of \
 another replica's data directory instead. A segment is accepted only if it is entirely valid, its indexes and terms match the state \
-logs of both directories, and it contains everything that is still intact here.
+logs of both directories, and it contains everything that is still intact here. A history file must have the hash in its name.
 
 If no replica has the data, --give-up truncates the Raft group's log at its first damaged offset. --dry-run shows the offsets that \
 would be lost; repeat them in --lose-offsets and confirm twice (without a terminal: --yes --yes). Start all other replicas first, so \

@@ -44,6 +44,10 @@ fn one(global: &GlobalArgs, args: &InspectArgs, path: &Path) -> Result<(), CliEr
             path.display()
         )));
     }
+    if let Some((name, decode)) = small::history_decoder(path) {
+        let bytes = small::read_small(&RealDisk, path).map_err(wrap)?;
+        return show_fields(global, path, name, decode(bytes));
+    }
     let file = RealDisk.open(path, OpenMode::Read).map_err(wrap)?;
     let kind = kind_of(path, file.as_ref()).map_err(wrap)?;
     let Some(kind) = kind else {
@@ -75,8 +79,12 @@ impl Subject<'_> {
     }
 
     fn fault(&self, found: impl std::fmt::Display) -> CliError {
-        CliError::Fault(format!("{}: {found}", self.path.display()))
+        fault(self.path, found)
     }
+}
+
+fn fault(path: &Path, found: impl std::fmt::Display) -> CliError {
+    CliError::Fault(format!("{}: {found}", path.display()))
 }
 
 fn kind_of(path: &Path, file: &dyn DiskFile) -> io::Result<Option<FileKind>> {
@@ -107,13 +115,22 @@ fn small_file(global: &GlobalArgs, subject: &Subject<'_>) -> Result<(), CliError
         FileKind::Reserve => ("reserve", length(subject)),
         _ => ("lock", length(subject)),
     };
-    let fields = decoded.map_err(|error| subject.fault(error))?;
-    let mut value = json!({ "type": name, "file": subject.path.display().to_string() });
+    show_fields(global, subject.path, name, decoded)
+}
+
+fn show_fields(
+    global: &GlobalArgs,
+    path: &Path,
+    name: &str,
+    decoded: Result<Fields, EnvelopeError>,
+) -> Result<(), CliError> {
+    let fields = decoded.map_err(|error| fault(path, error))?;
+    let mut value = json!({ "type": name, "file": path.display().to_string() });
     if let Value::Object(object) = &mut value {
         object.extend(value_of(&fields));
     }
     output::document(global.output, &value, || {
-        format!("{}: {name}\n{}", subject.path.display(), lines(&fields))
+        format!("{}: {name}\n{}", path.display(), lines(&fields))
     })
 }
 

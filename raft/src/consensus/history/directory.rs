@@ -7,13 +7,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use sha2::{Digest, Sha256};
 use tokio::sync::Notify;
 
 use super::HistoryStatus;
 use crate::disk::{
-    Disk, DiskFile, OpenMode, SpaceLevel, is_media_error, offloaded, read_in_chunks,
-    remove_if_there,
+    Disk, DiskFile, OpenMode, SpaceLevel, is_media_error, offloaded, remove_if_there,
 };
 use crate::journal::history::{Built, FileHash, FileRef, Manifest, Row, is_manifest_file};
 use crate::journal::quarantine::{Quarantine, QuarantineReason};
@@ -181,6 +179,7 @@ impl Directory {
         HistoryStatus {
             missing_bytes: missing.iter().map(|file| file.bytes).sum(),
             missing: missing.iter().map(|file| file.hash).collect(),
+            damaged: inventory.damaged.iter().copied().collect(),
             error: error.or(refusal).unwrap_or_default(),
         }
     }
@@ -398,7 +397,7 @@ impl Directory {
     fn is_intact_on_device(&self, path: &Path, file: FileRef, pace: Pace<'_>) -> io::Result<bool> {
         let checked = self.disk().open(path, OpenMode::Read).and_then(|open| {
             open.drop_cached()?;
-            has_contents(open.as_ref(), file, pace)
+            file.matches(open.as_ref(), pace)
         });
         match checked {
             Err(error) if is_media_error(&error) => Ok(false),
@@ -421,7 +420,7 @@ impl Directory {
     /// Checks a temporary file's length and hash, and syncs it.
     pub(super) fn verify_and_sync(&self, path: &Path, file: FileRef) -> io::Result<()> {
         let open = self.disk().open(path, OpenMode::Read)?;
-        if !has_contents(open.as_ref(), file, &mut |_| true)? {
+        if !file.matches(open.as_ref(), &mut |_| true)? {
             let what = format!("{} does not have the hash {}", path.display(), file.hash);
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
@@ -473,19 +472,4 @@ pub(super) fn find_file(manifest: &Manifest, hash: FileHash) -> Option<(String, 
     let has = |row: &&Row| row.segment.hash == hash || row.index.hash == hash;
     let mut files = manifest.named_rows().find(has)?.files().into_iter();
     files.find(|(_, file)| file.hash == hash)
-}
-
-fn has_contents(open: &dyn DiskFile, file: FileRef, pace: Pace<'_>) -> io::Result<bool> {
-    if open.len()? != file.bytes {
-        return Ok(false);
-    }
-    let mut hasher = Sha256::new();
-    read_in_chunks(open, 0..file.bytes, |chunk, _| {
-        hasher.update(chunk);
-        match pace(chunk.len() as u64) {
-            true => Ok(()),
-            false => Err(io::ErrorKind::Interrupted.into()),
-        }
-    })?;
-    Ok(FileHash(hasher.finalize().into()) == file.hash)
 }

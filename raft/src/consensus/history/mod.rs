@@ -51,6 +51,8 @@ pub struct HistoryStatus {
     /// The files that are absent or damaged.
     pub missing: Vec<FileHash>,
     pub missing_bytes: u64,
+    /// The files that exist, and failed a check.
+    pub damaged: Vec<FileHash>,
     /// Why copying is stuck, or that a local segment contradicts an adoption. Empty otherwise.
     pub error: String,
 }

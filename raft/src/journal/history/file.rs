@@ -17,11 +17,11 @@ use sha2::{Digest, Sha256};
 
 use super::index::{FileIndex, TransactionalBatches};
 use super::{FileHash, FileRef, Row};
-use crate::disk::{DiskFile, OpenMode, read_file};
+use crate::disk::{DiskFile, OpenMode, read_file, read_in_chunks};
 use crate::journal::read::{READ_CHUNK_BYTES, verify_batch, whole_batches};
 use crate::journal::scan::reader::SegmentReader;
 use crate::journal::time_index::TimeBlocks;
-use crate::journal::{AbortedRange, Journal};
+use crate::journal::{AbortedRange, Journal, Pace};
 use crate::planted::Bug;
 
 /// The error for bytes that are not what they should be.
@@ -36,6 +36,22 @@ impl FileRef {
             hash: FileHash(Sha256::digest(content).into()),
             bytes: content.len() as u64,
         }
+    }
+
+    /// Whether `open` has this length and hash. Fails with `Interrupted` if `pace` stops it. Blocks.
+    pub(crate) fn matches(self, open: &dyn DiskFile, pace: Pace<'_>) -> io::Result<bool> {
+        if open.len()? != self.bytes {
+            return Ok(false);
+        }
+        let mut hasher = Sha256::new();
+        read_in_chunks(open, 0..self.bytes, |chunk, _| {
+            hasher.update(chunk);
+            match pace(chunk.len() as u64) {
+                true => Ok(()),
+                false => Err(io::ErrorKind::Interrupted.into()),
+            }
+        })?;
+        Ok(FileHash(hasher.finalize().into()) == self.hash)
     }
 }
 

@@ -36,5 +36,6 @@ pub use store::{DIR_NAME, is_manifest_file};
 
 pub(crate) use step::{Commit, HistoryEntry, HistoryVoid};
 pub(crate) use store::{
-    ManifestCopies, ManifestRecord, ManifestStore, Replace, newest_copy, store_for_next_start,
+    FoundCopy, ManifestCopies, ManifestRecord, ManifestStore, Replace, newest_copy,
+    store_for_next_start,
 };

@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use super::{Checker, Failed, Fix, Item, Range, Verdict};
+use crate::journal::history::{self, Row};
 use crate::journal::integrity::damage::{BadRange, DamageMap, Sidecar};
 use crate::journal::recovery::Recovery;
 use crate::journal::scan::valid_prefix::ScanDepth;
 use crate::journal::{SegmentName, producers};
 use crate::offline::fields::{Field, Fields, in_words};
 use crate::offline::small;
+use crate::statelog::open::scan_copies;
 use crate::statelog::{GroupState, NodeState};
 
 /// What to do about data that is lost here.
@@ -16,7 +18,7 @@ pub(super) const FETCH: &str = "a running node fetches it from another replica; 
                                 from a copy of another replica's directory";
 /// The newest snapshot and the one before.
 const SNAPSHOTS: [&str; 2] = ["snapshot", "snapshot.before"];
-const AT_START: &str = "nothing: the next start or a repair does it";
+pub(super) const AT_START: &str = "nothing: the next start or a repair does it";
 
 /// A group's directory sorted by what is in it.
 #[derive(Default)]
@@ -25,6 +27,7 @@ pub(super) struct Names {
     pub beside: Vec<(SegmentName, Sidecar, String)>,
     snapshots: Vec<String>,
     producers: bool,
+    history: bool,
     other: Vec<String>,
 }
 
@@ -67,11 +70,14 @@ impl Checker<'_> {
     pub(super) fn one_group(&mut self, group: u64, dir: &Path) -> Result<(), Failed> {
         let state_dir = self.data.join(super::STATE);
         let has_state = self.exists(&state_dir)?;
-        let state = if has_state {
-            super::kept_state(self.disk, self.data).map_err(|e| (state_dir, e))?
+        let scan = if has_state {
+            let copies = scan_copies(self.disk, &state_dir);
+            copies.map_err(|e| (state_dir, e))?.scan.ok()
         } else {
             None
         };
+        let state = scan.as_ref().map(|scan| scan.state());
+        self.history_marks = scan.map(|scan| scan.history_marks).unwrap_or_default();
         if state.is_none() {
             let found = "no state log: indexes, terms and the synced offset are not checked";
             self.push(Item::new("group", Some(group), dir, Verdict::Note, found));
@@ -87,13 +93,14 @@ impl Checker<'_> {
     ) -> Result<(), Failed> {
         let names = self.sort_names(dir)?;
         let kept = state.and_then(|state| state.groups.get(&group));
-        if state.is_some() && kept.is_none() && !names.segments.is_empty() {
+        if state.is_some() && kept.is_none() && (names.history || !names.segments.is_empty()) {
             let found = "this Raft group is not in the state log: it will not be opened";
             let item = Item::new("group", Some(group), dir, Verdict::Mends, found);
             let todo = "nothing: the next start or a repair moves it to quarantine";
             self.push(item.todo(todo).fix(Fix::SetAside(dir.to_owned())));
             return Ok(());
         }
+        let begins = |row: &Row| names.segments.iter().any(|at| at.base_offset == row.from);
         if let Some(segment) = self
             .unreplayed
             .iter()
@@ -102,7 +109,7 @@ impl Checker<'_> {
             let found = "its last batches are only in the write-ahead log; this Raft group can be checked after the replay";
             let item = Item::new("segment", Some(group), segment, Verdict::Mends, found);
             self.push(item.todo(AT_START).fix(Fix::Recover(group)));
-            return Ok(());
+            return self.history(group, dir, true, begins);
         }
         let (nothing, marks) = (GroupState::default(), DamageMap::default());
         let check = if self.options.quick {
@@ -137,7 +144,9 @@ impl Checker<'_> {
         }
         let summary = summary(&known, &names, end);
         self.items.insert(first, summary);
-        Ok(())
+        self.history(group, dir, known.by_state, |row| {
+            row.to <= end && begins(row)
+        })
     }
 
     fn sort_names(&self, dir: &Path) -> Result<Names, Failed> {
@@ -151,7 +160,9 @@ impl Checker<'_> {
                 names.snapshots.push(name);
             } else if name == producers::FILE_NAME {
                 names.producers = true;
-            } else if name != crate::journal::history::DIR_NAME {
+            } else if name == history::DIR_NAME {
+                names.history = true;
+            } else {
                 names.other.push(name);
             }
         }

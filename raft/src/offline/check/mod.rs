@@ -9,6 +9,7 @@
 
 mod foreign;
 mod group;
+mod history;
 mod root;
 mod segments;
 mod sidecars;
@@ -27,6 +28,8 @@ use crate::journal::SegmentName;
 use crate::journal::integrity::damage::BadRange;
 use crate::journal::integrity::digest::SealedDigest;
 use crate::statelog::NodeState;
+use crate::statelog::history::HistoryMarks;
+pub(crate) use history::HISTORY;
 
 /// The severity of a finding, from intact to damaged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -96,7 +99,7 @@ pub enum Fix {
         /// The segment.
         segment: SegmentName,
     },
-    /// As `Fill`, for segments that are missing and whose names are not known.
+    /// As `Fill`, for segments that are missing and whose names are not known, or for the history file that the item names.
     FillGap {
         /// The group.
         group: u64,
@@ -299,6 +302,8 @@ pub(crate) struct Checker<'a> {
     in_use: OnceCell<Vec<FileId>>,
     /// Segments that lack writes which are in the write-ahead log.
     unreplayed: Vec<PathBuf>,
+    /// The Raft groups that have history, once the state log is read.
+    history_marks: HistoryMarks,
 }
 
 /// Looks at everything in a place. Writes nothing.
@@ -309,6 +314,7 @@ pub fn check(disk: &dyn Disk, place: &Place, options: &Options<'_>) -> Result<Re
         options,
         items: Vec::new(),
         in_use: OnceCell::new(),
+        history_marks: HistoryMarks::new(),
         // Without it, what the segments lack is reported as damage.
         unreplayed: crate::statelog::wal::replay::incomplete_files(disk, &place.data.join(STATE))
             .unwrap_or_default(),

@@ -12,7 +12,7 @@ use super::{
 use crate::consensus::types::decode_membership;
 use crate::datadir::{identity, meta_number, version_mark};
 use crate::disk::FileId;
-use crate::journal::{SegmentName, group_dir};
+use crate::journal::{SegmentName, group_dir, history};
 use crate::offline::fields::{Fields, in_words};
 use crate::offline::small;
 use crate::statelog::open::{COPY_FILE_NAMES, ScannedCopies, scan_copies};
@@ -228,6 +228,7 @@ impl Checker<'_> {
             );
             self.items.push(item);
         }
+        self.history_marks.clone_from(&scan.history_marks);
         Ok(Some(scan.state()))
     }
 
@@ -274,6 +275,9 @@ impl Checker<'_> {
     fn groups_without_directory(&mut self, state: &NodeState) -> Result<(), Failed> {
         for (group, kept) in &state.groups {
             let dir = group_dir(self.data, *group);
+            if self.history_marks.contains(group) && !self.exists(&dir)? {
+                self.history(*group, &dir, true, |_| false)?;
+            }
             if kept.must_have() > kept.empty_end && !self.exists(&dir)? {
                 let found = format!(
                     "missing; offsets {}..{} were synced",
@@ -386,7 +390,8 @@ impl Checker<'_> {
             .collect();
         let segments = dirs.iter().flat_map(|dir| {
             let names = self.disk.list(dir).unwrap_or_default().into_iter();
-            let segments = names.filter(|name| SegmentName::parse(name).is_some());
+            let segments = names
+                .filter(|name| SegmentName::parse(name).is_some() || name == history::DIR_NAME);
             segments.map(|name| dir.join(name))
         });
         let used = top.into_iter().chain(dirs.iter().cloned()).chain(segments);

@@ -47,7 +47,10 @@ impl Checker<'_> {
             if judged.is_none()
                 && next.is_some_and(|next| next.base_offset <= log.group_state.start_offset)
             {
-                let found = "trimmed: it is deleted once no replica needs it";
+                let found = match self.history_marks.contains(&log.group) {
+                    true => "in history or trimmed: it is deleted once no replica needs it",
+                    false => "trimmed: it is deleted once no replica needs it",
+                };
                 self.push(known.item("segment", &path, Verdict::Note, found));
             } else if let Err(error) = self.segment(known, segment, next, judged) {
                 let found = format!("can't be read: {error}");

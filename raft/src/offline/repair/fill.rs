@@ -1,8 +1,9 @@
-//! Repairs segments from a copy of another replica's data directory.
+//! Repairs segments and history files from a copy of another replica's data directory.
 //!
 //! Segments have the same boundaries and names on every replica. The copy's batches pass the same [`RepairValidator`] and are written by
 //! the same [`Mend`] as those of a peer. Offline there is no majority to compare with afterwards, so the copy must also match the
-//! local digest or, without one, every batch that is still valid here. A dry run does all of these checks.
+//! local digest or, without one, every batch that is still valid here. A history file only needs the hash in its name.
+//! A dry run does all of these checks.
 
 use std::io;
 use std::ops::Range;
@@ -13,9 +14,13 @@ use imprint_proto::batch::HEADER_LEN;
 
 use super::super::check::kept_state;
 use super::super::segment::{Piece, SegmentReader};
-use crate::disk::{ClusterMark, Disk, DiskFile, OpenMode, ReadAheadBuffer, ignore_media_error};
+use crate::disk::{
+    self, ClusterMark, Disk, DiskFile, OpenMode, ReadAheadBuffer, ignore_media_error,
+};
+use crate::journal::history::{self, FileHash, FileRef};
 use crate::journal::integrity::damage::DamageMap;
 use crate::journal::position_resolver::PositionResolver;
+use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::recovery::Recovery;
 use crate::journal::repair::validator::RepairValidator;
 use crate::journal::repair::{Mend, MendError, OfferError, RangeEnd, RepairBatch, RepairPlan};
@@ -159,6 +164,44 @@ impl Source {
             donor.fill(range, act)?;
         }
         Ok(())
+    }
+
+    /// Copies the history file `name`. A damaged one of that name is quarantined.
+    pub(super) fn fill_history(
+        &self,
+        disk: &dyn Disk,
+        data: &Path,
+        group: u64,
+        (name, hash): (&str, FileHash),
+        act: Act<'_>,
+    ) -> Result<(), SourceError> {
+        let history_dir = |data: &Path| group_dir(data, group).join(history::DIR_NAME);
+        let (from, dir) = (history_dir(&self.data).join(name), history_dir(data));
+        let has_hash = || -> io::Result<bool> {
+            let open = disk.open(&from, OpenMode::Read)?;
+            let bytes = open.len()?;
+            FileRef { hash, bytes }.matches(open.as_ref(), &mut |_| true)
+        };
+        if !has_hash().map_err(io_error(&from))? {
+            let found = "does not have the hash in its name".to_owned();
+            return Err(SourceError::Other { path: from, found });
+        }
+        let (path, new) = (dir.join(name), dir.join(format!("{name}.new")));
+        let replace = || -> io::Result<()> {
+            disk::remove_if_there(disk, &new)?;
+            disk::copy_file(disk, &from, &new)?;
+            disk.open(&new, OpenMode::Read)?.sync_all()?;
+            if disk.exists(&path)? {
+                Quarantine::of(disk, &group_dir(data, group), group)?
+                    .move_file(QuarantineReason::Damaged, &path)?;
+            }
+            disk.rename(&new, &path)?;
+            disk.sync_dir(&dir)
+        };
+        match act {
+            Act::Look(_) => Ok(()),
+            Act::Take(_) => replace().map_err(io_error(&path)),
+        }
     }
 }
 

@@ -6,7 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::super::check::{Place, Report, STATE, Verdict, kept_state};
+use super::super::check::{HISTORY, Place, Report, STATE, Verdict, kept_state};
 use super::super::segment::{Piece, SegmentReader};
 use super::recover;
 use crate::consensus::snapshot::strip_producer_tables;
@@ -101,9 +101,13 @@ pub fn loss(
     let kept = state.as_ref().and_then(|state| state.groups.get(&group));
     let kept = kept.ok_or(GiveUpError::Unknown(group))?;
     let damaged = report.of(Verdict::Damaged);
-    let damaged = damaged.filter(|item| item.group == Some(group));
-    let ranges = damaged.filter_map(|item| item.range);
+    let damaged = Vec::from_iter(damaged.filter(|item| item.group == Some(group)));
+    let ranges = damaged.iter().filter_map(|item| item.range);
     let from_offset = ranges.filter_map(|range| range.from_offset).min();
+    if from_offset.is_none() && damaged.iter().any(|item| item.area == HISTORY) {
+        let what = "the damage is in history, which truncating the log would not repair";
+        return Err(wrap(io::Error::other(what)));
+    }
     let from_offset = from_offset.ok_or(GiveUpError::NotDamaged(group))?;
     let mut segments = SegmentName::list(disk, &dir).map_err(wrap)?;
     let walk_to = |offset: u64| {

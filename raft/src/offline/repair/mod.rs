@@ -16,10 +16,12 @@ use fill::Act;
 pub use fill::{Source, SourceError};
 pub use give_up::{GiveUpError, Loss, give_up, loss};
 
-use super::check::{Fix, Place, Report, STATE, Verdict, group_id};
+use super::check::{Fix, HISTORY, Place, Report, STATE, Verdict, group_id};
+use super::kind::history_hash;
 use crate::datadir::meta_number;
 use crate::datadir::quarantine::Quarantine;
 use crate::disk::{self, ClusterMark, Disk, Io};
+use crate::journal::history::FileHash;
 use crate::journal::integrity::damage::Sidecar;
 use crate::journal::{Journal, JournalConfig, OpenError, SegmentName, group_dir};
 use crate::statelog::open::repair_copies;
@@ -69,11 +71,17 @@ pub fn plan(report: &Report, source: Option<&Source>) -> Vec<Step> {
         if matches!(fix, Fix::Fill { .. } | Fix::FillGap { .. }) && source.is_none() {
             continue;
         }
-        if steps.iter().any(|step| step.fix == fix) {
+        // Each history file is a step of its own, although a row's two have the same offsets.
+        let is_history_file = item.area == HISTORY && matches!(fix, Fix::FillGap { .. });
+        if !is_history_file && steps.iter().any(|step| step.fix == fix) {
             continue;
         }
+        let what = match is_history_file {
+            true => "copy the file from the other directory; a damaged one goes to quarantine",
+            false => in_words(&fix),
+        };
         steps.push(Step {
-            what: in_words(&fix).to_owned(),
+            what: what.to_owned(),
             path: item.path.clone(),
             group: item.group,
             fix,
@@ -106,6 +114,12 @@ fn rank(fix: &Fix) -> u8 {
 fn has_segment_name(path: &Path) -> bool {
     let name = path.file_name().and_then(|name| name.to_str());
     name.and_then(SegmentName::parse).is_some()
+}
+
+/// The name and hash of a history file.
+fn history_file(path: &Path) -> Option<(&str, FileHash)> {
+    let name = path.file_name()?.to_str()?;
+    Some((name, history_hash(name)?))
 }
 
 fn in_words(fix: &Fix) -> &'static str {
@@ -163,7 +177,10 @@ fn fetch(
             group,
             from_offset,
             to_offset,
-        } => source.fill(disk, data, *group, *from_offset..*to_offset, act)?,
+        } => match history_file(&step.path) {
+            Some(file) => source.fill_history(disk, data, *group, file, act)?,
+            None => source.fill(disk, data, *group, *from_offset..*to_offset, act)?,
+        },
         _ => {}
     }
     Ok(())

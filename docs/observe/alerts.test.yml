@@ -174,6 +174,21 @@ tests:
               runbook_url: docs/operations.md#replication-alerts
       - {alertname: ImprintFrequentElections, eval_time: 40m}
 
+  - name: a replica can't obtain a history file
+    interval: 1m
+    input_series:
+      - {series: 'imprint_history_stuck_replicas{job="imprint", instance="a"}', values: 1x10 0}
+    alert_rule_test:
+      - {alertname: ImprintHistoryStuck, eval_time: 9m}
+      - alertname: ImprintHistoryStuck
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a can't obtain a history file of a compacted partition."
+              runbook_url: docs/operations.md#replication-alerts
+      - {alertname: ImprintHistoryStuck, eval_time: 11m}
+
   - name: a damaged replica stops and is not repaired
     interval: 1m
     input_series:

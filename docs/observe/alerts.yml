@@ -84,6 +84,14 @@ groups:
           summary: "{{ $labels.job }} has had elections for 30 minutes."
           runbook_url: docs/operations.md#replication-alerts
 
+      - alert: ImprintHistoryStuck
+        expr: imprint_history_stuck_replicas > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} can't obtain a history file of a compacted partition."
+          runbook_url: docs/operations.md#replication-alerts
+
       - alert: ImprintReplicaDamaged
         expr: imprint_damaged_ranges + imprint_replicas_down > 0
         for: 10m

@@ -101,7 +101,10 @@ fn several_blocks(disk: &SimDisk) -> Arc<Journal> {
         let index = journal.last().map_or(0, |last| last.index + 1);
         append_ok(&journal, vec![blank(term, index)]);
         for tag in 0..25 {
-            write(&journal, batch(tag, 1 + tag as u32 % 3, 5_000)).unwrap();
+            // An odd tag makes a packed batch without record times, so the first file gets none.
+            let count = 1 + tag as u32 % 3;
+            let tag = if term == 1 { tag * 2 } else { tag };
+            write(&journal, batch(tag, count, 5_000)).unwrap();
         }
     }
     assert!(sealed(&journal).len() >= 3);

@@ -70,6 +70,8 @@ def is_visible(stored: batch.Batch, aborted: Sequence[pb.AbortedTransaction]) ->
 def read(log: LogServiceStub, topic: str, partition: int) -> Iterator[tuple[int, batch.Message]]:
     """Yields a partition's committed messages, up to its last stable offset at the time of the call."""
     request = pb.PollRequest(topic=topic, partition=partition, linearizable=True, isolation=pb.ISOLATION_COMMITTED)
+    # Compaction leaves gaps between batches.
+    request.gaps = True
     end = None
     while True:
         reply = retry(partial(log.Poll, request, timeout=ATTEMPT_SECONDS))

@@ -2,6 +2,7 @@
 
 use super::*;
 use imprint_proto::batch::{AdmittedBatch, Codec, StampedBatch};
+use imprint_proto::compaction::Rewriter;
 use imprint_proto::kafka::{ImportOptions, PackOptions, RecordBatch, render};
 use support::PARTITION_ID;
 
@@ -56,6 +57,15 @@ fn append(log: &Mutex<Log>, form: Form, count: u64, bytes: usize) {
 
 /// Reads `offsets`, and checks that the replies are plain and hold exactly those messages.
 async fn read(client: &Client, offsets: std::ops::Range<u64>, poll_bytes: u32) -> Vec<Fetched> {
+    read_survivors(client, offsets, poll_bytes, |_| true).await
+}
+
+async fn read_survivors(
+    client: &Client,
+    offsets: std::ops::Range<u64>,
+    poll_bytes: u32,
+    survives: fn(u64) -> bool,
+) -> Vec<Fetched> {
     let options = ConsumerOptions {
         from: Position::Offset(offsets.start),
         until: [(0, offsets.end)].into(),
@@ -70,7 +80,8 @@ async fn read(client: &Client, offsets: std::ops::Range<u64>, poll_bytes: u32) -
         .await
         .unwrap();
     let records = || replies.iter().flat_map(Fetched::records);
-    assert!(records().map(|record| record.offset).eq(offsets));
+    let expected = offsets.filter(|offset| survives(*offset));
+    assert!(records().map(|record| record.offset).eq(expected));
     assert!(records().all(|record| record.payload()[..8] == record.offset.to_le_bytes()));
     assert!(
         !replies
@@ -171,4 +182,27 @@ async fn only_poll_stored_returns_packed_batches() {
     assert_eq!(reply.batches, stored.to_contiguous());
     let reply = client.poll("t", 0, from, options).await.unwrap();
     assert_eq!(reply.batches, expanded.to_contiguous());
+}
+
+#[tokio::test]
+async fn a_consumer_reads_past_what_compaction_removed() {
+    let survives = |offset: u64| (25..70).contains(&offset) && !offset.is_multiple_of(3);
+    let ([_server], client, log) = fakes::<1>().await;
+    for form in [plain as Form, kafka, native, plain, kafka] {
+        append(&log, form, 20, 100);
+    }
+    {
+        let (mut log, mut rewriter) = (log.lock().unwrap(), Rewriter::new(PARTITION_ID, 0));
+        for batch in std::mem::take(&mut log.batches) {
+            let filtered = rewriter.filter(&batch, |one| survives(one.offset), &mut log.batches);
+            filtered.unwrap();
+        }
+        rewriter.finish(&mut log.batches);
+    }
+    for (from, poll_bytes, most_replies) in
+        [(0, 1 << 20, 1), (0, 1, 20), (33, 2000, 10), (80, 1, 1)]
+    {
+        let replies = read_survivors(&client, from..100, poll_bytes, survives).await;
+        assert!(replies.len() <= most_replies && replies.last().unwrap().at_end());
+    }
 }

@@ -122,6 +122,7 @@ pub struct Metrics {
     refused_producers: Family<Refusal, Counter>,
     polls: Counter,
     pub(crate) poll_bytes: Counter,
+    pub(crate) filler_bytes: Counter,
     latencies: Latencies,
     forwarded: Family<Operation, Counter>,
     refused: Family<Refusal, Counter>,
@@ -157,6 +158,7 @@ impl Metrics {
             ),
             polls: registry.add("polls", "Polls served by a replica on this node"),
             poll_bytes: registry.add("poll_bytes", "Bytes of batches in poll responses"),
+            filler_bytes: registry.add("poll_filler_bytes", "Bytes sent in place of compacted offsets, to consumers that cannot read gaps"),
             latencies: registry.add_with(
                 "call_duration_seconds",
                 "Latency of gRPC requests, by method and code",

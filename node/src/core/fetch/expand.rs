@@ -1,9 +1,13 @@
 //! Expands packed batches for readers that cannot read them as stored.
 //!
 //! A packed batch states its plain length. So the reply's limit and the read budget are applied before anything is decompressed.
+//!
+//! Offsets that compaction removed leave gaps, or become fillers for consumers that refuse gaps. A read with gaps passes over
+//! empty batches, because some clients stall or stop at a reply without a record.
 
 use super::{
     Fetch,
+    isolation::visible_end,
     poll::{Wanted, byte_count, failed_read},
 };
 use crate::{
@@ -14,6 +18,7 @@ use crate::{
 use bytes::Bytes;
 use imprint_proto::{
     batch::{BatchPrefix, PREFIX_LEN, PackedError, StampedBatch, batches_in},
+    compaction::{filler, filler_length},
     kafka::verbatim,
     limits::DEFAULT_MAX_BATCH_BYTES,
     v1,
@@ -23,8 +28,12 @@ use imprint_proto::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Form {
     Stored,
+    /// With gaps for removed offsets.
     Plain,
-    /// As stored if they hold a record batch that this version of Fetch can carry, and otherwise plain.
+    /// Plain, with fillers for removed offsets.
+    Filled,
+    /// As stored if they hold a record batch that this version of Fetch can carry, and otherwise plain. An empty batch is
+    /// returned only if no record follows it.
     Kafka {
         fetch_version: i16,
     },
@@ -32,9 +41,12 @@ pub(crate) enum Form {
 
 impl Form {
     pub(super) fn of(request: &v1::PollRequest) -> Self {
-        match request.packed {
-            true => Self::Stored,
-            false => Self::Plain,
+        if request.packed {
+            Self::Stored
+        } else if request.gaps || request.isolation() == v1::Isolation::Unspecified {
+            Self::Plain
+        } else {
+            Self::Filled
         }
     }
 
@@ -42,11 +54,22 @@ impl Form {
         batch.is_packed()
             && match self {
                 Self::Stored => false,
-                Self::Plain => true,
+                Self::Plain | Self::Filled => true,
                 Self::Kafka { fetch_version } => {
-                    !matches!(verbatim(batch, 0, fetch_version), Ok(Some(_)))
+                    let sent = verbatim(batch, 0, fetch_version);
+                    !sent.is_ok_and(|sent| sent.is_some_and(|sent| !sent.records.is_empty()))
                 }
             }
+    }
+
+    /// At least the bytes of the fillers for a batch that has this many records.
+    fn filler_bytes(self, span: u32, records: u32) -> u64 {
+        let removed = u64::from(span - records);
+        let gaps = removed.min(records.max(1).into());
+        match self {
+            Self::Filled if gaps > 0 => filler_length(removed) + (gaps - 1) * filler_length(0),
+            _ => 0,
+        }
     }
 }
 
@@ -55,12 +78,25 @@ impl Fetch {
     pub(super) async fn expand(
         &self,
         replica: &dyn Replica,
-        offset: u64,
+        mut offset: u64,
         want: &Wanted,
         (mut read, mut held): (ReadBatches, Permit),
     ) -> Result<(ReadBatches, Permit), Failure> {
-        let Some(mut plan) = Plan::of(&read, want)? else {
-            return Ok((read, held));
+        let mut plan = loop {
+            let Some(plan) = Plan::of(&read, want)? else {
+                return Ok((read, held));
+            };
+            if plan.bytes > 0 {
+                break plan;
+            }
+            // Only empty batches were read.
+            let below = visible_end(want.isolation, replica, replica.offsets().commit)?;
+            if read.next_offset >= below {
+                break plan;
+            }
+            offset = read.next_offset;
+            drop((plan, read, held));
+            (read, held) = self.read_in_budget(replica, offset, below, want).await?;
         };
         let budget = &self.read_budget;
         let largest_piece = self
@@ -97,7 +133,8 @@ impl Fetch {
         let (bytes, epochs) = (plan.bytes, read.epochs);
         let work = move || (plan.run(offset, epochs), held);
         let (read, mut held) = self.node.compute(bytes, work).await?;
-        let read = read.map_err(unreadable)?;
+        let (read, filler_bytes) = read.map_err(unreadable)?;
+        self.node.metrics().filler_bytes.inc_by(filler_bytes);
         held.settle(byte_count(&read));
         Ok((read, held))
     }
@@ -109,7 +146,7 @@ pub(super) fn is_enough(read: &ReadBatches, want: &Wanted) -> Result<bool, Failu
         || Plan::of(read, want)?.is_some_and(|plan| plan.is_full || plan.bytes >= want.min_bytes))
 }
 
-/// The batches of a read that fit the reply. The first always does, at least with one piece.
+/// The batches of a read that fit the reply. The first that is not passed over always does, at least with one piece.
 struct Plan {
     batches: Vec<StampedBatch>,
     form: Form,
@@ -144,9 +181,10 @@ impl Plan {
             };
             changes |= packed.is_some();
             let (length, memory) = packed.map_or((batch.len(), 0), |packed| {
-                (packed.plain_length(), packed.working_memory())
+                let fillers = form.filler_bytes(batch.span(), packed.records());
+                (packed.plain_length() + fillers, packed.working_memory())
             });
-            plan.is_full = !plan.batches.is_empty() && plan.bytes + length > max_bytes;
+            plan.is_full = plan.bytes > 0 && plan.bytes + length > max_bytes;
             if plan.is_full {
                 break;
             }
@@ -157,39 +195,98 @@ impl Plan {
         Ok((changes || plan.is_full).then_some(plan))
     }
 
-    /// Starts with the piece that holds `offset`.
-    fn run(self, offset: u64, mut epochs: Vec<(u64, u64)>) -> Result<ReadBatches, PackedError> {
-        let (mut kept, mut bytes) = (Vec::new(), 0);
-        'batches: for batch in self.batches {
-            if !self.form.expands(&batch) {
-                bytes += batch.len();
-                kept.push(batch);
-                continue;
-            }
-            for piece in batch.expand(offset) {
-                let piece = piece?;
-                bytes += piece.len();
-                if kept.is_empty() || bytes <= self.max_bytes {
-                    kept.push(piece);
-                }
-                if bytes >= self.max_bytes {
-                    break 'batches;
-                }
+    /// Starts with the first piece that ends after `offset`. Also returns the bytes of its fillers.
+    fn run(self, offset: u64, epochs: Vec<(u64, u64)>) -> Result<(ReadBatches, u64), PackedError> {
+        let mut reply = Reply {
+            form: self.form,
+            max_bytes: self.max_bytes,
+            batches: Vec::new(),
+            bytes: 0,
+            filler_bytes: 0,
+            next_offset: offset,
+        };
+        for batch in &self.batches {
+            if !reply.add_stored(batch)? {
+                break;
             }
         }
-        let first_offset = kept.first().map_or(offset, StampedBatch::base_offset);
-        let next_offset = kept.last().map_or(offset, StampedBatch::next_offset);
-        epochs.retain(|(_, start)| *start < next_offset);
+        if reply.batches.is_empty() && matches!(self.form, Form::Kafka { .. }) {
+            reply.batches.extend(self.batches.last().cloned());
+        }
+        let filler_bytes = reply.filler_bytes;
+        Ok((reply.finish(epochs), filler_bytes))
+    }
+}
+
+/// Batches in the wanted form. Each method that adds some returns whether there is space for more.
+struct Reply {
+    form: Form,
+    max_bytes: u64,
+    batches: Vec<StampedBatch>,
+    bytes: u64,
+    filler_bytes: u64,
+    next_offset: u64,
+}
+
+impl Reply {
+    fn add_stored(&mut self, stored: &StampedBatch) -> Result<bool, PackedError> {
+        if !self.form.expands(stored) {
+            return Ok(self.add(stored.clone()));
+        }
+        // Before anything is decompressed, since a long gap fills many replies.
+        if !self.pass_gap(stored, stored.first_record_offset()) {
+            return Ok(false);
+        }
+        for piece in stored.expand(self.next_offset) {
+            let piece = piece?;
+            if !(self.pass_gap(stored, piece.base_offset()) && self.add(piece)) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Moves on to `until`, over offsets that were removed from the span of `stored`.
+    fn pass_gap(&mut self, stored: &StampedBatch, until: u64) -> bool {
+        while self.form == Form::Filled && self.next_offset < until {
+            let before = self.bytes;
+            let batch = filler(stored, self.next_offset..until, self.max_bytes - before);
+            let has_space = self.add(batch);
+            self.filler_bytes += self.bytes - before;
+            if !has_space {
+                return false;
+            }
+        }
+        self.next_offset = self.next_offset.max(until);
+        true
+    }
+
+    fn add(&mut self, batch: StampedBatch) -> bool {
+        let bytes = self.bytes + batch.len();
+        if self.batches.is_empty() || bytes <= self.max_bytes {
+            (self.bytes, self.next_offset) = (bytes, batch.next_offset());
+            self.batches.push(batch);
+        }
+        bytes < self.max_bytes
+    }
+
+    /// Narrows the epochs of the stored batches to the reply's.
+    fn finish(self, mut epochs: Vec<(u64, u64)>) -> ReadBatches {
+        let end = self.batches.last().map_or(0, StampedBatch::next_offset);
+        let first_offset = self.batches.first().map_or(0, StampedBatch::base_offset);
+        epochs.retain(|(_, start)| *start < end);
+        let begun = epochs.partition_point(|(_, start)| *start <= first_offset);
+        epochs.drain(..begun.saturating_sub(1));
         if let Some((_, start)) = epochs.first_mut() {
             *start = first_offset.max(*start);
         }
-        let parts = kept.iter().map(StampedBatch::parts);
+        let parts = self.batches.iter().map(StampedBatch::parts);
         let parts = parts.flat_map(|(header, blob)| [header.clone(), blob.clone()]);
-        Ok(ReadBatches {
+        ReadBatches {
             pieces: parts.collect(),
-            next_offset,
+            next_offset: self.next_offset,
             epochs,
-        })
+        }
     }
 }
 

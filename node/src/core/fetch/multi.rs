@@ -212,6 +212,7 @@ impl Fetch {
             }),
             max_bytes: u32::try_from(max_bytes.max(1)).unwrap_or(u32::MAX),
             packed: form == Form::Stored,
+            gaps: true,
             ..Default::default()
         };
         Box::pin(self.poll_as(form, request, context)).await

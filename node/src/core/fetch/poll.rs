@@ -521,7 +521,7 @@ impl Fetch {
     }
 
     /// Reads once the budget allows it. The first batch comes whole, however little was asked for.
-    async fn read_in_budget(
+    pub(super) async fn read_in_budget(
         &self,
         replica: &dyn Replica,
         offset: u64,
@@ -595,7 +595,7 @@ fn out_of_range(offset: u64, start: u64, end: u64) -> Failure {
 /// What a poll asks for, within the limits.
 pub(super) struct Wanted {
     pub form: Form,
-    isolation: v1::Isolation,
+    pub isolation: v1::Isolation,
     pub max_bytes: u64,
     pub min_bytes: u64,
     /// Waiting for more to read ends here.

@@ -76,7 +76,11 @@ impl Sink for Records {
         max_bytes: usize,
         loan: Option<&Arc<Permit>>,
     ) -> Result<bool, Failure> {
-        let (epoch, out) = (self.epochs.at(epochs, batch.base_offset()), &mut self.out);
+        // Offsets that compaction removed before the records may be of an earlier epoch.
+        let (epoch, out) = (
+            self.epochs.at(epochs, batch.next_offset() - 1),
+            &mut self.out,
+        );
         let Some(sent) = verbatim(batch, epoch, self.fetch_version).map_err(Failure::internal)?
         else {
             let before = out.tail.len();

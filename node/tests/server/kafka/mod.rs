@@ -7,6 +7,7 @@ mod capacity;
 mod cluster;
 mod codecs;
 mod epochs;
+mod gaps;
 mod groups;
 mod log;
 mod oracle;

@@ -65,14 +65,14 @@ async fn fetch_batches(wire: &mut Wire, version: i16, offset: i64) -> Vec<Bytes>
 }
 
 /// A generated client with gRPC's default limits.
-async fn stock_client(broker: &Broker) -> LogServiceClient<Channel> {
+pub(super) async fn stock_client(broker: &Broker) -> LogServiceClient<Channel> {
     let servers = broker.cluster.servers();
     let first = servers.split(',').next().expect("a server");
     let client = LogServiceClient::connect(format!("http://{first}")).await;
     client.expect("connected")
 }
 
-fn poll_at(offset: u64) -> v1::PollRequest {
+pub(super) fn poll_at(offset: u64) -> v1::PollRequest {
     v1::PollRequest {
         topic: "t".into(),
         position: Some(v1::Position {

@@ -131,7 +131,7 @@ fn piece_line(
     match piece {
         Piece::Batch { pos, batch } => {
             totals.batches += 1;
-            totals.messages += u64::from(batch.span());
+            totals.messages += u64::from(batch.record_count());
             totals.bytes += batch.len();
             totals.next_offset = Some(batch.next_offset());
             if let Some(error) = batch_lines(out, args, *pos, batch)? {
@@ -198,7 +198,7 @@ fn batch_value(pos: u64, batch: &StampedBatch, packed: Option<&Packed>) -> Value
         "position": pos,
         "base_offset": header.base_offset,
         "next_offset": batch.next_offset(),
-        "messages": batch.span(),
+        "messages": batch.record_count(),
         "bytes": header.batch_length,
         "partition_id": header.partition_id,
         "timestamp_us": header.base_timestamp,
@@ -213,6 +213,7 @@ fn batch_value(pos: u64, batch: &StampedBatch, packed: Option<&Packed>) -> Value
             "codec": packed.codec().map(Codec::name),
             "records": packed.records(),
             "span": batch.span(),
+            "skip": packed.skip(),
             "plain_bytes": packed.plain_length(),
         });
     }
@@ -234,7 +235,7 @@ fn batch_text(pos: u64, batch: &StampedBatch, packed: Option<&Packed>) -> String
     row(&[
         &pos.to_string(),
         &format!("{}..{}", header.base_offset, batch.next_offset()),
-        &batch.span().to_string(),
+        &batch.record_count().to_string(),
         &header.batch_length.to_string(),
         &header.partition_id.to_string(),
         &format_micros(header.base_timestamp),

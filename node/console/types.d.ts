@@ -175,6 +175,7 @@ export interface Preview {
   time_us: number;
   key: Bytes | null;
   value: Bytes;
+  tombstone: boolean;
 }
 
 export interface Message extends Preview {

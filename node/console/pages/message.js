@@ -23,7 +23,8 @@ export function messageDialog(topic, { partition, offset }, signal, onclose) {
   const command = `imprint consume ${topic} -p ${partition} --from ${offset} -n 1`;
   const body = new Remote(async () => {
     const message = await call("message", { topic, partition: `${partition}`, offset }, signal);
-    return { summary: summary(message), value: valueCard(message.value, command) };
+    const tombstone = () => notice("info", "This is a tombstone: its value is null, which deletes its key in a compacted topic.");
+    return { summary: summary(message), value: message.tombstone ? tombstone : valueCard(message.value, command) };
   });
   body.load();
   const title = `Partition ${partition}, offset ${offset}`;

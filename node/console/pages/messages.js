@@ -219,7 +219,8 @@ class Browser {
       this.#dialog = messageDialog(this.topic, row, this.signal, () => (this.#dialog = undefined));
     };
     const open = h("button.link", { "aria-label": `Offset ${row.offset} of partition ${row.partition}` }, row.offset);
-    const contents = [open, `${row.partition}`, dateTime(row.time_us / 1000), inline(row.key), inline(row.value)];
+    const value = row.tombstone ? h("span.muted", {}, "tombstone") : inline(row.value);
+    const contents = [open, `${row.partition}`, dateTime(row.time_us / 1000), inline(row.key), value];
     const cells = contents.map((content) => h("td", {}, content));
     const view = h("tr", { onclick }, cells, h("td.number", {}, size(row.value.size)));
     this.#rowViews.set(row, view);

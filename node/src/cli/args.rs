@@ -193,6 +193,7 @@ The producer is idempotent: a batch whose acknowledgement was lost is retried an
 yet, choose `--at-least-once` or `--at-most-once`.
 
   echo 'user-7:signed in' | imprint produce events -K :
+  echo 'user-7:' | imprint produce events -K : --tombstones
   imprint consume a -e -o json | imprint produce b --input json")]
 pub struct ProduceArgs {
     /// Topic
@@ -206,6 +207,9 @@ pub struct ProduceArgs {
     /// Split each line into key and payload at the first occurrence of this text; an empty key means no key
     #[arg(long, short = 'K', value_name = "TEXT", value_parser = units::Delimiter::parse)]
     pub key_delimiter: Option<units::Delimiter>,
+    /// Send each empty payload as a tombstone, which deletes its key in a compacted topic
+    #[arg(long, short = 'Z')]
+    pub tombstones: bool,
     /// How keys map to partitions
     #[arg(long, value_name = "HASH", value_enum, ignore_case = true, default_value_t = KeyHash::Xxh3)]
     pub partitioner: KeyHash,
@@ -271,7 +275,7 @@ pub enum InputFormat {
 /// `imprint consume`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
-A position is `start` (or `earliest`), `end` (or `latest`), an offset, `-N` for the last N messages, a time ago such as `-1h30m`, \
+A position is `start` (or `earliest`), `end` (or `latest`), an offset, `-N` for the last N offsets, a time ago such as `-1h30m`, \
 or `@TIME`. TIME is RFC 3339, a date (midnight UTC), `now`, or a Unix time with its unit (s, ms or us), such as `1700000000s`.
 
 Template fields: %s or %v payload, %S or %V payload length, %o offset, %p partition, %t topic, %T server time in milliseconds, \
@@ -279,7 +283,7 @@ Template fields: %s or %v payload, %S or %V payload length, %o offset, %p partit
 sign. Escapes: \\n \\r \\t \\0 \\\\ \\xHH. No newline is added after a template.
 
 `-o json` writes one object per line. Bytes that are not UTF-8 appear as `payload_base64`, `key_base64` or `value_base64`. Each \
-header has a `value_kind`; numbers and booleans also have a readable `value_text`.
+header has a `value_kind`; numbers and booleans also have a readable `value_text`. A tombstone has an empty payload and `\"tombstone\": true`.
 
 With `--group`, partitions are assigned among the members of the consumer group, and `--from` applies only to partitions without a \
 committed offset; one that is newer than the group's commits starts at its beginning. A message is processed once it is written to \

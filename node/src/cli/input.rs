@@ -1,4 +1,4 @@
-//! What a line of `produce` input stands for: a payload, a key and a payload, or a JSON message.
+//! What a line of `produce` input stands for: a payload, a key and a payload, a tombstone, or a JSON message.
 //!
 //! Plain payloads are never altered. In the other two formats, a byte order mark and blank lines are skipped.
 
@@ -17,6 +17,9 @@ pub enum Line<'a> {
         key: Option<&'a [u8]>,
         payload: &'a [u8],
     },
+    Tombstone {
+        key: Option<&'a [u8]>,
+    },
     Json(JsonMessage),
 }
 
@@ -31,6 +34,8 @@ enum Syntax<'a> {
 pub struct Decoder<'a> {
     syntax: Syntax<'a>,
     splits_at_newline: bool,
+    /// Empty payloads are tombstones.
+    tombstones: bool,
     /// Set until the one warning about carriage returns is given.
     warn_of_cr: bool,
     timestamps: Timestamps,
@@ -53,6 +58,11 @@ impl<'a> Decoder<'a> {
             }
             (_, Some(delimiter)) => Syntax::Keyed(&delimiter.0),
         };
+        if args.tombstones && syntax == Syntax::Json {
+            return usage(
+                "--tombstones cannot be used with --input json, where a null payload is a tombstone",
+            );
+        }
         let timestamps = match (args.keep_timestamps, syntax) {
             (false, _) => Timestamps::Ignore,
             (true, Syntax::Json) => Timestamps::Keep,
@@ -60,6 +70,7 @@ impl<'a> Decoder<'a> {
         };
         Ok(Self {
             timestamps,
+            tombstones: args.tombstones,
             warn_of_time: true,
             syntax,
             splits_at_newline: args.delimiter.0.ends_with(b"\n"),
@@ -73,6 +84,13 @@ impl<'a> Decoder<'a> {
         match self.syntax {
             Syntax::Json => max_batch_bytes.saturating_mul(JSON_EXPANSION),
             _ => max_batch_bytes,
+        }
+    }
+
+    fn message<'l>(&self, key: Option<&'l [u8]>, payload: &'l [u8]) -> Line<'l> {
+        match self.tombstones && payload.is_empty() {
+            true => Line::Tombstone { key },
+            false => Line::Plain { key, payload },
         }
     }
 
@@ -101,10 +119,7 @@ impl<'a> Decoder<'a> {
         }
         let is_blank = || text.trim_ascii().is_empty();
         match self.syntax {
-            Syntax::Payload => Ok(Line::Plain {
-                key: None,
-                payload: line,
-            }),
+            Syntax::Payload => Ok(self.message(None, line)),
             Syntax::Json if is_blank() => Ok(Line::Blank),
             Syntax::Json => {
                 let message = JsonMessage::parse(text, self.timestamps);
@@ -119,10 +134,10 @@ impl<'a> Decoder<'a> {
                 Ok(Line::Json(message))
             }
             Syntax::Keyed(delimiter) => match memchr::memmem::find(text, delimiter) {
-                Some(at) => Ok(Line::Plain {
-                    key: (at > 0).then(|| &text[..at]),
-                    payload: &text[at + delimiter.len()..],
-                }),
+                Some(at) => {
+                    let key = (at > 0).then(|| &text[..at]);
+                    Ok(self.message(key, &text[at + delimiter.len()..]))
+                }
                 None if is_blank() => Ok(Line::Blank),
                 None => Err(invalid(&format!(
                     "no key delimiter \"{}\"; start the line with it for a message without a key",

@@ -39,6 +39,9 @@ pub fn record_value(topic: &str, partition: u32, record: &Record<'_>) -> Value {
         fields.insert("headers".to_owned(), Value::Array(headers));
     }
     put_bytes(fields, "payload", record.payload());
+    if record.is_tombstone() {
+        fields.insert("tombstone".to_owned(), true.into());
+    }
     value
 }
 

@@ -280,6 +280,10 @@ async fn send_line(
     let (key, payload, headers) = match &line {
         Line::Blank => return Ok(()),
         Line::Plain { key, payload } => (*key, *payload, common.headers),
+        Line::Tombstone { key } => {
+            all_headers = [common.headers, &[NewMessage::tombstone_header()]].concat();
+            (*key, &[][..], &all_headers[..])
+        }
         Line::Json(json) => {
             time = json.origin_timestamp_us;
             all_headers = json

@@ -253,6 +253,7 @@ async fn poll(
             position: Some(v1::Position { at: Some(at) }),
             max_bytes: POLL_BYTES,
             isolation: v1::Isolation::Committed.into(),
+            gaps: true,
             ..v1::PollRequest::default()
         };
         let result = Box::pin(core.poll_for_client(request, context)).await;
@@ -277,6 +278,7 @@ fn message(record: &Record<'_>, key_bytes: usize, value_bytes: usize) -> Value {
         "time_us": record.timestamp_us,
         "key": record.key().map(|key| cut(key, key_bytes)),
         "value": cut(record.payload(), value_bytes),
+        "tombstone": record.is_tombstone(),
     })
 }
 

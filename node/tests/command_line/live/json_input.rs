@@ -69,3 +69,28 @@ fn producer_times_are_kept_on_request() {
         );
     }
 }
+
+#[test]
+fn tombstones_differ_from_empty_payloads_and_survive_a_copy() {
+    let live = Live::start(1);
+    live.ok("topic create a b");
+    live.pipe("produce a -K :", "empty:\n");
+    live.pipe("produce a -K : -Z -H why=gone", "deleted:\nkept:value\n");
+    live.pipe(
+        "produce a --input json",
+        r#"{"key": "null", "payload": null}"#,
+    );
+    live.pipe("produce b --input json", &live.ok("consume a -e -o json"));
+    for topic in ["a", "b"] {
+        let lines = live.ok(&format!("consume {topic} -e -o json"));
+        let marked = lines
+            .lines()
+            .map(|line| line.contains(r#""tombstone":true"#));
+        assert!(marked.eq([false, true, false, true]), "{lines}");
+    }
+    assert_reports(
+        &live.run("produce a --input json -Z", ""),
+        2,
+        "null payload",
+    );
+}

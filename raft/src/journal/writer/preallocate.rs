@@ -28,19 +28,14 @@ static ZEROS: [u8; ZERO_CHUNK_BYTES] = [0; ZERO_CHUNK_BYTES];
 impl Journal {
     /// Starts a preallocation job if at most half a step of zeros is left after the last batch.
     pub(super) fn preallocate_if_needed(self: &Arc<Self>, segment: &Arc<Segment>) {
-        let (group_bytes, segments) = {
+        let (group_bytes, log_bytes) = {
             let inner = self.inner.lock();
-            (
-                inner.write_queue.avg_group_commit_bytes,
-                inner.metadata.segments.len() as u64,
-            )
+            // Only the newest segments count, since this runs after every commit.
+            let newest = inner.metadata.segments.iter().rev().take(4);
+            let log_bytes = newest.map(|segment| segment.len()).sum();
+            (inner.write_queue.avg_group_commit_bytes, log_bytes)
         };
         let segment_bytes = self.roll_settings().segment_bytes;
-        // An estimate, since adding up the segments would be too slow for every commit.
-        let log_bytes = segments
-            .saturating_sub(1)
-            .saturating_mul(segment_bytes)
-            .saturating_add(segment.len());
         let step = step_for(group_bytes, log_bytes).min(self.cfg.zero_step_bytes);
         {
             let mut extent = segment.preallocation.lock();

@@ -174,6 +174,39 @@ async fn an_invalid_topic_gets_kafkas_code_and_a_message_with_the_value() {
 }
 
 #[tokio::test]
+async fn described_configs_can_be_written_back_while_compaction_is_disabled() {
+    let broker = Broker::start().await;
+    broker.create_topic("first", 1).await;
+    let admin = broker.client.admin();
+    admin.set_feature("compaction", false).await.expect("off");
+    let mut wire = broker.connect().await;
+    let compact = [
+        ("cleanup.policy", "compact"),
+        ("min.compaction.lag.ms", "5"),
+    ];
+    let created = wire
+        .call(6, &create(topic(&compact)))
+        .await
+        .topics
+        .remove(0);
+    assert_eq!(created.error_code, 0);
+    let configs = created.configs.into_iter().flatten().map(|config| {
+        alter_configs_request::AlterableConfig::default()
+            .with_name(config.name)
+            .with_value(config.value)
+    });
+    let resource = alter_configs_request::AlterConfigsResource::default()
+        .with_resource_type(TOPIC_RESOURCE)
+        .with_resource_name(name().0)
+        .with_configs(configs.collect());
+    let request = AlterConfigsRequest::default().with_resources(vec![resource]);
+    assert_eq!(wire.call(2, &request).await.responses[0].error_code, 0);
+    let settings = admin.get_topic("t").await.expect("a topic").settings;
+    assert_eq!(settings["min_compaction_lag_ms"], "5");
+    assert!(!settings.contains_key("compaction"));
+}
+
+#[tokio::test]
 async fn configs_change_incrementally_or_as_a_whole_and_compact_turns_retention_off() {
     let broker = Broker::start().await;
     broker.create_topic("t", 1).await;

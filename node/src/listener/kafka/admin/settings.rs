@@ -9,7 +9,7 @@ use crate::{
     },
     core::Core,
     failure::Failure,
-    version::{COMPACTION_SETTINGS, PACKED_BATCHES},
+    version::{self, COMPACTION_SETTINGS, PACKED_BATCHES},
 };
 use std::collections::BTreeMap;
 
@@ -167,7 +167,9 @@ pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) 
     // Kafka refuses this name, so it must not look like an override to a tool that copies configs.
     implicit.insert(COMPACTION.name.to_owned(), true.to_string());
     let compacts = TopicSettings::of(settings).cleanup_policy.compacts();
-    let shown = mapped().filter(|(_, row)| compacts || row.name != COMPACTION.name);
+    // Tools write back what they have read, which must not need a disabled feature.
+    let can_be_set = core.controller().versions.is_on(version::COMPACTION);
+    let shown = mapped().filter(|(_, row)| (compacts && can_be_set) || row.name != COMPACTION.name);
     let mapped = shown.map(|(name, row)| Config {
         name,
         value: value(core, settings, row),

@@ -158,9 +158,11 @@ impl Fault {
             Self::BitFlip => {
                 let partition = rng.pick(&model.partitions());
                 model.log(&partition).flip_bit(host, rng);
-                model
-                    .transactions
-                    .flip_bits(&world.machine(host).drive.disk, rng);
+                let disk = &world.machine(host).drive.disk;
+                match model.histories.get_mut(&partition.id) {
+                    Some(history) => history.flip_bit(host, disk, partition.id, rng),
+                    None => model.transactions.flip_bits(disk, rng),
+                }
                 later(|_| {})
             }
         }

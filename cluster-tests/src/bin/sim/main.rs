@@ -99,6 +99,9 @@ struct Variant {
     /// Run Kafka clients in every seed, not only in those that end in 3 or 8
     #[arg(long)]
     kafka: bool,
+    /// Compact the topic in every seed, not only in every seventh
+    #[arg(long)]
+    compaction: bool,
 }
 
 impl Variant {
@@ -110,6 +113,7 @@ impl Variant {
         arguments.extend(self.flip_bit.then(|| "--flip-bit".to_owned()));
         arguments.extend(self.transactions.then(|| "--transactions".to_owned()));
         arguments.extend(self.kafka.then(|| "--kafka".to_owned()));
+        arguments.extend(self.compaction.then(|| "--compaction".to_owned()));
         arguments
     }
 

@@ -8,7 +8,7 @@ use imprint_raft::disk::sim::Loss;
 
 use crate::faults::{Cut, Fault, Target};
 use crate::workload::kafka::producer::MAX_BATCH_BYTES;
-use crate::workload::{Role, operator::Operator};
+use crate::workload::{Role, operator::Operator, transactions};
 use crate::world::{Host, Millis, Rng, Stop};
 
 /// Long enough for Raft groups to go to sleep.
@@ -23,6 +23,8 @@ pub struct Topic {
     pub max_batch_bytes: Option<usize>,
     /// `None` is the default, which keeps what the producer sent.
     pub compression: Option<&'static str>,
+    /// Set if the topic is compacted.
+    pub delete_retention: Option<Millis>,
 }
 
 pub struct Action {
@@ -40,6 +42,8 @@ pub struct Plan {
     pub roles: Vec<Role>,
     /// How many producers a partition remembers. A run never reaches the default.
     pub max_producers: Option<usize>,
+    /// `compaction.map_bytes`
+    pub map_bytes: Option<usize>,
     pub duration: Millis,
     /// No client starts a call in this period. Faults go on.
     pub idle: Range<Millis>,
@@ -104,6 +108,7 @@ impl Plan {
             replication: rng.pick(&[3, nodes as u32]),
             max_batch_bytes: None,
             compression: None,
+            delete_retention: None,
         };
         let busy = rng.within(6000..11_000);
         let idle_from = rng.within(1000..busy - 2000);
@@ -114,6 +119,7 @@ impl Plan {
             topics: (0..rng.pick(&[1, 1, 2])).map(topic).collect(),
             roles: roles(rng),
             max_producers: None,
+            map_bytes: None,
             duration: busy + idle,
             idle: idle_from..idle_from + idle,
             actions: Vec::new(),
@@ -146,6 +152,50 @@ impl Plan {
         for topic in &mut self.topics {
             topic.max_batch_bytes = Some(MAX_BATCH_BYTES);
         }
+    }
+
+    /// One compacted topic takes the place of the others. Transactions write to it too, and table readers take the place of the
+    /// consumer groups.
+    pub fn add_compaction(&mut self, rng: &Rng) {
+        let retention = rng.pick(&[1500, 3000]);
+        self.topics.truncate(1);
+        let topic = &mut self.topics[0];
+        (topic.name, topic.partitions) = (transactions::TOPIC.into(), 2);
+        topic.delete_retention = Some(retention);
+        (self.max_producers, self.map_bytes) = (None, Some(rng.pick(&[256, 1024, 64 << 10])));
+        self.roles.retain(|role| {
+            let is_replaced = matches!(
+                role,
+                Role::Reader | Role::Consumer | Role::Committer | Role::KafkaVisitors
+            );
+            !is_replaced && !role.is_group_member()
+        });
+        self.roles.extend([Role::TableReader; 2]);
+        if !self.has_role(Role::is_transactor) && rng.one_in(3) {
+            let transactor = rng.pick(&[Role::Transactor, Role::KafkaTransactor]);
+            self.roles.push(transactor);
+        }
+        if rng.one_in(3) {
+            self.add(Fault::BitFlip, rng);
+        }
+        // A replica misses a tombstone from its append to its removal.
+        let from = rng.within(1000..3000);
+        let lasts = retention + rng.within(1000..3000) + (self.idle.end - self.idle.start);
+        self.actions.push(Action {
+            during: from..self.duration.min(from + lasts),
+            fault: rng.pick(&[Fault::Stop(Stop::Kill), Fault::Partition(Cut::Isolate)]),
+            target: Target::Node(Host(1 + rng.within(0..self.nodes))),
+        });
+    }
+
+    /// The settings in which plans differ.
+    pub fn node_settings(&self) -> Vec<(&'static str, String)> {
+        let settings = [
+            ("limits.max_producers", self.max_producers),
+            ("compaction.map_bytes", self.map_bytes),
+        ];
+        let set = |(name, value): (_, Option<usize>)| Some((name, value?.to_string()));
+        settings.into_iter().filter_map(set).collect()
     }
 
     /// Half of the topics compress nothing or everything, native batches included.

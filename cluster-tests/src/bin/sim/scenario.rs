@@ -5,13 +5,15 @@ use std::rc::Rc;
 use tokio::task::JoinHandle;
 
 use crate::Variant;
-use crate::check::Invariant::{self, Atomicity, Bounds, ConsumerGroups, Convergence, Liveness};
+use crate::check::Invariant::{
+    self, Atomicity, Bounds, CompactionEnds, ConsumerGroups, Convergence, Liveness,
+};
 use crate::check::replicas::Observer;
-use crate::check::{Model, audit};
+use crate::check::{Model, audit, manifests};
 use crate::faults::{Fault, Undo};
 use crate::history::{note, require};
 use crate::plan::Plan;
-use crate::workload::{Activity, Actor, Role, Shared, admin, transactions, writers};
+use crate::workload::{Activity, Actor, Role, Shared, admin, tables, transactions, writers};
 use crate::world::{Host, Millis, Rng, World, now};
 
 /// How often the replicas are looked at. Replies are checked as they arrive.
@@ -46,6 +48,9 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.transactions || seed % 10 == 7 {
         plan.roles.push(Role::Transactor);
     }
+    if variant.compaction || seed % 7 == 6 {
+        plan.add_compaction(&Rng::new(seed.rotate_left(48)));
+    }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));
     plan.maybe_add_operator(&Rng::new(!seed));
     note!(
@@ -55,7 +60,7 @@ pub fn run(seed: u64, variant: &Variant) {
         plan.max_producers
     );
     let mut scenario = Scenario {
-        world: World::new(plan.nodes, plan.spares, plan.max_producers, &rng),
+        world: World::new(plan.nodes, plan.spares, &plan.node_settings(), &rng),
         shared: Rc::default(),
         observer: Observer::default(),
         rng,
@@ -81,6 +86,9 @@ pub fn run(seed: u64, variant: &Variant) {
         scenario.join(Atomicity, now() + PATIENCE, &[audit], "a transaction hangs");
     }
     endless.iter().for_each(Task::abort);
+    if scenario.is_compacted() {
+        scenario.finish_compaction();
+    }
     scenario.audit();
     // The process is about to exit, and nodes are not to be dropped outside of a crash.
     std::mem::forget(scenario);
@@ -89,6 +97,10 @@ pub fn run(seed: u64, variant: &Variant) {
 impl Scenario {
     fn actor(&self) -> Actor {
         Actor::new(&self.world, &self.shared, self.rng.fork())
+    }
+
+    fn is_compacted(&self) -> bool {
+        self.shared.model.borrow().is_compacted()
     }
 
     fn advance(&mut self) {
@@ -143,7 +155,10 @@ impl Scenario {
             let task = self.world.spawn_client(create);
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }
-        if plan.has_role(Role::is_transactor) {
+        if self.is_compacted() {
+            let model = &mut *self.shared.model.borrow_mut();
+            model.transactions.raft_groups = model.logs.keys().copied().collect();
+        } else if plan.has_role(Role::is_transactor) {
             let task = self.world.spawn_client(transactions::set_up(self.actor()));
             self.join(Liveness, PATIENCE, &[task], "the topic was not created");
         }
@@ -226,6 +241,25 @@ impl Scenario {
         );
         self.wait(Liveness, healed + CAUGHT_UP_WITHIN, audit::unmet_readiness);
         note!("caught up after {} ms", now() - healed);
+    }
+
+    fn finish_compaction(&mut self) {
+        let began = now();
+        self.wait(
+            CompactionEnds,
+            began + PATIENCE,
+            manifests::unmet_compaction,
+        );
+        note!("compacted after {} ms", now() - began);
+        let read = self
+            .world
+            .spawn_client(tables::read_to_the_end(self.actor()));
+        self.join(
+            CompactionEnds,
+            now() + PATIENCE,
+            &[read],
+            "a reader does not reach the end",
+        );
     }
 
     fn audit(&mut self) {

@@ -91,7 +91,7 @@ fn unmet_equality(replicas: &[(Host, Arc<Group>)]) -> Option<String> {
     let log = |replica: &Group| {
         (
             replica.journal().last(),
-            replica.journal().start_offset()..replica.commit_offset(),
+            replica.journal().log_start()..replica.commit_offset(),
         )
     };
     let producers = |replica: &Group| {
@@ -166,15 +166,20 @@ pub fn unmet_release(world: &World, _: &Model) -> Option<String> {
 pub fn audit_disks(world: &World, model: &Model, observer: &Observer) {
     let replicas = replicas(world, model);
     for (id, log) in &model.logs {
-        let (partition, start) = (&log.partition, replicas[id][0].1.journal().start_offset());
+        let (partition, journal) = (&log.partition, replicas[id][0].1.journal());
+        let (start, journal_start) = (journal.log_start(), journal.start_offset());
         let trimmed = log.trim_acknowledged;
         require!(
             DenseOffsets,
             start >= trimmed,
             "{partition} starts at {start} after a trim to {trimmed}"
         );
-        log.audit(start);
-        for (host, offset) in log.flips.iter().filter(|(_, offset)| *offset >= start) {
+        log.audit(journal_start);
+        if let Some(history) = model.histories.get(id) {
+            history.audit(log);
+        }
+        let in_journal = |(_, offset): &&(Host, u64)| *offset >= journal_start;
+        for (host, offset) in log.flips.iter().filter(in_journal) {
             require!(
                 Integrity,
                 observer.repaired.contains(host),

@@ -37,7 +37,9 @@ pub fn synced_batch(
     let mut found = None;
     // `bytes` belong into the segment `name` at `start`.
     let mut look = |name: &str, start: usize, bytes: &[u8], in_wal| {
-        let base: u64 = name.strip_suffix(".seg")?.get(..20)?.parse().ok()?;
+        // The name of a history file has only one dash.
+        let (base, rest) = name.strip_suffix(".seg")?.split_once('-')?;
+        let base: u64 = base.parse().ok().filter(|_| rest.contains('-'))?;
         let position = (base <= offset).then(|| position(base))??;
         let rest = bytes.get(position.checked_sub(start)?..)?;
         let bytes = Bytes::copy_from_slice(rest.get(..peek_length(rest).ok()? as usize)?);

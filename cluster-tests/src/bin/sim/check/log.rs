@@ -17,6 +17,7 @@ use super::Invariant::{
 };
 use super::disks::{StoredBatch, synced_batch};
 use super::messages::{MessageId, Messages};
+use super::records::Records;
 use crate::history::{note, require, violated};
 use crate::world::{Host, Millis, Rng, now};
 
@@ -53,6 +54,8 @@ pub struct Log {
     /// Bytes of the log before each batch boundary.
     positions: BTreeMap<u64, usize>,
     messages: Messages,
+    /// If the partition is compacted.
+    records: Option<Records>,
     /// Acknowledged without an offset, each with the first message that was created after that.
     acknowledged_somewhere: Vec<(MessageId, MessageId)>,
     /// When each offset was acknowledged.
@@ -66,8 +69,10 @@ impl Log {
         partition: Partition,
         voters: BTreeMap<Host, SimDisk>,
         max_producers: Option<usize>,
+        delete_retention: Option<Millis>,
     ) -> Self {
         Self {
+            records: delete_retention.map(|time| Records::new(partition.clone(), time)),
             partition,
             quorum: voters.len() / 2 + 1,
             voters,
@@ -77,12 +82,24 @@ impl Log {
             delivered: BTreeSet::new(),
             flips: BTreeSet::new(),
             positions: BTreeMap::from([(0, 0)]),
-            messages: Messages::new(max_producers),
+            messages: Messages::new(max_producers, delete_retention.is_some()),
             acknowledged_somewhere: Vec::new(),
             seen: 0,
             acknowledged_at: BTreeMap::new(),
             stopped_producers: Vec::new(),
         }
+    }
+
+    pub fn is_compacted(&self) -> bool {
+        self.records.is_some()
+    }
+
+    pub fn records(&self) -> &Records {
+        self.records.as_ref().expect("the partition is compacted")
+    }
+
+    pub(super) fn records_mut(&mut self) -> &mut Records {
+        self.records.as_mut().expect("the partition is compacted")
     }
 
     /// The highest commit point that anybody has claimed.
@@ -96,7 +113,7 @@ impl Log {
         last.map_or(0, |(offset, _)| offset + 1)
     }
 
-    fn client_saw(&mut self, end: u64) {
+    pub(super) fn client_saw(&mut self, end: u64) {
         self.seen = self.seen.max(end);
     }
 
@@ -125,6 +142,9 @@ impl Log {
                 "{partition}: offset {base} is stored in place of {offset}"
             );
             self.messages.committed(partition, &batch);
+            if let Some(records) = &mut self.records {
+                records.committed(&batch);
+            }
             self.positions
                 .insert(batch.next_offset(), self.positions[&offset] + bytes.len());
             self.batches.push(batch);
@@ -141,7 +161,7 @@ impl Log {
         stored.filter(|stored| stored.bytes == batch.to_contiguous())
     }
 
-    fn verified(&self, bytes: Bytes) -> StampedBatch {
+    pub(super) fn verified(&self, bytes: Bytes) -> StampedBatch {
         let batch = StampedBatch::verify(bytes, self.partition.id);
         batch.unwrap_or_else(|error| violated!(Integrity, "{}: {error}", self.partition))
     }

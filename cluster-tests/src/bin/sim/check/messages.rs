@@ -3,10 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use imprint_client::records_of;
 use imprint_proto::batch::StampedBatch;
 
 use super::Invariant::{DenseOffsets, Integrity, NoDuplicate, NoPhantom, ProducerOrder, RealTime};
 use super::Partition;
+use super::content::{Content, HEADER_BODY_BYTES, body};
 use super::producers::Producers;
 use crate::history::{note, require, violated};
 
@@ -34,11 +36,13 @@ pub struct Messages {
     /// Each client's last acknowledged message and its offset.
     last_acknowledged: BTreeMap<usize, (MessageId, u64)>,
     pub producers: Producers,
+    is_keyed: bool,
 }
 
 impl Messages {
-    pub fn new(max_producers: Option<usize>) -> Self {
+    pub fn new(max_producers: Option<usize>, is_keyed: bool) -> Self {
         Self {
+            is_keyed,
             sent: Vec::new(),
             stored: Vec::new(),
             last_acknowledged: BTreeMap::new(),
@@ -55,6 +59,10 @@ impl Messages {
     ) -> (MessageId, Bytes) {
         let id = self.next_id();
         let pattern = [(id.0 as u64).to_le_bytes(), (!partition.id).to_le_bytes()].concat();
+        let len = match self.is_keyed && Content::keyed(&pattern).header.is_some() {
+            true => HEADER_BODY_BYTES,
+            false => len,
+        };
         let payload = Bytes::from(pattern.repeat(len.div_ceil(pattern.len())));
         self.sent.push(Sent {
             payload: payload.clone(),
@@ -106,11 +114,16 @@ impl Messages {
 
     /// The next batch of the committed log.
     pub fn committed(&mut self, partition: &Partition, batch: &StampedBatch) {
+        if batch.is_transactional() {
+            // The ledger follows these.
+            let end = batch.next_offset() as usize;
+            return self.stored.resize(end, MessageId(usize::MAX));
+        }
         let producer = batch.producer().map(|stamp| stamp.producer_id);
         for piece in batch.expand(0) {
             let piece = piece.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
-            for frame in piece.frames() {
-                self.store(partition, frame.payload, producer);
+            for record in records_of(&piece) {
+                self.store(partition, body(&record), producer);
             }
         }
         require!(

@@ -1,12 +1,16 @@
 //! The invariants, and the model that replies, replicas and disks are compared with.
 
 pub mod audit;
+pub mod compacted_reads;
+pub mod content;
 mod disks;
 pub mod groups;
 mod log;
+pub mod manifests;
 mod messages;
 mod placement;
 mod producers;
+pub mod records;
 pub mod replicas;
 pub mod transactions;
 
@@ -38,6 +42,11 @@ pub enum Invariant {
     Bounds,
     Liveness,
     Atomicity,
+    OnlyObsoleteRemoved,
+    Tables,
+    Manifests,
+    ReplicatedHistory,
+    CompactionEnds,
     KafkaErrors,
 }
 
@@ -61,7 +70,12 @@ impl fmt::Display for Invariant {
             Self::Bounds => "I15 (bounds)",
             Self::Liveness => "I15 (liveness)",
             Self::Atomicity => "I16 (transactions)",
-            Self::KafkaErrors => "I17 (Kafka errors)",
+            Self::OnlyObsoleteRemoved => "I17 (only obsolete records are removed)",
+            Self::Tables => "I18 (tables)",
+            Self::Manifests => "I19 (manifests)",
+            Self::ReplicatedHistory => "I20 (replicated history)",
+            Self::CompactionEnds => "I21 (compaction ends)",
+            Self::KafkaErrors => "I22 (Kafka errors)",
         })
     }
 }
@@ -70,6 +84,8 @@ impl fmt::Display for Invariant {
 pub struct Model {
     /// By partition id.
     pub logs: BTreeMap<u64, Log>,
+    /// Of the compacted partitions, by id.
+    pub histories: BTreeMap<u64, manifests::History>,
     pub transactions: transactions::Ledger,
     pub group: groups::ClassicGroup,
     /// The machines that an operator has seen as members, and those whose removal was requested.
@@ -82,6 +98,11 @@ pub struct Model {
 }
 
 impl Model {
+    /// In a seed with compaction, every partition is compacted.
+    pub fn is_compacted(&self) -> bool {
+        self.logs.values().any(Log::is_compacted)
+    }
+
     pub fn partitions(&self) -> Vec<Partition> {
         self.logs
             .values()

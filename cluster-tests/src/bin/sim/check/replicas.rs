@@ -7,9 +7,9 @@ use imprint_raft::consensus::Group;
 use imprint_raft::statelog::{LogPos, VoteRecord};
 
 use super::Invariant::{Bounds, CommittedOnly, DenseOffsets, DurableVotes, RaftSafety};
-use super::Model;
 use super::disks::{Votes, may_follow};
 use super::placement::fewest_voters;
+use super::{Model, manifests};
 use crate::history::{note, require};
 use crate::world::{Host, Internals, Machine, World};
 
@@ -24,7 +24,9 @@ struct Sample {
     vote: Option<VoteRecord>,
     last: Option<LogPos>,
     committed: Option<LogPos>,
-    start_offset: u64,
+    log_start: u64,
+    /// Above the log start if the partition has history.
+    journal_start: u64,
     commit_offset: u64,
 }
 
@@ -36,7 +38,8 @@ impl Sample {
             vote: journal.vote(),
             last: journal.last(),
             committed: journal.committed(),
-            start_offset: journal.start_offset(),
+            log_start: journal.log_start(),
+            journal_start: journal.start_offset(),
             commit_offset: replica.commit_offset(),
         }
     }
@@ -66,6 +69,7 @@ pub struct Observer {
 
 impl Observer {
     pub fn observe(&mut self, world: &World, model: &mut Model) {
+        manifests::observe(world, model);
         for (machine, node) in world.started() {
             check_bounds(machine, node);
             if node.groups.repair_counts().segments_repaired > 0 {
@@ -107,12 +111,12 @@ impl Observer {
         );
         require!(
             DenseOffsets,
-            sample.start_offset >= before.start_offset,
+            sample.log_start >= before.log_start && sample.journal_start >= before.journal_start,
             "the start of Raft group {id} fell on {host}"
         );
         if let Some(log) = model.logs.get_mut(&id) {
             log.claim_committed(sample.commit_offset, RaftSafety);
-            log.claim_start(sample.start_offset);
+            log.claim_start(sample.log_start);
         }
         if sample.vote != before.vote {
             let synced = self.synced_vote(machine, id);

@@ -10,6 +10,7 @@ use imprint_proto::batch::{StampedBatch, TransactionFilter, split_batches};
 use imprint_raft::disk::SimDisk;
 
 use super::Invariant::Atomicity;
+use super::Model;
 use crate::history::{note, require, violated};
 use crate::world::{Rng, drive::group_dir};
 
@@ -206,5 +207,22 @@ impl Ledger {
             "audit: {witness} has {} transactional messages",
             found.len()
         );
+    }
+}
+
+impl Model {
+    /// Compares the ledger with the markers of the committed log, by which I17 and I18 judge reads. Fails while any is missing.
+    pub fn audit_compacted_transactions(&mut self) -> Result<(), String> {
+        for log in self.logs.values() {
+            let witness = format!("the committed log of {}", log.partition);
+            if let Some(offset) = log.records().first_open() {
+                return Err(format!("{witness} has an open transaction at {offset}"));
+            }
+            let ledger = &mut self.transactions;
+            let read = |(offset, body, shown)| ledger.read_message(body, offset, shown, &witness);
+            let found = log.records().transactional().map(read).collect();
+            ledger.audit(log.partition.index, 0, &found, &witness);
+        }
+        Ok(())
     }
 }

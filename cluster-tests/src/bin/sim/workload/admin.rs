@@ -15,6 +15,13 @@ use crate::world::Host;
 /// Nothing expires in a run, unless a node trusts a wrong clock.
 const SETTINGS: [(&str, &str); 2] = [("segment_bytes", "64KiB"), ("retention_ms", "7d")];
 
+/// Without writes, everything is compacted within seconds.
+const COMPACTED: [(&str, &str); 3] = [
+    ("cleanup_policy", "compact,delete"),
+    ("max_compaction_lag_ms", "1000"),
+    ("transactions", "true"),
+];
+
 pub async fn create_topic(
     actor: Actor,
     topic: Topic,
@@ -37,6 +44,13 @@ pub async fn create_topic(
         new.settings
             .insert("compression".into(), compression.into());
     }
+    let delete_retention = topic.delete_retention;
+    if let Some(time) = delete_retention {
+        new.settings
+            .extend(COMPACTED.map(|(key, value)| (key.into(), value.into())));
+        new.settings
+            .insert("delete_retention_ms".into(), time.to_string());
+    }
     let created = actor.client.admin().create_topic(new).await;
     let topic = created
         .unwrap_or_else(|error| violated!(Liveness, "a healthy cluster creates no topic: {error}"));
@@ -50,16 +64,17 @@ pub async fn create_topic(
         let hosts = created.replicas.iter().map(|replica| Host(replica.node_id));
         let voters: BTreeMap<_, _> = hosts.map(|host| (host, disks[&host].clone())).collect();
         note!("{partition} is Raft group {id} on {:?}", voters.keys());
-        let log = Log::new(partition, voters, max_producers);
+        let log = Log::new(partition, voters, max_producers, delete_retention);
         actor.model().logs.insert(id, log);
     }
 }
 
-/// Trims close to the end, so that a replica that was away needs a snapshot.
+/// Trims close to the end, so that a replica that was away needs a snapshot. Leaves more of a compacted topic.
 pub async fn trim(actor: &Actor) {
+    let scale = if actor.is_compacted() { 10 } else { 1 };
     while actor.next_turn(300..2000).await {
         let partition = actor.any_partition();
-        let keep = actor.rng.pick(&[0, 3, 30]);
+        let keep = actor.rng.pick(&[0, 3, 30]) * scale;
         let before = actor.log(&partition).seen.saturating_sub(keep);
         raise(&mut actor.log(&partition).trim_requested, before);
         note!("{actor} {partition} trim before {before}");

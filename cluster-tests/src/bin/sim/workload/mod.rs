@@ -5,6 +5,7 @@ mod consumer_groups;
 pub mod kafka;
 pub mod operator;
 mod readers;
+pub mod tables;
 pub mod transactions;
 pub mod writers;
 
@@ -18,6 +19,7 @@ use std::time::Duration;
 use imprint_client::{Client, ClientOptions};
 use parking_lot::Mutex;
 
+use crate::check::content::Content;
 use crate::check::{Invariant, Log, Model, Partition};
 use crate::history::violated;
 use crate::world::{CLIENT_PORT, Host, Interface, Millis, Network, Rng, World, now};
@@ -39,6 +41,8 @@ pub enum Role {
     Reader,
     /// The library's consumer.
     Consumer,
+    /// Reads a compacted topic in every way.
+    TableReader,
     GroupMember,
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
@@ -63,6 +67,7 @@ impl Role {
             Self::Duplicator => writers::duplicate(&actor).await,
             Self::Reader => readers::poll(&actor).await,
             Self::Consumer => readers::consume(&actor).await,
+            Self::TableReader => Box::pin(tables::build(&actor)).await,
             Self::GroupMember => consumer_groups::member(&actor).await,
             Self::Committer => consumer_groups::commit(&actor).await,
             Self::Operator(operator) => operator.run(&actor).await,
@@ -187,6 +192,17 @@ impl Actor {
 
     fn log(&self, partition: &Partition) -> RefMut<'_, Log> {
         RefMut::map(self.model(), |model| model.log(partition))
+    }
+
+    fn is_compacted(&self) -> bool {
+        self.model().is_compacted()
+    }
+
+    fn content<'a>(&self, body: &'a [u8]) -> Content<'a> {
+        match self.is_compacted() {
+            true => Content::keyed(body),
+            false => Content::plain(body),
+        }
     }
 
     fn any_partition(&self) -> Partition {

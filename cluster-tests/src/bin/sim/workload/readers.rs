@@ -77,7 +77,7 @@ async fn poll_once(actor: &Actor) {
     check_staleness(actor, &partition, began, &reply);
 }
 
-fn check_refusal(actor: &Actor, partition: &Partition, from: u64, error: &ClientError) {
+pub(super) fn check_refusal(actor: &Actor, partition: &Partition, from: u64, error: &ClientError) {
     if let (Some("OFFSET_OUT_OF_RANGE"), Some((start, _))) = (error.reason(), error.offsets()) {
         actor.log(partition).claim_start(start);
         require!(
@@ -89,7 +89,12 @@ fn check_refusal(actor: &Actor, partition: &Partition, from: u64, error: &Client
 }
 
 /// The reported staleness leaves out the time that messages take, so that time is allowed on top.
-fn check_staleness(actor: &Actor, partition: &Partition, began: Millis, reply: &v1::PollResponse) {
+pub(super) fn check_staleness(
+    actor: &Actor,
+    partition: &Partition,
+    began: Millis,
+    reply: &v1::PollResponse,
+) {
     let (staleness, commit) = (reply.staleness_ms, reply.commit_offset);
     let heard = began.saturating_sub(staleness).saturating_sub(LEASE);
     let current_at = actor.network.lock().oldest_read_since(heard);

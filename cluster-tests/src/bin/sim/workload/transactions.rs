@@ -1,4 +1,6 @@
 //! Transactions on a topic of their own: two producers, late and repeated requests, committed reads, trims and forced aborts.
+//!
+//! A compacted topic is shared with the other clients, which do the reading and trimming. No offsets are committed then.
 
 use std::cell::{RefCell, RefMut};
 use std::collections::BTreeSet;
@@ -17,7 +19,7 @@ use crate::check::Invariant::Liveness;
 use crate::check::transactions::{Ledger, TransactionId};
 use crate::history::{note, violated};
 
-pub(super) const TOPIC: &str = "x";
+pub const TOPIC: &str = "x";
 const PARTITIONS: [u32; 2] = [0, 1];
 const GROUP: &str = "transactional";
 /// The transactional ids.
@@ -198,9 +200,11 @@ impl Workload<'_> {
     ) -> Request {
         let (message, payload) = self.message(transaction, partition);
         let mut builder = BatchBuilder::for_transaction(BatchLimits::default());
+        let content = self.actor.content(&payload);
         builder
             .push(Message {
-                payload: &payload,
+                payload: content.payload(),
+                headers: &content.native_headers(),
                 ..Message::default()
             })
             .expect("it fits");
@@ -218,7 +222,7 @@ impl Workload<'_> {
 
     async fn produce_manually(&self) {
         let (actor, mut identity) = (self.actor, None);
-        let with_offsets = actor.rng.one_in(2);
+        let with_offsets = actor.rng.one_in(2) && !actor.is_compacted();
         while actor.next_turn(1..100).await {
             let Some(producer) = identity.take() else {
                 identity = actor
@@ -320,9 +324,11 @@ impl Workload<'_> {
         for _ in 0..rng.within(1..8) {
             let partition = rng.pick(&PARTITIONS);
             let (id, payload) = self.message(transaction, partition);
+            let content = self.actor.content(&payload);
             let message = NewMessage {
                 partition: Some(partition),
-                payload: &payload,
+                payload: content.payload(),
+                headers: &content.native_headers(),
                 ..NewMessage::default()
             };
             deliveries.push((id, producer.topic(TOPIC).await?.send(message).await?));
@@ -379,6 +385,9 @@ impl Workload<'_> {
     }
 
     async fn read(&self) {
+        if self.actor.is_compacted() {
+            return;
+        }
         let rng = &self.actor.rng;
         let partition = rng.pick(&PARTITIONS);
         let Ok(nodes) = self.replicas(partition).await else {
@@ -424,7 +433,7 @@ impl Workload<'_> {
                 let (calls, id) = (client.transactions(), rng.pick(&[MANUAL, LIBRARY]));
                 async { calls.abort(id, calls.describe(id).await?.number).await }.await
             }
-            1 | 2 => {
+            1 | 2 if !self.actor.is_compacted() => {
                 let trim = TrimTopic {
                     topic: TOPIC.into(),
                     partitions: vec![rng.pick(&PARTITIONS)],
@@ -444,6 +453,9 @@ impl Workload<'_> {
         let all = self.actor.client.transactions().list().await?;
         if let Some(open) = all.iter().find(|one| one.opened_at_us.is_some()) {
             return Err(format!("{} is {:?}", open.transactional_id, open.state()).into());
+        }
+        if self.actor.is_compacted() {
+            return Ok(self.actor.model().audit_compacted_transactions()?);
         }
         let mut logs = Vec::new();
         for partition in PARTITIONS {

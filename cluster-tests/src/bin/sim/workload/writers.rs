@@ -75,9 +75,11 @@ async fn feed(actor: &Actor, producer: &Producer, topic: &str, sent: mpsc::Sende
                 .log(&partition)
                 .new_message(actor.message_len(), Some(actor.id));
             note!("{actor} {partition} {id:?} produce");
+            let content = actor.content(&payload);
             let message = NewMessage {
                 partition: Some(index),
-                payload: &payload,
+                payload: content.payload(),
+                headers: &content.native_headers(),
                 ..NewMessage::default()
             };
             match producer.send(message).await {
@@ -122,11 +124,12 @@ async fn send_one(actor: &Actor, partition: &Partition, expected_offset: Option<
     let (id, payload) = actor.log(partition).new_message(actor.message_len(), None);
     note!("{actor} {partition} {id:?} send");
     let mut builder = BatchBuilder::new(BatchLimits::default());
+    let content = actor.content(&payload);
     let message = Message {
         id: 0,
         origin_timestamp_us: 1,
-        payload: &payload,
-        headers: &[],
+        payload: content.payload(),
+        headers: &content.native_headers(),
     };
     let batch = builder
         .push(message)
@@ -166,9 +169,8 @@ pub async fn duplicate(actor: &Actor) {
         // A replica that has forgotten a producer would accept its first batch again.
         let any_sequence = actor.rng.one_in(2);
         batches.retain(|batch| {
-            batch
-                .producer()
-                .is_some_and(|stamp| any_sequence || stamp.first_sequence == 0)
+            let stamp = batch.producer().filter(|_| !batch.is_transactional());
+            stamp.is_some_and(|stamp| any_sequence || stamp.first_sequence == 0)
         });
         if batches.is_empty() {
             continue;
@@ -200,11 +202,12 @@ fn as_sent(stored: &StampedBatch) -> Option<ProducerBatch> {
     let mut builder = BatchBuilder::for_producer(BatchLimits::default());
     let plain = stored.expand(0).next()?.ok()?;
     for record in records_of(&plain) {
+        let headers: Vec<_> = record.typed_headers().map(|one| one.decoded()).collect();
         let message = Message {
             id: record.id(),
             origin_timestamp_us: record.origin_timestamp_us,
             payload: record.payload(),
-            headers: &[],
+            headers: &headers,
         };
         builder.push(message).ok()?;
     }

@@ -114,11 +114,10 @@ fn config(host: Host, seeds: &[Host]) -> NodeConfig {
     config
 }
 
-fn settings(host: Host, max_producers: Option<usize>) -> Settings {
+fn settings(host: Host, planned: &[(&str, String)]) -> Settings {
     let kafka = format!("{host}:{KAFKA_PORT}");
-    let cap = max_producers.map(|cap| cap.to_string());
     let mut pairs = vec![("storage.wal_bytes", "64KiB"), ("kafka.listeners", &kafka)];
-    pairs.extend(cap.as_deref().map(|cap| ("limits.max_producers", cap)));
+    pairs.extend(planned.iter().map(|(name, value)| (*name, &value[..])));
     Settings::from_pairs(&pairs).expect("valid settings")
 }
 
@@ -157,7 +156,7 @@ impl Machine {
     pub(super) fn new(
         interface: Interface,
         seeds: &[Host],
-        max_producers: Option<usize>,
+        planned: &[(&str, String)],
         rng: Rng,
     ) -> Self {
         let drive = Arc::new(Drive::new(rng.fork()));
@@ -174,7 +173,7 @@ impl Machine {
             drive,
             clock: Arc::default(),
             config: config(interface.host, seeds),
-            settings: settings(interface.host, max_producers),
+            settings: settings(interface.host, planned),
             interface,
             rng,
             running: None,

@@ -60,7 +60,7 @@ pub struct World {
 }
 
 impl World {
-    pub fn new(founders: u64, spares: u64, max_producers: Option<usize>, rng: &Rng) -> Self {
+    pub fn new(founders: u64, spares: u64, settings: &[(&str, String)], rng: &Rng) -> Self {
         let network = Arc::new(Mutex::new(Network::new(rng.fork())));
         let hosts: Vec<Host> = (1..=founders + spares).map(Host).collect();
         let machine = |&host: &Host| {
@@ -72,12 +72,7 @@ impl World {
                 seeds.retain(|seed| *seed != host);
                 network.lock().power_on(host);
             }
-            Machine::new(
-                Interface { host, network },
-                &seeds,
-                max_producers,
-                rng.fork(),
-            )
+            Machine::new(Interface { host, network }, &seeds, settings, rng.fork())
         };
         Self {
             machines: hosts.iter().map(machine).collect(),

@@ -1,5 +1,7 @@
 //! Reading a partition as Java's consumer does: fetches, checks for truncation after a leader change, and offset resets.
 
+use std::collections::BTreeSet;
+
 use imprint_cluster_tests::kafka_batches;
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -20,10 +22,13 @@ use crate::check::Invariant::{CommittedOnly, DenseOffsets, Integrity, RealTime, 
 use crate::check::Partition;
 use crate::history::{note, require, violated};
 use crate::workload::Actor;
+use crate::workload::tables::Progress;
 use crate::world::Host;
 
 /// The replica id in a consumer's requests.
 const CONSUMER: BrokerId = BrokerId(-1);
+/// The key of a control record: a version, and 0 for an abort.
+const ABORT_MARKER: &[u8] = &[0, 0, 0, 0];
 
 #[derive(Clone, Copy)]
 pub enum Isolation {
@@ -119,6 +124,47 @@ impl Client<'_> {
         Some(Fetched::Records(Box::new(data), records.collect()))
     }
 
+    /// One fetch from a compacted partition. Like KafkaJS, it moves only past records, never past an empty batch.
+    pub(in crate::workload) async fn read_committed(
+        &mut self,
+        partition: &Partition,
+        from: u64,
+    ) -> Option<Progress> {
+        let route = self.route(partition).await?;
+        let fetch = self.fetch(partition, &route, from, Isolation::Committed);
+        let Fetched::Records(data, records) = fetch.await? else {
+            return Some(Progress::Trimmed(
+                self.reset(partition, &route, from).await?,
+            ));
+        };
+        let mut log = self.actor.log(partition);
+        let next = log.fetched_compacted(from, &data, &records);
+        let (witness, mut shown) = (format!("a fetch of {from}..{next}"), Vec::new());
+        for (record, is_shown) in visibility(&data, &records) {
+            let offset = record.offset as u64;
+            if offset >= from {
+                log.records().require_visibility(offset, is_shown, &witness);
+                shown.extend(is_shown.then_some(offset));
+            }
+        }
+        let end = data.last_stable_offset as u64;
+        Some(Progress::Read { shown, next, end })
+    }
+
+    /// The position after a fetch at `offset` was out of range.
+    async fn reset(&mut self, partition: &Partition, route: &Route, offset: u64) -> Option<u64> {
+        let actor = self.actor;
+        require!(
+            Sessions,
+            offset < actor.log(partition).trim_requested,
+            "{partition}: offset {offset} is out of range for {actor}, but was not trimmed"
+        );
+        let start = self.list_offset(partition, route, Bound::Earliest).await?;
+        note!("{actor} {partition} is reset from {offset} to {start}");
+        actor.log(partition).claim_start(start);
+        Some(start.max(offset))
+    }
+
     pub async fn list_offset(
         &mut self,
         partition: &Partition,
@@ -168,7 +214,28 @@ impl Client<'_> {
     }
 }
 
-/// A consumer's position in a partition without transactions.
+/// The data records, each with whether the consumer's algorithm shows it: a producer's transactional records are hidden from the
+/// first offset of an aborted transaction up to its next abort marker.
+pub fn visibility<'a>(data: &PartitionData, records: &'a [Record]) -> Vec<(&'a Record, bool)> {
+    let aborted = data.aborted_transactions.iter().flatten();
+    let mut aborted: BTreeSet<_> = aborted
+        .map(|one| (one.first_offset, one.producer_id.0))
+        .collect();
+    let (mut hidden, mut found) = (BTreeSet::new(), Vec::new());
+    for record in records {
+        let begun = aborted.extract_if(.., |(first, _)| *first <= record.offset);
+        hidden.extend(begun.map(|(_, producer)| producer));
+        if !record.control {
+            let is_hidden = record.transactional && hidden.contains(&record.producer_id);
+            found.push((record, !is_hidden));
+        } else if record.key.as_deref() == Some(ABORT_MARKER) {
+            hidden.remove(&record.producer_id);
+        }
+    }
+    found
+}
+
+/// The position of a `read_uncommitted` consumer in a partition.
 pub struct Cursor {
     pub partition: Partition,
     pub offset: u64,
@@ -205,17 +272,8 @@ impl Cursor {
         if let Fetched::Records(data, records) = fetch.await? {
             return Some(self.read(actor, &data, &records));
         }
-        require!(
-            Sessions,
-            offset < actor.log(partition).trim_requested,
-            "{partition}: offset {offset} is out of range for {actor}, but was not trimmed"
-        );
-        let start = client
-            .list_offset(partition, &route, Bound::Earliest)
-            .await?;
-        note!("{actor} {partition} is reset from {offset} to {start}");
-        actor.log(partition).claim_start(start);
-        *self = Self::new(partition.clone(), start.max(offset), -1);
+        let start = client.reset(partition, &route, offset).await?;
+        *self = Self::new(partition.clone(), start, -1);
         Some(Vec::new())
     }
 
@@ -245,11 +303,15 @@ impl Cursor {
         let (mut log, high_watermark) = (actor.log(partition), data.high_watermark as u64);
         log.claim_start(data.log_start_offset as u64);
         log.claim_committed(high_watermark, CommittedOnly);
+        let is_compacted = log.is_compacted();
+        if is_compacted {
+            log.fetched_compacted(from, data, records);
+        }
         for record in records.iter().skip_while(|one| (one.offset as u64) < from) {
             let (offset, epoch) = (record.offset as u64, record.partition_leader_epoch);
             require!(
                 DenseOffsets,
-                offset == self.offset,
+                offset == self.offset || is_compacted,
                 "{partition}: {actor} fetched {offset} in place of {}",
                 self.offset
             );
@@ -264,7 +326,9 @@ impl Cursor {
                 "{partition}: the leader epoch falls from {} to {epoch} at offset {offset}",
                 self.epoch
             );
-            log.read_message(offset, record.value.as_deref().unwrap_or_default());
+            if !is_compacted {
+                log.read_message(offset, record.value.as_deref().unwrap_or_default());
+            }
             (self.offset, self.epoch) = (offset + 1, epoch);
         }
         if self.offset > from {

@@ -1,6 +1,6 @@
 //! Kafka clients. They speak the wire protocol to the nodes' Kafka listeners, and react to each error code as real clients do.
 //!
-//! An error code that would stop a real client violates I17.
+//! An error code that would stop a real client violates I22.
 
 mod client;
 pub mod consumer;
@@ -15,6 +15,8 @@ use std::fmt;
 use kafka_protocol::ResponseError;
 use kafka_protocol::messages::TopicName;
 use kafka_protocol::protocol::StrBytes;
+
+pub(super) use client::Client;
 
 use super::Actor;
 use crate::check::Invariant::KafkaErrors;

@@ -29,6 +29,7 @@ use super::client::Client;
 use super::wire::Connections;
 use super::{text, topic_name, unexpected};
 use crate::check::Partition;
+use crate::check::content::Content;
 use crate::history::note;
 use crate::workload::{Actor, sleep};
 use crate::world::{Host, Millis, now};
@@ -299,7 +300,10 @@ impl<'a, T: Copy> Sender<'a, T> {
 
     fn request(&self, batch: &Batch<T>, first_sequence: i32) -> ProduceRequest {
         let transactional_id = self.options.transactional_id;
-        let record = |((_, value), index): (&(T, Bytes), i32)| Record {
+        let bytes = Bytes::copy_from_slice;
+        // A compacted topic takes no Kafka record without a key.
+        let default_key = self.actor.is_compacted().then(|| b"none".to_vec());
+        let record = |(content, index): (Content<'_>, i32)| Record {
             transactional: transactional_id.is_some(),
             control: false,
             delete_horizon: false,
@@ -310,11 +314,17 @@ impl<'a, T: Copy> Sender<'a, T> {
             offset: index.into(),
             sequence: first_sequence + index,
             timestamp: batch.timestamp_ms,
-            key: None,
-            value: Some(value.clone()),
-            headers: Default::default(),
+            key: content.key.or(default_key.clone()).map(Bytes::from),
+            value: content.value.map(bytes),
+            headers: (content.header.into_iter())
+                .map(|(name, body)| (text(name), Some(bytes(body))))
+                .collect(),
         };
-        let records: Vec<_> = batch.records.iter().zip(0..).map(record).collect();
+        let contents = batch
+            .records
+            .iter()
+            .map(|(_, body)| self.actor.content(body));
+        let records: Vec<_> = contents.zip(0..).map(record).collect();
         let bytes = kafka_batches::encode(&records, self.compression);
         let data = PartitionProduceData::default()
             .with_index(self.partition.index as i32)

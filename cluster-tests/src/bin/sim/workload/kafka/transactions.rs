@@ -1,7 +1,7 @@
 //! Transactional Kafka producers and a `read_committed` consumer, on the transactional topic (I16).
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use kafka_protocol::ResponseError::{self, *};
 use kafka_protocol::messages::add_partitions_to_txn_request::AddPartitionsToTxnTopic;
@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
 use kafka_protocol::records::Record;
 
 use super::client::{Client, Key};
-use super::consumer::{Bound, Fetched, Isolation};
+use super::consumer::{Bound, Fetched, Isolation, visibility};
 use super::sender::{Identity, Library, Options, Outcome, Sender, Stopped};
 use super::wire::Api;
 use super::{text, topic_name, unexpected};
@@ -30,8 +30,6 @@ use crate::workload::{Actor, sleep};
 const GROUP: &str = "kafka-transactional";
 /// They take turns, so that with a small cap they evict each other between transactions.
 const TRANSACTIONAL_IDS: [&str; 3] = ["kafka-a", "kafka-b", "kafka-c"];
-/// The key of a control record: a version, and 0 for an abort.
-const ABORT_MARKER: &[u8] = &[0, 0, 0, 0];
 
 /// The transactions that commit an offset, in order. Its metadata is their id.
 type WithOffsets = RefCell<Vec<TransactionId>>;
@@ -135,7 +133,7 @@ impl<'a> Producer<'a> {
         let transaction = actor.model().transactions.begin();
         note!("{actor} begins transaction {transaction} as {}", self.id);
         let mut is_whole = self.write(client, transaction).await?;
-        if rng.one_in(2) {
+        if rng.one_in(2) && !actor.is_compacted() {
             with_offsets.borrow_mut().push(transaction);
             self.send_offset(client, transaction).await?;
         }
@@ -288,10 +286,10 @@ async fn check_offset(client: &mut Client<'_>, with_offsets: &WithOffsets) {
     actor.model().transactions.offset_fetched(due, found);
 }
 
-/// Fetches at the last stable offset, or anywhere before it.
+/// Fetches at the last stable offset, or anywhere before it. A compacted topic has its own readers.
 async fn read(actor: &Actor) {
     let (mut client, rng) = (Client::new(actor), &actor.rng);
-    while actor.next_turn(1..150).await {
+    while !actor.is_compacted() && actor.next_turn(1..150).await {
         let partition = rng.pick(&partitions(actor));
         let Some(route) = client.route(&partition).await else {
             continue;
@@ -317,19 +315,14 @@ async fn read(actor: &Actor) {
     }
 }
 
-/// Decides which records to show, by the consumer's algorithm: a producer's records are hidden from the first offset of an
-/// aborted transaction up to its next abort marker. Returns the offset after the last record.
+/// Tells the ledger what is shown and what is hidden. Returns the offset after the last record.
 fn filter(
     actor: &Actor,
     partition: &Partition,
     data: &PartitionData,
     records: &[Record],
 ) -> Option<u64> {
-    let aborted = data.aborted_transactions.iter().flatten();
-    let mut aborted: BTreeSet<_> = aborted
-        .map(|one| (one.first_offset, one.producer_id.0))
-        .collect();
-    let (mut hidden, stable) = (BTreeSet::new(), data.last_stable_offset);
+    let stable = data.last_stable_offset;
     let (first, next) = (records.first()?.offset, records.last()?.offset + 1);
     let witness = format!("a fetch of {partition} at {first}..{next}");
     require!(
@@ -337,17 +330,10 @@ fn filter(
         next <= stable,
         "{witness} passes the last stable offset {stable}"
     );
-    for record in records {
-        let begun = aborted.extract_if(.., |(first, _)| *first <= record.offset);
-        hidden.extend(begun.map(|(_, producer)| producer));
-        if !record.control {
-            let payload = record.value.as_deref().unwrap_or_default();
-            let is_shown = !hidden.contains(&record.producer_id);
-            let ledger = &mut actor.model().transactions;
-            ledger.read_message(payload, record.offset as u64, is_shown, &witness);
-        } else if record.key.as_deref() == Some(ABORT_MARKER) {
-            hidden.remove(&record.producer_id);
-        }
+    for (record, is_shown) in visibility(data, records) {
+        let payload = record.value.as_deref().unwrap_or_default();
+        let ledger = &mut actor.model().transactions;
+        ledger.read_message(payload, record.offset as u64, is_shown, &witness);
     }
     Some(next as u64)
 }

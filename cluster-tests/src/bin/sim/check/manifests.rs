@@ -1,0 +1,301 @@
+//! Follows the manifests and the history files of compacted partitions (I17, I19, I20, I21).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use imprint_client::records_of;
+use imprint_proto::batch::split_batches;
+use imprint_raft::consensus::Group;
+use imprint_raft::disk::SimDisk;
+use imprint_raft::journal::history::{DIR_NAME, FileRef, Manifest, Row, is_manifest_file};
+use imprint_raft::statelog::LogPos;
+use sha2::{Digest, Sha256};
+
+use super::Invariant::{Integrity, Manifests, OnlyObsoleteRemoved, RaftSafety, ReplicatedHistory};
+use super::{Log, Model};
+use crate::history::{note, require, violated};
+use crate::world::drive::group_dir;
+use crate::world::{Host, Millis, Rng, World, now};
+
+/// What all replicas of a partition have shown so far.
+#[derive(Default)]
+pub struct History {
+    manifests: BTreeMap<Option<LogPos>, Arc<Manifest>>,
+    newest: Arc<Manifest>,
+    /// When it last had no pending step. Every later step began after that.
+    quiet_at: Millis,
+    /// The bytes of each file that a disk has had with the right hash, by name.
+    files: BTreeMap<String, Bytes>,
+    /// The files of rows that were compared with the reference.
+    compared: BTreeSet<String>,
+    /// The files that each node has synced. A replica that is down keeps those that it had when it was last seen: it may have
+    /// replaced them under a manifest that nobody else has yet.
+    synced: BTreeMap<Host, BTreeSet<String>>,
+    /// The nodes on which a fault may have destroyed a copy.
+    damaged: BTreeSet<Host>,
+    adoptions: usize,
+    passes: usize,
+}
+
+fn history_dir(raft_group: u64) -> PathBuf {
+    group_dir(raft_group).join(DIR_NAME)
+}
+
+fn replicas(world: &World, raft_group: u64) -> BTreeMap<Host, Arc<Group>> {
+    let started = world.started();
+    started
+        .filter_map(|(machine, node)| Some((machine.host, node.groups.get(raft_group)?)))
+        .collect()
+}
+
+fn named_files<'a>(rows: impl Iterator<Item = &'a Row>) -> BTreeMap<String, FileRef> {
+    rows.flat_map(Row::files).collect()
+}
+
+pub fn observe(world: &World, model: &mut Model) {
+    for (id, log) in model.logs.iter_mut().filter(|(_, log)| log.is_compacted()) {
+        let history = model.histories.entry(*id).or_default();
+        let replicas = replicas(world, *id);
+        for (host, replica) in &replicas {
+            history.observe_manifest(*host, replica, log);
+        }
+        for machine in &world.machines {
+            let is_open = replicas.contains_key(&machine.host);
+            history.observe_disk(machine.host, &machine.drive.disk, *id, is_open);
+        }
+        history.compare_new_rows(log);
+        if let Some(leader) = world.leader(*id) {
+            history.require_copies(&replicas[&leader], log);
+        }
+        if history.newest.pending.is_none() {
+            history.quiet_at = now();
+        }
+    }
+}
+
+impl History {
+    fn observe_manifest(&mut self, host: Host, replica: &Group, log: &mut Log) {
+        let (partition, journal) = (log.partition.clone(), replica.journal());
+        let (start, manifest) = (journal.start_offset(), journal.manifest());
+        let (last, end) = (manifest.last, manifest.end());
+        let known = self.manifests.entry(last);
+        let known = known.or_insert_with(|| Arc::clone(&manifest));
+        require!(
+            Manifests,
+            *known == manifest,
+            "{partition}: {host} has {manifest:?}, where another replica had {known:?}"
+        );
+        require!(
+            Manifests,
+            start <= end.max(log.trim_requested),
+            "{partition}: the history of {host} ends at {end}, and its journal starts at {start}"
+        );
+        if last <= self.newest.last {
+            return;
+        }
+        let rows: Vec<_> = manifest.rows.iter().map(Row::offsets).collect();
+        let (log_start, clean_end) = (manifest.log_start, manifest.clean_end());
+        require!(
+            Manifests,
+            rows.is_sorted_by(|a, b| a.end == b.start)
+                && rows.first().is_none_or(|row| row.contains(&log_start))
+                && end >= self.newest.end()
+                && clean_end >= self.newest.clean_end(),
+            "{partition}: {manifest:?} follows {:?}",
+            self.newest
+        );
+        log.claim_committed(end, RaftSafety);
+        let open = log.records().first_open();
+        require!(
+            OnlyObsoleteRemoved,
+            rows.is_empty() || open.is_none_or(|open| open >= end),
+            "{partition}: history ends at {end}, above the open transaction at {open:?}"
+        );
+        self.adoptions += usize::from(!rows.is_empty() && end > self.newest.end());
+        self.passes += usize::from(clean_end > self.newest.clean_end());
+        if (&manifest.rows, clean_end) != (&self.newest.rows, self.newest.clean_end()) {
+            note!("{partition} has the rows {rows:?} from {log_start}, clean up to {clean_end}");
+        }
+        self.newest = manifest;
+    }
+
+    fn observe_disk(&mut self, host: Host, disk: &SimDisk, raft_group: u64, is_open: bool) {
+        let wanted = named_files(self.newest.named_rows());
+        let before = self.synced.entry(host).or_default();
+        let mut found = BTreeSet::new();
+        disk.visit_durable(&history_dir(raft_group), |name, bytes| {
+            let Some(file) = wanted.get(name) else {
+                return;
+            };
+            if !self.files.contains_key(name) && Sha256::digest(bytes)[..] == file.hash.0 {
+                self.files
+                    .insert(name.to_owned(), Bytes::copy_from_slice(bytes));
+            }
+            if before.contains(name) || self.files.get(name).is_some_and(|good| good == bytes) {
+                found.insert(name.to_owned());
+            }
+        });
+        if is_open {
+            before.clear();
+        }
+        before.extend(found);
+    }
+
+    /// Every file is checked once, so that a mistake is found although no client reads it.
+    fn compare_new_rows(&mut self, log: &mut Log) {
+        let (mut has_new, mut has_all) = (false, true);
+        for row in &self.newest.rows {
+            let name = row.segment_name();
+            let bytes = self.files.get(&name);
+            has_all &= bytes.is_some();
+            if let Some(bytes) = bytes.filter(|_| self.compared.insert(name)) {
+                self.compare(row, bytes.clone(), log);
+                has_new = true;
+            }
+        }
+        if has_new && has_all {
+            log.records().require_removal_order(log.trim_requested);
+        }
+    }
+
+    fn compare(&self, row: &Row, file: Bytes, log: &mut Log) {
+        let (partition, start) = (log.partition.clone(), self.newest.log_start);
+        let witness = &format!("the history file of {:?}", row.offsets());
+        let (mut covered, mut next) = (row.from, row.from.max(start));
+        for bytes in split_batches(file) {
+            let bytes = bytes.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
+            let batch = log.verified(bytes);
+            require!(
+                Manifests,
+                batch.base_offset() == covered,
+                "{partition}: {witness} has offset {} in place of {covered}",
+                batch.base_offset()
+            );
+            covered = batch.next_offset();
+            let records = log.records_mut();
+            for record in records.pieces(&batch).iter().flat_map(records_of) {
+                records.require_same(&record, witness);
+                records.removed(next..record.offset, self.quiet_at, witness);
+                next = next.max(record.offset + 1);
+            }
+        }
+        require!(
+            Manifests,
+            covered == row.to,
+            "{partition}: {witness} ends at {covered}"
+        );
+        log.records_mut()
+            .removed(next..row.to, self.quiet_at, witness);
+    }
+
+    /// Only a leader that has the newest manifest knows the voters that belong to it.
+    fn require_copies(&self, leader: &Group, log: &Log) {
+        if leader.journal().manifest().last != self.newest.last {
+            return;
+        }
+        for voters in leader.replication_progress().voter_sets {
+            for (name, _) in self.newest.rows.iter().flat_map(Row::files) {
+                let hosts = voters.iter().map(|voter| Host(voter.0));
+                let counts =
+                    |host: &Host| self.damaged.contains(host) || self.synced[host].contains(&name);
+                let copies: Vec<Host> = hosts.filter(counts).collect();
+                require!(
+                    ReplicatedHistory,
+                    copies.len() > voters.len() / 2,
+                    "{}: of the voters {voters:?}, only {copies:?} have synced {name}",
+                    log.partition
+                );
+            }
+        }
+    }
+
+    /// Flips one bit of a history file on the node's disk, if it has any.
+    pub fn flip_bit(&mut self, host: Host, disk: &SimDisk, raft_group: u64, rng: &Rng) {
+        self.damaged.insert(host);
+        let files: Vec<_> = named_files(self.newest.rows.iter()).into_iter().collect();
+        if files.is_empty() {
+            return;
+        }
+        let (name, file) = rng.pick(&files);
+        let (at, bit) = (rng.index(file.bytes as usize), rng.index(8));
+        let flip = |bytes: &mut Vec<u8>| bytes[at] ^= 1 << bit;
+        let path = history_dir(raft_group).join(name);
+        if disk.rewrite(&path, flip).is_ok() {
+            note!("flip a bit on {host}: byte {at} of {}", path.display());
+        }
+    }
+
+    fn unmet_files(&self, host: Host, disk: &SimDisk, raft_group: u64) -> Option<String> {
+        let dir = history_dir(raft_group);
+        let mut named = named_files(self.newest.rows.iter());
+        for path in disk.files().iter().filter(|path| path.starts_with(&dir)) {
+            let name = path.file_name()?.to_str()?;
+            if !is_manifest_file(name) && named.remove(name).is_none() {
+                return Some(format!("{host} keeps {name}, which no row names"));
+            }
+        }
+        let (missing, _) = named.first_key_value()?;
+        Some(format!("{host} lacks {missing}"))
+    }
+
+    fn unmet(&self, world: &World, log: &Log) -> Option<String> {
+        let (id, newest) = (log.partition.id, &self.newest);
+        let start = replicas(world, id).values().next()?.journal().log_start();
+        if newest.pending.is_some() || newest.end().max(start) < log.end() {
+            return Some(format!("the log ends at {}, with {newest:?}", log.end()));
+        }
+        if !newest.rows.is_empty() && newest.clean_end() < newest.end() {
+            let (clean, end) = (newest.clean_end(), newest.end());
+            return Some(format!("history ends at {end}, and is clean up to {clean}"));
+        }
+        if let Some(offset) = log.records().first_leftover(start) {
+            return Some(format!("offset {offset} is still there"));
+        }
+        replicas(world, id).iter().find_map(|(host, replica)| {
+            let journal = replica.journal();
+            match journal.manifest() == *newest && journal.start_offset() >= newest.end() {
+                true => self.unmet_files(*host, log.voters.get(host)?, id),
+                false => Some(format!("{host} has not reached the newest manifest")),
+            }
+        })
+    }
+
+    /// At the end: every voter has synced every file.
+    pub fn audit(&self, log: &Log) {
+        let partition = &log.partition;
+        for (name, _) in self.newest.rows.iter().flat_map(Row::files) {
+            for (host, disk) in &log.voters {
+                let stored = disk.durable_contents(&history_dir(partition.id).join(&name));
+                let invariant = match self.damaged.contains(host) {
+                    true => Integrity,
+                    false => ReplicatedHistory,
+                };
+                require!(
+                    invariant,
+                    stored.is_ok_and(|bytes| self
+                        .files
+                        .get(&name)
+                        .is_some_and(|good| *good == bytes)),
+                    "{partition}: {name} is missing or damaged on {host}"
+                );
+            }
+        }
+        let (removed, expired) = log.records().removed_counts();
+        note!(
+            "audit: {partition} had {} adoptions and {} passes, which removed {removed} of {} records, {expired} as expired tombstones",
+            self.adoptions,
+            self.passes,
+            log.end()
+        );
+    }
+}
+
+/// Without writes, everything is adopted and compacted, and each replica has exactly the files of the rows.
+pub fn unmet_compaction(world: &World, model: &Model) -> Option<String> {
+    model.histories.iter().find_map(|(id, history)| {
+        let log = &model.logs[id];
+        Some(format!("{}: {}", log.partition, history.unmet(world, log)?))
+    })
+}

@@ -3,6 +3,7 @@ import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.KafkaStreams;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThreadExceptionResponse;
+import org.apache.kafka.streams.kstream.Materialized;
 
 /**
  * Counts the values of the topic {@code words}, and writes every update to {@code counts}.
@@ -29,7 +30,7 @@ public final class WordCount {
     StreamsBuilder builder = new StreamsBuilder();
     builder.<String, String>stream("words")
         .groupBy((key, word) -> word)
-        .count()
+        .count(Materialized.as("totals"))
         .toStream()
         .mapValues(count -> Long.toString(count))
         .to("counts");

@@ -350,6 +350,30 @@ async fn grpcurl_shows_error_details_and_comments() {
     nodes.cluster.shutdown().await;
 }
 
+/// Runs the example on the topic `t`, and returns what it printed.
+pub async fn run_python_example(server: &str) -> String {
+    let stubs = tempfile::tempdir().expect("dir");
+    let python = async |args: &[&str]| {
+        let mut command = Command::new("python3");
+        command.arg("-B").args(args).current_dir(stubs.path());
+        let (succeeded, text) = run(command.env("PYTHONPATH", stubs.path())).await;
+        assert!(succeeded, "{text}");
+        text
+    };
+    let include = format!("-I{ROOT}/proto/proto");
+    python(&[
+        "-m",
+        "grpc_tools.protoc",
+        &include,
+        "--python_out=.",
+        "--grpc_python_out=.",
+        "imprint/v1/imprint.proto",
+    ])
+    .await;
+    let example = format!("{ROOT}/client/examples/python/example.py");
+    python(&[&example, server, "t"]).await
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Python"]
 async fn the_python_example_stores_each_message_once_and_reads_only_committed_ones() {
@@ -373,26 +397,7 @@ async fn the_python_example_stores_each_message_once_and_reads_only_committed_on
         }
     }
     producer.close().await.expect("aborted");
-    let stubs = tempfile::tempdir().expect("dir");
-    let python = async |args: &[&str]| {
-        let mut command = Command::new("python3");
-        command.arg("-B").args(args).current_dir(stubs.path());
-        let (succeeded, text) = run(command.env("PYTHONPATH", stubs.path())).await;
-        assert!(succeeded, "{text}");
-        text
-    };
-    let include = format!("-I{ROOT}/proto/proto");
-    python(&[
-        "-m",
-        "grpc_tools.protoc",
-        &include,
-        "--python_out=.",
-        "--grpc_python_out=.",
-        "imprint/v1/imprint.proto",
-    ])
-    .await;
-    let example = format!("{ROOT}/client/examples/python/example.py");
-    let printed = python(&[&example, &address(&nodes), "t"]).await;
+    let printed = run_python_example(&address(&nodes)).await;
     assert!(
         printed.contains("duplicate=True") && !printed.contains("duplicate=False"),
         "{printed}"

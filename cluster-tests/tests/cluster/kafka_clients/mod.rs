@@ -1,6 +1,7 @@
 //! Real Kafka clients and tools against a cluster. `scripts/kafka-clients.sh` installs them.
 
 mod codecs;
+mod compaction;
 mod cut_off;
 mod epochs;
 mod failover;

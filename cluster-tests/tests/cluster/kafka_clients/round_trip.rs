@@ -7,6 +7,7 @@ use imprint_client::{BatchBuilder, BatchLimits, KEY_HEADER, Message, SendOptions
 use imprint_cluster_tests::cluster::Cluster;
 
 use super::codecs::{self, Tap};
+use super::compaction::read_past_gaps;
 use super::support::{
     ROOT, committed, create_partitioned, installed, java, kcat, read_natively, run,
 };
@@ -138,6 +139,8 @@ async fn round_trip(program: &Command, codecs: &[&str]) {
         producer
     };
     tap.check(&cluster, codecs, producer).await;
+    let consumer = |topic: &str, count: &str| client("consume", topic, &["gaps", count]);
+    read_past_gaps(&cluster, codecs, consumer).await;
 }
 
 pub fn python(script: &str) -> Command {
@@ -226,4 +229,10 @@ async fn kcat_shares_records_and_offsets_with_native_clients() {
         kcat
     };
     tap.check(&cluster, codecs::ALL, producer).await;
+    let consumer = |topic: &str, count: &str| {
+        let mut kcat = kcat(&bootstrap);
+        kcat.args(["-C", "-t", topic, "-c", count, "-f", "%k\t%T\t%h\t%s\n"]);
+        kcat
+    };
+    read_past_gaps(&cluster, codecs::ALL, consumer).await;
 }

@@ -9,7 +9,10 @@ use imprint_client::{Client, Isolation, NewMessage, ProducerOptions};
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 
-use super::support::{Process, cluster_with, java, kcat, run, tool};
+use super::compaction::compact;
+use super::support::{Process, cluster_with, java, kcat, read_natively, run, tool};
+
+const CHANGELOG: &str = "word-count-totals-changelog";
 
 /// Sends words until it is stopped, and returns their counts.
 async fn feed(client: Client, stop: Arc<AtomicBool>) -> BTreeMap<String, u64> {
@@ -70,6 +73,9 @@ async fn long_kafka_streams_counts_exactly_once_across_ten_kills() {
     let mut process = Process::spawn(&mut application, "");
     let uncommitted = client.with_isolation(Isolation::Uncommitted);
     for kill in 0..10 {
+        if kill > 0 && kill % 2 == 0 {
+            compact(&cluster, CHANGELOG).await;
+        }
         let before = end_of_counts(&uncommitted).await.unwrap();
         eventually(
             "the application commits, and has output in an open transaction",
@@ -84,6 +90,8 @@ async fn long_kafka_streams_counts_exactly_once_across_ten_kills() {
         .await;
         if kill % 2 == 0 {
             drop(process);
+            // The next instance has only the compacted changelog to restore its counts from.
+            std::fs::remove_dir_all(cluster.dir().join("streams")).unwrap();
             process = Process::spawn(&mut application, "");
             continue;
         }
@@ -139,6 +147,9 @@ async fn long_kafka_streams_counts_exactly_once_across_ten_kills() {
         all - committed
     );
     assert!(all > committed, "no kill interrupted a transaction");
+    let changes = read_natively(&cluster, CHANGELOG, &[]).len();
+    println!("the changelog has {changes} of them");
+    assert!(changes < committed, "the changelog was not compacted");
     let listed = run(
         tool(&cluster, "org.apache.kafka.tools.TransactionsCommand").arg("list"),
         "",

@@ -5,9 +5,12 @@ use super::{
     packed::{poll_at, stock_client},
     *,
 };
-use imprint_client::{ConsumerOptions, GroupOptions, TopicPartition, records_of as messages_of};
+use crate::stock_clients::run_python_example;
+use imprint_client::{
+    ConsumerOptions, GroupOptions, PollOptions, Position, TopicPartition, records_of as messages_of,
+};
 use imprint_proto::{
-    batch::{Codec, StampedBatch, TransactionFilter, split_batches},
+    batch::{Codec, StampedBatch, TransactionFilter, batches_in, split_batches},
     compaction::{Rewriter, empty_batches},
     kafka::{ImportOptions, PackOptions, RecordBatch},
     limits::BatchLimits,
@@ -166,6 +169,19 @@ async fn a_poll_gets_gaps_or_fillers() {
             assert_eq!(polled(&broker, from, &like).await, survivors(from));
         }
     }
+    let (mut next, mut seen) = (0, Vec::new());
+    while next < END {
+        let reply = broker
+            .client
+            .poll("t", 0, Position::Offset(next), PollOptions::default())
+            .await;
+        let reply = reply.expect("polled");
+        for batch in batches_in(&[reply.batches]).expect("whole batches") {
+            seen.extend(messages_of(&batch).map(|message| message.offset));
+        }
+        next = reply.next_offset;
+    }
+    assert_eq!(seen, survivors(0));
     let request = v1::PollTextRequest {
         topic: "t".into(),
         ..Default::default()
@@ -264,4 +280,17 @@ async fn a_consumer_and_a_group_reach_the_end() {
         (Some(&b"221"[..]), &None)
     );
     assert!(tombstone.headers.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python"]
+async fn the_python_example_reads_past_the_gaps() {
+    let broker = restored().await;
+    let printed = run_python_example(&broker.cluster.servers()).await;
+    let offsets = printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("0 ")?.split(' ').next()?.parse().ok());
+    // It appends 20 messages first.
+    let expected = survivors(0).into_iter().chain(END..END + 20);
+    assert_eq!(offsets.collect::<Vec<u64>>(), Vec::from_iter(expected));
 }

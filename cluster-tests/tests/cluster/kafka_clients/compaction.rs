@@ -1,0 +1,201 @@
+//! Clients read past what compaction removed, and compaction leaves what Apache Kafka's cleaner leaves.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use imprint_client::{NewMessage, TransactionOptions, UserHeader};
+use imprint_cluster_tests::apache_kafka::ApacheKafka;
+use imprint_cluster_tests::cluster::{Cluster, eventually};
+use imprint_cluster_tests::kafka_batches::{CODECS, encode, produce};
+use imprint_node::version::LATEST;
+use kafka_protocol::records::{Compression, Record, TimestampType};
+
+use super::support::{java, kcat, read_natively, run};
+
+const TOPIC: &str = "accounts";
+const TIME_MS: u64 = 1_700_000_000_000;
+/// Each of its records supersedes the one before.
+const HOT_KEY: &str = "hot";
+/// Kafka's cleaner looks every 15 s, and needs two passes to remove a tombstone.
+const CLEANER_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Compacts everything that `topic` has now.
+pub async fn compact(cluster: &Cluster, topic: &str) {
+    eventually("the topic is compacted", async || {
+        let output = cluster.imprint(&["topic", "compact", topic, "--wait"]);
+        output.status.success()
+    })
+    .await;
+}
+
+/// A record in the format of `kafka/README.md`.
+fn line(key: &str) -> String {
+    format!("{key}\t{TIME_MS}\th=v\t{}\n", value(key))
+}
+
+fn value(key: &str) -> String {
+    key.repeat(20)
+}
+
+/// Compaction will remove the first, the last, and some between.
+fn keys(prefix: &str) -> Vec<String> {
+    let key = |index: u32| match index % 3 {
+        0 => HOT_KEY.to_owned(),
+        _ => format!("{prefix}-{index}"),
+    };
+    (0..10).map(key).collect()
+}
+
+async fn produce_batch(cluster: &Cluster, keys: &[String], codec: Compression) {
+    let record = |(key, offset): (&String, i32)| Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        timestamp_type: TimestampType::Creation,
+        offset: offset.into(),
+        sequence: offset - 1,
+        timestamp: TIME_MS as i64,
+        key: Some(key.clone().into()),
+        value: Some(value(key).into()),
+        headers: [("h".into(), Some("v".into()))].into_iter().collect(),
+    };
+    let records: Vec<_> = keys.iter().zip(0..).map(record).collect();
+    produce(cluster, TOPIC, encode(&records, codec)).await;
+}
+
+/// Commits one native transaction with these keys, and aborts another.
+async fn commit_then_abort(cluster: &Cluster, keys: &[String]) {
+    let client = cluster.client();
+    let producer = client.transactional_producer("x", TransactionOptions::default());
+    let mut producer = producer.await.unwrap();
+    for commits in [true, false] {
+        let topic = producer.topic(TOPIC).await.unwrap();
+        for key in keys {
+            let payload = if commits {
+                value(key)
+            } else {
+                "aborted".into()
+            };
+            let message = NewMessage {
+                key: Some(key.as_bytes()),
+                payload: payload.as_bytes(),
+                headers: &[UserHeader::text("h", "v")],
+                ..NewMessage::default()
+            };
+            drop(topic.send_at(message, Some(TIME_MS * 1000)).await.unwrap());
+        }
+        topic.flush().await.unwrap();
+        if commits {
+            producer.commit().await.unwrap();
+        }
+    }
+    producer.close().await.unwrap();
+}
+
+/// Compacts a log so that it starts and ends with a gap, and has more inside and between batches of every codec. Returns the
+/// lines of the survivors.
+async fn compacted_log(cluster: &Cluster, codecs: &[&str]) -> Vec<String> {
+    let settings = [("cleanup_policy", "compact"), ("transactions", "true")];
+    cluster.create_topic(TOPIC, &settings).await;
+    let mut written = Vec::new();
+    for (name, codec) in CODECS.into_iter().filter(|(name, _)| codecs.contains(name)) {
+        produce_batch(cluster, &vec![HOT_KEY.to_owned(); 10], codec).await;
+        produce_batch(cluster, &keys(name), codec).await;
+        written.extend(keys(name));
+    }
+    commit_then_abort(cluster, &keys("native")).await;
+    written.extend(keys("native"));
+    compact(cluster, TOPIC).await;
+    written.retain(|key| key != HOT_KEY);
+    written.push(HOT_KEY.to_owned());
+    written.iter().map(|key| line(key)).collect()
+}
+
+/// `consumer` gives the command that prints that many records of a topic.
+pub async fn read_past_gaps(
+    cluster: &Cluster,
+    codecs: &[&str],
+    consumer: impl Fn(&str, &str) -> Command,
+) {
+    let mut expected = compacted_log(cluster, codecs).await;
+    // A reader that stalls in the last gap never gets this one.
+    produce_batch(cluster, &["after".to_owned()], Compression::None).await;
+    expected.push(line("after"));
+    let printed = run(&mut consumer(TOPIC, &expected.len().to_string()), "").await;
+    assert_eq!(printed, expected.concat());
+}
+
+/// Offset, key and value of all that Kafka has of a topic, once its cleaner is done.
+async fn cleaned_by_kafka(bootstrap: &str, topic: &str) -> Vec<String> {
+    let began = Instant::now();
+    loop {
+        // Kafka closes a segment, and cleans again, only when more is written.
+        run(kcat(bootstrap).args(["-P", "-t", topic, "-K:"]), "more:x\n").await;
+        let mut read = kcat(bootstrap);
+        read.args(["-C", "-t", topic, "-e", "-Z", "-f", "%o %k %s\n"]);
+        let all = run(read.arg("-Xisolation.level=read_uncommitted"), "").await;
+        let lines = all.lines().filter(|line| !line.contains("more"));
+        let lines: Vec<_> = lines.map(String::from).collect();
+        let keys: BTreeSet<_> = lines.iter().map(|line| line.split(' ').nth(1)).collect();
+        if keys.len() == lines.len() && all.contains("NULL") == (topic == "kept") {
+            return lines;
+        }
+        assert!(began.elapsed() < CLEANER_TIMEOUT, "not cleaned: {all}");
+        tokio::time::sleep(Duration::from_secs(3)).await;
+    }
+}
+
+/// As [`cleaned_by_kafka`] prints them.
+fn stored_at(cluster: &Cluster, node: u64, topic: &str) -> Vec<String> {
+    let options = ["--at", &node.to_string(), "--isolation", "uncommitted"];
+    let line = |message: serde_json::Value| {
+        let text = |field: &str| message[field].as_str().unwrap();
+        let value = message.get("tombstone").map_or(text("payload"), |_| "NULL");
+        format!("{} {} {value}", message["offset"], text("key"))
+    };
+    let messages = read_natively(cluster, topic, &options);
+    messages.into_iter().map(line).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "long; needs Apache Kafka"]
+async fn long_every_replica_keeps_the_records_that_kafkas_cleaner_keeps() {
+    let write = async |bootstrap: &str, seed: &str| {
+        run(java().args(["KeyedHistory", bootstrap, seed]), "").await;
+    };
+    let mut expected = Vec::new();
+    {
+        let kafka = ApacheKafka::start(false);
+        for seed in ["0", "1"] {
+            write(&kafka.bootstrap(), seed).await;
+        }
+        for topic in ["kept", "expired"] {
+            expected.push((topic, cleaned_by_kafka(&kafka.bootstrap(), topic).await));
+        }
+    }
+    let mut cluster = Cluster::start_kafka(&[]).await;
+    cluster.wait_version(LATEST).await;
+    let check = async |cluster: &Cluster, node: u64| {
+        for (topic, lines) in &expected {
+            cluster.wait_serves(topic, node).await;
+            eventually("the replica has what Kafka has", async || {
+                stored_at(cluster, node, topic) == *lines
+            })
+            .await;
+        }
+    };
+    write(&cluster.kafka_bootstrap(), "0").await;
+    // This node misses tombstones that are gone when it returns.
+    cluster.kill(3);
+    write(&cluster.kafka_bootstrap(), "1").await;
+    for node in [1, 2] {
+        check(&cluster, node).await;
+    }
+    cluster.start_node(3);
+    cluster.wait_ready().await;
+    check(&cluster, 3).await;
+}

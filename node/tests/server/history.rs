@@ -1,5 +1,6 @@
 //! History on three nodes: adopting segments changes no answer, in either protocol.
 
+mod checks;
 mod compaction;
 
 use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};

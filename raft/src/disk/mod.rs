@@ -154,16 +154,20 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
 
 /// The portable way to allocate disk space.
 pub(crate) fn extend_with_zeros(file: &(impl DiskFile + ?Sized), len: u64) -> io::Result<()> {
+    write_zeros(file, file.len()?..len)
+}
+
+/// Writes zeros to `bytes`, without a sync.
+pub(crate) fn write_zeros(
+    file: &(impl DiskFile + ?Sized),
+    bytes: std::ops::Range<u64>,
+) -> io::Result<()> {
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-    let mut at = file.len()?;
-    while at < len {
-        let piece = ZEROS
-            .len()
-            .min(usize::try_from(len - at).unwrap_or(ZEROS.len()));
-        file.write_all_at(&[&ZEROS[..piece]], at)?;
-        at += piece as u64;
-    }
-    Ok(())
+    let end = bytes.end;
+    bytes.step_by(ZEROS.len()).try_for_each(|at| {
+        let len = (end - at).min(ZEROS.len() as u64) as usize;
+        file.write_all_at(&[&ZEROS[..len]], at)
+    })
 }
 
 pub(crate) fn copy_file(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {

@@ -103,6 +103,7 @@ impl Journal {
         let remove = |journal: &Self| {
             let disk = journal.io.disk.as_ref();
             disk.remove_dir_all(&journal.dir)?;
+            journal.state_log.wal.erase_group(journal.group);
             disk.sync_dir(crate::disk::parent(&journal.dir)?)
         };
         if self.inner.lock().failure_reason.is_none() {
@@ -218,9 +219,7 @@ impl Journal {
             // A segment whose first batch is still queued may have no file yet.
             remove_if_there(self.io.disk.as_ref(), &segment.path())?;
         }
-        if !gone.is_empty() {
-            self.io.disk.sync_dir(&self.dir)?;
-        }
+        self.finish_deletion(gone)?;
         let Some(segment) = kept else { return Ok(()) };
         self.invalidate_sidecars(segment)?;
         let file = self.io.disk.open(&segment.path(), OpenMode::Write)?;
@@ -234,6 +233,18 @@ impl Journal {
         (extent.claimed_end, extent.zeroed_end, extent.stopped) = (len, len, false);
         drop(extent);
         file.sync_all()
+    }
+
+    /// Makes the deletion of these segments durable. With history, their copies in the write-ahead log go too, since
+    /// compaction promises to erase values.
+    fn finish_deletion(&self, gone: &[Arc<Segment>]) -> io::Result<()> {
+        if gone.is_empty() {
+            return Ok(());
+        }
+        if self.has_history() {
+            self.state_log.wal.erase_group(self.group);
+        }
+        self.io.disk.sync_dir(&self.dir)
     }
 
     pub(super) fn plan_purge(&self, upto: LogPos) -> Vec<Work> {
@@ -300,11 +311,7 @@ impl Journal {
                 journal.remove_sidecars(segment)?;
                 remove_if_there(journal.io.disk.as_ref(), &segment.path())?;
             }
-            if gone.is_empty() {
-                Ok(())
-            } else {
-                journal.io.disk.sync_dir(&journal.dir)
-            }
+            journal.finish_deletion(&gone)
         };
         let records = vec![Record::ControlsDropped {
             group: self.group,

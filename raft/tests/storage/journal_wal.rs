@@ -61,6 +61,10 @@ fn config() -> JournalConfig {
 
 impl Node {
     fn open(disk: &SimDisk) -> Result<Self, OpenError> {
+        Self::open_groups(disk, 0..GROUPS)
+    }
+
+    fn open_groups(disk: &SimDisk, groups: std::ops::Range<u64>) -> Result<Self, OpenError> {
         let jobs = ManualOffload::default();
         let io = io_on(Arc::new(disk.clone()), Arc::new(Jobs(jobs.clone())));
         let state = StateLog::open(io.clone(), &data().join("state")).unwrap();
@@ -73,7 +77,7 @@ impl Node {
                 config(),
             )
         };
-        let journals = (0..GROUPS).map(open).collect::<Result<Vec<_>, _>>()?;
+        let journals = groups.map(open).collect::<Result<Vec<_>, _>>()?;
         let acknowledged = journals.iter().map(|journal| read_all(journal)).collect();
         Ok(Self {
             jobs,
@@ -236,6 +240,47 @@ fn a_replica_that_is_created_again_gets_no_batch_of_its_predecessor() {
     node.begin_term(1).unwrap();
     node.produce(1, 2).unwrap();
     node.assert_survives(&disk);
+}
+
+#[test]
+fn a_deleted_replica_is_erased_and_a_power_loss_meanwhile_costs_the_others_nothing() {
+    let name = group_dir(Path::new(""), 0).into_os_string();
+    let has_name = |bytes: &[u8]| {
+        let name = name.as_encoded_bytes();
+        bytes.windows(name.len()).any(|window| window == name)
+    };
+    let is_in_wal = |disk: &SimDisk| {
+        let paths = files(disk, "wal");
+        let mut contents = paths
+            .iter()
+            .filter_map(|path| disk.durable_contents(path).ok());
+        contents.any(|bytes| has_name(&bytes))
+    };
+    // With the tight log, old frames remain after those of the other groups.
+    for wal_bytes in [ROOMY, 2 * TIGHT] {
+        for change in 0.. {
+            let disk = SimDisk::new();
+            let mut node = Node::sharing(&disk, wal_bytes);
+            node.produce(1, 20).unwrap();
+            let deleted = node.journals.remove(0);
+            node.acknowledged.remove(0);
+            node.produce(1, 2).unwrap();
+            assert!(is_in_wal(&disk));
+            disk.power_off_at(disk.changes() + change / 3);
+            let finished = node.wait(deleted.drop_group());
+            let finished = finished.and_then(|()| node.produce(1, 1));
+            assert!(finished.is_none() || !is_in_wal(&disk));
+            let loss = [Loss::DropAll, Loss::Tear, Loss::KeepSome][change as usize % 3];
+            disk.crash(change, loss);
+            let found = Node::open_groups(&disk, 1..GROUPS).unwrap().acknowledged;
+            for (found, acknowledged) in found.iter().zip(&node.acknowledged) {
+                assert!(found.starts_with(acknowledged), "change {change}");
+            }
+            if finished.is_some() {
+                break;
+            }
+        }
+    }
 }
 
 #[test]

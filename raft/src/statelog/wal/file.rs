@@ -85,6 +85,8 @@ pub(super) struct WalFile {
     file: Option<Arc<dyn DiskFile>>,
     salt: u64,
     free_range: std::ops::Range<u64>,
+    /// The file has only zeros from here. Between `free_range.start` and this are frames from before the last checkpoint.
+    written_end: u64,
     /// The segments that have writes in this file, by Raft group and path. A checkpoint must sync them.
     unsynced_segments: BTreeMap<(u64, OsString), Weak<dyn DiskFile>>,
     /// The file is full or has failed, and takes no append until a checkpoint succeeds.
@@ -100,6 +102,7 @@ impl WalFile {
             file: None,
             salt: 0,
             free_range: 0..0,
+            written_end: 0,
             unsynced_segments: BTreeMap::new(),
             needs_checkpoint: false,
             has_failed: false,
@@ -125,6 +128,7 @@ impl WalFile {
                 .iter()
                 .map(|write| ((write.group, write.path.clone().into()), write.file.clone())),
         );
+        self.written_end = self.written_end.max(end);
         match file.write_all_at(
             &[frame.finish_with_checksum(self.salt)],
             self.free_range.start,
@@ -137,6 +141,18 @@ impl WalFile {
             file.sync_data()?;
         }
         Ok(true)
+    }
+
+    /// Overwrites the frames that a checkpoint has invalidated. A replay reads none of them, so a crash here is harmless.
+    pub fn zero_old_frames(&mut self) -> io::Result<()> {
+        let old = self.free_range.start..self.written_end;
+        let Some(file) = self.file.as_ref().filter(|_| !old.is_empty()) else {
+            return Ok(());
+        };
+        disk::write_zeros(file.as_ref(), old.clone())?;
+        file.sync_data()?;
+        self.written_end = old.start;
+        Ok(())
     }
 
     /// Syncs the segments that have writes in this file, then empties it. If the disk is full, the file is deleted and stays

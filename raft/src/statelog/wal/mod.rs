@@ -7,6 +7,8 @@
 //! Invariant: **every write in the WAL may be repeated at any time.** Whoever truncates or recreates a segment calls
 //! [`Wal::checkpoint_group`] first. Since no record cancels another, a damaged WAL can lose writes but never bring back truncated ones. Recovery
 //! detects the loss by the synced offset.
+//!
+//! A checkpoint leaves the old frames in the file. [`Wal::erase_group`] zeroes them, so that no value outlives its compaction here.
 
 mod file;
 pub(crate) mod replay;
@@ -19,7 +21,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use crate::disk::{DiskFile, Io, SpaceLevel};
+use crate::disk::{DiskFile, Io, SpaceLevel, is_no_space};
 use crate::seams::Entropy;
 use file::{Frame, WalFile};
 
@@ -66,7 +68,7 @@ pub(crate) struct Wal {
     settings: OnceLock<WalSettings>,
     concurrent_syncers: SyncerGuard,
     queue: Mutex<SyncQueue>,
-    /// Locked during an append or a checkpoint.
+    /// Locked during an append, a checkpoint or an erasure.
     files: [Mutex<WalFile>; 2],
 }
 
@@ -132,7 +134,7 @@ impl Wal {
         }
     }
 
-    /// Checkpoints every WAL file that has writes of this Raft group, which must have none in flight. Blocks.
+    /// Checkpoints every WAL file that has writes of this Raft group. Writes in flight are not covered. Blocks.
     pub fn checkpoint_group(&self, group: u64) -> io::Result<()> {
         self.files.iter().try_for_each(|file| {
             let file = file.lock();
@@ -141,6 +143,35 @@ impl Wal {
                 false => Ok(()),
             }
         })
+    }
+
+    /// Removes every copy of this Raft group's earlier writes, in the background. One file at a time, so appends use the other.
+    /// The caller must hold no lock, because the job may run inline.
+    pub fn erase_group(self: &Arc<Self>, group: u64) {
+        if self.settings.get().is_none() {
+            return;
+        }
+        let wal = Arc::clone(self);
+        self.io.offload.run(Box::new(move || {
+            // A failure is reported to `Io::fatal`, and the next start deletes the files.
+            if wal.checkpoint_group(group).is_ok() {
+                wal.files.iter().for_each(|file| wal.zero(file.lock()));
+            }
+        }));
+    }
+
+    fn zero(&self, mut file: MutexGuard<'_, WalFile>) {
+        if file.has_failed {
+            return;
+        }
+        match file.zero_old_frames() {
+            Ok(()) => {}
+            // Only on a copy-on-write file system. The next erasure tries again.
+            Err(error) if is_no_space(&error) => {
+                tracing::warn!(%error, "no disk space to zero the write-ahead log");
+            }
+            Err(error) => self.fail(file, &error),
+        }
     }
 
     fn settings(&self) -> &WalSettings {

@@ -12,6 +12,7 @@ mod chaos;
 mod connections;
 mod disk_faults;
 mod disk_full;
+mod erasure;
 mod fixtures;
 mod golden;
 mod group_members;

@@ -5,6 +5,7 @@ use crate::error::ClientError;
 use crate::routes::Want;
 use crate::unary::{Policy, call};
 use imprint_proto::v1::{self, backup_service_client::BackupServiceClient as Service};
+use std::time::Duration;
 
 /// Exports a cluster's metadata, and fills an empty cluster.
 #[derive(Debug, Clone)]
@@ -30,17 +31,45 @@ impl Backups {
         }
     }
 
+    /// Pauses compaction for this long from now, and lists the offsets that it has rewritten, for each partition with the
+    /// setting `compaction`. Zero ends a pause.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` above 10 minutes, or one of the [common errors](ClientError#common-errors).
+    pub async fn pause_compaction(
+        &self,
+        pause: Duration,
+    ) -> Result<Vec<v1::CompactedRanges>, ClientError> {
+        let request = v1::PauseCompactionRequest {
+            pause_ms: u32::try_from(pause.as_millis()).unwrap_or(u32::MAX),
+            ..v1::PauseCompactionRequest::default()
+        };
+        let reply = call!(
+            self.client,
+            Service.pause_compaction(request),
+            self.policy()
+        )
+        .await?;
+        Ok(reply.partitions)
+    }
+
     /// The users, the topics and each partition's high watermark.
     ///
     /// # Errors
-    /// The [common errors](ClientError#common-errors).
+    /// `CLIENT_TOO_OLD` if a topic has the setting `compaction`, or one of the [common errors](ClientError#common-errors).
     pub async fn checkpoint(&self) -> Result<v1::Checkpoint, ClientError> {
-        call!(
-            self.client,
-            Service.get_checkpoint(v1::GetCheckpointRequest {}),
-            self.policy()
-        )
-        .await
+        let request = v1::GetCheckpointRequest::default();
+        call!(self.client, Service.get_checkpoint(request), self.policy()).await
+    }
+
+    /// As [`Backups::checkpoint`], for a caller that copies with [`Client::poll_stored`] and compares each reply's `generation`
+    /// with an earlier result of [`Backups::pause_compaction`].
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn checkpoint_with_compaction(&self) -> Result<v1::Checkpoint, ClientError> {
+        let request = v1::GetCheckpointRequest { compaction: true };
+        call!(self.client, Service.get_checkpoint(request), self.policy()).await
     }
 
     /// The committed offsets of all consumer groups.

@@ -1,6 +1,6 @@
 //! Today's binary beside the releases, which `scripts/released-binary.sh` builds from git history.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use imprint_cluster_tests::cluster::{Cluster, binary, eventually};
@@ -138,16 +138,8 @@ async fn released_nodes_replicate_and_serve_a_batch_above_their_own_limit() {
 #[ignore = "needs the released binary and Java"]
 async fn released_tools_read_and_back_up_packed_batches() {
     let (released, dir) = (binary_in(LAST), tempfile::TempDir::new().unwrap());
-    let run = |program: &PathBuf, cluster: &Cluster, line: &str, status: i32| {
-        let mut command = Command::new(program);
-        command.env("IMPRINT_SERVER", cluster.servers().join(","));
-        command
-            .env("IMPRINT_TIMEOUT", "60s")
-            .current_dir(dir.path());
-        let output = command.args(line.split(' ')).output().expect("it runs");
-        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert_eq!(output.status.code(), Some(status), "{line}: {stderr}");
-        (output.stdout, stderr)
+    let run = |program: &Path, cluster: &Cluster, line: &str, status: i32| {
+        run_in(dir.path(), program, cluster, line, status)
     };
     let current = binary().canonicalize().unwrap();
     let cluster = cluster_with_limit("1048588").await;
@@ -183,4 +175,84 @@ async fn released_tools_read_and_back_up_packed_batches() {
         run(&current, &cluster, &format!("restore {store}"), 0);
         assert_stored(&cluster, &lines);
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs the released binary"]
+async fn an_upgrade_compacts_nothing_until_told_and_the_release_then_reads_past_gaps() {
+    let (released, dir) = (binary_in(LAST), tempfile::TempDir::new().unwrap());
+    let current = binary().canonicalize().unwrap();
+    let mut cluster = Cluster::start_all_with(&released).await;
+    cluster.wait_version(3).await;
+    let text = |program: &Path, cluster: &Cluster, line: &str, status: i32| {
+        let (stdout, stderr) = run_in(dir.path(), program, cluster, line, status);
+        match status {
+            0 => String::from_utf8(stdout).unwrap(),
+            _ => stderr,
+        }
+    };
+    let settings = [
+        ("cleanup_policy", "compact"),
+        ("transactions", "true"),
+        ("segment_ms", "100"),
+    ];
+    cluster.create_topic("t", &settings).await;
+    std::fs::write(dir.path().join("lines"), "a=0\nb=1\nc=2\na=3\nc=4\n").unwrap();
+    text(&released, &cluster, "produce t -K = --file lines", 0);
+    let mut producer = transactions::start(&cluster, "aborts").await;
+    transactions::store(&mut producer, "t", "aborted").await;
+    producer.abort().await.unwrap();
+    producer.close().await.unwrap();
+    for id in 1..=3 {
+        assert_eq!(cluster.stop(id), Some(0));
+        cluster.use_binary(id, binary());
+        cluster.start_node(id);
+        cluster.wait_ready().await;
+    }
+    cluster.wait_version(LATEST).await;
+
+    let consume = "consume t -e --isolation uncommitted";
+    let enable = "cluster features enable compaction";
+    for step in [enable, "topic alter t --set compaction=true"] {
+        let described = text(&current, &cluster, "topic describe t", 0);
+        assert!(described.contains("nothing is compacted"), "{described}");
+        assert!(!cluster.imprint(&["topic", "compact", "t"]).status.success());
+        text(&released, &cluster, "backup vault", 0);
+        let all = text(&released, &cluster, consume, 0);
+        assert_eq!(all, "0\n1\n2\n3\n4\naborted\n");
+        text(&current, &cluster, step, 0);
+    }
+    text(&current, &cluster, "topic compact t --wait", 0);
+    // Offsets 0, 2 and 5 are removed, and only a marker follows.
+    for line in [consume, "consume t -e"] {
+        let is_compacted = async || text(&released, &cluster, line, 0) == "1\n3\n4\n";
+        eventually("the release reads what is left", is_compacted).await;
+    }
+    assert_eq!(text(&released, &cluster, "consume t -e --from 5", 0), "");
+    let refusal = text(&released, &cluster, "backup vault", 1);
+    assert!(refusal.contains("cannot copy a compacted log"), "{refusal}");
+    text(&current, &cluster, "backup vault", 0);
+    drop(cluster);
+
+    let cluster = Cluster::start().await;
+    text(&current, &cluster, "restore vault", 0);
+    assert_eq!(text(&released, &cluster, consume, 0), "1\n3\n4\n");
+}
+
+/// Runs a command line in `dir`, checks its exit status, and returns stdout and stderr.
+#[track_caller]
+fn run_in(
+    dir: &Path,
+    program: &Path,
+    cluster: &Cluster,
+    line: &str,
+    status: i32,
+) -> (Vec<u8>, String) {
+    let mut command = Command::new(program);
+    command.env("IMPRINT_SERVER", cluster.servers().join(","));
+    command.env("IMPRINT_TIMEOUT", "60s").current_dir(dir);
+    let output = command.args(line.split(' ')).output().expect("it runs");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert_eq!(output.status.code(), Some(status), "{line}: {stderr}");
+    (output.stdout, stderr)
 }

@@ -62,6 +62,12 @@ impl dyn Replica + '_ {
         self.history().map_or(0, |history| history.manifest().end())
     }
 
+    /// The Raft index of the compaction that wrote the file with this offset; 0 if none did.
+    pub(crate) fn generation_at(&self, offset: u64) -> u64 {
+        let generation = |history: &dyn History| history.manifest().row_at(offset)?.generation;
+        self.history().and_then(generation).map_or(0, |id| id.index)
+    }
+
     /// Changes whenever files enter history or are replaced. Reads between which it has not changed saw the same records.
     pub(crate) fn history_version(&self) -> Option<LogPos> {
         self.history()?.manifest().last_committed

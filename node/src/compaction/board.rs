@@ -2,7 +2,7 @@
 
 use imprint_proto::ids::GroupId;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::atomic::AtomicU64};
+use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
 use tokio::time::Instant;
 
 /// The bytes that a pass has read, and an estimate of all that it will read.
@@ -27,6 +27,8 @@ pub(crate) struct Status {
 #[derive(Debug, Default)]
 pub(crate) struct Board {
     partitions: Mutex<BTreeMap<GroupId, Status>>,
+    /// Until then a backup pauses compaction on this node.
+    paused_until: Mutex<Option<Instant>>,
     pub passes: AtomicU64,
     pub failures: AtomicU64,
     pub read_bytes: AtomicU64,
@@ -34,6 +36,16 @@ pub(crate) struct Board {
 }
 
 impl Board {
+    /// Replaces any earlier pause.
+    pub fn pause_for(&self, pause: Duration) {
+        *self.paused_until.lock() = Some(Instant::now() + pause);
+    }
+
+    pub fn is_paused(&self) -> bool {
+        let until = *self.paused_until.lock();
+        until.is_some_and(|until| Instant::now() < until)
+    }
+
     pub fn update<T>(&self, group: GroupId, change: impl FnOnce(&mut Status) -> T) -> T {
         change(self.partitions.lock().entry(group).or_default())
     }

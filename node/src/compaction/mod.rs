@@ -49,13 +49,19 @@ pub(crate) enum PassError {
 }
 
 /// Why no step may run on the topic's partitions now, if none may.
-pub(crate) fn why_paused(state: &ControllerState, topic: &TopicRecord) -> Option<&'static str> {
+pub(crate) fn why_paused(
+    state: &ControllerState,
+    topic: &TopicRecord,
+    board: &Board,
+) -> Option<&'static str> {
     if topic.is_internal() || !TopicSettings::of(&topic.settings).is_compacted() {
         Some("the topic is not compacted")
     } else if !state.versions.is_on(COMPACTION) {
         Some("the feature compaction is disabled")
     } else if state.sections.restore.is_filling(topic) {
         Some("the topic is being restored")
+    } else if board.is_paused() {
+        Some("a backup is running")
     } else {
         None
     }

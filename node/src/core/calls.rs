@@ -138,6 +138,7 @@ macro_rules! with_calls {
             }
 
             backup_service_server::BackupService {
+                pause_compaction(PauseCompactionRequest) -> PauseCompactionResponse { backups().pause_compaction, needs OWNER }
                 get_checkpoint(GetCheckpointRequest) -> Checkpoint { backups().get_checkpoint, needs OWNER, audit whole(r) }
                 export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse { backups().export_offsets, needs OWNER }
                 begin_restore(BeginRestoreRequest) -> BeginRestoreResponse

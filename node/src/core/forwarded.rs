@@ -131,6 +131,13 @@ impl Core {
                 let reply = Box::pin(self.backups().restore_batches(request, context)).await?;
                 Ok(reply.encode_to_vec().into())
             }
+            Op::PauseCompaction => {
+                let request =
+                    v1::PauseCompactionRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
+                let reply = Box::pin(self.backups().pause_compaction(request, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
             Op::Report => Ok(envelope::encode(&self.operations.report())),
             Op::Activity => Ok(envelope::encode(&self.activity())),
             Op::TransferLeader => {

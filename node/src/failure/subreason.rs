@@ -52,7 +52,7 @@ subreasons! {
     QuorumAtRisk = "QUORUM_AT_RISK", FailedPrecondition, NotEnoughNodes;
     /// No suitable replica can take over leadership; the message says why.
     NoEligibleLeader = "NO_ELIGIBLE_LEADER", FailedPrecondition, NotEnoughNodes;
-    /// The next batch is transactional, and the read does not set `isolation`. Upgrade the client.
+    /// The next batch is transactional and the read does not set `isolation`, or a backup tool cannot copy compacted topics. Upgrade the client.
     ClientTooOld = "CLIENT_TOO_OLD", FailedPrecondition, FeatureInactive;
     /// The topic does not have the setting `transactions=true`.
     TransactionsDisabled = "TRANSACTIONS_DISABLED", FailedPrecondition, AppendRefused;

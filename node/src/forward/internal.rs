@@ -102,6 +102,8 @@ ops! {
     VerifyTransaction = 51, "verify_transaction";
     /// `RestoreBatchesRequest` to `RestoreBatchesResponse`, at the partition's leader.
     RestoreBatches = 70, "restore_batches";
+    /// `PauseCompactionRequest` for one partition to `PauseCompactionResponse`, at its leader.
+    PauseCompaction = 71, "pause_compaction";
     /// `CompactTopicRequest` for one partition to `CompactedPartition`, at its leader.
     Compact = 80, "compact";
 }

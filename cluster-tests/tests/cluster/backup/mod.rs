@@ -2,6 +2,7 @@
 
 #[cfg(target_os = "linux")]
 mod bench;
+mod compacted;
 mod contents;
 mod faults;
 mod incremental;

@@ -4,6 +4,9 @@
 //! 2. Wait for the markers of the transactions that are committed, since a commit is acknowledged before them.
 //! 3. Take the first checkpoint.
 //! 4. Repeat 2 and 3, so that a transaction with one marker in the first checkpoint has all of them in the second.
+//!
+//! The [generations](super::generations) are listed before all this. So a transaction whose marker compaction has removed has its
+//! other markers in the first checkpoint, and every message that superseded another is in the backup.
 
 use super::format::{GroupOffset, Manifest, PLAIN_FORMAT, Partition, Topic};
 use crate::cli::exit::CliError;
@@ -21,11 +24,11 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
     wait_for_markers(client).await?;
     let groups = backups.export_offsets().await?;
     wait_for_markers(client).await?;
-    let mut checkpoint = backups.checkpoint().await?;
+    let mut checkpoint = backups.checkpoint_with_compaction().await?;
     let partitions = checkpoint.topics.iter().flat_map(|topic| &topic.partitions);
     let decided = BTreeMap::from_iter(partitions.map(|one| (one.partition_id, one.commit_offset)));
     if wait_for_markers(client).await? {
-        checkpoint = backups.checkpoint().await?;
+        checkpoint = backups.checkpoint_with_compaction().await?;
     }
     let topics = checkpoint.topics.into_iter();
     let mut topics = BTreeMap::from_iter(topics.map(|one| (one.topic_id, topic(one, &decided))));

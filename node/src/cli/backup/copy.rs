@@ -1,11 +1,13 @@
 //! Copies the part of a partition that the store lacks.
 //!
 //! Offsets alone don't show that a stored chunk is still valid: a forced recovery or a lost replica gives them to other
-//! messages. So a chunk is reused only if the cluster has its last batch, or if a reused chunk links to it.
+//! messages. So a chunk is reused only if the cluster has its last batch, or if a reused chunk links to it. Compaction can leave
+//! the last batch unchanged, so its [generation](super::generations) must be the same too.
 
 use super::{
     REQUESTS_AT_A_TIME,
     format::{Chunk, Partition},
+    generations::Generations,
     meter::Meter,
     store::Store,
 };
@@ -18,7 +20,7 @@ use imprint_proto::{
     limits::DEFAULT_MAX_POLL_BYTES,
 };
 use object_store::PutPayload;
-use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+use std::{cmp::Ordering, collections::BTreeSet, io, ops::Range, sync::Arc, time::Duration};
 use tokio::{sync::Semaphore, task::JoinSet};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -27,6 +29,8 @@ const CHUNK_BYTES: u64 = 6 << 20;
 /// How long a poll waits for a replica that lags, and how often.
 const LAG_WAIT: Duration = Duration::from_secs(5);
 const LAG_TRIES: u32 = 4;
+/// The pause after a replica served batches that the leader has compacted. It grows with each try.
+const LAG_PAUSE: Duration = Duration::from_millis(500);
 
 /// How a poll returns packed batches.
 #[derive(Clone, Copy)]
@@ -41,6 +45,7 @@ pub struct PartitionCopy<'a> {
     pub client: &'a Client,
     pub store: &'a Store,
     pub meter: &'a Meter,
+    pub generations: &'a Generations,
     /// Bounds the chunks in memory, over all partitions.
     pub uploads: &'a Arc<Semaphore>,
     pub topic: &'a str,
@@ -92,12 +97,17 @@ impl PartitionCopy<'_> {
         }
     }
 
+    fn generation(&self, offsets: Range<u64>) -> u64 {
+        self.generations.of(self.partition.partition_id, offsets)
+    }
+
     /// Of chunks sorted by their ends, valid ones that don't overlap.
     async fn reusable(&mut self, stored: &[Chunk]) -> Result<Vec<Chunk>, CliError> {
         let (mut reused, mut end, mut link) = (Vec::new(), self.partition.end_offset, None);
         for chunk in stored.iter().rev() {
             if chunk.to <= end
                 && chunk.to > self.partition.start_offset
+                && chunk.generation == self.generation(chunk.from..chunk.to)
                 && (link == Some(chunk.last) || self.is_in_log(chunk).await?)
             {
                 (end, link) = (chunk.from, Some(chunk.previous));
@@ -118,6 +128,7 @@ impl PartitionCopy<'_> {
     }
 
     /// Batches from the one that holds `offset`. `None` if that was trimmed, which raises the start offset.
+    /// They are of the run's generation; a replica with an older one lags.
     async fn poll(
         &mut self,
         offset: u64,
@@ -143,7 +154,18 @@ impl PartitionCopy<'_> {
             };
             match reply {
                 Ok(reply) if reply.batches.is_empty() => {}
-                Ok(reply) => return Ok(Some(reply.batches)),
+                Ok(reply) => {
+                    let expected = self.generation(offset..reply.next_offset);
+                    match reply.generation.cmp(&expected) {
+                        Ordering::Equal => return Ok(Some(reply.batches)),
+                        Ordering::Less => tokio::time::sleep(LAG_PAUSE * tries).await,
+                        Ordering::Greater => {
+                            return Err(CliError::NotInTime(format!(
+                                "{topic}/{index} was compacted during the backup"
+                            )));
+                        }
+                    }
+                }
                 Err(error) => {
                     let Some((start, _)) = error.offsets().filter(|(start, _)| *start > offset)
                     else {
@@ -192,6 +214,7 @@ impl PartitionCopy<'_> {
                 .await;
             pieces.push(piece);
             if chunk.bytes >= CHUNK_BYTES || chunk.to >= end {
+                chunk.generation = self.generation(chunk.from..chunk.to);
                 let permit = Arc::clone(self.uploads).acquire_owned().await;
                 let upload = upload(self.store.clone(), chunk, std::mem::take(&mut pieces));
                 uploads.spawn(async move {

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// A backup has the lowest format that can hold it, so that older releases restore what they can and refuse the rest.
 pub const PLAIN_FORMAT: u32 = 1;
-/// Adds packed batches.
+/// Adds packed batches and generations.
 const PACKED_FORMAT: u32 = 2;
 pub const DATA: &str = "data";
 pub const MANIFESTS: &str = "manifests";
@@ -99,6 +99,15 @@ impl Partition {
         self.chunks.iter().map(|chunk| chunk.bytes).sum()
     }
 
+    /// Whether the messages of a chunk had been trimmed, or compacted since it was copied.
+    pub fn has_outlived(&self, chunk: &Chunk) -> bool {
+        let before = self.chunks.partition_point(|own| own.to <= chunk.from);
+        let mut own = self.chunks[before..]
+            .iter()
+            .take_while(|own| own.from < chunk.to);
+        chunk.to <= self.first_offset() || own.any(|own| own.generation > chunk.generation)
+    }
+
     fn is_covered(&self) -> bool {
         let mut chunks = self.chunks.iter();
         let end = chunks.try_fold(self.first_offset(), |at, chunk| {
@@ -142,7 +151,8 @@ impl Manifest {
     /// Also sets the format.
     pub fn encode(&mut self, time: Timestamp) -> Result<(BackupId, Bytes), Damage> {
         self.check()?;
-        self.format = match self.has_packed_batches() {
+        let needs_format_2 = self.chunks().any(|c| c.packed || c.generation > 0);
+        self.format = match needs_format_2 {
             true => PACKED_FORMAT,
             false => PLAIN_FORMAT,
         };
@@ -220,14 +230,20 @@ pub struct Chunk {
     /// The checksum of its last batch.
     pub last: u64,
     pub digest: u64,
+    /// The highest generation of the files that it was read from; 0 if compaction wrote none of them.
+    pub generation: u64,
     /// It has a packed batch. Its name says so, which keeps a release of format 1 from reusing it.
     pub packed: bool,
 }
 
 impl Chunk {
     pub fn path(&self) -> String {
+        let generation = match self.generation {
+            0 => String::new(),
+            generation => format!("-{generation}"),
+        };
         format!(
-            "{DATA}/{}/{:020}-{}-{}-{:016x}-{:016x}-{:016x}{}",
+            "{DATA}/{}/{:020}-{}-{}-{:016x}-{:016x}-{:016x}{generation}{}",
             self.partition_id,
             self.from,
             self.to,
@@ -250,6 +266,7 @@ impl Chunk {
             previous: next(16)?,
             last: next(16)?,
             digest: next(16)?,
+            generation: next(10).unwrap_or(0),
             packed: path.ends_with(PACKED_ENDING),
         };
         (chunk.from < chunk.to && chunk.path() == path).then_some(chunk)

@@ -7,6 +7,7 @@ mod checkpoint;
 mod copy;
 mod fill;
 mod format;
+mod generations;
 mod meter;
 pub mod restore;
 mod store;
@@ -19,6 +20,7 @@ use clap::Args;
 use copy::PartitionCopy;
 use format::{BackupId, Chunk, Manifest, Partition, Topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use generations::Generations;
 use imprint_client::{Client, Code, Isolation};
 use jiff::Timestamp;
 use meter::Meter;
@@ -35,6 +37,8 @@ const PARTITIONS_AT_A_TIME: usize = 4;
 const UPLOADS_AT_A_TIME: usize = 4;
 /// For requests that carry no batches.
 const REQUESTS_AT_A_TIME: usize = 16;
+/// How often a run starts over because a partition was compacted in spite of the pause.
+const MAX_RESTARTS: u32 = 5;
 
 /// `imprint backup`.
 #[derive(Debug, Args)]
@@ -56,10 +60,19 @@ pub struct BackupArgs {
 pub async fn run(context: &Context, args: BackupArgs) -> Result<(), CliError> {
     let store = Store::open(&args.destination, &args.store, Mode::Write)?;
     let newest = store.backups().await?.pop_last();
-    let (mut manifest, time_us) = checkpoint::take(&context.client).await.map_err(too_old)?;
-    store.claim(&manifest.cluster_id).await?;
-    store.remove_temporary_files();
-    let copied = copy_all(&context.client, &store, &mut manifest, args.max_rate).await?;
+    let mut backup = Backup {
+        client: &context.client,
+        store: &store,
+        max_rate: args.max_rate,
+        generations: Generations::pause(&context.client.backups()).await?,
+        copied: 0,
+    };
+    let result = backup.copy_until_consistent().await;
+    backup
+        .generations
+        .end_pause(&context.client.backups())
+        .await;
+    let ((mut manifest, time_us), copied) = (result?, backup.copied);
 
     let stored = store.chunks().await?;
     if let Some(gone) = manifest.chunks().find(|chunk| !stored.contains(chunk)) {
@@ -95,22 +108,73 @@ fn time_after(time_us: u64, newest: Option<BackupId>) -> Timestamp {
     Timestamp::from_microsecond(time_us.cast_signed().max(earliest)).unwrap_or(Timestamp::MAX)
 }
 
-/// Fills in the manifest's chunks, and returns the bytes copied.
+/// The part of a run during which compaction is paused.
+struct Backup<'a> {
+    client: &'a Client,
+    store: &'a Store,
+    max_rate: u64,
+    generations: Generations,
+    /// Bytes, over all attempts.
+    copied: u64,
+}
+
+impl Backup<'_> {
+    /// The manifest with its chunks, and its server time.
+    async fn copy_until_consistent(&mut self) -> Result<(Manifest, u64), CliError> {
+        let (backups, mut restarts) = (self.client.backups(), 0);
+        loop {
+            let error = match self.attempt().await {
+                Err(error @ CliError::NotInTime(_)) if restarts < MAX_RESTARTS => error,
+                result => return result,
+            };
+            match Generations::pause(&backups).await {
+                Ok(now) if now != self.generations => self.generations = now,
+                _ => return Err(error),
+            }
+            output::say(&format!(
+                "warning: {error}; starting over with what is stored"
+            ));
+            restarts += 1;
+        }
+    }
+
+    async fn attempt(&mut self) -> Result<(Manifest, u64), CliError> {
+        let (client, store, generations) = (self.client, self.store, &self.generations);
+        let (backups, max_rate, copied) = (client.backups(), self.max_rate, &mut self.copied);
+        let copy = async move {
+            let (mut manifest, time_us) = checkpoint::take(client).await.map_err(too_old)?;
+            store.claim(&manifest.cluster_id).await?;
+            store.remove_temporary_files();
+            let meter = Meter::new("copied", manifest.offsets(), max_rate);
+            let result = copy_all(client, store, &mut manifest, generations, &meter).await;
+            *copied += meter.finish();
+            result.map(|()| (manifest, time_us))
+        };
+        tokio::select! {
+            biased;
+            result = copy => result,
+            never = generations.renew_pause(&backups) => match never {},
+        }
+    }
+}
+
+/// Fills in the manifest's chunks.
 async fn copy_all(
     client: &Client,
     store: &Store,
     manifest: &mut Manifest,
-    max_rate: u64,
-) -> Result<u64, CliError> {
+    generations: &Generations,
+    meter: &Meter,
+) -> Result<(), CliError> {
     let client = &client.with_isolation(Isolation::Uncommitted);
     let stored = &store.chunks().await?;
     let uploads = &Arc::new(Semaphore::new(UPLOADS_AT_A_TIME));
-    let meter = Meter::new("copied", manifest.offsets(), max_rate);
     let copies = manifest.partitions().map(|(topic, index, partition)| {
         let copy = PartitionCopy {
             client,
             store,
-            meter: &meter,
+            meter,
+            generations,
             uploads,
             topic: &topic.name,
             index,
@@ -146,7 +210,7 @@ async fn copy_all(
             )),
         }
     }
-    Ok(meter.finish())
+    Ok(())
 }
 
 async fn was_deleted(client: &Client, topic: &Topic) -> bool {
@@ -156,8 +220,8 @@ async fn was_deleted(client: &Client, topic: &Topic) -> bool {
     }
 }
 
-/// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted its messages at the time of
-/// every kept backup: any other may be part of a run that is in progress or will be resumed. A backup whose manifest is
+/// Deletes old backups, and returns the bytes freed. A chunk goes only if the cluster had deleted or compacted its messages at
+/// the time of every kept backup: any other may be part of a run that is in progress or will be resumed. A backup whose manifest is
 /// damaged cannot be restored, so it does not count as kept.
 async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Result<u64, CliError> {
     let (mut old, mut kept) = (store.backups().await?, 0);
@@ -172,12 +236,10 @@ async fn prune(store: &Store, mut chunks: BTreeSet<Chunk>, keep: usize) -> Resul
             manifest => manifest?,
         };
         kept += 1;
-        let starts = manifest
-            .partitions()
-            .map(|(.., one)| (one.partition_id, one.first_offset()));
-        let starts = BTreeMap::from_iter(starts);
-        chunks.retain(|chunk| match starts.get(&chunk.partition_id) {
-            Some(start) => chunk.to <= *start,
+        let partitions = manifest.partitions().map(|(.., p)| (p.partition_id, p));
+        let partitions = BTreeMap::from_iter(partitions);
+        chunks.retain(|chunk| match partitions.get(&chunk.partition_id) {
+            Some(partition) => partition.has_outlived(chunk),
             None => chunk.partition_id < manifest.next_partition_id,
         });
     }

@@ -133,7 +133,8 @@ impl Admin {
         let open = replica
             .stable_offset(log.commit)
             .filter(|stable| *stable < target_offset);
-        let waiting_for = match (why_paused(&self.node.controller(), &found.topic), open) {
+        let paused = why_paused(&self.node.controller(), &found.topic, &self.compaction);
+        let waiting_for = match (paused, open) {
             _ if clean_offset >= target_offset || status.pass.is_some() => String::new(),
             (Some(why), _) => why.to_owned(),
             (_, Some(offset)) => format!("a transaction is open from offset {offset}"),

@@ -1,6 +1,7 @@
 //! The server's side of backups and restores. The command line drives both and is the only one to touch the backup's store.
 
 mod batches;
+mod pause;
 
 use super::{
     Core,
@@ -17,13 +18,14 @@ use super::{
 };
 use crate::{
     access::users::Users,
+    compaction::Board,
     controller::{
         batch_for,
         mutation::Mutation,
         restore::{BeginRestore, FinishRestore, RestoredTopic, not_empty},
         settings,
     },
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     forward::internal::Op,
     request_context::CallContext,
     version::{PACKED_BATCHES, RESTORE},
@@ -41,6 +43,7 @@ pub(crate) struct Backups<'a> {
     produce: &'a Produce,
     disks: &'a DiskGuard,
     coordinator: &'a Coordinator,
+    compaction: &'a Board,
     clock: &'a dyn Clock,
     segment_bytes: u64,
 }
@@ -54,6 +57,7 @@ impl Core {
             produce: &self.produce,
             disks: &self.disks,
             coordinator: &self.coordinator,
+            compaction: &self.compaction,
             clock: self.parts.clock.as_ref(),
             segment_bytes: self.parts.segment_bytes,
         }
@@ -63,7 +67,7 @@ impl Core {
 impl Backups<'_> {
     pub async fn get_checkpoint(
         &self,
-        _request: v1::GetCheckpointRequest,
+        request: v1::GetCheckpointRequest,
         context: &CallContext,
     ) -> Result<v1::Checkpoint, Failure> {
         self.node.check_formed()?;
@@ -71,6 +75,14 @@ impl Backups<'_> {
         self.router.catch_up_with_controller(context).await?;
         let state = self.node.controller();
         state.sections.restore.check_finished()?;
+        if !request.compaction
+            && let Some(topic) = pause::topics_with_compaction(&state).next()
+        {
+            return Err(Subreason::ClientTooOld.failure(format!(
+                "topic {:?} has the setting compaction, and this backup tool cannot copy a compacted log: upgrade it",
+                topic.name
+            )));
+        }
         let mut records = Vec::from_iter(state.topics.values());
         records.retain(|topic| !topic.is_internal());
         let asks: Vec<_> = records

@@ -308,11 +308,12 @@ impl Fetch {
             form,
             ..self.wanted(request, context)
         };
-        let (offset, (read, held, aborted)) = loop {
+        let (offset, generation, (read, held, aborted)) = loop {
             let offset = isolation::resolve(request, replica.as_ref()).await?;
             // What comes next may still be from before the time that was asked for.
             let is_guess =
                 position::is_time(request.position.as_ref()) && offset >= replica.offsets().commit;
+            let generation = replica.generation_at(offset);
             let read = self
                 .read_within(found, replica.as_ref(), offset, &want, context)
                 .await;
@@ -331,7 +332,9 @@ impl Fetch {
                         && position::resolve(request.position.as_ref(), replica.as_ref())
                             .await?
                             > offset => {}
-                read => break (offset, read?),
+                // A compaction came between, so the batches may be of either generation.
+                Ok(_) if request.packed && replica.generation_at(offset) != generation => {}
+                read => break (offset, generation, read?),
             }
         };
         let (metrics, bytes) = (self.node.metrics(), byte_count(&read));
@@ -356,6 +359,7 @@ impl Fetch {
                 _ => None,
             },
             aborted,
+            generation,
             epochs: epochs(&read),
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
             staleness_ms: staleness.map_or(u64::MAX, |ms| u64::try_from(ms).unwrap_or(u64::MAX)),

@@ -258,7 +258,7 @@ impl<'a> Visit<'a> {
         topic.is_some_and(|now| {
             let is_same =
                 now.topic_id == self.topic.topic_id && now.settings == self.topic.settings;
-            is_same && why_paused(&state, now).is_none()
+            is_same && why_paused(&state, now, &self.core.compaction).is_none()
         })
     }
 

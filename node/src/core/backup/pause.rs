@@ -1,0 +1,129 @@
+//! `PauseCompaction`: keeps the files of compacted partitions as they are while a backup copies them.
+//!
+//! The pause is in the memory of the nodes that were asked, so a restart or a new leader can end it early. That costs only time:
+//! the backup checks every read against the generations that this call returns.
+
+use super::Backups;
+use crate::{
+    backend::Replica,
+    controller::{ControllerState, TopicRecord, settings::COMPACTION},
+    core::routing::{
+        leader::{Effect, LeaderCall},
+        lookup::{Found, all_partitions},
+        query::QUESTIONS_AT_A_TIME,
+    },
+    failure::Failure,
+    forward::internal::Op,
+    request_context::CallContext,
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream};
+use imprint_proto::v1;
+use prost::Message;
+use std::{sync::Arc, time::Duration};
+
+const MAX_PAUSE_MS: u32 = 600_000;
+
+/// The topics that may have gaps. The setting stays when compaction is turned off.
+pub(super) fn topics_with_compaction(
+    state: &ControllerState,
+) -> impl Iterator<Item = &Arc<TopicRecord>> {
+    let topics = state.topics.values();
+    topics.filter(|topic| topic.settings.contains_key(COMPACTION.name))
+}
+
+impl Backups<'_> {
+    pub async fn pause_compaction(
+        &self,
+        request: v1::PauseCompactionRequest,
+        context: &CallContext,
+    ) -> Result<v1::PauseCompactionResponse, Failure> {
+        let (topic, pause_ms) = (&request.topic, request.pause_ms);
+        if pause_ms > MAX_PAUSE_MS {
+            let problem = format!("{pause_ms}, the limit is {MAX_PAUSE_MS}");
+            return Err(Failure::invalid("pause_ms", problem));
+        }
+        self.node.check_formed()?;
+        let wanted: Vec<Found> = if topic.is_empty() {
+            self.router.catch_up_with_controller(context).await?;
+            let state = self.node.controller();
+            state.sections.restore.check_finished()?;
+            topics_with_compaction(&state)
+                .flat_map(all_partitions)
+                .collect()
+        } else {
+            vec![self.router.find(topic, request.partition, context).await?]
+        };
+        let asks: Vec<_> = wanted
+            .into_iter()
+            .map(|found| self.pause_at_leader(found, pause_ms, context))
+            .collect();
+        // Unordered and to the end, so that a partition without a leader keeps no other from its pause.
+        let replies = stream::iter(asks).buffer_unordered(QUESTIONS_AT_A_TIME);
+        let mut partitions = Vec::new();
+        for reply in replies.collect::<Vec<_>>().await {
+            partitions.extend(reply?.partitions);
+        }
+        Ok(v1::PauseCompactionResponse { partitions })
+    }
+
+    /// The reply is empty if the topic is deleted meanwhile.
+    async fn pause_at_leader(
+        &self,
+        found: Found,
+        pause_ms: u32,
+        context: &CallContext,
+    ) -> Result<v1::PauseCompactionResponse, Failure> {
+        let (group, nodes) = (found.group(), found.nodes());
+        let request = v1::PauseCompactionRequest {
+            pause_ms,
+            topic: found.topic.name.clone(),
+            partition: found.index,
+        };
+        let call = LeaderCall {
+            group,
+            nodes: &nodes,
+            context,
+            op: Op::PauseCompaction,
+            effect: Effect::Repeats,
+            body: &|| request.encode_to_vec().into(),
+        };
+        let local = |replica: Arc<dyn Replica>| {
+            std::future::ready(self.pause_here(replica.as_ref(), group.0, pause_ms))
+        };
+        let decode =
+            |reply: Bytes| v1::PauseCompactionResponse::decode(reply).map_err(Failure::internal);
+        let ask = Box::pin(self.router.at_leader(call, local, decode));
+        tokio::select! {
+            biased;
+            () = self.router.deleted(&found) => Ok(v1::PauseCompactionResponse::default()),
+            reply = ask => reply,
+        }
+    }
+
+    /// The leadership needs no confirmation: an outdated list only makes the backup start over.
+    fn pause_here(
+        &self,
+        replica: &dyn Replica,
+        partition_id: u64,
+        pause_ms: u32,
+    ) -> Result<v1::PauseCompactionResponse, Failure> {
+        self.node.check_leads(replica, partition_id)?;
+        let pause = Duration::from_millis(pause_ms.into());
+        self.compaction.pause_for(pause);
+        let manifest = replica.history().map(|history| history.manifest());
+        let rows = manifest.iter().flat_map(|manifest| &manifest.rows);
+        let ranges = rows.filter_map(|row| {
+            Some(v1::CompactedRange {
+                start_offset: row.from,
+                end_offset: row.to,
+                generation: row.generation?.index,
+            })
+        });
+        let partitions = vec![v1::CompactedRanges {
+            partition_id,
+            ranges: ranges.collect(),
+        }];
+        Ok(v1::PauseCompactionResponse { partitions })
+    }
+}

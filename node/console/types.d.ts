@@ -175,7 +175,8 @@ export interface Preview {
   time_us: number;
   key: Bytes | null;
   value: Bytes;
-  tombstone: boolean;
+  /** Absent from nodes of earlier releases. */
+  tombstone?: boolean;
 }
 
 export interface Message extends Preview {

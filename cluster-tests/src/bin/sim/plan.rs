@@ -13,6 +13,8 @@ use crate::world::{Host, Millis, Rng, Stop};
 
 /// Long enough for Raft groups to go to sleep.
 const IDLE: Millis = 7500;
+/// Long enough for the first pass, so that faults meet a partition with history.
+const BEFORE_FAULTS: Millis = 2000;
 const DAY_MS: i64 = 86_400_000;
 
 #[derive(Debug, Clone)]
@@ -175,17 +177,27 @@ impl Plan {
             let transactor = rng.pick(&[Role::Transactor, Role::KafkaTransactor]);
             self.roles.push(transactor);
         }
+        if self.has_role(Role::is_transactor) {
+            self.roles.push(Role::AbortReader);
+        }
         if rng.one_in(3) {
             self.add(Fault::BitFlip, rng);
         }
-        // A replica misses a tombstone from its append to its removal.
-        let from = rng.within(1000..3000);
-        let lasts = retention + rng.within(1000..3000) + (self.idle.end - self.idle.start);
-        self.actions.push(Action {
-            during: from..self.duration.min(from + lasts),
-            fault: rng.pick(&[Fault::Stop(Stop::Kill), Fault::Partition(Cut::Isolate)]),
-            target: Target::Node(Host(1 + rng.within(0..self.nodes))),
-        });
+        if rng.one_in(2) {
+            // A replica misses a tombstone from its append to its removal.
+            let from = rng.within(0..2000);
+            let lasts = retention + rng.within(1000..3000) + (self.idle.end - self.idle.start);
+            self.actions.push(Action {
+                during: from..self.duration.min(from + lasts),
+                fault: rng.pick(&[Fault::Stop(Stop::Kill), Fault::Partition(Cut::Isolate)]),
+                target: Target::Node(Host(1 + rng.within(0..self.nodes))),
+            });
+        }
+        self.duration += BEFORE_FAULTS;
+        let faults = self.actions.iter_mut().map(|action| &mut action.during);
+        for period in faults.chain([&mut self.idle]) {
+            *period = period.start + BEFORE_FAULTS..period.end + BEFORE_FAULTS;
+        }
     }
 
     /// The settings in which plans differ.

@@ -14,7 +14,7 @@ use imprint_raft::statelog::LogPos;
 use sha2::{Digest, Sha256};
 
 use super::Invariant::{Integrity, Manifests, OnlyObsoleteRemoved, RaftSafety, ReplicatedHistory};
-use super::{Log, Model};
+use super::{Log, Model, Partition};
 use crate::history::{note, require, violated};
 use crate::world::drive::group_dir;
 use crate::world::{Host, Millis, Rng, World, now};
@@ -72,6 +72,16 @@ pub fn observe(world: &World, model: &mut Model) {
         if history.newest.pending.is_none() {
             history.quiet_at = now();
         }
+    }
+}
+
+impl Model {
+    pub fn first_aborted_in_history(&self, partition: &Partition) -> Option<u64> {
+        let newest = &self.histories.get(&partition.id)?.newest;
+        let first = self.logs[&partition.id]
+            .records()
+            .first_aborted(newest.log_start);
+        first.filter(|offset| *offset < newest.end())
     }
 }
 

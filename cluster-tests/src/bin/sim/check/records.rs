@@ -166,6 +166,14 @@ impl Records {
         self.open.values().map(|offsets| offsets[0]).min()
     }
 
+    /// The first aborted record from `start` on that has not been removed.
+    pub fn first_aborted(&self, start: u64) -> Option<u64> {
+        let mut kept = self
+            .from(start)
+            .filter(|(_, entry)| entry.removed_at.is_none());
+        kept.find_map(|(offset, entry)| entry.aborted_by.map(|_| offset))
+    }
+
     /// The offset and the body of each record of a transaction, and whether it committed.
     pub fn transactional(&self) -> impl Iterator<Item = (u64, &[u8], bool)> {
         self.from(0)

@@ -71,10 +71,10 @@ pub async fn create_topic(
 
 /// Trims close to the end, so that a replica that was away needs a snapshot. Leaves more of a compacted topic.
 pub async fn trim(actor: &Actor) {
-    let scale = if actor.is_compacted() { 10 } else { 1 };
+    let spared = if actor.is_compacted() { 40 } else { 0 };
     while actor.next_turn(300..2000).await {
         let partition = actor.any_partition();
-        let keep = actor.rng.pick(&[0, 3, 30]) * scale;
+        let keep = actor.rng.pick(&[0, 3, 30]) + spared;
         let before = actor.log(&partition).seen.saturating_sub(keep);
         raise(&mut actor.log(&partition).trim_requested, before);
         note!("{actor} {partition} trim before {before}");

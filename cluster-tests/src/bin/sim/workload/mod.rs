@@ -43,6 +43,8 @@ pub enum Role {
     Consumer,
     /// Reads a compacted topic in every way.
     TableReader,
+    /// Reads aborted records while compaction removes them.
+    AbortReader,
     GroupMember,
     /// Commits offsets, valid or not, and watches the committed offsets.
     Committer,
@@ -68,6 +70,7 @@ impl Role {
             Self::Reader => readers::poll(&actor).await,
             Self::Consumer => readers::consume(&actor).await,
             Self::TableReader => Box::pin(tables::build(&actor)).await,
+            Self::AbortReader => Box::pin(tables::read_aborted(&actor)).await,
             Self::GroupMember => consumer_groups::member(&actor).await,
             Self::Committer => consumer_groups::commit(&actor).await,
             Self::Operator(operator) => operator.run(&actor).await,

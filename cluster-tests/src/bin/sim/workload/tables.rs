@@ -1,5 +1,6 @@
 //! Readers that build a table from a compacted partition, each in one of the ways in which a client can read past gaps.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use imprint_client::{
@@ -29,6 +30,9 @@ const KINDS: [Kind; 5] = [
     Kind::Consumer,
     Kind::Kafka,
 ];
+
+/// Bounds the cost while faults hold up the pass.
+const POLLS_PER_ABORTED_RECORD: usize = 30;
 
 /// The result of one read.
 pub(super) enum Progress {
@@ -68,6 +72,25 @@ pub async fn build(actor: &Actor) {
                 Some(true) if rng.one_in(3) => break,
                 Some(_) => {}
             }
+        }
+    }
+}
+
+/// Polls the oldest aborted record of history until a pass removes it, so that the step falls within a read.
+pub async fn read_aborted(actor: &Actor) {
+    let mut polls = BTreeMap::new();
+    while actor.next_turn(1..4).await {
+        let partition = actor.any_partition();
+        let offset = actor.model().first_aborted_in_history(&partition);
+        let Some(offset) = offset else {
+            sleep(10).await;
+            continue;
+        };
+        let count = polls.entry((partition.id, offset)).or_insert(0);
+        *count += 1;
+        if *count <= POLLS_PER_ABORTED_RECORD {
+            let mut reader = Reader::new(actor, partition, Kind::Poll(Removed::InSpans), offset);
+            Box::pin(reader.advance()).await;
         }
     }
 }

@@ -303,7 +303,7 @@ impl Fetch {
         if request.linearizable && !Bug::SkipReadIndex.is_planted() {
             self.confirm(found, replica.as_ref(), context).await?;
         }
-        check_staleness(found, replica.as_ref())?;
+        checked_staleness(found, replica.as_ref())?;
         let want = Wanted {
             form,
             ..self.wanted(request, context)
@@ -337,12 +337,13 @@ impl Fetch {
                 read => break (offset, generation, read?),
             }
         };
+        // The replica may have lost touch while the poll waited.
+        let staleness = checked_staleness(found, replica.as_ref())?.map(|age| age.as_millis());
         let (metrics, bytes) = (self.node.metrics(), byte_count(&read));
         metrics.polled(bytes);
         let traffic = metrics.traffic.of(found.topic.topic_id);
         traffic.bytes_out.inc_by(bytes);
         let log = replica.offsets();
-        let staleness = replica.staleness().map(|age| age.as_millis());
         let head = v1::PollResponse {
             batches: Bytes::new(),
             start_offset: log.start,
@@ -565,20 +566,20 @@ impl Fetch {
     }
 }
 
-/// A replica that was long out of touch could serve a value whose tombstone the others have compacted away. The reader would
-/// then keep that value for ever.
-fn check_staleness(found: &Found, replica: &dyn Replica) -> Result<(), Failure> {
-    let settings = &found.topic.settings;
+/// The replica's staleness, unless that is too high for a compacted topic. A replica that was long out of touch could serve a
+/// value whose tombstone the others have compacted away. The reader would then keep that value for ever.
+fn checked_staleness(found: &Found, replica: &dyn Replica) -> Result<Option<Duration>, Failure> {
+    let (settings, staleness) = (&found.topic.settings, replica.staleness());
     // The first test saves parsing the settings of other topics.
     let topic = (settings.contains_key(COMPACTION.name)).then(|| TopicSettings::of(settings));
     let topic = topic.filter(|topic| topic.compaction || replica.history_version().is_some());
     let Some(topic) = topic.filter(|_| !Bug::StaleReplicaServes.is_planted()) else {
-        return Ok(());
+        return Ok(staleness);
     };
     let tombstones_stay = Duration::from_millis(topic.delete_retention_ms);
     let limit = MIN_STALENESS_LIMIT.max(tombstones_stay / 10);
-    let message = match replica.staleness() {
-        Some(age) if age <= limit => return Ok(()),
+    let message = match staleness {
+        Some(age) if age <= limit => return Ok(staleness),
         Some(age) => format!(
             "this replica was last up to date {} s ago; a compacted topic allows {} s",
             age.as_secs(),

@@ -51,10 +51,10 @@ impl Budget {
         ((self.limit / 2).saturating_sub(others) / 4).max(self.limit / 512)
     }
 
-    /// What to wait for before work that needs `bytes`. A larger claim might never fit beside other readers. The caller
-    /// counts the excess at once, so those that follow wait for it.
+    /// What to wait for before work that needs `bytes`. Replies leave about half of the budget free, so a larger claim
+    /// might never fit. The caller counts the excess at once, so those that follow wait for it.
     pub(crate) fn claim_for(&self, bytes: u64) -> u64 {
-        bytes.min(self.limit / 4)
+        bytes.min(self.limit / 2)
     }
 
     /// Takes `bytes` if they fit. More than the whole budget fits only when nothing is in use, so

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use crate::ledger::Ledger;
 
 pub mod clients;
+pub mod compacted;
 pub mod expired;
 pub mod kafka_group;
 pub mod kafka_records;

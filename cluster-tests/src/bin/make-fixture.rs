@@ -17,8 +17,8 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    Expected, TOPIC, clients, expired, kafka_group, kafka_records, moved, packed, placement,
-    producers, recreated, restored, transactions,
+    Expected, TOPIC, clients, compacted, expired, kafka_group, kafka_records, moved, packed,
+    placement, producers, recreated, restored, transactions,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -55,6 +55,7 @@ async fn make(target: &Path) {
     expired::write(&cluster).await;
     kafka_records::write(&cluster).await;
     packed::write(&cluster).await;
+    compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
     moved::write(&cluster).await;
@@ -132,6 +133,7 @@ async fn make(target: &Path) {
     expired::check(&cluster).await;
     kafka_records::check(&cluster).await;
     packed::check(&cluster).await;
+    compacted::check(&cluster);
     transactions::check(&cluster).await;
     moved::check(&cluster).await;
     placement::check(&cluster).await;

@@ -115,7 +115,8 @@ impl Output {
 
     fn flush(&mut self) -> io::Result<()> {
         let position = self.builder.bytes() - self.buffer.len() as u64;
-        self.scratch.write(self.file.as_ref(), &self.buffer, position)?;
+        self.scratch
+            .write(self.file.as_ref(), &self.buffer, position)?;
         self.buffer.clear();
         Ok(())
     }

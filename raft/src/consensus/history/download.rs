@@ -20,7 +20,6 @@ use crate::consensus::Group;
 use crate::disk::{DiskFile, OpenMode, SpaceLevel};
 use crate::journal::history::{FileHash, FileRef};
 
-
 /// Fetches `file` and installs it as `name`.
 pub(super) async fn download(group: &Group, name: &str, file: FileRef) -> Result<(), CopyError> {
     let download = Download { group, name, file };

@@ -87,7 +87,13 @@ impl LastRead {
             .poll_stored(topic, partition, Position::Offset(last), options)
             .await;
         match polled {
-            Ok(reply) => Ok(reply.epochs.first().is_some_and(|one| one.epoch == epoch)),
+            // A compacted batch may begin in an earlier epoch.
+            Ok(reply) => {
+                let found = reply.epochs.iter().rfind(|one| one.start_offset <= last);
+                Ok(found
+                    .or(reply.epochs.first())
+                    .is_some_and(|one| one.epoch == epoch))
+            }
             Err(error) => match error.offsets() {
                 Some((start, _)) => Ok(last < start),
                 None => Err(error.into()),

@@ -166,10 +166,20 @@ impl<'a> LogReader<'a> {
     /// The offset of the first record with a server time at or after `stamp_us`, or the log end offset.
     pub async fn offset_for_time(&self, stamp_us: u64) -> Result<u64, ReadError> {
         let mut offset = self.batch_for_time(stamp_us).await?;
-        // Compaction may have removed the first records of that batch, or all. The reader will meet any error itself.
-        while let Ok(read) = self.read(offset, u64::MAX, 1).await
-            && let Some(batch) = read.batches.first()
-        {
+        // Compaction may have removed the first records of that batch, or all.
+        loop {
+            let read = match self.read(offset, u64::MAX, 1).await {
+                Ok(read) => read,
+                // A removed offset would look like a replaced log to a consumer.
+                Err(error) if self.journal.manifest().row_at(offset).is_some() => {
+                    return Err(error);
+                }
+                // The reader will meet the error itself.
+                Err(_) => break,
+            };
+            let Some(batch) = read.batches.first() else {
+                break;
+            };
             offset = offset.max(batch.first_record_offset());
             if offset < batch.next_offset() {
                 break;

@@ -12,7 +12,8 @@ use std::sync::LazyLock;
 #[path = "../../tests/targets/packed.rs"]
 mod target;
 
-static SPECIMENS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| target::with_rewrites(target::native_specimens()));
+static SPECIMENS: LazyLock<Vec<Vec<u8>>> =
+    LazyLock::new(|| target::with_rewrites(target::native_specimens()));
 
 fuzz_target!(|data: &[u8]| {
     target::pack(data);

@@ -88,10 +88,15 @@ planted_bugs! {
     a_trim_too_far_is_caught: "trim-too-far" by "I6" from seed 5,
     a_falling_committed_offset_is_caught: "commit-goes-back" by "I13" from seed 15,
     an_unproven_duplicate_is_caught: "old-sequence-is-duplicate" by "I1" from seed 89 with "--kafka",
-    an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 4 with "--kafka",
+    an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 8 with "--kafka",
     a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 10 with "--kafka",
     an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 1 with "--kafka",
+    an_early_tombstone_removal_is_caught: "tombstone-by-append-time" by "I18" from seed 0 with "--compaction",
+    a_read_from_a_stale_replica_is_caught: "stale-replica-serves" by "I18" from seed 1 with "--compaction",
+    a_snapshot_without_its_manifest_is_caught: "snapshot-without-manifest" by "I19" from seed 0 with "--compaction",
+    a_commit_before_the_copy_is_caught: "commit-before-copy" by "I20" from seed 0 with "--compaction",
+    a_promotion_without_the_files_is_caught: "promote-without-files" by "I20" from seed 1 with "--compaction",
 }
 
 #[test]

@@ -35,7 +35,11 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
         DeleteRecordsRequest DescribeConfigsRequest AlterConfigsRequest IncrementalAlterConfigsRequest
         CreatePartitionsRequest AddPartitionsToTxnRequest AddOffsetsToTxnRequest TxnOffsetCommitRequest EndTxnRequest
         ListTransactionsRequest DescribeTransactionsRequest DescribeProducersRequest SaslHandshakeRequest
-        SaslAuthenticateRequest DescribeAclsRequest CreateAclsRequest DeleteAclsRequest
+        SaslAuthenticateRequest DescribeAclsRequest CreateAclsRequest DeleteAclsRequest ConsumerGroupHeartbeatRequest
+        ConsumerGroupDescribeRequest AlterPartitionReassignmentsRequest ListPartitionReassignmentsRequest
+        ElectLeadersRequest DescribeLogDirsRequest DescribeTopicPartitionsRequest DescribeQuorumRequest
+        UpdateFeaturesRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest
+        DescribeClientQuotasRequest AlterClientQuotasRequest WriteTxnMarkersRequest ListConfigResourcesRequest
     }
     Some(out)
 }

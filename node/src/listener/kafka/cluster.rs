@@ -1,6 +1,6 @@
 //! Metadata and DescribeCluster.
 
-use super::{Call, cut_off, errors, partitions::broker_id};
+use super::{Call, cut_off, errors, partitions::broker_id, topic_ids};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -24,16 +24,12 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
-use std::{
-    collections::{HashMap, HashSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 use uuid::Uuid;
 
 /// For other nodes to answer; after it, what this node knows must do.
-const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-const PARTITIONS_AT_A_TIME: usize = 32;
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const PARTITIONS_AT_A_TIME: usize = 32;
 
 /// A topic, or the response that says why there is none.
 type Resolved = Result<Arc<TopicRecord>, MetadataResponseTopic>;
@@ -94,15 +90,8 @@ fn cluster_id(core: &Core) -> StrBytes {
     hex::encode(core.parts.cluster.cluster_id().unwrap_or_default()).into()
 }
 
-/// Clients need it to notice that a topic was recreated, after which its leader epochs start again.
-fn topic_uuid(core: &Core, topic: &TopicRecord) -> Uuid {
-    let cluster = Uuid::from_bytes(core.parts.cluster.cluster_id().unwrap_or_default());
-    // Without the top bit, its base64 form never starts with a dash.
-    Uuid::from_u64_pair(cluster.as_u64_pair().0 >> 1, topic.topic_id)
-}
-
 /// The live nodes that have the client's listener. A node in a minority lists all: the others may be the ones that work.
-fn brokers(call: &Call) -> Vec<MetadataResponseBroker> {
+pub(super) fn brokers(call: &Call) -> Vec<MetadataResponseBroker> {
     let state = call.core.controller();
     let lists_all = call.core.node.is_in_minority();
     let live = state
@@ -149,7 +138,7 @@ async fn all_topics(call: &Call) -> Vec<Resolved> {
     visible_topics(call).into_iter().map(Ok).collect()
 }
 
-fn visible_topics(call: &Call) -> Vec<Arc<TopicRecord>> {
+pub(super) fn visible_topics(call: &Call) -> Vec<Arc<TopicRecord>> {
     let state = call.core.controller();
     let users = state.topics.values().filter(|topic| !topic.is_internal());
     users
@@ -186,19 +175,10 @@ async fn named_topics(
             .await
             .is_ok();
     let (context, mut resolved) = (call.context(), Vec::new());
-    let mut by_id = HashMap::new();
-    if wanted.iter().any(|topic| topic.name.is_none()) {
-        by_id.extend(
-            visible_topics(call)
-                .into_iter()
-                .map(|topic| (topic_uuid(core, &topic), topic)),
-        );
-    }
     for topic in wanted {
         let found = match &topic.name {
-            None => by_id
-                .get(&topic.topic_id)
-                .cloned()
+            None => topic_ids::find(call, topic.topic_id)
+                .filter(|topic| call.sees(Resource::Topic(&topic.name)))
                 .ok_or(ResponseError::UnknownTopicId),
             Some(name) => match look_up(call, name) {
                 Err(ResponseError::UnknownTopicOrPartition) if !is_current => {
@@ -221,7 +201,7 @@ async fn named_topics(
     resolved
 }
 
-fn look_up(call: &Call, name: &str) -> Result<Arc<TopicRecord>, ResponseError> {
+pub(super) fn look_up(call: &Call, name: &str) -> Result<Arc<TopicRecord>, ResponseError> {
     let topic = call.topic(Right::Describe, name);
     let topic = topic.map_err(|failure| errors::error(&failure))?;
     settings::check_name(name).map_err(|_| ResponseError::InvalidTopicException)?;
@@ -263,11 +243,11 @@ async fn describe_topic(
     let partitions = partitions.buffered(PARTITIONS_AT_A_TIME).collect().await;
     MetadataResponseTopic::default()
         .with_name(Some(TopicName(topic.name.clone().into())))
-        .with_topic_id(topic_uuid(&call.core, topic))
+        .with_topic_id(topic_ids::uuid(&call.core, topic.topic_id))
         .with_partitions(partitions)
 }
 
-async fn describe_partition(
+pub(super) async fn describe_partition(
     call: &Call,
     found: Found,
     brokers: &[MetadataResponseBroker],

@@ -25,6 +25,7 @@ mod partitions;
 mod produce;
 mod sasl;
 mod throttle;
+mod topic_ids;
 mod transactions;
 
 pub(crate) use call::{Call, Connection};
@@ -68,6 +69,7 @@ pub(crate) struct Server {
     warned: Mutex<Option<Instant>>,
     inbox: inbox::Inbox,
     leaders: leaders::Leaders,
+    topic_ids: topic_ids::Index,
 }
 
 impl Server {
@@ -79,6 +81,7 @@ impl Server {
             warned: Mutex::default(),
             inbox: inbox::Inbox::new(core),
             leaders: Default::default(),
+            topic_ids: Default::default(),
         })
     }
 

@@ -3,8 +3,15 @@
 //! `kafka-protocol` allocates an array by its claimed count, so a tiny request could abort the process. [`check`] walks a request
 //! first and allocates nothing. What passes has every element that it claims, and is safe to decode.
 
+mod access;
+mod cluster;
+mod groups;
+mod log;
+mod topics;
+mod transactions;
+
 use super::wire::Reader;
-use Field::{Blob, Fixed, In, List, Str, Structs};
+use Field::{Blob, Fixed, In, List, Nullable, Since, Str, Struct, Structs, Tag};
 use kafka_protocol::messages::ApiKey;
 use std::ops::RangeInclusive;
 
@@ -39,7 +46,7 @@ pub struct Checked {
 
 /// The versions of a request that [`check`] accepts.
 pub fn versions(key: ApiKey) -> Option<RangeInclusive<i16>> {
-    APIS.iter()
+    apis()
         .find(|api| api.key == key)
         .map(|api| api.versions.clone())
 }
@@ -54,9 +61,7 @@ pub fn check(request: &[u8]) -> Result<Checked, RequestError> {
     else {
         return Err(RequestError::Malformed);
     };
-    let api = APIS
-        .iter()
-        .find(|api| api.key as i16 == key && api.versions.contains(&version));
+    let api = apis().find(|api| api.key as i16 == key && api.versions.contains(&version));
     let api = api.ok_or(RequestError::Unsupported {
         key,
         version,
@@ -83,7 +88,7 @@ pub fn check(request: &[u8]) -> Result<Checked, RequestError> {
 #[doc(hidden)]
 pub fn specimens() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
-    for api in APIS {
+    for api in apis() {
         for version in api.versions.clone() {
             let flexible = api.is_flexible(version);
             let mut out = [api.key as i16, version, 0, 7, -1]
@@ -98,10 +103,21 @@ pub fn specimens() -> Vec<Vec<u8>> {
 }
 
 fn specimen_of(fields: &[Field], version: i16, flexible: bool) -> Vec<u8> {
-    let fields = fields
-        .iter()
-        .flat_map(|field| field.specimen(version, flexible));
-    fields.chain(flexible.then_some(0)).collect()
+    let (mut out, mut tags) = (Vec::new(), vec![0]);
+    for field in fields.iter().filter_map(|field| field.at(version)) {
+        let value = field.specimen(version, flexible);
+        if let Tag(tag, _) = field {
+            tags[0] += 1;
+            tags.extend([*tag, value.len() as u8]);
+            tags.extend(value);
+        } else {
+            out.extend(value);
+        }
+    }
+    if flexible {
+        out.extend(tags);
+    }
+    out
 }
 
 /// As much of a field's type as it takes to skip it.
@@ -111,8 +127,15 @@ enum Field {
     Blob,
     List(&'static Field),
     Structs(&'static [Field]),
+    Struct(&'static [Field]),
+    /// A byte, which is 1 if the field follows and -1 if not.
+    Nullable(&'static Field),
+    /// A tagged field that the decoder knows. It reads one by its type and ignores the size, so the two must agree.
+    Tag(u8, &'static Field),
     /// Present only from the first version to the second.
     In(i16, i16, &'static Field),
+    /// Present from this version on.
+    Since(i16, &'static Field),
 }
 
 const I8: Field = Fixed(1);
@@ -122,13 +145,23 @@ const I64: Field = Fixed(8);
 const UUID: Field = Fixed(16);
 
 impl Field {
+    /// The field itself, if this version has it.
+    fn at(&self, version: i16) -> Option<&Self> {
+        match self {
+            In(from, to, field) => (*from..=*to).contains(&version).then_some(*field),
+            Since(from, field) => (version >= *from).then_some(*field),
+            _ => Some(self),
+        }
+    }
+
     fn specimen(&self, version: i16, flexible: bool) -> Vec<u8> {
         let element = match self {
             Fixed(len) => return vec![1; *len],
-            In(from, to, field) if (*from..=*to).contains(&version) => {
+            In(.., field) | Since(_, field) | Tag(_, field) => {
                 return field.specimen(version, flexible);
             }
-            In(..) => return Vec::new(),
+            Nullable(field) => return [vec![1], field.specimen(version, flexible)].concat(),
+            Struct(fields) => return specimen_of(fields, version, flexible),
             Str | Blob => vec![b't'],
             List(field) => field.specimen(version, flexible),
             Structs(fields) => specimen_of(fields, version, flexible),
@@ -163,53 +196,19 @@ const fn api(key: ApiKey, min: i16, max: i16, fields: &'static [Field]) -> Api {
     }
 }
 
-/// Before raising a version, check its tagged fields: the walk skips them by size, so none may hold an array.
-#[rustfmt::skip]
-const APIS: &[Api] = &[
-    api(ApiKey::ApiVersions, 0, 4, &[In(3, 4, &Str), In(3, 4, &Str)]),
-    api(ApiKey::Metadata, 0, 12, &[Structs(&[In(10, 12, &UUID), Str]), In(4, 12, &I8), In(8, 10, &I8), In(8, 12, &I8)]),
-    api(ApiKey::DescribeCluster, 0, 0, &[I8]),
-    api(ApiKey::FindCoordinator, 0, 4, &[In(0, 3, &Str), In(1, 4, &I8), In(4, 4, &List(&Str))]),
-    api(ApiKey::Produce, 3, 9, &[Str, I16, I32, Structs(&[Str, Structs(&[I32, Blob])])]),
-    api(ApiKey::Fetch, 4, 12, &[I32, I32, I32, I32, I8, In(7, 12, &I32), In(7, 12, &I32),
-        Structs(&[Str, Structs(&[I32, In(9, 12, &I32), I64, In(12, 12, &I32), In(5, 12, &I64), I32])]),
-        In(7, 12, &Structs(&[Str, List(&I32)])), In(11, 12, &Str)]),
-    api(ApiKey::ListOffsets, 1, 7, &[I32, In(2, 7, &I8), Structs(&[Str, Structs(&[I32, In(4, 7, &I32), I64])])]),
-    api(ApiKey::OffsetForLeaderEpoch, 2, 4, &[In(3, 4, &I32), Structs(&[Str, Structs(&[I32, I32, I32])])]),
-    api(ApiKey::InitProducerId, 0, 4, &[Str, I32, In(3, 4, &I64), In(3, 4, &I16)]),
-    api(ApiKey::JoinGroup, 0, 9, &[Str, I32, In(1, 9, &I32), Str, In(5, 9, &Str), Str, Structs(&[Str, Blob]), In(8, 9, &Str)]),
-    api(ApiKey::SyncGroup, 0, 5, &[Str, I32, Str, In(3, 5, &Str), In(5, 5, &Str), In(5, 5, &Str), Structs(&[Str, Blob])]),
-    api(ApiKey::Heartbeat, 0, 4, &[Str, I32, Str, In(3, 4, &Str)]),
-    api(ApiKey::LeaveGroup, 0, 5, &[Str, In(0, 2, &Str), In(3, 5, &Structs(&[Str, Str, In(5, 5, &Str)]))]),
-    api(ApiKey::OffsetCommit, 2, 8, &[Str, I32, Str, In(7, 8, &Str), In(2, 4, &I64),
-        Structs(&[Str, Structs(&[I32, I64, In(6, 8, &I32), Str])])]),
-    api(ApiKey::OffsetFetch, 1, 8, &[In(1, 7, &Str), In(1, 7, &Structs(&[Str, List(&I32)])),
-        In(8, 8, &Structs(&[Str, Structs(&[Str, List(&I32)])])), In(7, 8, &I8)]),
-    api(ApiKey::ListGroups, 0, 4, &[In(4, 4, &List(&Str))]),
-    api(ApiKey::DescribeGroups, 0, 5, &[List(&Str), In(3, 5, &I8)]),
-    api(ApiKey::DeleteGroups, 0, 2, &[List(&Str)]),
-    api(ApiKey::OffsetDelete, 0, 0, &[Str, Structs(&[Str, Structs(&[I32])])]),
-    api(ApiKey::CreateTopics, 2, 6, &[Structs(&[Str, I32, I16, Structs(&[I32, List(&I32)]), Structs(&[Str, Str])]), I32, I8]),
-    api(ApiKey::DeleteTopics, 1, 5, &[List(&Str), I32]),
-    api(ApiKey::DeleteRecords, 0, 2, &[Structs(&[Str, Structs(&[I32, I64])]), I32]),
-    api(ApiKey::DescribeConfigs, 1, 4, &[Structs(&[I8, Str, List(&Str)]), I8, In(3, 4, &I8)]),
-    api(ApiKey::AlterConfigs, 0, 2, &[Structs(&[I8, Str, Structs(&[Str, Str])]), I8]),
-    api(ApiKey::IncrementalAlterConfigs, 0, 1, &[Structs(&[I8, Str, Structs(&[Str, I8, Str])]), I8]),
-    api(ApiKey::CreatePartitions, 0, 3, &[Structs(&[Str, I32, Structs(&[List(&I32)])]), I32, I8]),
-    api(ApiKey::AddPartitionsToTxn, 0, 3, &[Str, I64, I16, Structs(&[Str, List(&I32)])]),
-    api(ApiKey::AddOffsetsToTxn, 0, 3, &[Str, I64, I16, Str]),
-    api(ApiKey::TxnOffsetCommit, 0, 3, &[Str, Str, I64, I16, In(3, 3, &I32), In(3, 3, &Str), In(3, 3, &Str),
-        Structs(&[Str, Structs(&[I32, I64, In(2, 3, &I32), Str])])]),
-    api(ApiKey::EndTxn, 0, 3, &[Str, I64, I16, I8]),
-    api(ApiKey::ListTransactions, 0, 0, &[List(&Str), List(&I64)]),
-    api(ApiKey::DescribeTransactions, 0, 0, &[List(&Str)]),
-    api(ApiKey::DescribeProducers, 0, 0, &[Structs(&[Str, List(&I32)])]),
-    api(ApiKey::SaslHandshake, 0, 1, &[Str]),
-    api(ApiKey::SaslAuthenticate, 0, 2, &[Blob]),
-    api(ApiKey::DescribeAcls, 1, 3, &[I8, Str, I8, Str, Str, I8, I8]),
-    api(ApiKey::CreateAcls, 1, 3, &[Structs(&[I8, Str, I8, Str, Str, I8, I8])]),
-    api(ApiKey::DeleteAcls, 1, 3, &[Structs(&[I8, Str, I8, Str, Str, I8, I8])]),
-];
+/// The table, a file for each family. Before raising a version, declare each new tagged field as a [`Tag`].
+fn apis() -> impl Iterator<Item = &'static Api> {
+    [
+        log::APIS,
+        cluster::APIS,
+        groups::APIS,
+        transactions::APIS,
+        topics::APIS,
+        access::APIS,
+    ]
+    .into_iter()
+    .flatten()
+}
 
 struct Walk<'a> {
     rest: Reader<'a>,
@@ -223,20 +222,28 @@ impl Walk<'_> {
         // The client id has a fixed-width length in every header version.
         self.field(&Str)?;
         self.flexible = api.is_flexible(self.version);
-        self.tagged_fields()?;
+        self.tagged_fields(&[])?;
         self.structure(api.fields)
     }
 
     fn structure(&mut self, fields: &[Field]) -> Option<()> {
         fields.iter().try_for_each(|field| self.field(field))?;
-        self.tagged_fields()
+        self.tagged_fields(fields)
     }
 
     fn field(&mut self, field: &Field) -> Option<()> {
         match field {
             Fixed(len) => self.rest.take(*len).map(drop),
-            In(from, to, inner) if (*from..=*to).contains(&self.version) => self.field(inner),
-            In(..) => Some(()),
+            In(..) | Since(..) => field
+                .at(self.version)
+                .map_or(Some(()), |inner| self.field(inner)),
+            Tag(..) => Some(()),
+            Struct(inner) => self.structure(inner),
+            Nullable(inner) => match self.rest.take(1)? {
+                [1] => self.field(inner),
+                [0xff] => Some(()),
+                _ => None,
+            },
             Str | Blob => {
                 let len = self.length(field)?;
                 self.rest.take(len).map(drop)
@@ -268,13 +275,22 @@ impl Walk<'_> {
         (self.elements <= MAX_ELEMENTS).then_some(self)
     }
 
-    fn tagged_fields(&mut self) -> Option<()> {
-        if self.flexible {
-            for _ in 0..self.rest.unsigned_varint()? {
-                let _tag = self.element()?.rest.unsigned_varint()?;
-                let len = self.rest.unsigned_varint()?;
-                self.rest.take(len as usize)?;
-            }
+    fn tagged_fields(&mut self, fields: &[Field]) -> Option<()> {
+        if !self.flexible {
+            return Some(());
+        }
+        for _ in 0..self.rest.unsigned_varint()? {
+            let tag = self.element()?.rest.unsigned_varint()?;
+            let len = self.rest.unsigned_varint()? as usize;
+            let known = fields
+                .iter()
+                .find_map(|field| match field.at(self.version)? {
+                    Tag(known, inner) if u32::from(*known) == tag => Some(*inner),
+                    _ => None,
+                });
+            let left = self.rest.0.len().checked_sub(len)?;
+            self.field(known.unwrap_or(&Fixed(len)))?;
+            (self.rest.0.len() == left).then_some(())?;
         }
         Some(())
     }

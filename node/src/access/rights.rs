@@ -11,25 +11,34 @@ use std::fmt;
 /// The longest name of any kind of resource.
 const MAX_NAME_BYTES: usize = 255;
 
+/// What a request needs: one of Kafka's operations, with its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// See that a resource exists, and its settings and offsets. Every other right implies it.
-    Describe,
-    Read,
-    Write,
-    Create,
-    /// Change or delete. Implies every other right.
-    Admin,
+    /// Every operation at once.
+    Admin = 2,
+    Read = 3,
+    Write = 4,
+    Create = 5,
+    Delete = 6,
+    Alter = 7,
+    /// See that a resource exists, and its offsets.
+    Describe = 8,
+    ClusterAction = 9,
+    DescribeConfigs = 10,
+    AlterConfigs = 11,
+    IdempotentWrite = 12,
 }
 
+/// The least grant that includes an operation.
 impl From<Right> for AclRight {
     fn from(right: Right) -> Self {
+        use Right::*;
         match right {
-            Right::Describe => Self::Describe,
-            Right::Read => Self::Read,
-            Right::Write => Self::Write,
-            Right::Create => Self::Create,
-            Right::Admin => Self::Admin,
+            Describe | DescribeConfigs => Self::Describe,
+            Read => Self::Read,
+            Write | IdempotentWrite => Self::Write,
+            Create => Self::Create,
+            Admin | Delete | Alter | ClusterAction | AlterConfigs => Self::Admin,
         }
     }
 }
@@ -84,6 +93,34 @@ impl<'a> Resource<'a> {
         }
     }
 
+    /// The operations that Kafka knows for this kind of resource.
+    pub fn operations(self) -> &'static [Right] {
+        use Right::*;
+        match self {
+            Self::Cluster | Self::Everything => &[
+                Create,
+                Alter,
+                Describe,
+                ClusterAction,
+                DescribeConfigs,
+                AlterConfigs,
+                IdempotentWrite,
+            ],
+            Self::Topic(_) => &[
+                Read,
+                Write,
+                Create,
+                Delete,
+                Alter,
+                Describe,
+                DescribeConfigs,
+                AlterConfigs,
+            ],
+            Self::Group(_) => &[Read, Delete, Describe, DescribeConfigs, AlterConfigs],
+            Self::TransactionalId(_) => &[Write, Describe],
+        }
+    }
+
     fn name(self) -> &'a str {
         match self {
             Self::Cluster | Self::Everything => "",
@@ -121,8 +158,9 @@ envelope! {
 
 impl AclRecord {
     pub fn allows(&self, right: Right, resource: Resource<'_>) -> bool {
-        let implied = right == Right::Describe || self.right == AclRight::Admin as i32;
-        (implied || self.right == AclRight::from(right) as i32) && self.covers(right, resource)
+        let least = AclRight::from(right);
+        let implied = least == AclRight::Describe || self.right == AclRight::Admin as i32;
+        (implied || self.right == least as i32) && self.covers(right, resource)
     }
 
     fn covers(&self, right: Right, resource: Resource<'_>) -> bool {

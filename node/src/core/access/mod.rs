@@ -100,6 +100,16 @@ impl Access {
             .is_none_or(|principal| self.decide(principal, &[(right, resource)]).is_ok())
     }
 
+    /// The operations that the caller may do on a resource.
+    pub fn operations(
+        &self,
+        context: &CallContext,
+        resource: Resource<'_>,
+    ) -> impl Iterator<Item = Right> {
+        let all = resource.operations().iter().copied();
+        all.filter(move |right| self.may(context, *right, resource))
+    }
+
     /// Completes once [`Access::check`] fails. Safe to cancel.
     pub async fn revoked(&self, context: &CallContext, needs: &[Need<'_>]) -> Failure {
         while self.client(context).is_some() {

@@ -101,9 +101,29 @@ impl Call {
         self.core.authorize(&self.context(), right, resource)
     }
 
-    /// Whether a list may show the resource. A denial is not logged.
+    /// As [`Call::require`], but a denial is not logged.
+    pub fn may(&self, right: Right, resource: Resource<'_>) -> bool {
+        self.core.may(&self.context(), right, resource)
+    }
+
+    /// Whether a list may show the resource.
     pub fn sees(&self, resource: Resource<'_>) -> bool {
-        self.core.may(&self.context(), Right::Describe, resource)
+        self.may(Right::Describe, resource)
+    }
+
+    /// A response's field of authorized operations, which has a bit for each operation's code.
+    pub fn operations(&self, asked: bool, resource: Resource<'_>) -> i32 {
+        match resource {
+            _ if !asked => i32::MIN,
+            Resource::Cluster if !self.sees(resource) => 0,
+            _ => self
+                .core
+                .node
+                .access
+                .operations(&self.context(), resource)
+                .map(|right| 1 << right as i32)
+                .sum(),
+        }
     }
 
     /// Host and port of a node, on the listener that the client came in on.

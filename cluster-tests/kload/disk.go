@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"syscall"
@@ -39,6 +40,24 @@ func (now allocation) since(before allocation) (all, written int64) {
 		written += growth
 	}
 	return all, written
+}
+
+// inNewDirectories returns the files whose directories had none before: those of the topics that were created since.
+func (now allocation) inNewDirectories(before allocation) allocation {
+	existed := map[string]bool{}
+	for path := range before {
+		existed[filepath.Dir(path)] = true
+	}
+	files := maps.Clone(now)
+	maps.DeleteFunc(files, func(path string, _ int64) bool { return existed[filepath.Dir(path)] })
+	return files
+}
+
+func (a allocation) bytes() (total int64) {
+	for _, size := range a {
+		total += size
+	}
+	return total
 }
 
 func lengthWithoutZeros(path string) int64 {

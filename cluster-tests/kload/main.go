@@ -19,9 +19,12 @@ import (
 var (
 	rounds = flag.Int("rounds", 3, "measured rounds")
 	length = flag.Duration("length", 4*time.Second, "least duration of a timed workload, and of reading")
-	scale  = flag.Float64("scale", 1, "factor on the number of records that a bulk workload writes")
+	scale  = flag.Float64("scale", 1, "factor on the number of records that a bulk or compaction workload writes")
 	warmUp = flag.Duration("warm-up", 10*time.Minute, "longest warm-up of each cluster; 0 for none")
 	synced = flag.Bool("synced", false, "create topics with flush.messages=1")
+
+	partitions = flag.Int("partitions", 1, "partitions of the topic that a compaction workload compacts")
+	imprint    = flag.String("imprint", "imprint", "the binary that asks the cluster named Imprint to compact; it reads IMPRINT_SERVER")
 )
 
 // figures maps a name such as "write: records/s" to its value in one run of a workload.
@@ -46,8 +49,8 @@ func main() {
 	if len(names) == 0 {
 		names = []string{"small", "large", "json-zstd"}
 	}
-	if len(clusters) != 2 || *rounds < 1 || *length < time.Second || *scale <= 0 {
-		log.Fatal("needs -cluster twice, -rounds of at least 1, -length of at least 1s and a positive -scale")
+	if len(clusters) != 2 || *rounds < 1 || *length < time.Second || *scale <= 0 || *partitions < 1 {
+		log.Fatal("needs -cluster twice, -rounds of at least 1, -length of at least 1s and a positive -scale and -partitions")
 	}
 	for _, name := range names {
 		if workloads[name] == nil {

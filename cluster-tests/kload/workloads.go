@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math/rand"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -13,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// A workload runs once on a topic of its own. Only the bulk ones use scale.
+// A workload runs once on a topic of its own. Only the bulk and compaction ones use scale.
 type workload func(c cluster, scale float64) figures
 
 var workloads = map[string]workload{
@@ -26,6 +25,11 @@ var workloads = map[string]workload{
 	"json-zstd":   bulk(8e6, events, kgo.ZstdCompression()),
 	"steady-100":  steady(100, 5000),
 	"steady-1000": steady(1000, 500),
+
+	"compact-large":   keyedLog{records: 2e6, keys: 1e6, valueBytes: 1024}.compaction,
+	"compact-small":   keyedLog{records: 16e6, keys: 1e6, valueBytes: 100}.compaction,
+	"compact-singles": keyedLog{records: 4e4, keys: 2e4, valueBytes: 100, oneRecordBatches: true}.compaction,
+	"compact-keys":    keyedLog{records: 12e6, keys: 1e7, valueBytes: 16}.compaction,
 }
 
 // random returns incompressible values, the same in every run.
@@ -63,10 +67,10 @@ func poll(reader *kgo.Client) kgo.Fetches {
 	return fetches
 }
 
-func (f figures) addPercentiles(latencies []time.Duration) {
+func (f figures) addPercentiles(prefix string, latencies []time.Duration) {
 	slices.Sort(latencies)
 	for _, p := range []int{50, 99} {
-		f[fmt.Sprintf("p%d ms", p)] = latencies[len(latencies)*p/100].Seconds() * 1e3
+		f[fmt.Sprintf("%sp%d ms", prefix, p)] = latencies[len(latencies)*p/100].Seconds() * 1e3
 	}
 }
 
@@ -88,19 +92,15 @@ func singles(producers, partitions int) workload {
 		f := figures{}
 		c.measure(f, "", func() int {
 			latencies := make([][]time.Duration, producers)
-			var wg sync.WaitGroup
-			for p, send := range sends {
-				wg.Go(func() {
-					for end := time.Now().Add(*length); time.Now().Before(end); {
-						at := time.Now()
-						send()
-						latencies[p] = append(latencies[p], time.Since(at))
-					}
-				})
-			}
-			wg.Wait()
+			inParallel(producers, func(p int) {
+				for end := time.Now().Add(*length); time.Now().Before(end); {
+					at := time.Now()
+					sends[p]()
+					latencies[p] = append(latencies[p], time.Since(at))
+				}
+			})
 			all := slices.Concat(latencies...)
-			f.addPercentiles(all)
+			f.addPercentiles("", all)
 			return len(all)
 		}, 0)
 		return f
@@ -199,7 +199,7 @@ func steady(partitions, rate int) workload {
 				})
 			}
 			must(writer.Flush(ctx))
-			f.addPercentiles(latencies)
+			f.addPercentiles("", latencies)
 			return n
 		}, 0)
 		return f

@@ -35,7 +35,8 @@ start_node() {
   nodes+=($!)
 }
 
-# A topic's files are deleted promptly, so that this does not fall into a later round. The JVM options are those of Kafka's start script.
+# A topic's files are deleted promptly, so that this does not fall into a later round, and the idle cleaner looks for work often.
+# The JVM options are those of Kafka's start script.
 start_broker() {
   cat >"$1.properties" <<END
 process.roles=broker,controller
@@ -46,6 +47,7 @@ listeners=PLAINTEXT://$(address "$1" 4),CONTROLLER://$(address "$1" 5)
 log.dirs=$work/kafka/$1
 min.insync.replicas=2
 log.segment.delete.delay.ms=500
+log.cleaner.backoff.ms=100
 END
   quietly java -XX:TieredStopAtLevel=1 -cp "$jars/*" kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg -c "$1.properties"
   java -Xms1G -Xmx1G -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35 -XX:+ExplicitGCInvokesConcurrent \
@@ -57,6 +59,8 @@ for n in 1 2 3; do
   start_node "$n"
   start_broker "$n"
 done
-"$imprint" --server "$(addresses 0)" cluster wait-ready >&2
-./kload -cluster "Imprint $(addresses 3) $(commas "${nodes[@]}") $work/imprint" \
+IMPRINT_SERVER=$(addresses 0)
+export IMPRINT_SERVER
+"$imprint" cluster wait-ready >&2
+./kload -imprint "$imprint" -cluster "Imprint $(addresses 3) $(commas "${nodes[@]}") $work/imprint" \
   -cluster "Kafka $(addresses 4) $(commas "${brokers[@]}") $work/kafka" "$@"

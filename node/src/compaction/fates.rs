@@ -50,7 +50,8 @@ impl Scan {
 impl Job for Scan {
     fn take(&mut self, input: &Input) -> Result<ControlFlow<()>, PassError> {
         let counts = !input.is_aborted || Bug::AbortedSupersedes.is_planted();
-        if counts && input.batch.next_offset() > self.offsets.start {
+        let (from, to) = (input.batch.base_offset(), input.batch.next_offset());
+        if counts && from < self.offsets.end && to > self.offsets.start {
             let map = |record: Record<'_>| {
                 if let Some(key) = record.key
                     && self.offsets.contains(&record.offset)
@@ -61,7 +62,7 @@ impl Job for Scan {
             };
             for_each_record(&input.batch, map).map_err(input.undecodable())?;
         }
-        Ok(match input.batch.next_offset() > self.offsets.end {
+        Ok(match to > self.offsets.end {
             true => ControlFlow::Break(()),
             false => ControlFlow::Continue(()),
         })
@@ -111,7 +112,7 @@ impl Fates {
         let Some(key) = record.key.filter(|_| offset < self.map_end) else {
             return true;
         };
-        if self.keys.get(key) > Some(offset) {
+        if self.keys.is_superseded(key, offset) {
             return false;
         }
         if !record.is_tombstone {
@@ -153,6 +154,8 @@ impl Survey {
 }
 
 impl Job for Survey {
+    const NEEDS_WHOLE_FILES: bool = false;
+
     fn take(&mut self, input: &Input) -> Result<ControlFlow<()>, PassError> {
         match self.fates.of_batch(input) {
             BatchFate::Copy => {}

@@ -4,7 +4,7 @@ use super::PassError;
 use imprint_proto::batch::{PackedError, StampedBatch};
 use imprint_raft::journal::{
     AbortedRange, Journal,
-    history::{Row, RowReader},
+    history::{HashedFiles, Row, RowReader},
 };
 use std::{collections::VecDeque, io, ops::ControlFlow, sync::Arc};
 
@@ -26,6 +26,9 @@ impl Input {
 
 /// A stage of a pass. It runs on a blocking thread.
 pub(crate) trait Job: Send + 'static {
+    /// Whether the rest of a file is read after `Break`, since only its end shows that it is the right file.
+    const NEEDS_WHOLE_FILES: bool = true;
+
     /// Takes the next batch. `Break` if it needs no more.
     fn take(&mut self, input: &Input) -> Result<ControlFlow<()>, PassError>;
 }
@@ -36,16 +39,18 @@ pub(crate) struct Inputs {
     /// The file that is being read, and the later ones.
     rows: VecDeque<Row>,
     reader: Option<RowReader>,
+    hashed: HashedFiles,
     /// The aborted transactions of the files that were opened.
     pub aborted: Vec<AbortedRange>,
 }
 
 impl Inputs {
-    pub fn new(journal: Arc<Journal>, rows: &[Row]) -> Self {
+    pub fn new(journal: Arc<Journal>, rows: &[Row], hashed: HashedFiles) -> Self {
         Self {
             journal,
             rows: rows.iter().cloned().collect(),
             reader: None,
+            hashed,
             aborted: Vec::new(),
         }
     }
@@ -55,7 +60,7 @@ impl Inputs {
     }
 
     /// Gives `job` the next slice, and returns its size. Blocks.
-    pub fn feed(&mut self, job: &mut impl Job) -> Result<u64, PassError> {
+    pub fn feed<J: Job>(&mut self, job: &mut J) -> Result<u64, PassError> {
         let mut bytes = 0;
         while bytes < SLICE_BYTES
             && let Some(row) = self.rows.front().cloned()
@@ -70,7 +75,7 @@ impl Inputs {
             };
             bytes += input.batch.len();
             if job.take(&input)?.is_break() {
-                self.rows.clear();
+                self.rows.truncate(J::NEEDS_WHOLE_FILES.into());
             }
         }
         Ok(bytes)
@@ -80,7 +85,7 @@ impl Inputs {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let reader = self.journal.read_row(row)?;
+                let reader = self.journal.read_row(row)?.sharing(&self.hashed);
                 self.aborted.extend(reader.aborted());
                 reader
             }

@@ -1,5 +1,6 @@
 //! History on three nodes: adopting segments changes no answer, in either protocol.
 
+mod backlog;
 mod checks;
 mod compaction;
 

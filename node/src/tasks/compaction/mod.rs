@@ -15,7 +15,7 @@ use crate::{
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::ids::GroupId;
-use imprint_raft::consensus::history::StepError;
+use imprint_raft::{consensus::history::StepError, journal::history::HashedFiles};
 use pass::Pass;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -244,6 +244,7 @@ impl<'a> Visit<'a> {
             history,
             term: history.leader_term().ok_or(StepError::NotLeader)?,
             is_wanted: &|| self.is_wanted(),
+            hashed: HashedFiles::default(),
         };
         let topic = TopicSettings::of(&self.topic.settings);
         Ok(pass
@@ -274,7 +275,9 @@ impl<'a> Visit<'a> {
         {
             expiry::close_active_segment(replica.as_ref(), &self.topic.settings).await?;
         }
-        history.adopt(term, &|| self.is_wanted()).await?;
+        // A pass over a part of the backlog would keep records that the next one must read and copy again.
+        let (end, is_wanted) = (replica.offsets().commit, || self.is_wanted());
+        while history.adopt(term, &is_wanted).await? > 0 && history.manifest().end() < end {}
         Ok(())
     }
 

@@ -13,7 +13,7 @@ use imprint_proto::ids::GroupId;
 use imprint_raft::{
     consensus::history::StepError,
     disk::offloaded,
-    journal::history::{MAX_STEP_ROWS, Row, Step},
+    journal::history::{HashedFiles, MAX_STEP_ROWS, Row, Step},
     planted::Bug,
 };
 use std::{
@@ -30,6 +30,8 @@ pub(super) struct Pass<'a> {
     /// The term in which this replica leads. No step takes effect in another.
     pub term: u64,
     pub is_wanted: IsWanted<'a>,
+    /// The stages read the same files, and only the first hashes them.
+    pub hashed: HashedFiles,
 }
 
 impl Pass<'_> {
@@ -51,6 +53,7 @@ impl Pass<'_> {
         let keys = KeyMap::new(
             salt,
             records,
+            backlog.cleanable.clone(),
             core.node.settings.get(keys::COMPACTION_MAP_BYTES),
         );
         let (scan, _) = self
@@ -144,7 +147,7 @@ impl Pass<'_> {
     /// Gives the batches of `rows` to `job`, within the node's rate limit.
     async fn read<J: Job>(&self, rows: &[Row], mut job: J) -> Result<(J, Inputs), PassError> {
         let journal = self.history.local_journal();
-        let mut inputs = Inputs::new(Arc::clone(&journal), rows);
+        let mut inputs = Inputs::new(Arc::clone(&journal), rows, self.hashed.clone());
         let rate = self
             .core
             .node

@@ -318,7 +318,8 @@ fn adopt_segment(
     is_final: bool,
     temporary: [PathBuf; 2],
 ) -> io::Result<Adoption> {
-    let (built, segment) = match directory.build_from_segment(row.offsets()) {
+    let build = || directory.build_from_segment(row.offsets());
+    let (built, segment) = match directory.offered_segment(row).map_or_else(build, Ok) {
         Ok(found) => found,
         Err(error) => {
             let (group, from) = (directory.journal().group(), row.from);

@@ -18,8 +18,8 @@ use crate::journal::quarantine::{Quarantine, QuarantineReason};
 use crate::journal::{Journal, LogPos, Pace};
 
 const TEMPORARY_SUFFIX: &str = ".tmp";
-/// A file is synced in parts of this size, so that its last sync does not hold up the node's appends for long.
-const SYNC_EVERY_BYTES: u64 = 16 << 20;
+/// A file is synced in parts of this size, since the syncs of the node's appends wait for each part.
+const SYNC_EVERY_BYTES: u64 = 1 << 20;
 
 pub(in crate::consensus) struct Directory {
     journal: Arc<Journal>,
@@ -39,6 +39,8 @@ struct Inventory {
     live_scratch_ids: BTreeSet<u64>,
     /// The files that this replica built for a step, by their `.seg` hash.
     built: Option<(FileHash, Weak<Scratch>)>,
+    /// The segments that this replica hashed for the adoption that it leads, with their paths.
+    hashed_segments: Weak<Vec<(Built, PathBuf)>>,
     row_error: String,
     step_failure: Option<StepFailure>,
     /// The end offset of a local segment that contradicts an adoption, and the alarm's text.
@@ -213,6 +215,18 @@ impl Directory {
     pub(super) fn offered(&self, row: &Row) -> Option<Arc<Scratch>> {
         let (hash, built) = self.inventory.lock().built.clone()?;
         built.upgrade().filter(|_| hash == row.segment.hash)
+    }
+
+    /// Spares the copier hashing these segments again, for as long as `hashed` exists.
+    pub(super) fn offer_segments(&self, hashed: &Arc<Vec<(Built, PathBuf)>>) {
+        self.inventory.lock().hashed_segments = Arc::downgrade(hashed);
+    }
+
+    /// `None` while the journal has damage, which may have been found after the segment was hashed.
+    pub(super) fn offered_segment(&self, row: &Row) -> Option<(Built, PathBuf)> {
+        let hashed = self.inventory.lock().hashed_segments.upgrade()?;
+        let found = hashed.iter().find(|(built, _)| built.row == *row);
+        found.filter(|_| !self.journal.is_damaged()).cloned()
     }
 
     pub(super) fn request_check(&self, file: FileHash) {

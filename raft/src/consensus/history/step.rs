@@ -21,7 +21,8 @@ use crate::journal::history::{MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault
 use crate::planted::Bug;
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two rounds of asking the voters; doubles up to the maximum.
+/// The pause between two rounds of asking the voters: this share of the step's time so far, within the two bounds.
+const POLL_SHARE: u32 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 /// How long after a majority the leader waits for the other voters that are copying.
@@ -103,14 +104,14 @@ impl Group {
         if segments.is_empty() {
             return Err(StepError::TooManyRows);
         }
-        let mut rows = Vec::new();
+        let mut hashed = Vec::new();
         for offsets in segments {
             self.check_still_wanted(term, &is_wanted)?;
             let range = offsets.clone();
             let build = move |directory: &Directory| directory.build_from_segment(range);
             match self.history.directory.run(build).await {
-                Ok((built, _)) => rows.push(built.row),
-                Err(_) if !rows.is_empty() => break,
+                Ok(segment) => hashed.push(segment),
+                Err(_) if !hashed.is_empty() => break,
                 Err(_) if self.journal.log_start() >= offsets.end => return Err(StepError::Void),
                 Err(error) => {
                     let what = format!("the segment at offset {}: {error}", offsets.start);
@@ -118,9 +119,11 @@ impl Group {
                 }
             }
         }
-        let count = rows.len();
+        let hashed = Arc::new(hashed);
+        self.history.directory.offer_segments(&hashed);
+        let rows = hashed.iter().map(|(built, _)| built.row.clone()).collect();
         let step = self.run_history_step(term, Step::adopt(rows), None, is_wanted);
-        step.await.map(|_| count)
+        step.await.map(|_| hashed.len())
     }
 
     /// The offsets of the segments that the next adoption takes.
@@ -300,7 +303,7 @@ impl Prepared<'_> {
         &self,
         is_wanted: &(impl Fn() -> bool + Sync),
     ) -> Result<(), StepError> {
-        let (mut pause, mut hopeful_at, mut majority_at) = (POLL_INTERVAL, self.since, None);
+        let (mut hopeful_at, mut majority_at) = (self.since, None);
         loop {
             self.check_still_pending(is_wanted)?;
             let voters = self.ask_voters().await;
@@ -329,8 +332,8 @@ impl Prepared<'_> {
             {
                 return Err(StepError::NoMajority(describe(&voters)));
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(POLL_INTERVAL_MAX);
+            let pause = self.since.elapsed() / POLL_SHARE;
+            tokio::time::sleep(pause.clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
         }
     }
 

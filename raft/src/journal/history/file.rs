@@ -3,7 +3,7 @@
 //! One builder describes every such file, whether it is an adopted segment or the output of a compaction. The compactor reads
 //! its inputs with [`RowReader`]; clients are served by `read`.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::error::Error;
 use std::io;
 use std::ops::Range;
@@ -13,7 +13,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::envelope;
+use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::index::{FileIndex, TransactionalBatches};
 use super::{FileHash, FileRef, Row};
@@ -241,7 +243,9 @@ impl Journal {
             group: self.group,
             next: BatchStart::first_of(row),
             row: row.clone(),
-            hash: Some(Sha256::new()),
+            check: Some(FileCheck::Hash(Sha256::new())),
+            headers: 0,
+            hashed: HashedFiles::default(),
             batches: VecDeque::new(),
         })
     }
@@ -326,6 +330,18 @@ impl BatchStart {
     }
 }
 
+/// The files that were read whole and had the right SHA-256, each with a digest of its batch headers. Those hold the batches'
+/// checksums, so the digest shows at far less cost that another read found the same bytes.
+#[derive(Debug, Clone, Default)]
+pub struct HashedFiles(Arc<Mutex<BTreeMap<FileHash, u64>>>);
+
+/// How a [`RowReader`] finds out that it has read the right file.
+#[derive(Debug)]
+enum FileCheck {
+    Hash(Sha256),
+    Headers(u64),
+}
+
 /// Yields all batches of a row from its local file, verified. The last item is an error if the file has another hash than its
 /// name, so act on the batches only after the end. Blocks.
 #[derive(Debug)]
@@ -336,11 +352,23 @@ pub struct RowReader {
     row: Row,
     next: BatchStart,
     /// `None` after the end or an error.
-    hash: Option<Sha256>,
+    check: Option<FileCheck>,
+    /// The digest of the batch headers so far.
+    headers: u64,
+    hashed: HashedFiles,
     batches: VecDeque<StampedBatch>,
 }
 
 impl RowReader {
+    /// Hashes the file only if `hashed` lacks it, and then adds it. For a reader that has not begun.
+    #[must_use]
+    pub fn sharing(mut self, hashed: &HashedFiles) -> Self {
+        let known = hashed.0.lock().get(&self.row.segment.hash).copied();
+        self.check = known.map(FileCheck::Headers).or(self.check);
+        self.hashed = hashed.clone();
+        self
+    }
+
     /// The aborted transactions that have a data batch in the file.
     pub fn aborted(&self) -> &[AbortedRange] {
         &self.index.aborted
@@ -351,23 +379,31 @@ impl RowReader {
         self.index.is_aborted(batch)
     }
 
-    fn read_more(&mut self, mut hash: Sha256) -> io::Result<()> {
+    fn read_more(&mut self, mut check: FileCheck) -> io::Result<()> {
         let (row, next) = (&self.row, &mut self.next);
         if next.offset == row.to {
-            return match FileHash(hash.finalize().into()) == row.segment.hash {
-                true => Ok(()),
-                false => Err(invalid("the file does not have the hash in its name")),
+            let is_right = match check {
+                FileCheck::Hash(hash) => FileHash(hash.finalize().into()) == row.segment.hash,
+                FileCheck::Headers(expected) => self.headers == expected,
             };
+            if !is_right {
+                return Err(invalid("the file does not have the hash in its name"));
+            }
+            self.hashed.0.lock().insert(row.segment.hash, self.headers);
+            return Ok(());
         }
         let first = next.prefix(&self.file.read_to_vec(PREFIX_LEN, next.pos)?)?;
         let wanted = next.bytes_for(&first, READ_CHUNK_BYTES, row);
         let bytes = read_range(self.file.as_ref(), wanted)?;
         self.batches = next.split(bytes, self.group, row)?.into();
-        for batch in &self.batches {
-            hash.update(batch.parts().0);
-            hash.update(batch.parts().1);
+        for (header, blob) in self.batches.iter().map(StampedBatch::parts) {
+            self.headers = xxh3_64_with_seed(header, self.headers);
+            if let FileCheck::Hash(hash) = &mut check {
+                hash.update(header);
+                hash.update(blob);
+            }
         }
-        self.hash = Some(hash);
+        self.check = Some(check);
         Ok(())
     }
 }
@@ -377,8 +413,8 @@ impl Iterator for RowReader {
 
     fn next(&mut self) -> Option<Self::Item> {
         if self.batches.is_empty()
-            && let Some(hash) = self.hash.take()
-            && let Err(error) = self.read_more(hash)
+            && let Some(check) = self.check.take()
+            && let Err(error) = self.read_more(check)
         {
             let what = format!("{}: {error}", self.row.segment_name());
             return Some(Err(io::Error::new(error.kind(), what)));

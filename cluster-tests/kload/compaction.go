@@ -1,0 +1,193 @@
+package main
+
+import (
+	"encoding/binary"
+	"fmt"
+	"log"
+	"maps"
+	"math/rand"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// keyedLog is the input of a compaction: each key once, then random ones. Keys have 16 bytes, and values begin with their
+// record's number.
+type keyedLog struct {
+	records, keys, valueBytes int
+	// oneRecordBatches is the worst case for the size, since batches are not merged.
+	oneRecordBatches bool
+}
+
+// compaction writes the log to a topic that keeps everything, and closes its segments. The time runs from the request that sets
+// cleanup.policy=compact until all replicas have compacted them. So Imprint's includes adopting the segments as history.
+func (l keyedLog) compaction(c cluster, scale float64) figures {
+	l.records, l.keys = max(int(float64(l.records)*scale), 1), max(int(float64(l.keys)*scale), 1)
+	other, dropOther := c.topic(replicas)
+	defer dropOther()
+	before := allocated(c.dir)
+	topic, drop := c.topic(*partitions)
+	defer drop()
+	last := l.write(c, topic)
+	ends := c.closeSegments(topic)
+	syscall.Sync()
+	f := figures{"input: MB": megabytes(allocated(c.dir).inNewDirectories(before).bytes() / replicas)}
+
+	usual := c.probe(other, func() { time.Sleep(*length) })
+	during := c.probe(other, func() {
+		cpu, began := c.cpu(), time.Now()
+		f["pass: memory growth MB"] = megabytes(c.memoryGrowth(func() { c.compact(topic, ends, before) }))
+		f["pass: s"], f["pass: server CPU s"] = time.Since(began).Seconds(), (c.cpu() - cpu).Seconds()
+	})
+	f.addPercentiles("probe before: ", usual)
+	f.addPercentiles("probe during: ", during)
+	f["probe: p99 during/before"] = f["probe during: p99 ms"] / f["probe before: p99 ms"]
+
+	c.checkTable(topic, ends, last)
+	// Kafka deletes the replaced segments after a delay.
+	time.Sleep(time.Second)
+	syscall.Sync()
+	size := allocated(c.dir).inNewDirectories(before).bytes() / replicas
+	f["output: MB"], f["output: bytes/key"] = megabytes(size), float64(size)/float64(l.keys)
+	return f
+}
+
+func megabytes(bytes int64) float64 { return float64(bytes) / 1e6 }
+
+// write returns the number of each key's last record.
+func (l keyedLog) write(c cluster, topic string) (last []uint64) {
+	opts := []kgo.Opt{kgo.ProducerLinger(5 * time.Millisecond), kgo.MaxBufferedRecords(1e5), kgo.MaxBufferedBytes(16 << 20)}
+	writers := 1
+	if l.oneRecordBatches {
+		// Each has one record in flight, and all records of its keys.
+		opts, writers = []kgo.Opt{kgo.ProducerLinger(0), kgo.MaxBufferedRecords(1)}, 16
+	}
+	last, pool := make([]uint64, l.keys), random(l.valueBytes-8)
+	inParallel(writers, func(own int) {
+		writer, g := c.client(opts...), rand.New(rand.NewSource(1))
+		defer writer.Close()
+		for n := range l.records {
+			key := n
+			if n >= l.keys {
+				key = g.Intn(l.keys)
+			}
+			if key%writers != own {
+				continue
+			}
+			last[key] = uint64(n)
+			value := append(binary.BigEndian.AppendUint64(make([]byte, 0, l.valueBytes), last[key]), pool[n%len(pool)]...)
+			writer.Produce(ctx, &kgo.Record{Topic: topic, Key: fmt.Appendf(nil, "%016d", key), Value: value}, mustDeliver)
+		}
+		must(writer.Flush(ctx))
+	})
+	return last
+}
+
+// closeSegments begins a new segment in each partition with one more record, and returns the offsets of those.
+func (c cluster) closeSegments(topic string) (ends []int64) {
+	c.configure(topic, map[string]string{"segment.ms": "1000"})
+	time.Sleep(2 * time.Second)
+	client := c.client(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	defer client.Close()
+	for p := range int32(*partitions) {
+		record := &kgo.Record{Topic: topic, Partition: p, Key: []byte("end"), Value: []byte("x")}
+		must(client.ProduceSync(ctx, record).FirstErr())
+		ends = append(ends, record.Offset)
+	}
+	// A follower rolls only once it has the record.
+	time.Sleep(time.Second)
+	c.configure(topic, map[string]string{"segment.ms": "604800000"})
+	return ends
+}
+
+func (c cluster) configure(topic string, configs map[string]string) {
+	var changes []kadm.AlterConfig
+	for name, value := range configs {
+		changes = append(changes, kadm.AlterConfig{Name: name, Value: &value})
+	}
+	client := c.client()
+	defer client.Close()
+	replies, err := kadm.NewClient(client).AlterTopicConfigs(ctx, changes, topic)
+	must(err)
+	must(replies[0].Err)
+}
+
+// compact returns when all replicas are compacted up to ends. The ratio makes Kafka continue if the keys need several passes.
+func (c cluster) compact(topic string, ends []int64, before allocation) {
+	c.configure(topic, map[string]string{"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"})
+	isDone := func() bool { return c.hasCleanerCheckpoints(topic, ends) }
+	if c.name == "Imprint" {
+		if output, err := exec.Command(*imprint, "topic", "compact", topic, "--wait").CombinedOutput(); err != nil {
+			log.Fatalf("imprint topic compact: %v: %s", err, output)
+		}
+		isDone = func() bool { return hasEqualHistory(allocated(c.dir).inNewDirectories(before)) }
+	}
+	for end := time.Now().Add(10 * time.Minute); !isDone(); time.Sleep(50 * time.Millisecond) {
+		if time.Now().After(end) {
+			log.Fatalf("%s has not compacted all replicas of %s", c.name, topic)
+		}
+	}
+}
+
+// hasCleanerCheckpoints reads the file in which each Kafka broker records how far its cleaner has got.
+func (c cluster) hasCleanerCheckpoints(topic string, ends []int64) bool {
+	paths, err := filepath.Glob(filepath.Join(c.dir, "*", "cleaner-offset-checkpoint"))
+	must(err)
+	done := 0
+	for _, path := range paths {
+		text, err := os.ReadFile(path)
+		must(err)
+		for p, end := range ends {
+			done += strings.Count(string(text), fmt.Sprintf("\n%s %d %d\n", topic, p, end))
+		}
+	}
+	return done == replicas*len(ends)
+}
+
+// hasEqualHistory tells whether every history file is on all of Imprint's replicas. A name includes the file's hash.
+func hasEqualHistory(files allocation) bool {
+	copies := map[string]int{}
+	for path := range files {
+		if filepath.Base(filepath.Dir(path)) == "history" {
+			copies[filepath.Base(path)]++
+		}
+	}
+	isPartial := func(count int) bool { return count%replicas != 0 }
+	return len(copies) > 0 && !slices.ContainsFunc(slices.Collect(maps.Values(copies)), isPartial)
+}
+
+// checkTable ends the run unless the topic has the last record of each key, and no other.
+func (c cluster) checkTable(topic string, ends []int64, last []uint64) {
+	reader := c.client(kgo.ConsumeTopics(topic))
+	defer reader.Close()
+	seen := make([]bool, len(last))
+	for unfinished := len(ends); unfinished > 0; {
+		poll(reader).EachRecord(func(r *kgo.Record) {
+			if r.Offset == ends[r.Partition] {
+				unfinished--
+				return
+			}
+			// The record with which cluster.topic found the leader has no key.
+			if r.Offset == 0 {
+				return
+			}
+			key, err := strconv.Atoi(string(r.Key))
+			must(err)
+			if n := binary.BigEndian.Uint64(r.Value); seen[key] || n != last[key] {
+				log.Fatalf("%s kept record %d of key %d at offset %d, and should keep only record %d", c.name, n, key, r.Offset, last[key])
+			}
+			seen[key] = true
+		})
+	}
+	if key := slices.Index(seen, false); key >= 0 {
+		log.Fatalf("%s lost key %d", c.name, key)
+	}
+}

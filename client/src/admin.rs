@@ -193,6 +193,25 @@ impl Admin {
         Ok(reply.partitions)
     }
 
+    /// Gives up the messages of history files that every replica has lost, so that consumers can read past them. Returns those
+    /// files. A dry run without offsets lists the lost ones.
+    ///
+    /// # Errors
+    /// `HISTORY_NOT_LOST`, `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, or one of the [common errors](ClientError#common-errors).
+    /// Files are given up one at a time, so after another error a dry run tells which are left.
+    pub async fn give_up_history(
+        &self,
+        request: v1::GiveUpHistoryRequest,
+    ) -> Result<Vec<v1::LostFile>, ClientError> {
+        let reply = call!(
+            self.client,
+            Service.give_up_history(request),
+            Policy::once()
+        )
+        .await?;
+        Ok(reply.files)
+    }
+
     /// The cluster's logical version, the versions that each node supports, and the state of each feature.
     ///
     /// # Errors

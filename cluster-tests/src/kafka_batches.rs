@@ -9,6 +9,7 @@ use kafka_protocol::messages::{FetchRequest, ProduceRequest, TopicName};
 use kafka_protocol::protocol::{Decodable, Request};
 use kafka_protocol::records::{
     Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions, RecordSet,
+    TimestampType,
 };
 
 use crate::cluster::{Cluster, eventually};
@@ -24,6 +25,25 @@ pub const CODECS: [(&str, Compression); 5] = [
 ];
 /// Java frames snappy blocks, after a header of 16 bytes that starts with this.
 const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+
+/// The record at `index` of a batch that is not idempotent, without a key or headers.
+pub fn record(index: i32, timestamp_ms: i64, value: impl Into<Bytes>) -> Record {
+    Record {
+        transactional: false,
+        control: false,
+        delete_horizon: false,
+        partition_leader_epoch: -1,
+        producer_id: -1,
+        producer_epoch: -1,
+        timestamp_type: TimestampType::Creation,
+        offset: index.into(),
+        sequence: index - 1,
+        timestamp: timestamp_ms,
+        key: None,
+        value: Some(value.into()),
+        headers: Default::default(),
+    }
+}
 
 /// One batch.
 pub fn encode(records: &[Record], compression: Compression) -> Bytes {

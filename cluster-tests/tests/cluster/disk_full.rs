@@ -3,6 +3,7 @@
 //!
 //! Each data directory lies on a file system of its own in memory.
 
+mod compaction;
 mod deleting;
 mod moves;
 

@@ -44,6 +44,8 @@ pub trait History: Send + Sync {
         built: Option<Scratch>,
         is_wanted: IsWanted<'_>,
     ) -> Result<Arc<Manifest>, StepError>;
+    /// Replaces a row that every replica has lost with one that has no records.
+    async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError>;
 }
 
 impl dyn Replica + '_ {

@@ -25,6 +25,17 @@ pub fn confirm(question: &str, yes: bool) -> Result<(), CliError> {
     }
 }
 
+/// Two questions on a terminal, two `--yes` elsewhere.
+pub(super) fn confirm_twice(first: &str, second: &str, yes: u8) -> Result<(), CliError> {
+    if yes < 2 && !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
+        return Err(CliError::Usage(format!(
+            "{first} Without a terminal, confirm with --yes --yes"
+        )));
+    }
+    confirm(first, yes >= 1)?;
+    confirm(second, yes >= 2)
+}
+
 fn agrees(answer: &str) -> bool {
     matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")
 }

@@ -3,12 +3,24 @@
 use crate::units::{parse_duration_in, parse_size};
 use imprint_client::ReadFrom;
 use imprint_proto::limits::MAX_PARTITIONS_PER_TOPIC;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::time::Duration;
 
 /// A duration; a bare number is seconds.
 pub fn duration(text: &str) -> Result<Duration, String> {
     parse_duration_in(text, "s").map_err(|error| error.to_string())
+}
+
+/// `A..B`.
+pub(super) fn offsets(text: &str) -> Result<Range<u64>, String> {
+    let parsed = text
+        .split_once("..")
+        .and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
+    parsed
+        .filter(|range: &Range<u64>| range.start < range.end)
+        .ok_or_else(|| {
+            "expected two offsets, the first below the second, such as 100..250".to_owned()
+        })
 }
 
 /// A duration; a bare number is milliseconds.

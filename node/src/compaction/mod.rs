@@ -30,7 +30,7 @@ use crate::{
     version::COMPACTION,
 };
 use imprint_proto::batch::PackedError;
-use imprint_raft::{consensus::history::StepError, journal::history::Row};
+use imprint_raft::{consensus::history::StepError, disk::is_no_space, journal::history::Row};
 use std::io;
 
 /// Why a pass ended early. Its finished steps stay, and the inputs of the failed one are unchanged.
@@ -42,10 +42,21 @@ pub(crate) enum PassError {
     Batch { offset: u64, error: PackedError },
     #[error("the self-check failed: the rewrite of the batch at offset {offset} {problem}")]
     SelfCheck { offset: u64, problem: String },
+    #[error("the disk is full, and a pass needs room for one compacted file: {0}")]
+    DiskFull(io::Error),
     #[error("the compacted file can't be written: {0}")]
-    Output(#[from] io::Error),
+    Output(io::Error),
     #[error(transparent)]
     Step(#[from] StepError),
+}
+
+impl From<io::Error> for PassError {
+    fn from(error: io::Error) -> Self {
+        match is_no_space(&error) {
+            true => Self::DiskFull(error),
+            false => Self::Output(error),
+        }
+    }
 }
 
 /// Why no step may run on the topic's partitions now, if none may.

@@ -65,6 +65,8 @@ macro_rules! with_calls {
                 compact_topic(CompactTopicRequest) -> CompactTopicResponse
                     { admin.compact_topic, needs [(Admin, Topic(&r.topic))],
                       audit whole(r).into_iter().filter(|_| r.target_offsets.is_empty()) }
+                give_up_history(GiveUpHistoryRequest) -> GiveUpHistoryResponse
+                    { admin.give_up_history, needs [(Admin, Topic(&r.topic))], audit whole(r) }
                 describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse
                     { admin.describe_partitions, needs [(Describe, Topic(&r.topic))] }
                 get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }

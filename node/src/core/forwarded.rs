@@ -82,6 +82,12 @@ impl Core {
                 let reply = Box::pin(self.admin.compact_forwarded(request, context)).await?;
                 Ok(reply.encode_to_vec().into())
             }
+            Op::GiveUpHistory => {
+                let request = v1::GiveUpHistoryRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
+                let reply = Box::pin(self.admin.give_up_history(request, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
             Op::OffsetForEpoch => {
                 let request =
                     v1::OffsetForEpochRequest::decode(body).map_err(|e| unreadable(&e))?;

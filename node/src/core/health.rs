@@ -29,6 +29,9 @@ fn join(ranges: &[DamagedRange]) -> String {
     ranges.join("; ")
 }
 
+pub(super) const LOST_HISTORY_REMEDY: &str =
+    "restore it with `imprint log repair --from`, or see `imprint topic give-up`";
+
 /// What is wrong with a replica's history, as the end of a sentence about the replica.
 pub(super) fn history_problem(status: &HistoryStatus) -> Option<String> {
     let (files, error) = (status.missing.len(), status.error.as_str());
@@ -42,7 +45,11 @@ pub(super) fn history_problem(status: &HistoryStatus) -> Option<String> {
         (0, "") => None,
         (0, _) => Some(format!("can't take a history file: {error}")),
         (_, "") => Some(format!("{}; being copied", lacks())),
-        _ => Some(format!("{}; copying is stuck: {error}", lacks())),
+        _ if status.lost.is_empty() => Some(format!("{}; copying is stuck: {error}", lacks())),
+        _ => Some(format!(
+            "{}; copying is stuck: {error}; {LOST_HISTORY_REMEDY}",
+            lacks()
+        )),
     }
 }
 

@@ -52,6 +52,8 @@ subreasons! {
     QuorumAtRisk = "QUORUM_AT_RISK", FailedPrecondition, NotEnoughNodes;
     /// No suitable replica can take over leadership; the message says why.
     NoEligibleLeader = "NO_ELIGIBLE_LEADER", FailedPrecondition, NotEnoughNodes;
+    /// A replica has or may have a good copy of the history file, or no lost file has those offsets. Nothing was changed.
+    HistoryNotLost = "HISTORY_NOT_LOST", FailedPrecondition, InvalidArgument;
     /// The next batch is transactional and the read does not set `isolation`, or a backup tool cannot copy compacted topics. Upgrade the client.
     ClientTooOld = "CLIENT_TOO_OLD", FailedPrecondition, FeatureInactive;
     /// The topic does not have the setting `transactions=true`.

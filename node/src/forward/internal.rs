@@ -106,4 +106,6 @@ ops! {
     PauseCompaction = 71, "pause_compaction";
     /// `CompactTopicRequest` for one partition to `CompactedPartition`, at its leader.
     Compact = 80, "compact";
+    /// `GiveUpHistoryRequest` to `GiveUpHistoryResponse`, at the partition's leader.
+    GiveUpHistory = 82, "give_up_history";
 }

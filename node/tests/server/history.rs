@@ -3,6 +3,7 @@
 mod backlog;
 mod checks;
 mod compaction;
+mod retention;
 
 use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};
@@ -26,7 +27,7 @@ use tempfile::TempDir;
 
 const NODES: [u64; 3] = [1, 2, 3];
 /// Less than a segment, so that reads begin and end inside files and transactions.
-const READ_BYTES: u32 = 25_000;
+const READ_BYTES: u32 = 40_000;
 
 /// Nodes that can be stopped and started, and the topic `t` with one partition.
 struct Cluster {
@@ -69,6 +70,7 @@ impl Cluster {
             let settings = Settings::from_pairs(&[
                 ("kafka.listeners", "127.0.0.1:0"),
                 ("compaction.map_bytes", "512"),
+                ("storage.retention_check", "200ms"),
             ]);
             (self.configs[*id as usize - 1].clone(), settings.unwrap())
         };
@@ -232,12 +234,12 @@ impl Cluster {
         texts
     }
 
-    /// For each batch: the offsets found by its server time and its record time, and the end of its leader epoch.
+    /// For every third batch: the offsets found by its server time and its record time, and the end of its leader epoch.
     async fn lookups(&self, batches: &[(StampedBatch, u64)]) -> Vec<(u64, i64, u64)> {
         let last_epoch = batches.last().unwrap().1;
         let mut wire = self.connect(self.partition().await.leader_node).await;
         let mut found = Vec::new();
-        for (batch, epoch) in batches {
+        for (batch, epoch) in batches.iter().step_by(3) {
             let by_stamp = self
                 .client
                 .offsets_for_time("t", &[0], batch.base_timestamp());

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-fn imprint(node: &NodeConfig, arguments: &str) -> Output {
+pub fn imprint(node: &NodeConfig, arguments: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_imprint"));
     command.args(arguments.split(' ')).env_clear();
     command.args(["--server", &node.listeners[0].listen.to_string()]);

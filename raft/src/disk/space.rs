@@ -217,8 +217,9 @@ impl SpaceGate {
     ) -> io::Result<T> {
         self.with_reserve(disk, || {
             if self.is_full() && disk.space(dir)?.free_bytes < bytes.saturating_add(LEFT_BYTES) {
-                let left =
-                    format!("the last {LEFT_BYTES} bytes of the disk are reserved for Raft state");
+                let left = format!(
+                    "the disk is full: its last {LEFT_BYTES} bytes are reserved for Raft state"
+                );
                 return Err(io::Error::new(io::ErrorKind::StorageFull, left));
             }
             write().inspect(|_| self.count_written(bytes))

@@ -6,6 +6,8 @@ pub const OK: u32 = 200;
 pub const NOT_FOUND: u32 = 404;
 /// The request's time ran out on the receiver.
 pub const TIMED_OUT: u32 = 408;
+/// The receiver should have the file, and lacks it.
+pub(crate) const GONE: u32 = 410;
 /// The request is larger than the receiver takes.
 pub const TOO_LARGE: u32 = 413;
 /// The receiver tried and failed.

@@ -1,11 +1,14 @@
 //! Backups of compacted topics lose no key and revive none.
 
+use std::net::TcpListener;
+use std::path::Path;
 use std::time::Duration;
 
-use imprint_client::NewMessage;
-use imprint_cluster_tests::cluster::{Cluster, eventually};
-use imprint_cluster_tests::fixture::transactions;
+use imprint_client::{ConsumerOptions, NewMessage};
+use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
+use imprint_cluster_tests::fixture::{compacted, transactions};
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
+use tokio::time::timeout;
 
 use super::{Running, Shell, add_megabytes, chunks, number, start, stored};
 
@@ -98,6 +101,70 @@ async fn each_backup_has_the_log_as_the_last_pass_left_it() {
     assert!(stored(&cluster, "t", 0).await == bytes, "other bytes");
     shell.run(&cluster, COMPACT);
     assert_eq!(table(&shell, &cluster), "last=1 b=1 a=2 c=1");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_kept_backup_of_a_compacted_topic_is_restored_and_compacted_further() {
+    let shell = Shell::new();
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v2-compacted");
+    if std::env::var_os("WRITE_COMPACTED_BACKUP_FIXTURE").is_some() {
+        let cluster = start(1, &[]).await;
+        compacted::write(&cluster).await;
+        shell.run(&cluster, "backup written");
+        copy_dir(&shell.path("written"), &fixture);
+    }
+    copy_dir(&fixture, &shell.path("vault"));
+    let cluster = restored(&shell, "").await;
+    compacted::check(&cluster);
+    shell.produce(&cluster, "compacted -K =", "a=2\n");
+    shell.run(&cluster, "topic compact compacted --wait");
+    let read = shell.run(&cluster, "consume compacted -e -f %o:%k=%s,");
+    assert_eq!(read, "1:b=0,4:gone=,7:c=0,8:a=2,");
+}
+
+/// Compaction gives the removed offsets that a consumer has read the server time of a later batch.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_consumer_continues_across_a_restore_of_what_was_compacted_behind_it() {
+    let (shell, mut cluster) = (Shell::new(), start(1, &[]).await);
+    shell.run(&cluster, CREATE);
+    shell.produce(&cluster, KEYED, "kept=0\na=0\n");
+    let client = cluster.client();
+    let mut consumer = client
+        .consumer("t", ConsumerOptions::default())
+        .await
+        .unwrap();
+    let mut read_to = async |end: u64| {
+        let mut offsets = Vec::<u64>::new();
+        while offsets.last().is_none_or(|last| last + 1 < end) {
+            match timeout(PATIENCE, consumer.next()).await.unwrap().unwrap() {
+                Ok(fetched) => offsets.extend(fetched.records().map(|record| record.offset)),
+                Err(error) => assert!(error.is_transient(), "{error}"),
+            }
+        }
+        offsets
+    };
+    assert_eq!(read_to(2).await, [0, 1]);
+
+    // Meanwhile the node listens where the consumer does not look.
+    let elsewhere = TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap();
+    cluster.kill_all();
+    let address = std::mem::replace(&mut cluster.nodes[0].client, elsewhere.to_string());
+    cluster.start_all().await;
+    shell.produce(&cluster, KEYED, "a=1\n");
+    shell.run(&cluster, COMPACT);
+    shell.run(&cluster, "backup vault");
+    cluster.kill_all();
+    std::fs::remove_dir_all(&cluster.node(1).data_dir).unwrap();
+    cluster.start_all().await;
+    shell.run(&cluster, "restore vault");
+    assert_eq!(table(&shell, &cluster), "kept=0 a=1");
+    cluster.kill_all();
+    cluster.nodes[0].client = address;
+    cluster.start_all().await;
+    assert_eq!(read_to(3).await, [2]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

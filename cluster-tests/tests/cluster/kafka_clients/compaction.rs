@@ -7,9 +7,9 @@ use std::time::{Duration, Instant};
 use imprint_client::{NewMessage, TransactionOptions, UserHeader};
 use imprint_cluster_tests::apache_kafka::ApacheKafka;
 use imprint_cluster_tests::cluster::{Cluster, eventually};
-use imprint_cluster_tests::kafka_batches::{CODECS, encode, produce};
+use imprint_cluster_tests::kafka_batches::{CODECS, encode, produce, record};
 use imprint_node::version::LATEST;
-use kafka_protocol::records::{Compression, Record, TimestampType};
+use kafka_protocol::records::{Compression, Record};
 
 use super::support::{java, kcat, read_natively, run};
 
@@ -48,20 +48,10 @@ fn keys(prefix: &str) -> Vec<String> {
 }
 
 async fn produce_batch(cluster: &Cluster, keys: &[String], codec: Compression) {
-    let record = |(key, offset): (&String, i32)| Record {
-        transactional: false,
-        control: false,
-        delete_horizon: false,
-        partition_leader_epoch: -1,
-        producer_id: -1,
-        producer_epoch: -1,
-        timestamp_type: TimestampType::Creation,
-        offset: offset.into(),
-        sequence: offset - 1,
-        timestamp: TIME_MS as i64,
+    let record = |(key, index): (&String, i32)| Record {
         key: Some(key.clone().into()),
-        value: Some(value(key).into()),
         headers: [("h".into(), Some("v".into()))].into_iter().collect(),
+        ..record(index, TIME_MS as i64, value(key))
     };
     let records: Vec<_> = keys.iter().zip(0..).map(record).collect();
     produce(cluster, TOPIC, encode(&records, codec)).await;

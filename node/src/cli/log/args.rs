@@ -128,21 +128,9 @@ pub struct RepairArgs {
     #[arg(long, value_name = "GROUP")]
     pub give_up: Option<u64>,
     /// The offsets that --give-up loses, A to B-1
-    #[arg(long, value_name = "A..B", requires = "give_up", value_parser = offsets)]
+    #[arg(long, value_name = "A..B", requires = "give_up", value_parser = units::offsets)]
     pub lose_offsets: Option<Range<u64>>,
     /// Skip a confirmation; --give-up needs this twice
     #[arg(long, short = 'y', action = clap::ArgAction::Count)]
     pub yes: u8,
-}
-
-/// `A..B`.
-fn offsets(text: &str) -> Result<Range<u64>, String> {
-    let parsed = text
-        .split_once("..")
-        .and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
-    parsed
-        .filter(|range: &Range<u64>| range.start < range.end)
-        .ok_or_else(|| {
-            "expected two offsets, the first below the second, such as 100..250".to_owned()
-        })
 }

@@ -1,7 +1,7 @@
 //! `imprint log repair`.
 
 use super::super::args::{Format, GlobalArgs};
-use super::super::confirm::confirm;
+use super::super::confirm::confirm_twice;
 use super::super::exit::CliError;
 use super::super::output::{self, say, table};
 use super::args::RepairArgs;
@@ -15,7 +15,7 @@ use imprint_raft::offline::repair::{
 use imprint_raft::seams::SystemClock;
 use serde_json::{Value, json};
 use std::error::Error;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::sync::Arc;
 
 /// A step and how it went.
@@ -188,7 +188,7 @@ fn give_up(
         }));
     }
     let count = loss.to_offset - loss.from_offset;
-    twice(
+    confirm_twice(
         &format!("Discard {count} messages of Raft group {group}, including acknowledged ones?"),
         "A replica that still has them is truncated too, once one without them is leader. Have you started all other replicas and \
          found that none has these messages?",
@@ -198,17 +198,6 @@ fn give_up(
     say("log truncated; the removed bytes are in quarantine/");
     let after = dir.check(false)?;
     directory::verdict(&dir.place, &after)
-}
-
-/// Two questions on a terminal, two `--yes` elsewhere.
-fn twice(first: &str, second: &str, yes: u8) -> Result<(), CliError> {
-    if yes < 2 && !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(CliError::Usage(format!(
-            "{first} Without a terminal, confirm with --yes --yes"
-        )));
-    }
-    confirm(first, yes >= 1)?;
-    confirm(second, yes >= 2)
 }
 
 fn refused(error: GiveUpError) -> CliError {

@@ -2,6 +2,7 @@
 
 mod compact;
 mod describe;
+mod give_up;
 mod options;
 mod partitions;
 mod trim;
@@ -50,6 +51,8 @@ pub enum TopicCommand {
     Trim(trim::TrimArgs),
     /// Compact a topic now, including its active segments
     Compact(compact::CompactArgs),
+    /// Give up the messages of a history file that every replica has lost
+    GiveUp(give_up::GiveUpArgs),
     /// List the topic settings with their ranges and defaults
     Options,
     /// Delete topics and their messages
@@ -101,6 +104,7 @@ pub async fn run(context: &Context, command: TopicCommand) -> Result<(), CliErro
         TopicCommand::Replicas(command) => super::moves::run_topic(context, command).await,
         TopicCommand::Trim(args) => trim::run(context, args).await,
         TopicCommand::Compact(args) => compact::run(context, args).await,
+        TopicCommand::GiveUp(args) => give_up::run(context, args).await,
         TopicCommand::Options => options::run(context),
         TopicCommand::Delete(args) => delete(context, &args).await,
     }

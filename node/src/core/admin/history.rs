@@ -1,4 +1,4 @@
-//! The state of each replica's history, for `describe` and `verify`.
+//! The state of each replica's history, for `describe`, `verify` and `give-up`.
 
 use super::Admin;
 use crate::{
@@ -19,6 +19,7 @@ use std::collections::BTreeSet;
 use xxhash_rust::xxh3::xxh3_64;
 
 const MAX_MISSING_NAMES: usize = 16;
+const MAX_LOST_FILES: usize = 64;
 
 /// Whether the partition's replicas may have history. If so, all nodes know [`Op::History`].
 pub(super) fn may_have_history(found: &Found) -> bool {
@@ -65,6 +66,20 @@ impl Admin {
             missing_files: missing.len() as u64,
             missing_names: names.take(missing.len().min(MAX_MISSING_NAMES)).collect(),
             problem: history_problem(&status).unwrap_or_default(),
+            lost: status
+                .lost
+                .iter()
+                .take(MAX_LOST_FILES)
+                .map(lost_file)
+                .collect(),
         }
+    }
+}
+
+pub(super) fn lost_file(row: &Row) -> v1::LostFile {
+    v1::LostFile {
+        from_offset: row.from,
+        to_offset: row.to,
+        records: row.records,
     }
 }

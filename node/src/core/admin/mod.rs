@@ -3,6 +3,7 @@
 mod compact;
 mod describe;
 mod dry_run;
+mod give_up;
 mod history;
 mod partitions;
 mod topics;

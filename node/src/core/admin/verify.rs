@@ -10,6 +10,7 @@
 //! different steps, or that are still copying files, make the result incomplete.
 
 use super::{Admin, history::may_have_history};
+use crate::core::health::LOST_HISTORY_REMEDY;
 use crate::{
     backend::Replica,
     core::routing::{
@@ -362,7 +363,9 @@ fn lost_file(digests: &[Digest]) -> Option<String> {
     let histories: Vec<_> = histories.collect::<Option<_>>()?;
     let mut names = histories.first()?.missing_names.iter();
     let name = names.find(|name| histories.iter().all(|at| at.missing_names.contains(*name)))?;
-    Some(format!("no replica has the history file {name}"))
+    Some(format!(
+        "no replica has the history file {name}; {LOST_HISTORY_REMEDY}"
+    ))
 }
 
 fn missing_files(digests: &[Digest]) -> Option<String> {
@@ -506,7 +509,9 @@ mod tests {
             ),
             (
                 [(7, "a", "f"), (7, "a", "f")],
-                fault("no replica has the history file f"),
+                fault(&format!(
+                    "no replica has the history file f; {LOST_HISTORY_REMEDY}"
+                )),
             ),
             (
                 [(7, "a", ""), (7, "b", "")],

@@ -158,6 +158,7 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | S(Subreason::AclNotFound)
         | S(Subreason::AccessLimit)
         | S(Subreason::ClusterNotEmpty)
+        | S(Subreason::HistoryNotLost)
         | S(Subreason::NotRestoring) => Kafka::InvalidRequest,
         S(Subreason::InvalidTransactionState) => Kafka::InvalidTxnState,
         S(Subreason::TransactionalIdNotFound) => Kafka::InvalidProducerIdMapping,

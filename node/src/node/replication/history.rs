@@ -78,6 +78,10 @@ impl History for RaftReplica {
         let step = self.group.run_history_step(term, step, built, is_wanted);
         step.await
     }
+
+    async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError> {
+        self.group.give_up_row(term, row).await
+    }
 }
 
 #[async_trait]

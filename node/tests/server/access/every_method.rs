@@ -27,7 +27,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Log", "Poll" | "PollText" | "PollStream" | "Subscribe") => &[(Read, Topic)],
         ("Log", "GetOffsets" | "OffsetForEpoch" | "OffsetForTime") | ("Admin", "GetTopic" | "DescribePartitions") => &[(Describe, Topic)],
         ("Admin", "CreateTopic") => &[(Create, Topic)],
-        ("Admin", "UpdateTopic" | "DeleteTopic" | "TrimPartition" | "TrimTopic" | "CompactTopic" | "Verify") | ("Operations", "AddPartitions") => &[(Admin, Topic)],
+        ("Admin", "UpdateTopic" | "DeleteTopic" | "TrimPartition" | "TrimTopic" | "CompactTopic" | "GiveUpHistory" | "Verify") | ("Operations", "AddPartitions") => &[(Admin, Topic)],
         ("Group", "Join" | "Heartbeat" | "Commit" | "Seek") => &[(Read, Group), (Read, Topic)],
         ("Group", "Leave") => &[(Read, Group)],
         ("Group", "Fetch") => &[(Describe, Group), (Describe, Topic)],

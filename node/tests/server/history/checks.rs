@@ -45,6 +45,27 @@ impl Cluster {
         })
         .await
     }
+
+    /// Runs a command at a node that is up. Returns its stdout, or its stderr if it fails.
+    fn imprint(&self, line: &str) -> Result<String, String> {
+        let node = &self.configs[*self.nodes.keys().next().unwrap() as usize - 1];
+        let output = crate::readiness::imprint(node, line);
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        match output.status.success() {
+            true => Ok(text(output.stdout)),
+            false => Err(text(output.stderr)),
+        }
+    }
+
+    /// Repeats a command, which must never succeed, until its error contains `why`.
+    async fn wait_refused(&self, line: &str, why: &str) {
+        eventually(why, async || {
+            let error = self.imprint(line).unwrap_err();
+            eprintln!("{line}: {error}");
+            error.contains(why).then_some(())
+        })
+        .await;
+    }
 }
 
 fn flip_bit(path: &Path) {
@@ -54,7 +75,7 @@ fn flip_bit(path: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired() {
+async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired_or_given_up() {
     let (mut cluster, files) = Cluster::with_history().await;
     let verified = cluster.verify().await;
     assert!(verified.equal, "{verified:?}");
@@ -85,6 +106,20 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired() {
     eventually("the file is repaired", is_equal).await;
     assert!(fs::read(&files[1]).unwrap() == intact);
 
+    let lost = cluster.journal(1).await.manifest().rows[0].offsets();
+    let give_up = format!("topic give-up t -p 0 --lose-offsets {lost:?} -y");
+    cluster
+        .wait_refused(&format!("{give_up} -y"), "reports no lost file")
+        .await;
+    let end = cluster.partition().await.end_offset;
+    let mut kept = read(&cluster.client, "t").await;
+    let gone = cluster.batches(1, lost.end).await;
+    let gone = gone.iter().flat_map(|(batch, _)| records_of(batch));
+    let gone = BTreeSet::from_iter(gone.map(|record| record.payload()));
+    let before = kept.len();
+    kept.retain(|text| !gone.contains(text.as_bytes()));
+    assert!((1..before).contains(&kept.len()));
+
     // The same batch is damaged everywhere, so no repair is possible.
     for file in &files {
         flip_bit(file);
@@ -106,6 +141,58 @@ async fn a_damaged_file_fails_verify_and_blocks_a_stop_until_it_is_repaired() {
     let problems = admin.status().await.unwrap().problems;
     let is_told = |problem: &String| problem.contains("lacks 1 history file");
     assert!(problems.iter().any(is_told), "{problems:?}");
+    let problem = cluster.verify().await.problem;
+    assert!(problem.contains("imprint topic give-up"), "{problem}");
+
+    let away = cluster.partition().await.leader_node % 3 + 1;
+    cluster.stop(&[away]).await;
+    let may_have = format!("node {away} does not answer, and may have a good copy");
+    cluster
+        .wait_refused(&format!("{give_up} -y"), &may_have)
+        .await;
+    cluster.start(&[away]).await;
+    assert!(!cluster.verify().await.equal);
+    let listed = eventually("every replica has looked for the file", async || {
+        cluster.imprint("topic give-up t -p 0 --dry-run").ok()
+    })
+    .await;
+    assert!(listed.contains(&format!("{lost:?}")), "{listed}");
+    let problems = admin.status().await.unwrap().problems;
+    let is_told = |problem: &String| problem.contains("imprint topic give-up");
+    assert!(problems.iter().any(is_told), "{problems:?}");
+    cluster.wait_refused(&give_up, "--yes --yes").await;
+    let more = format!(
+        "topic give-up t -p 0 --lose-offsets 0..{} -yy",
+        lost.end + 1
+    );
+    cluster
+        .wait_refused(&more, "the lost files have the offsets")
+        .await;
+
+    let damaged = fs::read(&files[0]).unwrap();
+    cluster.imprint(&format!("{give_up} -y")).unwrap();
+    for (node, file) in NODES.into_iter().zip(&files) {
+        let is_quarantined = async || {
+            let mut aside = fs::read_dir(data_of(file).join("quarantine"))
+                .ok()?
+                .flatten();
+            aside.find(|entry| {
+                entry.file_name().to_string_lossy().contains("-given-up-")
+                    && fs::read(entry.path()).unwrap() == damaged
+            })
+        };
+        eventually("the damaged file is kept", is_quarantined).await;
+        assert!(
+            cluster.committed_by_kafka(node, 0..end).await == kept,
+            "node {node}"
+        );
+    }
+    assert!(read(&cluster.client, "t").await == kept);
+    assert!(cluster.verify().await.equal);
+    eventually("a node can stop", can_stop).await;
+    cluster
+        .wait_refused(&format!("{give_up} -y"), "reports no lost file")
+        .await;
     cluster.stop(&NODES).await;
 }
 

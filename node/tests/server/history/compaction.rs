@@ -9,7 +9,7 @@ use std::time::Duration;
 type Entry = (i64, Bytes, Option<Bytes>);
 
 impl Cluster {
-    async fn alter(&self, settings: &[(&str, &str)]) {
+    pub(super) async fn alter(&self, settings: &[(&str, &str)]) {
         let set = settings
             .iter()
             .map(|&(k, v)| (k.into(), v.into()))
@@ -19,7 +19,11 @@ impl Cluster {
     }
 
     /// Writes one Kafka batch, and adds its records to `table`.
-    async fn put(&self, table: &mut BTreeMap<Bytes, Entry>, pairs: &[(String, Option<String>)]) {
+    pub(super) async fn put(
+        &self,
+        table: &mut BTreeMap<Bytes, Entry>,
+        pairs: &[(String, Option<String>)],
+    ) {
         let records = Vec::from_iter(pairs.iter().map(|(key, value)| {
             let mut record = record(1, b"");
             (record.key, record.value) = (Some(key.clone().into()), value.clone().map(Into::into));
@@ -42,7 +46,7 @@ impl Cluster {
         }
     }
 
-    async fn compact(&self) {
+    pub(super) async fn compact(&self) {
         let admin = self.client.admin();
         let asked = admin.compact_topic("t", &[]).await.unwrap();
         eventually("the topic is compacted", async || {
@@ -59,7 +63,8 @@ impl Cluster {
 
     /// Every record that `node` has, aborted ones too.
     async fn entries(&self, node: u64) -> Option<Vec<Entry>> {
-        let (mut wire, mut entries, mut offset) = (self.connect(node).await, Vec::new(), 0);
+        let (mut wire, mut entries) = (self.connect(node).await, Vec::new());
+        let mut offset = self.journal(node).await.log_start() as i64;
         loop {
             let reply = wire.fetch(12, &fetch_request("t", &[0], offset)).await;
             (reply.error_code == 0).then_some(())?;
@@ -73,7 +78,7 @@ impl Cluster {
         }
     }
 
-    async fn wait_for_only(&self, table: &BTreeMap<Bytes, Entry>) {
+    pub(super) async fn wait_for_only(&self, table: &BTreeMap<Bytes, Entry>) {
         let mut expected = Vec::from_iter(table.values().cloned());
         expected.sort();
         for node in self.nodes.keys().copied() {
@@ -83,7 +88,7 @@ impl Cluster {
     }
 }
 
-fn values(keys: std::ops::Range<u32>, round: u32) -> Vec<(String, Option<String>)> {
+pub(super) fn values(keys: std::ops::Range<u32>, round: u32) -> Vec<(String, Option<String>)> {
     let pair = |key| {
         (
             format!("k{key}"),

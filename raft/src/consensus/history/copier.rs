@@ -39,8 +39,13 @@ pub(super) enum CopyError {
     Contradiction(PathBuf),
     #[error("{0}")]
     Unavailable(String),
-    #[error("{0} is damaged on every replica")]
-    Corrupt(String),
+    /// Every other replica has answered that its copy is damaged or absent.
+    #[error("no replica has a good copy of {name}")]
+    Lost {
+        name: String,
+        file: FileHash,
+        is_damaged_everywhere: bool,
+    },
     #[error("the manifest no longer names the file")]
     Obsolete,
 }
@@ -199,9 +204,17 @@ impl Pass<'_> {
             if reason.is_empty() {
                 reason = format!("offsets {}..{}: {error}", row.from, row.to);
             }
-            if matches!(error, CopyError::Corrupt(_)) {
-                next = next.max(Next::RetryCorrupt);
-                continue;
+            if let CopyError::Lost {
+                file,
+                is_damaged_everywhere,
+                ..
+            } = error
+            {
+                self.directory.set_lost(file, row);
+                if is_damaged_everywhere {
+                    next = next.max(Next::RetryCorrupt);
+                    continue;
+                }
             }
             (next, failures) = (Next::Retry, failures + 1);
             if is_outdated || failures == ROWS_PER_PASS {

@@ -1,6 +1,6 @@
 //! A replica's `history/` directory, and which of its files are intact. Only the copier gives or removes a final name.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -35,6 +35,8 @@ struct Inventory {
     intact: BTreeSet<FileHash>,
     /// Files that exist, and failed a check.
     damaged: BTreeSet<FileHash>,
+    /// Files of which no replica had a good copy, with their rows. An entry stays until the file or a replacement is here.
+    lost: BTreeMap<FileHash, Row>,
     to_check: BTreeSet<FileHash>,
     live_scratch_ids: BTreeSet<u64>,
     /// The files that this replica built for a step, by their `.seg` hash.
@@ -178,7 +180,13 @@ impl Directory {
         let alarm = inventory.alarm.as_ref().filter(|(end, _)| start < *end);
         let error = row_error.or(alarm.map(|(_, text)| text)).cloned();
         let refusal = step.filter(|step| step.is_refusal).map(|step| step.reason);
+        let is_lost = |row: &&Row| {
+            let mut files = [row.segment.hash, row.index.hash].into_iter();
+            files
+                .any(|file| inventory.lost.contains_key(&file) && !inventory.intact.contains(&file))
+        };
         HistoryStatus {
+            lost: manifest.rows.iter().filter(is_lost).cloned().collect(),
             missing_bytes: missing.iter().map(|file| file.bytes).sum(),
             missing: missing.iter().map(|file| file.hash).collect(),
             damaged: inventory.damaged.iter().copied().collect(),
@@ -195,6 +203,10 @@ impl Directory {
 
     pub(super) fn set_step_failure(&self, failure: Option<StepFailure>) {
         self.inventory.lock().step_failure = failure;
+    }
+
+    pub(super) fn set_lost(&self, file: FileHash, row: &Row) {
+        self.inventory.lock().lost.insert(file, row.clone());
     }
 
     /// Returns whether the text changed.
@@ -234,11 +246,11 @@ impl Directory {
         self.copier_wake.notify_one();
     }
 
-    /// Of `names`, those to delete. They stop counting as intact.
+    /// Of `names`, those to remove. They stop counting as intact. Also returns the offsets that an operator has given up.
     ///
     /// The manifest is read under the inventory's lock. Otherwise a new Prepare could name a file again, and the leader be told
     /// that it is here, just before it is deleted.
-    fn take_unneeded(&self, mut names: Vec<String>) -> Vec<String> {
+    fn take_unneeded(&self, mut names: Vec<String>) -> (Vec<String>, Vec<Range<u64>>) {
         let has_space = self.journal.io().space.level() == SpaceLevel::Enough;
         let mut inventory = self.inventory.lock();
         let manifest = self.journal.manifest();
@@ -248,8 +260,7 @@ impl Directory {
         inventory.intact.retain(|file| hashes.contains(file));
         inventory.damaged.retain(|file| hashes.contains(file));
         names.retain(|name| {
-            let number = name.split(['-', '.']).next().and_then(|n| n.parse().ok());
-            match number {
+            match leading_number(name) {
                 // Not a name that this code gives.
                 None => false,
                 Some(id) if name.ends_with(TEMPORARY_SUFFIX) => {
@@ -262,8 +273,28 @@ impl Directory {
                 }
             }
         });
-        names
+        let mut lost = std::mem::take(&mut inventory.lost);
+        let is_given_up = |row: &&Row| {
+            let now = manifest.row_at(row.to - 1);
+            now.is_some_and(|now| now != *row && now.records == 0)
+        };
+        let given_up = lost
+            .values()
+            .filter(is_given_up)
+            .map(Row::offsets)
+            .collect();
+        lost.retain(|file, row| {
+            let now = manifest.row_at(row.to - 1);
+            !inventory.intact.contains(file) && now.is_some_and(|now| !inventory.has_row(now))
+        });
+        inventory.lost = lost;
+        (names, given_up)
     }
+}
+
+/// The first offset in a history file's name, or the id in a temporary one.
+fn leading_number(name: &str) -> Option<u64> {
+    name.split(['-', '.']).next()?.parse().ok()
 }
 
 impl Inventory {
@@ -349,14 +380,24 @@ impl Directory {
         remove.remove(&file);
     }
 
-    /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. Returns whether both
-    /// copies of the manifest exist.
+    /// Updates the inventory, and deletes temporary files and those that the manifest no longer needs. What is left of
+    /// offsets that were given up is quarantined instead. Returns whether both copies of the manifest exist.
     pub(super) fn tidy(&self) -> io::Result<bool> {
         let names = self.list()?;
         let manifest_files = names.iter().filter(|name| is_manifest_file(name)).count();
         // A deletion needs no sync: one that a crash undoes is repeated.
-        for name in self.take_unneeded(names) {
-            self.change_names(|disk| remove_if_there(disk, &self.path_of(&name)))?;
+        let (unneeded, given_up) = self.take_unneeded(names);
+        for name in unneeded {
+            let from = leading_number(&name).filter(|_| !name.ends_with(TEMPORARY_SUFFIX));
+            let is_kept = from.is_some_and(|from| given_up.iter().any(|it| it.contains(&from)));
+            let path = self.path_of(&name);
+            self.change_names(|disk| match is_kept {
+                true => self
+                    .quarantine()?
+                    .move_file(QuarantineReason::AbandonedByOperator, &path)
+                    .map(drop),
+                false => remove_if_there(disk, &path).map(drop),
+            })?;
         }
         Ok(manifest_files >= 2)
     }

@@ -68,14 +68,17 @@ impl Download<'_> {
     async fn fetch(&self) -> Result<Scratch, CopyError> {
         let is_damaged_here = self.directory().is_damaged(self.file.hash);
         let mut damaged: Vec<Holder> = Vec::from_iter(is_damaged_here.then_some(None));
-        let mut failures = Vec::new();
+        let (mut failures, mut absent) = (Vec::new(), 0);
         // Kept when a replica fails, so that the next one continues where it ended.
         let mut output = None;
         for node in self.group.history_sources() {
             match self.fetch_from(node, &mut output).await? {
                 Ok(scratch) => return Ok(scratch),
                 Err(ReadFileError::Damaged) => damaged.push(Some(node)),
-                Err(error) => failures.push(format!("node {node}: {error}")),
+                Err(error) => {
+                    absent += usize::from(matches!(error, ReadFileError::Absent));
+                    failures.push(format!("node {node}: {error}"));
+                }
             }
         }
         drop(output);
@@ -84,8 +87,12 @@ impl Download<'_> {
         {
             return Ok(scratch);
         }
-        if failures.is_empty() && !damaged.is_empty() {
-            return Err(CopyError::Corrupt(self.name.to_owned()));
+        if failures.len() == absent {
+            return Err(CopyError::Lost {
+                name: self.name.to_owned(),
+                file: self.file.hash,
+                is_damaged_everywhere: absent == 0 && !damaged.is_empty(),
+            });
         }
         failures.insert(0, format!("no replica gave {}", self.name));
         Err(CopyError::Unavailable(failures.join("; ")))

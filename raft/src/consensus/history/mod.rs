@@ -6,6 +6,7 @@
 //! | `copier` | one task per replica with history, which makes its directory match its manifest |
 //! | `directory` | the local files, and which of them are intact |
 //! | `download` | fetches a file from other replicas |
+//! | `give_up` | replaces a file that every replica has lost with an empty one |
 //! | `rpc` | the two requests between replicas |
 //!
 //! Invariants:
@@ -17,6 +18,7 @@
 mod copier;
 mod directory;
 mod download;
+mod give_up;
 pub(crate) mod rpc;
 mod step;
 
@@ -53,6 +55,8 @@ pub struct HistoryStatus {
     pub missing_bytes: u64,
     /// The files that exist, and failed a check.
     pub damaged: Vec<FileHash>,
+    /// The rows with a file of which neither this replica nor, when it asked, any other had a good copy.
+    pub lost: Vec<Row>,
     /// Why copying is stuck, or that a local segment contradicts an adoption. Empty otherwise.
     pub error: String,
 }

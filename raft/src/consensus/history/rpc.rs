@@ -91,6 +91,8 @@ pub(super) enum ReadFileError {
     Busy,
     #[error("its copy is damaged")]
     Damaged,
+    #[error("it does not have the file")]
+    Absent,
     #[error("{0}")]
     Other(String),
 }
@@ -212,6 +214,7 @@ impl Group {
             Err(RpcError::Remote { status, reason, .. }) => Err(match status {
                 status::TIMED_OUT => ReadFileError::Busy,
                 status::HANDLER_FAILED => ReadFileError::Damaged,
+                status::GONE => ReadFileError::Absent,
                 _ => ReadFileError::Other(reason),
             }),
             Err(error) => Err(ReadFileError::Other(error.to_string())),
@@ -272,7 +275,7 @@ pub(in crate::consensus) fn serve_history_state(groups: &Groups, payload: Bytes,
     reply.ok(vec![envelope::encode(&state)]);
 }
 
-/// Answers [`methods::READ_FILE`]. The status `HANDLER_FAILED` says that the file is damaged.
+/// Answers [`methods::READ_FILE`]. The status `HANDLER_FAILED` says that the file is damaged, and `GONE` that it is absent.
 pub(in crate::consensus) async fn serve_read_file(
     groups: Arc<Groups>,
     payload: Bytes,
@@ -294,10 +297,12 @@ pub(in crate::consensus) async fn serve_read_file(
     if is_damaged && !is(Purpose::Salvage) && !is(Purpose::Client) {
         return reply.error(status::HANDLER_FAILED, "the file is damaged");
     }
-    let found = find_file(&group.journal.manifest(), hash);
-    let Some((name, file)) = found.filter(|_| is_damaged || directory.has(hash)) else {
-        return reply.error(status::NOT_READY, "it does not have the file");
+    let Some((name, file)) = find_file(&group.journal.manifest(), hash) else {
+        return reply.error(status::NOT_READY, "its manifest does not name the file");
     };
+    if !is_damaged && !directory.has(hash) {
+        return reply.error(status::GONE, "it does not have the file");
+    }
     let left = file.bytes.saturating_sub(message.position);
     let mut len = left.min(message.max_bytes).min(MAX_READ_BYTES);
     if len == 0 {

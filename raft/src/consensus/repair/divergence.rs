@@ -7,6 +7,10 @@
 //! So every append is compared with the committed log ([`Group::check_divergence`]). On a mismatch the replica refuses
 //! appends, asks a leader with freshly confirmed leadership where the logs diverge, and truncates there. It also takes the
 //! leader's manifest, since its own may hold steps that the leader never had.
+//!
+//! If such a step adopted segments, the replica has deleted them, and its journal's start can't move back. With the leader's
+//! manifest it would take the offsets between for trimmed, and as a leader trim them everywhere. So it waits, with its files,
+//! until the leader has adopted them again.
 
 use std::io;
 use std::sync::Arc;
@@ -54,6 +58,7 @@ impl Groups {
             Ok(()) => true,
             Err(reason) => {
                 tracing::warn!(group = group.id, %reason, "could not truncate a diverged log yet");
+                group.set_repair_error(format!("its log has diverged: {reason}"));
                 false
             }
         }
@@ -62,6 +67,13 @@ impl Groups {
     async fn truncate_at_divergence(&self, group: &Arc<Group>) -> Result<(), String> {
         let sources = self.repair_sources(group);
         let (leader, start) = sources.find_leader().await?;
+        let own_start = group.journal.start_offset();
+        let is_adopted = group.journal.log_start() < own_start;
+        if is_adopted && own_start > start.manifest.end().max(start.start_offset) {
+            return Err(format!(
+                "the leader's history must first reach offset {own_start}; run `imprint topic compact`"
+            ));
+        }
         let last = self.last_common_batch(group, &sources, leader).await?;
         tracing::warn!(
             group = group.id, leader = leader.0, last = ?last.map(|pos| pos.to_string()),

@@ -453,7 +453,9 @@ impl RowFile<'_> {
                 }
             }
         }
-        let found = format!("{error}; no other replica can serve the file");
+        let found = format!(
+            "{error}; no other replica can serve the file; if all have lost it, see `imprint topic give-up`"
+        );
         Err(match is_damage && !is_missing {
             true => ReadError::Corrupt(BadRange::from_segment_start(
                 path,

@@ -105,7 +105,7 @@ pub fn loss(
     let ranges = damaged.iter().filter_map(|item| item.range);
     let from_offset = ranges.filter_map(|range| range.from_offset).min();
     if from_offset.is_none() && damaged.iter().any(|item| item.area == HISTORY) {
-        let what = "the damage is in history, which truncating the log would not repair";
+        let what = "the damage is in history, which truncating the log would not repair; start the node, and if no replica has the file, see `imprint topic give-up`";
         return Err(wrap(io::Error::other(what)));
     }
     let from_offset = from_offset.ok_or(GiveUpError::NotDamaged(group))?;

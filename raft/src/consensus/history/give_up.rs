@@ -1,0 +1,52 @@
+//! Replaces a row whose files every replica has lost with one that spans the same offsets and has no record.
+//!
+//! It is an ordinary compaction step, so replicas, readers and backups treat the offsets as removed ones.
+
+use std::io;
+use std::sync::Arc;
+
+use imprint_proto::compaction::empty_batches;
+
+use super::{Directory, Scratch, StepError};
+use crate::consensus::Group;
+use crate::journal::history::{FileBuilder, Row, Step};
+
+impl Group {
+    /// Gives up the records of `row`, as the leader of `term`. The caller has found it in every replica's
+    /// [`HistoryStatus::lost`](super::HistoryStatus::lost). Ends with `NotWanted` if this replica gets the files meanwhile.
+    #[doc(hidden)]
+    pub async fn give_up_row(self: &Arc<Self>, term: u64, row: &Row) -> Result<(), StepError> {
+        let (directory, lost) = (&self.history.directory, row.clone());
+        let files = |error: io::Error| StepError::Files(error.to_string());
+        let scratch = self.history_scratch().await.map_err(files)?;
+        let write =
+            move |directory: &Directory| Ok((write_empty(directory, &lost, &scratch)?, scratch));
+        let (empty, scratch) = directory.run(write).await.map_err(files)?;
+        // A file that had no records may be its own replacement.
+        let is_same = empty.segment == row.segment;
+        let step = Step::compact(std::slice::from_ref(row), empty);
+        let is_wanted = || is_same || !directory.has_row(row);
+        self.run_history_step(term, step, Some(scratch), is_wanted)
+            .await?;
+        tracing::warn!(
+            group = self.id, offsets = ?row.offsets(), records = row.records,
+            "an operator gave up a lost history file"
+        );
+        Ok(())
+    }
+}
+
+/// Writes the files of a row without records, in place of `lost`. Blocks.
+fn write_empty(directory: &Directory, lost: &Row, scratch: &Scratch) -> io::Result<Row> {
+    let group = directory.journal().group();
+    let (mut builder, mut segment) = (FileBuilder::new(group, lost.from), Vec::new());
+    for batch in empty_batches(group, lost.offsets(), lost.last_stamp_us) {
+        builder.push(&batch)?;
+        segment.extend_from_slice(&batch.to_contiguous());
+    }
+    let built = builder.finish(&[])?;
+    for (path, bytes) in scratch.paths().iter().zip([&segment[..], &built.index[..]]) {
+        directory.write(directory.create(path)?.as_ref(), bytes, 0)?;
+    }
+    Ok(built.row)
+}

@@ -8,6 +8,7 @@ use crate::ledger::Ledger;
 
 pub mod clients;
 pub mod compacted;
+pub mod configs;
 pub mod expired;
 pub mod kafka_group;
 pub mod kafka_records;

@@ -33,6 +33,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<command::Text>(),
         Kind::of::<command::CommandRecord>(),
         Kind::of::<command::AnswerRecord>(),
+        Kind::of::<crate::controller::configs::ConfigsRecord>(),
+        Kind::of::<crate::controller::configs::ChangeConfigs>(),
         Kind::of::<crate::controller::epochs::EpochBases>(),
         Kind::of::<maintenance::SetRack>(),
         Kind::of::<maintenance::SetDownNodes>(),

@@ -55,6 +55,7 @@ async fn make(target: &Path) {
     expired::write(&cluster).await;
     kafka_records::write(&cluster).await;
     packed::write(&cluster).await;
+    imprint_cluster_tests::fixture::configs::write(&cluster).await;
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
@@ -133,6 +134,7 @@ async fn make(target: &Path) {
     expired::check(&cluster).await;
     kafka_records::check(&cluster).await;
     packed::check(&cluster).await;
+    imprint_cluster_tests::fixture::configs::check(&cluster).await;
     compacted::check(&cluster);
     transactions::check(&cluster).await;
     moved::check(&cluster).await;

@@ -45,6 +45,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::producers::check(&cluster).await;
             fixture::recreated::check(&cluster).await;
             fixture::packed::check(&cluster).await;
+            fixture::configs::check(&cluster).await;
             fixture::compacted::check(&cluster);
         }
         if version >= 2 {

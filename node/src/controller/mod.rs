@@ -15,6 +15,7 @@
 //! This module knows no file, socket or openraft type, and never reads a clock or a random number.
 
 pub(crate) mod command;
+pub(crate) mod configs;
 pub(crate) mod epochs;
 mod machine;
 pub(crate) mod maintenance;

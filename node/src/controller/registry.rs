@@ -26,6 +26,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::users::PutToken>(),
     Handler::of::<super::users::ChangeAcls>(),
     // 80 to 99: the Kafka protocol.
+    Handler::of::<super::configs::ChangeConfigs>(),
     // 100 to 119: transactions.
     Handler::of::<super::CreateTransactionsTopic>(),
     // 120 to 139: restores.
@@ -65,6 +66,7 @@ macro_rules! sections {
 
 sections! {
     epochs: super::epochs::EpochBases,
+    configs: super::configs::ConfigsRecord,
     users: crate::access::users::Users,
     roster: super::roster::RosterRecord,
     moves: super::roster::MovesRecord,

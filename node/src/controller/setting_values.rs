@@ -7,7 +7,7 @@ use super::settings::Unit;
 use crate::units::{UnitError, format_size, parse_duration_in, parse_size};
 
 /// No limit, as it is kept.
-pub(super) const NONE: &str = "none";
+pub(crate) const NONE: &str = "none";
 
 /// Milliseconds in each unit, the largest first.
 const DURATIONS: &[(u64, &str)] = &[

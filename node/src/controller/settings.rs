@@ -5,6 +5,8 @@
 //! when the command is applied, which is the authority. Only canonical names and plain numbers are
 //! proposed, so replicas of older versions never see a spelling that they would reject.
 //!
+//! Names that begin with `kafka.` hold Kafka's configs: see [`super::configs`].
+//!
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.
 
@@ -13,11 +15,14 @@ mod table;
 
 pub(crate) use row::{Kind, Row};
 pub(crate) use table::*;
+pub(crate) use values::NONE;
 
 use super::RollSettings;
+use super::configs::{self, Definition};
 use super::setting_values as values;
+use crate::version::KAFKA_CONFIGS;
 use row::Range;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes of a topic name: it becomes part of file and metric names.
 pub const MAX_TOPIC_NAME_BYTES: usize = 249;
@@ -94,6 +99,26 @@ fn known(field: &str, name: &str) -> Result<&'static Row, Refusal> {
     })
 }
 
+/// The config that is stored under this name.
+fn config(name: &str) -> Option<&'static Definition> {
+    Definition::find(configs::TOPIC, name.strip_prefix(configs::PREFIX)?)
+}
+
+/// The feature that must be active before a command has this canonical name, since older replicas would reject it.
+pub(crate) fn feature_of(name: &str) -> Option<&'static str> {
+    match ROWS.iter().find(|row| row.name == name) {
+        Some(row) => row.feature,
+        None => config(name).map(|_| KAFKA_CONFIGS),
+    }
+}
+
+/// The features that a command with these canonical settings needs.
+pub(crate) fn features(set: &Settings, unset: &[String]) -> BTreeSet<&'static str> {
+    let of_names = set.keys().chain(unset).filter_map(|name| feature_of(name));
+    let of_values = (CLEANUP_POLICY.of(set) == NONE).then_some(KAFKA_CONFIGS);
+    of_names.chain(of_values).collect()
+}
+
 /// Accepts 1 to 249 of `[a-zA-Z0-9._-]`, but neither "." nor "..".
 pub fn check_name(name: &str) -> Result<(), Refusal> {
     let allowed = |b: u8| b.is_ascii_alphanumeric() || b"._-".contains(&b);
@@ -130,8 +155,10 @@ pub fn canonical(field: &str, settings: &Settings) -> Result<Settings, Refusal> 
     let mut canonical = BTreeMap::new();
     for (name, value) in settings {
         let field = format!("{field}.{name}");
-        let Row { name, kind, .. } = *known(&field, name)?;
-        let value = kind.canonical(value);
+        let (name, value) = match config(name) {
+            Some(config) => (name.as_str(), config.check(value)),
+            None => known(&field, name).map(|row| (row.name, row.kind.canonical(value)))?,
+        };
         let value = value.map_err(|problem| refuse(&field, problem))?;
         if canonical.insert(name.to_owned(), value).is_some() {
             return Err(refuse(field, format!("{name} is set twice")));
@@ -170,9 +197,10 @@ impl Change {
             return Err(refuse("set", "nothing is set or unset"));
         }
         let set = canonical("set", set)?;
-        let names = unset
-            .iter()
-            .map(|name| Ok(known("unset", name)?.name.to_owned()));
+        let names = unset.iter().map(|name| match config(name) {
+            Some(_) => Ok(name.clone()),
+            None => Ok(known("unset", name)?.name.to_owned()),
+        });
         let unset = names.collect::<Result<Vec<_>, Refusal>>()?;
         for name in &unset {
             if set.contains_key(name) {
@@ -212,9 +240,20 @@ impl Change {
         self
     }
 
-    /// The settings after the change.
+    /// The settings after the change. A setting that it names loses the spelling that a Kafka client gave it.
     pub fn apply(self, settings: &Settings) -> Settings {
         let mut settings = settings.clone();
+        let is_named = |row: &Row| {
+            self.set
+                .keys()
+                .chain(&self.unset)
+                .any(|name| name == row.name)
+        };
+        settings.retain(|name, _| {
+            !config(name)
+                .and_then(|config| config.row)
+                .is_some_and(is_named)
+        });
         for name in &self.unset {
             settings.remove(name);
         }
@@ -408,7 +447,6 @@ mod tests {
             assert!(row.meaning.ends_with('.'), "{}", row.name);
             for name in [row.name].into_iter().chain(row.kafka) {
                 assert_eq!(known("", name).expect("known").name, row.name);
-                assert!(!IGNORED_CONFIGS.contains(&name), "{name}");
             }
             // A number's default may be in words.
             let default = (!matches!(row.kind, Kind::Number(_))).then_some(row.default);

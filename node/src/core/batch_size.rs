@@ -15,6 +15,8 @@ use imprint_proto::limits::{CEILING_MAX_BATCH_BYTES, DEFAULT_MAX_BATCH_BYTES};
 /// The default of `limits.partition_bytes`, `limits.max_poll_bytes` and `kafka.max_request_bytes`, so that such a batch fits them all.
 const DEFAULT_CEILING_BYTES: u64 = 16 << 20;
 
+const TOPICS_OWN: &str = "the topic's max_batch_bytes";
+
 const _: () = assert!(DEFAULT_CEILING_BYTES <= CEILING_MAX_BATCH_BYTES);
 
 /// A limit, and the setting that it comes from.
@@ -75,9 +77,18 @@ impl BatchSizes {
             Some(bytes) if bytes > self.ceiling.bytes => self.ceiling,
             Some(bytes) => SizeLimit {
                 bytes,
-                setting: "the topic's max_batch_bytes",
+                setting: TOPICS_OWN,
             },
         }
+    }
+
+    /// The same, under the name that Kafka users know.
+    pub fn of_kafka_topic(&self, topic: &settings::Settings) -> SizeLimit {
+        let mut limit = self.of_topic(topic);
+        if limit.setting == TOPICS_OWN {
+            limit.setting = "the topic's max.message.bytes";
+        }
+        limit
     }
 
     /// The limit on a Kafka batch in the stored layout, and on each record of a packed one. It exceeds the default only where the topic's

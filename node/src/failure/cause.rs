@@ -38,6 +38,7 @@ pub(crate) enum Argument {
     Group,
     Protocols,
     SessionTimeout,
+    Timestamp,
 }
 
 impl Failure {
@@ -66,6 +67,7 @@ impl Failure {
             "group" => Argument::Group,
             "protocols" => Argument::Protocols,
             "session_timeout_ms" => Argument::SessionTimeout,
+            "timestamp" => Argument::Timestamp,
             _ => return None,
         })
     }

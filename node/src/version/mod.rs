@@ -93,6 +93,8 @@ pub(crate) const RECORD_TIME_INDEX: &str = "record-time-index";
 pub(crate) const CAPACITY: &str = "capacity";
 /// One frame may stand for a span of offsets, and hold their records compressed.
 pub(crate) const PACKED_BATCHES: &str = "packed-batches";
+/// Topics, brokers and consumer groups store the configs that Kafka clients set.
+pub(crate) const KAFKA_CONFIGS: &str = "kafka-configs";
 /// Topics store their tombstone retention, compaction lags and dirty ratio, whether or not [`COMPACTION`] is on.
 pub(crate) const COMPACTION_SETTINGS: &str = "compaction-settings";
 /// Topics may have the setting `compaction`, and their partitions history files. On from the start in a new cluster.
@@ -195,6 +197,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "a search by record time uses an index on disk",
+    },
+    Feature {
+        name: KAFKA_CONFIGS,
+        since: 4,
+        always: true,
+        about: "Kafka's configs of topics, brokers and consumer groups read back as they were set",
     },
     Feature {
         name: COMPACTION_SETTINGS,

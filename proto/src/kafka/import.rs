@@ -33,6 +33,10 @@ pub struct ImportOptions {
     /// Consumers get the server's time instead of the producer's.
     pub log_append_time: bool,
     pub require_keys: bool,
+    /// The earliest and the latest timestamp that a record may have. -1, which is none, always passes.
+    pub timestamps_ms: Option<(i64, i64)>,
+    /// Of each record of a compressed batch, without its length field.
+    pub max_decompressed_record_bytes: Option<usize>,
 }
 
 impl ImportOptions {
@@ -42,6 +46,8 @@ impl ImportOptions {
             limits,
             log_append_time: false,
             require_keys: false,
+            timestamps_ms: None,
+            max_decompressed_record_bytes: None,
         }
     }
 }
@@ -218,7 +224,9 @@ impl RecordBatch {
 pub(super) struct RecordChecks<'a> {
     options: &'a ImportOptions,
     count: u32,
+    max_record_bytes: Option<usize>,
     keyless: Vec<u32>,
+    untimely: Vec<u32>,
     times_us: Option<(u64, u64)>,
 }
 
@@ -227,7 +235,11 @@ impl<'a> RecordChecks<'a> {
         Self {
             options,
             count: batch.count,
+            max_record_bytes: options
+                .max_decompressed_record_bytes
+                .filter(|_| batch.is_compressed()),
             keyless: Vec::new(),
+            untimely: Vec::new(),
             times_us: None,
         }
     }
@@ -242,6 +254,23 @@ impl<'a> RecordChecks<'a> {
         if lacks_key && self.keyless.len() < MAX_REPORTED_RECORDS {
             self.keyless.push(record.index);
         }
+        if let Some((earliest, latest)) = self.options.timestamps_ms
+            && !(earliest..=latest).contains(&record.timestamp_ms)
+            && record.timestamp_ms != -1
+            && self.untimely.len() < MAX_REPORTED_RECORDS
+        {
+            self.untimely.push(record.index);
+        }
+        if let Some(limit) = self.max_record_bytes
+            && record.body_len() > limit
+        {
+            let (index, bytes) = (record.index, record.body_len());
+            return Err(RecordError::RecordTooLarge {
+                index,
+                bytes,
+                limit,
+            });
+        }
         if let Some(time) = record.time_us() {
             let (earliest, latest) = self.times_us.unwrap_or((time, time));
             self.times_us = Some((earliest.min(time), latest.max(time)));
@@ -253,6 +282,16 @@ impl<'a> RecordChecks<'a> {
     pub fn finish(self, is_at_end: bool) -> Result<Option<(u64, u64)>, RecordError> {
         if !is_at_end {
             return Err(RecordError::Invalid("bytes follow the last record"));
+        }
+        if let Some((earliest, latest)) = self.options.timestamps_ms
+            && !self.untimely.is_empty()
+        {
+            let records = self.untimely;
+            return Err(RecordError::Timestamps {
+                records,
+                earliest,
+                latest,
+            });
         }
         if !self.keyless.is_empty() {
             return Err(RecordError::MissingKeys(self.keyless));
@@ -338,6 +377,11 @@ impl<'a> Record<'a> {
 
     pub fn is_tombstone(&self) -> bool {
         self.value.is_none()
+    }
+
+    fn body_len(&self) -> usize {
+        let [before, after] = self.around_offset_delta;
+        before.len() + varint_len(self.offset_delta) + after.len()
     }
 
     /// The most bytes that [`Record::put`] appends.

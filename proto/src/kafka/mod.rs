@@ -80,6 +80,23 @@ pub enum RecordError {
     /// The positions of the first [`MAX_REPORTED_RECORDS`] such records.
     #[error("a record has no key, which cleanup.policy=compact requires")]
     MissingKeys(Vec<u32>),
+    /// `records` has the positions of the first [`MAX_REPORTED_RECORDS`] such records.
+    #[error(
+        "a record is not from {earliest} to {latest}, as message.timestamp.before.max.ms and message.timestamp.after.max.ms require"
+    )]
+    Timestamps {
+        records: Vec<u32>,
+        earliest: i64,
+        latest: i64,
+    },
+    #[error(
+        "record {index} has {bytes} bytes decompressed, the limit is {limit} (max.decompressed.message.bytes)"
+    )]
+    RecordTooLarge {
+        index: u32,
+        bytes: usize,
+        limit: usize,
+    },
     #[error(transparent)]
     Producer(ProducerHeaderError),
 }

@@ -3,6 +3,7 @@
 #[cfg(target_os = "linux")]
 mod bench;
 mod compacted;
+mod configs;
 mod contents;
 mod faults;
 mod incremental;

@@ -2,6 +2,7 @@
 
 mod codecs;
 mod compaction;
+mod configs;
 mod cut_off;
 mod epochs;
 mod failover;

@@ -55,6 +55,7 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
         next_partition_id: checkpoint.next_partition_id,
         next_producer_id: checkpoint.next_producer_id,
         users_base64: STANDARD.encode(checkpoint.users),
+        group_configs_base64: STANDARD.encode(checkpoint.group_configs),
         topics: topics.into_values().collect(),
     };
     Ok((manifest, checkpoint.timestamp_us))

@@ -55,6 +55,8 @@ pub struct Manifest {
     pub next_partition_id: u64,
     pub next_producer_id: u64,
     pub users_base64: String,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub group_configs_base64: String,
     pub topics: Vec<Topic>,
 }
 

@@ -198,13 +198,15 @@ fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreReque
             partitions: partitions.collect(),
         }
     });
-    let users = STANDARD.decode(&manifest.users_base64);
-    let users = users
-        .map_err(|error| CliError::Fault(format!("the backup's users are damaged: {error}")))?;
+    let decode = |what: &str, text: &str| {
+        let damaged = |error| CliError::Fault(format!("the backup's {what} are damaged: {error}"));
+        STANDARD.decode(text).map_err(damaged)
+    };
     Ok(v1::BeginRestoreRequest {
         backup_id: backup_id.to_owned(),
         topics: topics.collect(),
-        users: users.into(),
+        users: decode("users", &manifest.users_base64)?.into(),
+        group_configs: decode("group configs", &manifest.group_configs_base64)?.into(),
         first_producer_id: manifest
             .next_producer_id
             .saturating_add(SKIPPED_PRODUCER_IDS),

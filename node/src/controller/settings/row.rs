@@ -18,8 +18,6 @@ pub(crate) struct Row {
     pub initial: Option<&'static str>,
     /// Kafka's topic config. Native calls accept it as an alias.
     pub kafka: Option<&'static str>,
-    /// The broker config that shows its default.
-    pub kafka_broker: Option<&'static str>,
     /// Values, or the `default`, that Kafka spells differently. Otherwise `none` is -1 and the rest is the same.
     pub kafka_values: &'static [(&'static str, &'static str)],
     /// The value of a topic that a Kafka client creates.
@@ -38,7 +36,6 @@ impl Row {
         feature: None,
         initial: None,
         kafka: None,
-        kafka_broker: None,
         kafka_values: &[],
         kafka_initial: None,
         spared_by_alter_configs: false,
@@ -71,7 +68,7 @@ pub(crate) enum Kind {
 
 impl Kind {
     /// Every value; empty for numbers and ratios.
-    pub fn choices(self) -> &'static [&'static str] {
+    pub const fn choices(self) -> &'static [&'static str] {
         match self {
             Self::Number(_) | Self::Ratio => &[],
             Self::Boolean => &["false", "true"],
@@ -93,7 +90,7 @@ impl Kind {
     }
 
     /// A value as it is stored: a plain number, `none`, or one of the choices.
-    pub(super) fn canonical(self, value: &str) -> Result<String, String> {
+    pub fn canonical(self, value: &str) -> Result<String, String> {
         let canonical = match self {
             Self::Number(range) => range.canonical(value),
             Self::Ratio => match value.parse::<f64>() {

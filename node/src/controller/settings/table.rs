@@ -20,14 +20,12 @@ topic_settings! {
         meaning: "How long a tombstone is kept after compaction first reaches it. A consumer that reads from the start must finish within this time to see every deletion.",
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("delete.retention.ms"),
-        kafka_broker: Some("log.cleaner.delete.retention.ms"),
     }
     MAX_BATCH_BYTES, max_batch_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, LEAST_BATCH_BYTES, 64 << 20).applied_from(256)),
         default: "limits.max_batch_bytes of each node",
         meaning: "Largest batch as its producer sends it, at most limits.max_topic_batch_bytes. Above 4190208, gRPC clients other than Imprint's must raise their message limit.",
         kafka: Some("max.message.bytes"),
-        kafka_broker: Some("message.max.bytes"),
     }
     MAX_COMPACTION_LAG_MS, max_compaction_lag_ms: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Milliseconds, 1, HUNDRED_YEARS_MS).or_none()),
@@ -35,7 +33,6 @@ topic_settings! {
         meaning: "A message this old starts a compaction, whatever the dirty ratio.",
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("max.compaction.lag.ms"),
-        kafka_broker: Some("log.cleaner.max.compaction.lag.ms"),
         kafka_values: &[("none", "9223372036854775807")],
     }
     MIN_COMPACTION_LAG_MS, min_compaction_lag_ms: u64 {
@@ -44,28 +41,24 @@ topic_settings! {
         meaning: "Compaction leaves messages alone until they are this old.",
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("min.compaction.lag.ms"),
-        kafka_broker: Some("log.cleaner.min.compaction.lag.ms"),
     }
     RETENTION_BYTES, retention_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, 0, 1 << 60).or_none()),
         default: "none",
         meaning: "Size to retain per partition: the oldest segment is deleted once the others hold this much. Deletes the active segment only if this is below 256 and full disks refuse writes.",
         kafka: Some("retention.bytes"),
-        kafka_broker: Some("log.retention.bytes"),
     }
     RETENTION_MS, retention_ms: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Milliseconds, 1, HUNDRED_YEARS_MS).or_none()),
         default: "none",
         meaning: "How long messages are kept. Older ones become unreadable at the next retention check, or up to 0.1% of this time later; a segment file is deleted when all its messages have expired.",
         kafka: Some("retention.ms"),
-        kafka_broker: Some("log.retention.ms"),
     }
     SEGMENT_BYTES, segment_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, 64 << 10, 16 << 30)),
         default: "storage.segment_bytes of the node that handles the request",
         meaning: "Size at which the log rolls to a new segment. Disk space is freed in whole segments.",
         kafka: Some("segment.bytes"),
-        kafka_broker: Some("log.segment.bytes"),
     }
     SEGMENT_MS, segment_ms: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Milliseconds, 100, HUNDRED_YEARS_MS).or_none()),
@@ -73,7 +66,6 @@ topic_settings! {
         meaning: "The log rolls to a new segment when a batch is this much newer than the segment's first. With none, a topic that has retention_ms uses a tenth of that, at least 1s.",
         initial: Some("none"),
         kafka: Some("segment.ms"),
-        kafka_broker: Some("log.roll.ms"),
         kafka_values: &[("none", "9223372036854775807")],
     }
     CLEANUP_POLICY, cleanup_policy: CleanupPolicy {
@@ -82,7 +74,7 @@ topic_settings! {
         meaning: "Without delete, retention is off. With compact, Kafka producers must send keys, and compaction keeps the last message of each key.",
         feature: Some(version::KAFKA),
         kafka: Some("cleanup.policy"),
-        kafka_broker: Some("log.cleanup.policy"),
+        kafka_values: &[("none", "")],
     }
     COMPACTION, compaction: bool {
         kind: Kind::Boolean,
@@ -99,7 +91,6 @@ topic_settings! {
         feature: Some(version::PACKED_BATCHES),
         initial: Some("producer"),
         kafka: Some("compression.type"),
-        kafka_broker: Some("compression.type"),
         spared_by_alter_configs: true,
     }
     MIN_CLEANABLE_DIRTY_RATIO, min_cleanable_dirty_ratio: f64 {
@@ -108,7 +99,6 @@ topic_settings! {
         meaning: "Compaction starts when this share of a partition's bytes has not been compacted yet.",
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("min.cleanable.dirty.ratio"),
-        kafka_broker: Some("log.cleaner.min.cleanable.ratio"),
     }
     TIMESTAMP_TYPE, timestamp_type: TimestampType {
         kind: Kind::Choice(TimestampType::VALUES),
@@ -116,7 +106,6 @@ topic_settings! {
         meaning: "Whether Kafka consumers see the producer's time or the server's, for records from Kafka producers.",
         feature: Some(version::KAFKA),
         kafka: Some("message.timestamp.type"),
-        kafka_broker: Some("log.message.timestamp.type"),
         kafka_values: &[("create_time", "CreateTime"), ("log_append_time", "LogAppendTime")],
     }
     TRANSACTIONS, transactions: bool {
@@ -139,15 +128,16 @@ choices!(CleanupPolicy {
     Delete = "delete",
     Compact = "compact",
     CompactAndDelete = "compact,delete",
+    None = "none",
 });
 
 impl CleanupPolicy {
     pub fn deletes(self) -> bool {
-        self != Self::Compact
+        matches!(self, Self::Delete | Self::CompactAndDelete)
     }
 
     pub fn compacts(self) -> bool {
-        self != Self::Delete
+        matches!(self, Self::Compact | Self::CompactAndDelete)
     }
 }
 
@@ -177,26 +167,3 @@ choices!(TimestampType {
     CreateTime = "create_time",
     LogAppendTime = "log_append_time",
 });
-
-/// Kafka's topic configs that are accepted and dropped: they tune mechanisms that Imprint lacks, or that Raft replaces.
-pub(crate) const IGNORED_CONFIGS: &[&str] = &[
-    "compression.gzip.level",
-    "compression.lz4.level",
-    "compression.zstd.level",
-    "file.delete.delay.ms",
-    "flush.messages",
-    "flush.ms",
-    "follower.replication.throttled.replicas",
-    "index.interval.bytes",
-    "leader.replication.throttled.replicas",
-    "message.downconversion.enable",
-    "message.format.version",
-    "message.timestamp.after.max.ms",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.difference.max.ms",
-    "min.insync.replicas",
-    "preallocate",
-    "segment.index.bytes",
-    "segment.jitter.ms",
-    "unclean.leader.election.enable",
-];

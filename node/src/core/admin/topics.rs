@@ -121,12 +121,8 @@ impl Admin {
         unset: &[String],
         context: &CallContext,
     ) -> Result<(), Failure> {
-        for row in settings::ROWS {
-            if let Some(feature) = row.feature
-                && (set.contains_key(row.name) || unset.iter().any(|name| name == row.name))
-            {
-                Box::pin(self.control.need_feature(feature, context)).await?;
-            }
+        for feature in settings::features(set, unset) {
+            Box::pin(self.control.need_feature(feature, context)).await?;
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ use crate::{
     compaction::Board,
     controller::{
         batch_for,
+        configs::ChangeConfigs,
         mutation::Mutation,
         restore::{BeginRestore, FinishRestore, RestoredTopic, not_empty},
         settings,
@@ -28,12 +29,13 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     forward::internal::Op,
     request_context::CallContext,
-    version::{PACKED_BATCHES, RESTORE},
+    version::{KAFKA_CONFIGS, PACKED_BATCHES, RESTORE},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{envelope, v1};
 use imprint_raft::seams::Clock;
 use prost::Message;
+use std::collections::BTreeSet;
 
 /// Serves `imprint.v1.BackupService`.
 pub(crate) struct Backups<'a> {
@@ -107,6 +109,12 @@ impl Backups<'_> {
             timestamp_us,
             topics: topics.collect(),
             users: envelope::encode_checked(&*state.sections.users),
+            group_configs: state
+                .sections
+                .configs
+                .for_backup()
+                .map(|all| envelope::encode_checked(&all))
+                .unwrap_or_default(),
             next_partition_id: state.next_partition_id(),
             next_producer_id: state.producers.next_id(),
         })
@@ -149,6 +157,7 @@ impl Backups<'_> {
         context: &CallContext,
     ) -> Result<v1::BeginRestoreResponse, Failure> {
         let (dry_run, packed) = (request.dry_run, request.packed);
+        let configs: Option<ChangeConfigs> = decode("group_configs", &request.group_configs)?;
         let begin = self.begin_command(request)?;
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
@@ -156,6 +165,7 @@ impl Backups<'_> {
         for feature in features_of(&begin)
             .into_iter()
             .chain(packed.then_some(PACKED_BATCHES))
+            .chain(configs.as_ref().map(|_| KAFKA_CONFIGS))
         {
             Box::pin(self.control.need_feature(feature, context)).await?;
         }
@@ -165,18 +175,16 @@ impl Backups<'_> {
         Box::pin(self.check_no_members(context)).await?;
         if !dry_run {
             reply = self.control.mutate(begin, context).await?;
+            if let Some(configs) = configs {
+                self.control.mutate(configs, context).await?;
+            }
         }
         let response = v1::BeginRestoreResponse::decode(reply).map_err(Failure::internal)?;
         Ok(v1::BeginRestoreResponse { packed, ..response })
     }
 
     fn begin_command(&self, request: v1::BeginRestoreRequest) -> Result<BeginRestore, Failure> {
-        let users = match request.users.is_empty() {
-            true => Users::default(),
-            false => envelope::decode_checked(request.users).map_err(|error| {
-                Failure::field(Reason::InvalidArgument, "users", error.to_string())
-            })?,
-        };
+        let users: Users = decode("users", &request.users)?.unwrap_or_default();
         let topics = request.topics.into_iter().map(|topic| {
             let mut given = topic.settings.into_iter().collect();
             settings::write_out_roll(&mut given, self.segment_bytes);
@@ -246,14 +254,18 @@ impl Backups<'_> {
     }
 }
 
+/// A part of a checkpoint, unless it is empty.
+fn decode<T: envelope::Envelope>(field: &str, bytes: &bytes::Bytes) -> Result<Option<T>, Failure> {
+    let decoded = (!bytes.is_empty()).then(|| envelope::decode_checked(bytes.clone()));
+    decoded
+        .transpose()
+        .map_err(|error| Failure::invalid(field, error.to_string()))
+}
+
 /// The features that the topics' settings need. A node without one would refuse the command that the others apply.
-fn features_of(begin: &BeginRestore) -> Vec<&'static str> {
-    let is_set = |name: &str| {
-        begin
-            .topics
-            .iter()
-            .any(|topic| topic.settings.contains_key(name))
-    };
-    let rows = settings::ROWS.iter().filter(|row| is_set(row.name));
-    rows.filter_map(|row| row.feature).collect()
+fn features_of(begin: &BeginRestore) -> BTreeSet<&'static str> {
+    let topics = begin.topics.iter();
+    topics
+        .flat_map(|topic| settings::features(&topic.settings, &[]))
+        .collect()
 }

@@ -13,7 +13,7 @@ const MAX_TOPICS: usize = 100;
 pub(crate) const MAX_METADATA_BYTES: usize = 4096;
 /// Partitions in one request: as many as a group may have.
 const MAX_PARTITIONS: usize = 10_000;
-const SESSION_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
+pub(crate) const SESSION_MS: std::ops::RangeInclusive<u32> = 1_000..=1_800_000;
 /// Where the member says nothing.
 const DEFAULT_SESSION_MS: u32 = 10_000;
 
@@ -43,7 +43,7 @@ fn count(field: &str, count: usize, least: usize, most: usize) -> Result<(), Fai
 }
 
 /// The name of a group that Kafka clients may have created.
-pub(super) fn any_group(name: &str) -> Result<(), Failure> {
+pub(crate) fn any_group(name: &str) -> Result<(), Failure> {
     within("group", name.len(), 1..=MAX_NAME_BYTES)
 }
 

@@ -25,7 +25,7 @@ mod pending;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use check::MAX_METADATA_BYTES;
+pub(crate) use check::{MAX_METADATA_BYTES, SESSION_MS, any_group};
 
 use super::{
     Base,

@@ -1,6 +1,6 @@
 //! Admission of a Kafka record batch: the topic's policy, the byte budgets and the write quota.
 //!
-//! The key rule and the timestamp type are applied while the records are converted, so that they are read only once.
+//! The rules on keys, timestamps and record sizes are applied while the records are converted, so that they are read only once.
 //!
 //! | the topic's `compression` | the batch is stored |
 //! |---|---|
@@ -10,7 +10,10 @@
 
 use super::Produce;
 use crate::{
-    controller::settings::{Compression, TimestampType, TopicSettings},
+    controller::{
+        configs::RecordLimits,
+        settings::{Compression, TimestampType, TopicSettings},
+    },
     core::{access::Direction, batch_size::SizeLimit, routing::lookup::Found},
     failure::{Failure, Reason},
     permits::AppendPermit,
@@ -48,9 +51,16 @@ impl From<RecordError> for Refused {
             _ => Reason::BatchMalformed,
         };
         Self {
-            failure: Failure::new(reason, error.to_string()),
+            failure: match error {
+                RecordError::Timestamps { .. } => {
+                    Failure::field(reason, "timestamp", error.to_string())
+                }
+                _ => Failure::new(reason, error.to_string()),
+            },
             records: match error {
-                RecordError::MissingKeys(records) => records,
+                RecordError::MissingKeys(records) | RecordError::Timestamps { records, .. } => {
+                    records
+                }
                 _ => Vec::new(),
             },
         }
@@ -64,6 +74,19 @@ impl Produce {
         let mut options = ImportOptions::new(found.group().0, self.node.batch_limits());
         options.log_append_time = settings.timestamp_type == TimestampType::LogAppendTime;
         options.require_keys = settings.cleanup_policy.compacts();
+        let limits = RecordLimits::of(&found.topic.settings);
+        options.max_decompressed_record_bytes = limits.decompressed_bytes;
+        if !options.log_append_time && limits.ms_before.or(limits.ms_after).is_some() {
+            let now_ms = (self.clock.now_micros() / 1000).cast_signed();
+            options.timestamps_ms = Some((
+                limits
+                    .ms_before
+                    .map_or(i64::MIN, |ms| now_ms.saturating_sub(ms)),
+                limits
+                    .ms_after
+                    .map_or(i64::MAX, |ms| now_ms.saturating_add(ms)),
+            ));
+        }
         options
     }
 
@@ -77,7 +100,9 @@ impl Produce {
     ) -> Result<(AdmittedBatch, AppendPermit), Refused> {
         let (node, topic) = (&self.node, &found.topic.settings);
         let sizes = node.batch_sizes;
-        sizes.of_topic(topic).check("batch", records.sent_bytes())?;
+        sizes
+            .of_kafka_topic(topic)
+            .check("batch", records.sent_bytes())?;
         let (stored, compression) = (sizes.stored(topic), self.compression(found));
         // A compressed batch reserves its limit. The ceiling would fill a partition's budget, so only batches that need it get it.
         let mut limit = match records.is_compressed() && records.sent_bytes() < sizes.default.bytes

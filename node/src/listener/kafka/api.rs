@@ -78,6 +78,7 @@ handlers! {
     DescribeConfigs => admin::describe_configs,
     AlterConfigs => admin::alter_configs,
     IncrementalAlterConfigs => admin::incremental_alter_configs,
+    ListConfigResources => admin::list_config_resources,
     ListOffsets => offsets::list,
     OffsetForLeaderEpoch => offsets::for_leader_epoch,
     InitProducerId => produce::init_producer_id,

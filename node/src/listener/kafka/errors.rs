@@ -104,6 +104,9 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         R(Reason::OffsetOutOfRange) | R(Reason::CommitOutOfRange) => Kafka::OffsetOutOfRange,
         R(Reason::BatchTooLarge) => Kafka::MessageTooLarge,
         R(Reason::BatchChecksum) => Kafka::CorruptMessage,
+        R(Reason::BatchMalformed) if failure.invalid_argument() == Some(Argument::Timestamp) => {
+            Kafka::InvalidTimestamp
+        }
         R(Reason::BatchMalformed) | R(Reason::BatchStamped) => Kafka::InvalidRecord,
         // `AppendRefused`: an earlier batch of the lane failed.
         R(Reason::AppendRefused)

@@ -149,15 +149,18 @@ fn cases(key: ApiKey, version: i16) -> Vec<Case> {
         ApiKey::DescribeConfigs => [
             case!(DescribeConfigsRequest, [(Describe, Topic)], |r| { one(&mut r.resources).resource_type = 2; r.resources[0].resource_name = x() }),
             case!(DescribeConfigsRequest, [(Describe, Cluster)], |r| one(&mut r.resources).resource_type = 4),
+            case!(DescribeConfigsRequest, [(Describe, Group)], |r| { one(&mut r.resources).resource_type = 32; r.resources[0].resource_name = x() }),
         ].concat(),
+        ApiKey::ListConfigResources => case!(ListConfigResourcesRequest, [(Describe, Cluster)]),
         ApiKey::AlterConfigs => case!(AlterConfigsRequest, [(Admin, Topic)], |r| {
             one(&mut r.resources).resource_type = 2;
             r.resources[0].resource_name = x();
         }),
-        ApiKey::IncrementalAlterConfigs => case!(IncrementalAlterConfigsRequest, [(Admin, Topic)], |r| {
-            one(&mut r.resources).resource_type = 2;
-            r.resources[0].resource_name = x();
-        }),
+        ApiKey::IncrementalAlterConfigs => [
+            case!(IncrementalAlterConfigsRequest, [(Admin, Topic)], |r| { one(&mut r.resources).resource_type = 2; r.resources[0].resource_name = x() }),
+            case!(IncrementalAlterConfigsRequest, [(Admin, Cluster)], |r| one(&mut r.resources).resource_type = 4),
+            case!(IncrementalAlterConfigsRequest, [(Admin, Group)], |r| { one(&mut r.resources).resource_type = 32; r.resources[0].resource_name = x() }),
+        ].concat(),
         ApiKey::DescribeAcls => case!(DescribeAclsRequest, [(Admin, Cluster)]),
         ApiKey::CreateAcls => case!(CreateAclsRequest, [(Admin, Cluster)], |r| _ = one(&mut r.creations)),
         ApiKey::DeleteAcls => case!(DeleteAclsRequest, [(Admin, Cluster)], |r| _ = one(&mut r.filters)),

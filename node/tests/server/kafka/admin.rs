@@ -94,9 +94,10 @@ async fn a_topic_is_created_grown_and_deleted_in_every_version() {
             assert_eq!(result.error_code, code, "{result:?}");
         }
         let expected = [
-            "cleanup.policy=compact,delete",
+            "cleanup.policy=delete,compact",
             "message.timestamp.type=LogAppendTime",
-            "retention.ms=-1",
+            "min.insync.replicas=2",
+            "retention.ms=9223372036854775807",
         ];
         assert_eq!(overrides(&mut wire, step.max(1)).await, expected);
         for (validate_only, code) in [(true, 0), (false, 0), (false, InvalidPartitions.code())] {
@@ -231,29 +232,29 @@ async fn configs_change_incrementally_or_as_a_whole_and_compact_turns_retention_
             "",
             true,
         ),
-        (increment(set, "flush.ms", "5"), 0, "", true),
+        (increment(delete, "flush.ms", ""), 0, "", true),
         (
             increment(set, "retention.ms", "0"),
             0,
-            "retention.ms=1",
+            "retention.ms=0",
             false,
         ),
         (
             increment(append, "cleanup.policy", "compact"),
             0,
-            "cleanup.policy=compact,delete retention.ms=1",
+            "cleanup.policy=delete,compact retention.ms=0",
             false,
         ),
         (
             increment(subtract, "cleanup.policy", "delete"),
             0,
-            "cleanup.policy=compact retention.ms=1",
+            "cleanup.policy=compact retention.ms=0",
             true,
         ),
         (
             increment(delete, "cleanup.policy", ""),
             0,
-            "retention.ms=1",
+            "retention.ms=0",
             false,
         ),
     ] {

@@ -6,6 +6,7 @@ mod batch_tools;
 mod capacity;
 mod cluster;
 mod codecs;
+mod configs;
 mod epochs;
 mod gaps;
 mod groups;

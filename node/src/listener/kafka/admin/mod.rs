@@ -4,7 +4,9 @@ mod configs;
 mod settings;
 mod topics;
 
-pub(super) use configs::{alter_configs, describe_configs, incremental_alter_configs};
+pub(super) use configs::{
+    alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
+};
 pub(super) use settings::initial_settings;
 pub(super) use topics::{create_partitions, create_topics, delete_records, delete_topics};
 

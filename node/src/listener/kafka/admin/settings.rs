@@ -1,64 +1,25 @@
 //! Kafka's topic configs as topic settings, in both directions.
 
-use super::invalid;
+use super::{
+    configs::{Config, Edits, Source},
+    invalid,
+};
 use crate::{
-    config::keys,
-    controller::settings::{
-        self, COMPACTION, Change, IGNORED_CONFIGS, Kind, MAX_BATCH_BYTES, ROWS, Row, SEGMENT_BYTES,
-        Settings, TopicSettings, Unit,
+    controller::{
+        configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, PREFIX, TOPIC},
+        settings::{
+            self, COMPACTION, Change, Kind, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
+            MIN_COMPACTION_LAG_MS, ROWS, Row, SEGMENT_BYTES, Settings, TopicSettings,
+        },
     },
     core::Core,
     failure::Failure,
-    version::{self, COMPACTION_SETTINGS, PACKED_BATCHES},
+    version::{self, COMPACTION_SETTINGS, KAFKA_CONFIGS, PACKED_BATCHES},
 };
-use std::collections::BTreeMap;
-
-/// Kafka's `ConfigSource`.
-pub(super) const SOURCE_TOPIC: i8 = 1;
-pub(super) const SOURCE_DEFAULT: i8 = 5;
-
-/// Kafka's `ConfigType`.
-#[derive(Clone, Copy)]
-pub(super) enum Type {
-    Boolean = 1,
-    String = 2,
-    Int = 3,
-    Long = 5,
-    Double = 6,
-    List = 7,
-}
-
-impl Type {
-    fn of(kind: Kind) -> Self {
-        match kind {
-            Kind::Number(range) if i32::try_from(range.max).is_ok() => Self::Int,
-            Kind::Number(_) => Self::Long,
-            Kind::Ratio => Self::Double,
-            Kind::Boolean => Self::Boolean,
-            Kind::Choice(_) => Self::String,
-            Kind::List(_) => Self::List,
-        }
-    }
-}
-
-/// The topic configs that are settings, sorted, each with its row.
-pub(super) fn mapped() -> impl Iterator<Item = (&'static str, &'static Row)> {
-    let rows = ROWS.iter().filter_map(|row| Some((row.kafka?, row)));
-    rows.collect::<BTreeMap<_, _>>().into_iter()
-}
-
-/// The setting that a config maps to, or `None` if it is ignored.
-pub(super) fn setting_for(config: &str) -> Result<Option<&'static Row>, Failure> {
-    let row = ROWS.iter().find(|row| row.kafka == Some(config));
-    if row.is_none() && !IGNORED_CONFIGS.contains(&config) {
-        let supported = Vec::from_iter(mapped().map(|(name, _)| name)).join(", ");
-        return Err(invalid(
-            "configs",
-            format!("{config:?} is not supported; supported: {supported}"),
-        ));
-    }
-    Ok(row)
-}
+use imprint_proto::v1;
+use kafka_protocol::messages::{
+    create_topics_request::CreatableTopicConfig, create_topics_response::CreatableTopicConfigs,
+};
 
 /// The settings of every topic that a Kafka client creates.
 pub(crate) fn initial_settings() -> Settings {
@@ -66,186 +27,283 @@ pub(crate) fn initial_settings() -> Settings {
     ROWS.iter().filter_map(initial).collect()
 }
 
-/// Adds a config to `settings`. The native call validates the value.
-pub(super) fn insert(
-    settings: &mut Settings,
-    config: &str,
-    value: Option<&str>,
-) -> Result<(), Failure> {
-    let Some(row) = setting_for(config)? else {
-        return Ok(());
-    };
-    let value = value
-        .ok_or_else(|| invalid("configs", format!("{config} has no value")))?
-        .trim();
-    // Kafka users write Long.MAX_VALUE for "never", and 0 or 1 for "at once".
-    let value = match (row.kind, value.parse::<u64>()) {
-        (Kind::Number(limit), Ok(number)) if limit.may_be_none => match number > limit.max {
-            true => "none".to_owned(),
-            false => number.max(limit.min).to_string(),
-        },
-        (Kind::Number(limit), Ok(number)) if limit.unit == Unit::Milliseconds => {
-            number.min(limit.max).to_string()
-        }
-        _ => value.to_owned(),
-    };
-    settings.insert(row.name.to_owned(), value);
-    Ok(())
+/// The settings for a topic of a CreateTopics request.
+pub(super) fn of_new_topic(
+    core: &Core,
+    configs: &[CreatableTopicConfig],
+) -> Result<Settings, Failure> {
+    let mut edits = Edits::new();
+    for config in configs {
+        let name = config.name.as_str();
+        let value = config.value.as_ref();
+        let value = value.ok_or_else(|| invalid("configs", format!("{name} has no value")))?;
+        edits.insert(known(name)?.name, Some(value.to_string()));
+    }
+    let change = Translation::new(core).change(&Settings::new(), &edits)?;
+    Ok(change.apply(&initial_settings()))
 }
 
-/// Adapts what Kafka accepts, and the native call would refuse.
-///
-/// Applications ask for a `max.message.bytes` far above what they send, so the node's ceiling takes its place. Configs that
-/// earlier logical versions ignore are dropped while the cluster stays at one of those.
-pub(super) fn fit_to_cluster(core: &Core, change: &mut Change) {
-    let Change {
-        set: settings,
-        unset,
-    } = change;
-    for feature in [PACKED_BATCHES, COMPACTION_SETTINGS] {
-        if !core.control.is_or_becomes_active(feature) {
-            for row in ROWS.iter().filter(|row| row.feature == Some(feature)) {
-                settings.remove(row.name);
-                unset.retain(|name| name != row.name);
+/// The configs for a CreateTopics response.
+pub(super) fn of_created(core: &Core, topic: &v1::Topic) -> Vec<CreatableTopicConfigs> {
+    let settings = topic.settings.clone().into_iter().collect();
+    let configs = Translation::new(core).describe(&settings, topic.replication);
+    let entry = |config: Config| {
+        let (value, source) = config.in_force();
+        CreatableTopicConfigs::default()
+            .with_name(config.name.into())
+            .with_value(value)
+            .with_config_source(source as i8)
+    };
+    configs.into_iter().map(entry).collect()
+}
+
+pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
+    let unknown = || invalid("configs", format!("{name:?} is not a topic config"));
+    Definition::find(TOPIC, name).ok_or_else(unknown)
+}
+
+/// Translates for this node, whose limits and defaults matter.
+pub(super) struct Translation<'a> {
+    core: &'a Core,
+    /// What a new topic stores even when the user has set nothing.
+    implicit: Settings,
+}
+
+impl<'a> Translation<'a> {
+    pub fn new(core: &'a Core) -> Self {
+        let mut implicit = Settings::new();
+        settings::write_out_roll(&mut implicit, core.parts.segment_bytes);
+        settings::write_out_initial(&mut implicit, |feature| {
+            core.controller().versions.is_on(feature)
+        });
+        // Kafka refuses this name, so it must not look like an override to a tool that copies configs.
+        implicit.insert(COMPACTION.name.to_owned(), true.to_string());
+        Self { core, implicit }
+    }
+
+    /// Checks the edits of a topic with these settings.
+    pub fn change(&self, current: &Settings, edits: &Edits) -> Result<Change, Failure> {
+        let mut change = Change::default();
+        for (name, value) in edits {
+            let config = known(name)?;
+            match (value, config.row) {
+                (Some(value), _) => self
+                    .set(&mut change.set, config, value)
+                    .map_err(|problem| invalid(&format!("configs.{name}"), problem))?,
+                (None, None) => change.unset.push(config.key()),
+                // Kafka's default is what a new topic gets.
+                (None, Some(row)) => match row.initial {
+                    Some(initial) => _ = change.set.insert(row.name.to_owned(), initial.to_owned()),
+                    None => change.unset.push(row.name.to_owned()),
+                },
             }
         }
+        self.check_lags(&change.clone().apply(current), edits)?;
+        change.set.retain(|name, _| !self.is_dropped(name));
+        change
+            .unset
+            .retain(|name| !self.is_dropped(name) && self.may_exist(name));
+        Ok(change)
     }
-    let ceiling = core.node.batch_sizes.ceiling.bytes;
-    if TopicSettings::of(settings).max_batch_bytes > Some(ceiling) {
-        settings.insert(MAX_BATCH_BYTES.name.to_owned(), ceiling.to_string());
-    }
-}
 
-/// A config as Kafka clients see it.
-pub(super) struct Config {
-    pub name: &'static str,
-    pub value: String,
-    pub kind: Type,
-    pub source: i8,
-    pub read_only: bool,
-}
-
-fn fixed(name: &'static str, value: impl ToString, kind: Type) -> Config {
-    Config {
-        name,
-        value: value.to_string(),
-        kind,
-        source: SOURCE_DEFAULT,
-        read_only: true,
-    }
-}
-
-/// The effective value of a setting, in Kafka's notation.
-fn value(core: &Core, settings: &Settings, row: &Row) -> String {
-    let stored = row.of(settings);
-    match row.kafka_values.iter().find(|(own, _)| *own == stored) {
-        Some((_, kafkas)) => kafkas.to_string(),
-        None if row.name == MAX_BATCH_BYTES.name => {
-            core.node.batch_sizes.of_topic(settings).bytes.to_string()
+    fn set(&self, set: &mut Settings, config: &Definition, value: &str) -> Result<(), String> {
+        let checked = config.check(value);
+        let Some(row) = config.row else {
+            set.insert(config.key(), checked?);
+            return Ok(());
+        };
+        let given = checked.or_else(|problem| released_spelling(row, value).ok_or(problem))?;
+        let stored = self.stored_for(row, &given);
+        let is_implicit = self.implicit.get(row.name) == Some(&stored);
+        set.insert(row.name.to_owned(), stored);
+        let reads_back = !is_implicit && self.in_force(set, config, row) == given;
+        if !reads_back && row.name != COMPACTION.name && config.check(&given).is_ok() {
+            set.insert(config.key(), given);
         }
-        None if row.name == SEGMENT_BYTES.name => {
-            let own = TopicSettings::of(settings).segment_bytes;
-            own.unwrap_or(core.parts.segment_bytes).to_string()
-        }
-        None if matches!(row.kind, Kind::Number(_)) => stored.parse().unwrap_or(-1_i64).to_string(),
-        None => stored.to_owned(),
+        Ok(())
     }
-}
 
-/// What a new topic stores even when the user has set nothing.
-fn implicit(core: &Core) -> Settings {
-    let mut implicit = Settings::new();
-    settings::write_out_roll(&mut implicit, core.parts.segment_bytes);
-    settings::write_out_initial(&mut implicit, |feature| {
-        core.controller().versions.is_on(feature)
-    });
-    implicit
-}
-
-pub(super) fn topic_configs(core: &Core, settings: &Settings, replication: u32) -> Vec<Config> {
-    let mut implicit = implicit(core);
-    // Kafka refuses this name, so it must not look like an override to a tool that copies configs.
-    implicit.insert(COMPACTION.name.to_owned(), true.to_string());
-    let compacts = TopicSettings::of(settings).cleanup_policy.compacts();
-    // Tools write back what they have read, which must not need a disabled feature.
-    let can_be_set = core.controller().versions.is_on(version::COMPACTION);
-    let shown = mapped().filter(|(_, row)| (compacts && can_be_set) || row.name != COMPACTION.name);
-    let mapped = shown.map(|(name, row)| Config {
-        name,
-        value: value(core, settings, row),
-        kind: Type::of(row.kind),
-        source: match settings.get(row.name) {
-            Some(own) if implicit.get(row.name) != Some(own) => SOURCE_TOPIC,
-            _ => SOURCE_DEFAULT,
-        },
-        read_only: false,
-    });
-    let facts = [
-        fixed("min.insync.replicas", replication / 2 + 1, Type::Int),
-        fixed("unclean.leader.election.enable", false, Type::Boolean),
-    ];
-    mapped.chain(facts).collect()
-}
-
-pub(super) fn broker_configs(core: &Core) -> Vec<Config> {
-    let implicit = implicit(core);
-    let defaults = mapped().filter_map(|(_, row)| {
-        let value = value(core, &implicit, row);
-        Some(fixed(row.kafka_broker?, value, Type::of(row.kind)))
-    });
-    let facts = [
-        fixed(
-            "auto.create.topics.enable",
-            core.node.settings.get(keys::KAFKA_AUTO_CREATE_TOPICS),
-            Type::Boolean,
-        ),
-        fixed("broker.id", core.node_id().0, Type::Int),
-        fixed(
-            "default.replication.factor",
-            core.controller().nodes.len().min(3),
-            Type::Int,
-        ),
-        fixed("delete.topic.enable", true, Type::Boolean),
-        fixed(
-            "num.partitions",
-            core.node.settings.get(keys::KAFKA_DEFAULT_PARTITIONS),
-            Type::Int,
-        ),
-    ];
-    defaults.chain(facts).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn configs_have_kafkas_types() {
-        let types = mapped().map(|(name, row)| (name, Type::of(row.kind) as i8));
-        let types: BTreeMap<_, _> = types.collect();
-        for (name, kind) in [
-            ("cleanup.policy", Type::List),
-            ("max.message.bytes", Type::Int),
-            ("message.timestamp.type", Type::String),
-            ("retention.bytes", Type::Long),
-            ("retention.ms", Type::Long),
-            ("segment.bytes", Type::Long),
-            ("segment.ms", Type::Long),
-        ] {
-            assert_eq!(types[name], kind as i8, "{name}");
+    /// The nearest value that the setting allows. Kafka users write Long.MAX_VALUE for "never", 0 or 1 for "at once", and a
+    /// `max.message.bytes` far above what they send.
+    fn stored_for(&self, row: &Row, value: &str) -> String {
+        if let Some((own, _)) = row.kafka_values.iter().find(|(_, kafkas)| *kafkas == value) {
+            return (*own).to_owned();
+        }
+        let (Kind::Number(range), Ok(number)) = (row.kind, value.parse::<i128>()) else {
+            return row
+                .kind
+                .canonical(value)
+                .unwrap_or_else(|_| value.to_owned());
+        };
+        let max = match row.name == MAX_BATCH_BYTES.name {
+            true => self.core.node.batch_sizes.ceiling.bytes,
+            false => range.max,
+        };
+        match range.may_be_none && !(0..=max.into()).contains(&number) {
+            true => settings::NONE.to_owned(),
+            false => number.min(max.into()).max(range.min.into()).to_string(),
         }
     }
 
-    #[test]
-    fn every_accepted_config_is_documented() {
-        let page =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka.md"));
-        let page = page.expect("docs/kafka.md");
-        for name in mapped()
-            .map(|(name, _)| name)
-            .chain(IGNORED_CONFIGS.iter().copied())
-        {
-            assert!(page.contains(&format!("`{name}`")), "{name}");
+    /// A native call may have made them conflict, which must not block other changes.
+    fn check_lags(&self, settings: &Settings, edits: &Edits) -> Result<(), Failure> {
+        let (min, max) = (MIN_COMPACTION_LAG_MS.kafka, MAX_COMPACTION_LAG_MS.kafka);
+        let (min, max) = (min.unwrap_or_default(), max.unwrap_or_default());
+        if !edits.contains_key(min) && !edits.contains_key(max) {
+            return Ok(());
         }
+        let lag = |name| self.value(settings, name).parse::<i64>().unwrap_or(0);
+        let (min_ms, max_ms) = (lag(min), lag(max));
+        match min_ms <= max_ms {
+            true => Ok(()),
+            false => Err(invalid(
+                "configs",
+                format!("{min} is {min_ms}, which is above {max}, {max_ms}"),
+            )),
+        }
+    }
+
+    /// Earlier logical versions accept these and ignore them, and so does a cluster that stays at one of those.
+    fn is_dropped(&self, setting: &str) -> bool {
+        let is_ignored = |feature| {
+            [PACKED_BATCHES, COMPACTION_SETTINGS, KAFKA_CONFIGS].contains(&feature)
+                && !self.core.control.is_or_becomes_active(feature)
+        };
+        settings::feature_of(setting).is_some_and(is_ignored)
+            && setting.strip_prefix(PREFIX) != Some(MAX_RECORD_BYTES.name)
+    }
+
+    fn may_exist(&self, setting: &str) -> bool {
+        let feature = settings::feature_of(setting);
+        feature.is_none_or(|feature| self.core.controller().versions.is_on(feature))
+    }
+
+    /// The effective value of a setting, in Kafka's notation.
+    fn in_force(&self, settings: &Settings, config: &Definition, row: &Row) -> String {
+        let stored = row.of(settings);
+        match row.kafka_values.iter().find(|(own, _)| *own == stored) {
+            Some((_, kafkas)) => kafkas.to_string(),
+            None if row.name == MAX_BATCH_BYTES.name => {
+                let limit = self.core.node.batch_sizes.of_topic(settings);
+                limit.bytes.to_string()
+            }
+            None if row.name == SEGMENT_BYTES.name => {
+                let own = TopicSettings::of(settings).segment_bytes;
+                own.unwrap_or(self.core.parts.segment_bytes).to_string()
+            }
+            None if matches!(row.kind, Kind::Number(_)) => {
+                stored.parse().unwrap_or(-1_i64).to_string()
+            }
+            None => config.check(stored).unwrap_or_else(|_| stored.to_owned()),
+        }
+    }
+
+    /// The value that the topic has of its own, as it was set.
+    fn own(&self, settings: &Settings, config: &Definition) -> Option<String> {
+        let as_set = config.stored(settings).map(str::to_owned);
+        let Some(row) = config.row else {
+            return as_set;
+        };
+        let stored = settings.get(row.name)?;
+        let is_implicit = self.implicit.get(row.name) == Some(stored);
+        // A native call or a restore can store the one without the other.
+        as_set
+            .filter(|value| self.stored_for(row, value) == *stored)
+            .or_else(|| (!is_implicit).then(|| self.in_force(settings, config, row)))
+    }
+
+    pub fn default_of(&self, config: &Definition, replication: u32) -> Option<String> {
+        match config.row {
+            Some(row) => Some(self.in_force(&self.implicit, config, row)),
+            None if config.name == MIN_INSYNC_REPLICAS.name => {
+                Some((replication / 2 + 1).to_string())
+            }
+            None => config.default.map(str::to_owned),
+        }
+    }
+
+    /// What a config with a fixed default reads as.
+    pub fn value(&self, settings: &Settings, name: &str) -> String {
+        let value = |config| {
+            self.own(settings, config)
+                .or_else(|| self.default_of(config, 1))
+        };
+        known(name).ok().and_then(value).unwrap_or_default()
+    }
+
+    pub fn describe(&self, settings: &Settings, replication: u32) -> Vec<Config> {
+        let compacts = TopicSettings::of(settings).cleanup_policy.compacts();
+        // Tools write back what they have read, which must not need a disabled feature.
+        let is_on = |feature| self.core.controller().versions.is_on(feature);
+        let is_listed = |config: &&Definition| match config.name {
+            name if Some(name) == COMPACTION.kafka => compacts && is_on(version::COMPACTION),
+            name if name == MAX_RECORD_BYTES.name => is_on(KAFKA_CONFIGS),
+            _ => true,
+        };
+        let described = |config| self.describe_one(settings, config, replication);
+        configs::TOPIC
+            .iter()
+            .filter(is_listed)
+            .filter_map(described)
+            .collect()
+    }
+
+    fn describe_one(
+        &self,
+        settings: &Settings,
+        config: &Definition,
+        replication: u32,
+    ) -> Option<Config> {
+        let mut own = self
+            .own(settings, config)
+            .map(|value| (value, Source::Topic));
+        let mut described = Config::of(config);
+        if let Some(row) = config.row {
+            let in_force = self.in_force(settings, config, row);
+            let default = self.default_of(config, replication);
+            match &own {
+                Some((value, _)) if *value != in_force && matches!(row.kind, Kind::Number(_)) => {
+                    let documentation =
+                        format!("{} Here {value} acts as {in_force}.", config.documentation);
+                    described.documentation = documentation.into();
+                }
+                // A topic from before the setting existed has another default than new ones.
+                None if default.as_ref() != Some(&in_force) => {
+                    own = Some((in_force, Source::Default))
+                }
+                _ => {}
+            }
+        }
+        if let Some((value, source)) = own {
+            described.add(config.name, Some(value), source);
+        }
+        if let Some(default) = self.default_of(config, replication) {
+            described.add(
+                config.synonym.unwrap_or(config.name),
+                Some(default),
+                Source::Default,
+            );
+        }
+        described.is_listed().then_some(described)
+    }
+}
+
+/// The settings that earlier releases applied also take their native values, such as `7d`, which Kafka would refuse.
+fn released_spelling(row: &Row, value: &str) -> Option<String> {
+    let (value, is_released) = (
+        value.trim(),
+        row.feature.is_none_or(|feature| feature == version::KAFKA),
+    );
+    match row.kind {
+        _ if !is_released => None,
+        Kind::Number(range) if range.may_be_none && value.parse::<u64>().is_ok() => {
+            Some(value.to_owned())
+        }
+        Kind::Number(_) => row.kind.canonical(value).ok(),
+        _ => row
+            .kind
+            .canonical(value)
+            .ok()
+            .filter(|value| value != settings::NONE),
     }
 }

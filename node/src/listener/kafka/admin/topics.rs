@@ -3,7 +3,7 @@
 use super::{invalid, outcome, settings};
 use crate::{
     config::keys,
-    controller::{is_internal, settings::Change},
+    controller::is_internal,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors},
     request_context::CallContext,
@@ -15,7 +15,7 @@ use kafka_protocol::messages::{
     create_partitions_request::CreatePartitionsTopic,
     create_partitions_response::CreatePartitionsTopicResult,
     create_topics_request::CreatableTopic,
-    create_topics_response::{CreatableTopicConfigs, CreatableTopicResult},
+    create_topics_response::CreatableTopicResult,
     delete_records_request::DeleteRecordsPartition,
     delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
     delete_topics_response::DeletableTopicResult,
@@ -81,14 +81,7 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
     if !topic.assignments.is_empty() {
         return Err(manual_assignment());
     }
-    let mut change = Change {
-        set: settings::initial_settings(),
-        unset: Vec::new(),
-    };
-    for config in &topic.configs {
-        settings::insert(&mut change.set, &config.name, config.value.as_deref())?;
-    }
-    settings::fit_to_cluster(&call.core, &mut change);
+    let settings = settings::of_new_topic(&call.core, &topic.configs)?;
     Ok(v1::CreateTopicRequest {
         name: topic.name.to_string(),
         partitions: match topic.num_partitions {
@@ -99,27 +92,15 @@ fn new_topic(call: &Call, topic: &CreatableTopic) -> Result<v1::CreateTopicReque
             -1 => 0,
             given => positive("replication", given.into())?,
         },
-        settings: change.set.into_iter().collect(),
+        settings: settings.into_iter().collect(),
     })
 }
 
 fn described(call: &Call, topic: v1::Topic) -> CreatableTopicResult {
-    let configs = settings::topic_configs(
-        &call.core,
-        &topic.settings.into_iter().collect(),
-        topic.replication,
-    );
-    let configs = configs.into_iter().map(|config| {
-        CreatableTopicConfigs::default()
-            .with_name(config.name.into())
-            .with_value(Some(config.value.into()))
-            .with_read_only(config.read_only)
-            .with_config_source(config.source)
-    });
     CreatableTopicResult::default()
         .with_num_partitions(i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX))
         .with_replication_factor(i16::try_from(topic.replication).unwrap_or(i16::MAX))
-        .with_configs(Some(configs.collect()))
+        .with_configs(Some(settings::of_created(&call.core, &topic)))
 }
 
 pub(crate) async fn delete_topics(

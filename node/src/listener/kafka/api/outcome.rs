@@ -66,6 +66,7 @@ outcomes! {
     InitProducerIdResponse: error_code;
     JoinGroupResponse: error_code;
     LeaveGroupResponse: error_code, members/error_code;
+    ListConfigResourcesResponse: error_code;
     ListGroupsResponse: error_code;
     ListOffsetsResponse: topics/partitions/error_code;
     ListTransactionsResponse: error_code;

@@ -152,8 +152,7 @@ async fn alter(side: &mut Side<'_>, topic: &str) {
         6 => ("null", vec![(name, SET, None)]),
         _ => ("set", vec![set]),
     };
-    // Only Kafka stores the empty list that a subtraction may leave.
-    let validates = case == "subtract" || side.one_in(6);
+    let validates = side.one_in(6);
     let request = requests::alter_configs(topic, &changes).with_validate_only(validates);
     side.step(case, 0..=1, &request).await;
 }

@@ -8,6 +8,7 @@
 
 mod admin;
 mod apache;
+mod configs;
 mod differences;
 mod groups;
 mod log;

@@ -1,0 +1,198 @@
+//! The configs that Kafka clients can set, with Kafka 4.4's types and ranges.
+//!
+//! Replicas check a topic's values when they apply a command, so a new name or a wider range needs a new feature.
+
+use super::{
+    Definition,
+    Values::{self, Boolean, Choice, GzipLevel, Int, List, Long, Ratio, Replicas},
+};
+use crate::controller::settings::{
+    CLEANUP_POLICY, COMPACTION, COMPRESSION, DELETE_RETENTION_MS, MAX_BATCH_BYTES,
+    MAX_COMPACTION_LAG_MS, MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS, RETENTION_BYTES,
+    RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIMESTAMP_TYPE,
+};
+
+const fn int(min: i32) -> Values {
+    Int(min, i32::MAX)
+}
+
+const fn config(name: &'static str, values: Values, documentation: &'static str) -> Definition {
+    Definition::new(name, values, documentation)
+}
+
+const NO_LIMIT: &str = "9223372036854775807";
+
+const LEVELS: &str = "No effect in Imprint: codecs use their default level.";
+const SYNCS: &str =
+    "No effect in Imprint: a majority of the replicas syncs every write before it is acknowledged.";
+const FILES: &str = "No effect in Imprint: its files are not tuned per topic.";
+const FORMAT: &str = "No effect in Imprint: it has only record format 2, like Kafka 4.";
+const TIERS: &str = "No effect in Imprint: it has no tiered storage.";
+const THROTTLED: &str =
+    "No effect in Imprint: the throttled rate applies to every replica that is being moved.";
+const THREADS: &str = "No effect in Imprint: see the node setting worker_threads.";
+const KERBEROS: &str = "No effect in Imprint: it does not use Kerberos.";
+const RATE: &str = "Bytes per second for moving replicas. The lowest leader or follower rate of any broker replaces the cluster's move throttle.";
+
+pub(crate) const MAX_RECORD_BYTES: Definition = config(
+    "max.decompressed.message.bytes",
+    Int(1, i32::MAX - 8),
+    "Largest record, decompressed, in a compressed batch from a Kafka producer. The node's limits apply too.",
+)
+.or("2147483639")
+.like("max.decompressed.message.bytes");
+
+pub(crate) const MAX_MS_AFTER: Definition = config(
+    "message.timestamp.after.max.ms",
+    Long(0),
+    "With CreateTime, how far a Kafka producer's timestamp may be after the server's time.",
+)
+.or(NO_LIMIT)
+.like("log.message.timestamp.after.max.ms");
+
+pub(crate) const MAX_MS_BEFORE: Definition = config(
+    "message.timestamp.before.max.ms",
+    Long(0),
+    "With CreateTime, how far a Kafka producer's timestamp may be before the server's time.",
+)
+.or(NO_LIMIT)
+.like("log.message.timestamp.before.max.ms");
+
+pub(crate) const MAX_MS_APART: Definition = config(
+    "message.timestamp.difference.max.ms",
+    Long(0),
+    "Stands in for message.timestamp.after.max.ms and message.timestamp.before.max.ms where they are not set.",
+);
+
+/// Its default depends on the topic.
+pub(crate) const MIN_INSYNC_REPLICAS: Definition = config(
+    "min.insync.replicas",
+    int(1),
+    "No effect in Imprint: every write needs a majority of the replicas, which is the default shown. A higher value is not enforced, and `imprint cluster status` warns of it.",
+)
+.like("min.insync.replicas");
+
+pub(super) const REMOTE_STORAGE: Definition = config(
+    "remote.storage.enable",
+    Boolean,
+    "Imprint has no tiered storage, and refuses true.",
+)
+.or("false");
+
+pub(crate) const UNCLEAN_ELECTION: Definition = config(
+    "unclean.leader.election.enable",
+    Boolean,
+    "No effect in Imprint: Raft elects only a replica that has every acknowledged write. `imprint cluster status` warns of true.",
+)
+.or("false")
+.like("unclean.leader.election.enable");
+
+/// Sorted by name. It includes three that Kafka 4.0 removed, and one of Imprint's.
+#[rustfmt::skip]
+pub(crate) const TOPIC: &[Definition] = &[
+    Definition::of(&CLEANUP_POLICY, List(&["compact", "delete"])).like("log.cleanup.policy"),
+    config("compression.gzip.level", GzipLevel, LEVELS).or("-1").like("compression.gzip.level"),
+    config("compression.lz4.level", Int(1, 17), LEVELS).or("9").like("compression.lz4.level"),
+    Definition::of(&COMPRESSION, Choice(COMPRESSION.kind.choices())).like("compression.type"),
+    config("compression.zstd.level", Int(-131_072, 22), LEVELS).or("3").like("compression.zstd.level"),
+    Definition::of(&DELETE_RETENTION_MS, Long(0)).like("log.cleaner.delete.retention.ms"),
+    config("errors.deadletterqueue.group.enable", Boolean, "No effect in Imprint: it has no share groups.").or("false"),
+    config("file.delete.delay.ms", Long(0), FILES).or("60000").like("log.segment.delete.delay.ms"),
+    config("flush.messages", Long(1), SYNCS).or(NO_LIMIT).like("log.flush.interval.messages"),
+    config("flush.ms", Long(0), SYNCS).or(NO_LIMIT).like("log.flush.interval.ms"),
+    config("follower.replication.throttled.replicas", Replicas, THROTTLED).or(""),
+    Definition::of(&COMPACTION, Boolean),
+    config("index.interval.bytes", int(0), FILES).or("4096").like("log.index.interval.bytes"),
+    config("internal.segment.bytes", int(i32::MIN), "No effect in Imprint: see segment.bytes."),
+    config("leader.replication.throttled.replicas", Replicas, THROTTLED).or(""),
+    config("local.retention.bytes", Long(-2), TIERS).or("-2").like("log.local.retention.bytes"),
+    config("local.retention.ms", Long(-2), TIERS).or("-2").like("log.local.retention.ms"),
+    Definition::of(&MAX_COMPACTION_LAG_MS, Long(1)).like("log.cleaner.max.compaction.lag.ms"),
+    MAX_RECORD_BYTES,
+    Definition::of(&MAX_BATCH_BYTES, int(0)).like("message.max.bytes"),
+    config("message.downconversion.enable", Boolean, FORMAT),
+    config("message.format.version", Values::Version, FORMAT),
+    MAX_MS_AFTER,
+    MAX_MS_BEFORE,
+    MAX_MS_APART,
+    Definition::of(&TIMESTAMP_TYPE, Choice(&["CreateTime", "LogAppendTime"])).like("log.message.timestamp.type"),
+    Definition::of(&MIN_CLEANABLE_DIRTY_RATIO, Ratio).like("log.cleaner.min.cleanable.ratio"),
+    Definition::of(&MIN_COMPACTION_LAG_MS, Long(0)).like("log.cleaner.min.compaction.lag.ms"),
+    MIN_INSYNC_REPLICAS,
+    config("preallocate", Boolean, FILES).or("false").like("log.preallocate"),
+    config("remote.copy.lag.bytes", Long(-1), TIERS).or("-1").like("log.remote.copy.lag.bytes"),
+    config("remote.copy.lag.ms", Long(-1), TIERS).or("0").like("log.remote.copy.lag.ms"),
+    config("remote.log.copy.disable", Boolean, TIERS).or("false"),
+    config("remote.log.delete.on.disable", Boolean, TIERS).or("false"),
+    REMOTE_STORAGE,
+    Definition::of(&RETENTION_BYTES, Long(i64::MIN)).like("log.retention.bytes"),
+    Definition::of(&RETENTION_MS, Long(-1)).like("log.retention.ms"),
+    Definition::of(&SEGMENT_BYTES, int(1 << 20)).like("log.segment.bytes"),
+    config("segment.index.bytes", int(4), FILES).or("10485760").like("log.index.size.max.bytes"),
+    config("segment.jitter.ms", Long(0), FILES).or("0").like("log.roll.jitter.ms"),
+    Definition::of(&SEGMENT_MS, Long(1)).like("log.roll.ms"),
+    UNCLEAN_ELECTION,
+];
+
+pub(super) const FOLLOWER_RATE: Definition =
+    config("follower.replication.throttled.rate", Long(0), RATE);
+pub(super) const LEADER_RATE: Definition =
+    config("leader.replication.throttled.rate", Long(0), RATE);
+
+/// The throttles, and those of Kafka's dynamic configs that promise clients nothing.
+#[rustfmt::skip]
+pub(crate) const BROKER: &[Definition] = &[
+    config("background.threads", int(1), THREADS),
+    FOLLOWER_RATE,
+    LEADER_RATE,
+    config("log.cleaner.threads", int(0), "No effect in Imprint: a node runs one compaction pass at a time."),
+    config("num.io.threads", int(1), THREADS),
+    config("num.network.threads", int(1), THREADS),
+    config("num.recovery.threads.per.data.dir", int(1), THREADS),
+    config("num.replica.fetchers", int(1), THREADS),
+    config("replica.alter.log.dirs.io.max.bytes.per.second", Long(0), "No effect in Imprint: a node has one data directory."),
+    config("sasl.kerberos.min.time.before.relogin", Long(i64::MIN), KERBEROS),
+    config("sasl.kerberos.ticket.renew.jitter", Ratio, KERBEROS),
+    config("sasl.kerberos.ticket.renew.window.factor", Ratio, KERBEROS),
+];
+
+pub(crate) const HEARTBEAT_INTERVAL: Definition = config(
+    "consumer.heartbeat.interval.ms",
+    Int(100, 1_800_000),
+    "Time between the heartbeats of a member that uses the consumer protocol.",
+)
+.like("group.consumer.heartbeat.interval.ms");
+
+pub(crate) const SESSION_TIMEOUT: Definition = config(
+    "consumer.session.timeout.ms",
+    Int(1_000, 1_800_000),
+    "A member that uses the consumer protocol is removed after this time without a heartbeat.",
+)
+.like("group.consumer.session.timeout.ms");
+
+pub(crate) const GROUP: &[Definition] = &[HEARTBEAT_INTERVAL, SESSION_TIMEOUT];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::controller::settings::ROWS;
+
+    #[test]
+    fn tables_are_sorted_and_documented_and_defaults_are_valid() {
+        let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/kafka-configs.md");
+        let page = std::fs::read_to_string(page).expect("the page");
+        for table in [TOPIC, BROKER, GROUP] {
+            assert!(table.is_sorted_by(|one, next| one.name < next.name));
+            for config in table {
+                assert!(page.contains(&format!("`{}`", config.name)), "{config:?}");
+                if let Some(default) = config.default {
+                    assert_eq!(config.check(default).as_deref(), Ok(default));
+                }
+            }
+        }
+        for name in ROWS.iter().filter_map(|row| row.kafka) {
+            let found = Definition::find(TOPIC, name);
+            assert!(found.is_some_and(|config| config.row.is_some()), "{name}");
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! AlterConfigs and IncrementalAlterConfigs.
+
+use super::{Edits, Target, broker, find_topic, group};
+use crate::{
+    access::Right,
+    controller::{
+        configs::{self, ChangeConfigs, Changes, Definition},
+        mutation::Mutation,
+        settings::Settings,
+    },
+    failure::Failure,
+    listener::kafka::{
+        Call,
+        admin::{
+            invalid, outcome,
+            settings::{self, Translation},
+        },
+    },
+    request_context::CallContext,
+};
+use imprint_proto::v1;
+use kafka_protocol::messages::{
+    AlterConfigsRequest, AlterConfigsResponse, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResponse, alter_configs_request, alter_configs_response,
+    incremental_alter_configs_request, incremental_alter_configs_response,
+};
+use std::collections::BTreeSet;
+
+// Operations of IncrementalAlterConfigs.
+const SET: i8 = 0;
+const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
+
+pub(crate) async fn alter_configs(
+    call: &Call,
+    request: AlterConfigsRequest,
+) -> AlterConfigsResponse {
+    let (alter, mut results) = (Alter::new(call, request.validate_only).await, Vec::new());
+    for resource in request.resources {
+        let asked = Asked::Replace(&resource.configs);
+        let altered = alter.apply(resource.resource_type, &resource.resource_name, asked);
+        let (code, message) = outcome(&altered.await);
+        let result = alter_configs_response::AlterConfigsResourceResponse::default()
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name);
+        results.push(result.with_error_code(code).with_error_message(message));
+    }
+    AlterConfigsResponse::default().with_responses(results)
+}
+
+pub(crate) async fn incremental_alter_configs(
+    call: &Call,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let (alter, mut results) = (Alter::new(call, request.validate_only).await, Vec::new());
+    for resource in request.resources {
+        let asked = Asked::Increment(&resource.configs);
+        let altered = alter.apply(resource.resource_type, &resource.resource_name, asked);
+        let (code, message) = outcome(&altered.await);
+        let result = incremental_alter_configs_response::AlterConfigsResourceResponse::default()
+            .with_resource_type(resource.resource_type)
+            .with_resource_name(resource.resource_name);
+        results.push(result.with_error_code(code).with_error_message(message));
+    }
+    IncrementalAlterConfigsResponse::default().with_responses(results)
+}
+
+/// What a request asks for one resource.
+#[derive(Clone, Copy)]
+enum Asked<'a> {
+    /// Sets these configs, and resets the others.
+    Replace(&'a [alter_configs_request::AlterableConfig]),
+    Increment(&'a [incremental_alter_configs_request::AlterableConfig]),
+}
+
+/// The configs of one kind of resource that can be set.
+struct Table {
+    all: &'static [Definition],
+    /// Looks up a name, with the error for that kind.
+    known: fn(&str) -> Result<&'static Definition, Failure>,
+}
+
+impl Asked<'_> {
+    /// `list` gives the present value of a list.
+    fn edits(self, table: &Table, list: impl Fn(&str) -> String) -> Result<Edits, Failure> {
+        match self {
+            Self::Replace(configs) => replacement(table, configs),
+            Self::Increment(configs) => increment(table, configs, list),
+        }
+    }
+}
+
+fn replacement(
+    table: &Table,
+    configs: &[alter_configs_request::AlterableConfig],
+) -> Result<Edits, Failure> {
+    let is_reset =
+        |config: &&Definition| !config.row.is_some_and(|row| row.spared_by_alter_configs);
+    let reset = table.all.iter().filter(is_reset);
+    let mut edits = Edits::from_iter(reset.map(|config| (config.name, None)));
+    for config in configs {
+        if let Some(value) = &config.value {
+            edits.insert((table.known)(&config.name)?.name, Some(value.to_string()));
+        }
+    }
+    Ok(edits)
+}
+
+fn increment(
+    table: &Table,
+    configs: &[incremental_alter_configs_request::AlterableConfig],
+    list: impl Fn(&str) -> String,
+) -> Result<Edits, Failure> {
+    let (mut edits, mut seen) = (Edits::new(), BTreeSet::new());
+    for config in configs {
+        let (name, operation) = (config.name.as_str(), config.config_operation);
+        if !seen.insert(name) {
+            return Err(invalid("resources", format!("{name:?} is listed twice")));
+        }
+        if operation == DELETE {
+            // MirrorMaker deletes every name that its source does not override, including those of later Kafka releases.
+            edits.extend(Definition::find(table.all, name).map(|known| (known.name, None)));
+            continue;
+        }
+        let Some(value) = config.value.as_deref() else {
+            return Err(invalid("resources", format!("{name:?} has no value")));
+        };
+        let known = (table.known)(name)?;
+        let value = match operation {
+            SET => value.to_owned(),
+            APPEND | SUBTRACT if known.values.is_list() => combine(&list(name), operation, value),
+            APPEND | SUBTRACT => return Err(invalid("configs", format!("{name} is not a list"))),
+            _ => {
+                return Err(invalid(
+                    "resources",
+                    format!("operation {operation} is unknown"),
+                ));
+            }
+        };
+        edits.insert(known.name, Some(value));
+    }
+    Ok(edits)
+}
+
+fn combine(list: &str, operation: i8, operand: &str) -> String {
+    let mut items = Vec::from_iter(configs::items(list));
+    if operation == APPEND {
+        let mut seen = BTreeSet::from_iter(items.iter().copied());
+        items.extend(configs::items(operand).filter(|item| seen.insert(*item)));
+    } else {
+        let removed = BTreeSet::from_iter(configs::items(operand));
+        items.retain(|item| !removed.contains(item));
+    }
+    items.join(",")
+}
+
+/// What both kinds of request do with each resource.
+struct Alter<'a> {
+    call: &'a Call,
+    context: CallContext,
+    validate_only: bool,
+    refreshed: Result<(), Failure>,
+}
+
+impl<'a> Alter<'a> {
+    async fn new(call: &'a Call, validate_only: bool) -> Self {
+        let context = call.context();
+        // Edits depend on the present values. Without a controller, the change itself fails.
+        let refreshed = call.core.refresh_topics(&context).await;
+        Self {
+            call,
+            context,
+            validate_only,
+            refreshed,
+        }
+    }
+
+    async fn apply(&self, kind: i8, name: &str, asked: Asked<'_>) -> Result<(), Failure> {
+        tokio::task::consume_budget().await;
+        let (core, mut command) = (&self.call.core, ChangeConfigs::default());
+        match Target::authorized(self.call, Right::AlterConfigs, kind, name)? {
+            Target::Topic(name) => return Box::pin(self.alter_topic(name, asked)).await,
+            Target::Broker(name) => {
+                broker::check_name(name)?;
+                command.brokers = checked(name, asked, configs::BROKER, broker::known)?;
+                broker::check(core, &command.brokers)?;
+            }
+            Target::Group(name) => {
+                command.groups = checked(name, asked, configs::GROUP, group::known)?;
+            }
+        }
+        let before = core.controller();
+        let mut after = before.as_ref().clone();
+        command.clone().apply(&mut after)?;
+        if kind == super::GROUP {
+            group::check(core, &after, name)?;
+        }
+        // kafka-reassign-partitions deletes throttles that it never set, at any logical version.
+        let is_needless =
+            self.refreshed.is_ok() && after.sections.configs == before.sections.configs;
+        if self.validate_only || is_needless {
+            return Ok(());
+        }
+        core.change_configs(command, &self.context).await
+    }
+
+    async fn alter_topic(&self, name: &str, asked: Asked<'_>) -> Result<(), Failure> {
+        let (core, topic) = (
+            &self.call.core,
+            find_topic(self.call, name, &self.refreshed),
+        );
+        let (translation, none) = (Translation::new(core), Settings::new());
+        let current = topic.as_ref().map_or(&none, |topic| &topic.settings);
+        let table = Table {
+            all: configs::TOPIC,
+            known: settings::known,
+        };
+        let edits = asked.edits(&table, |name| translation.value(current, name))?;
+        let change = translation.change(current, &edits)?;
+        // As in Kafka, an invalid config comes before an unknown topic.
+        topic.as_ref().map_err(Failure::clone)?;
+        let after = change
+            .clone()
+            .write_out_roll(core.parts.segment_bytes)
+            .apply(current);
+        // MirrorMaker repeats itself for every topic.
+        let is_needless = self.refreshed.is_ok() && after == *current;
+        if is_needless || change.set.is_empty() && change.unset.is_empty() {
+            return Ok(());
+        }
+        let update = v1::UpdateTopicRequest {
+            name: name.to_owned(),
+            set: change.set.into_iter().collect(),
+            unset: change.unset,
+        };
+        match self.validate_only {
+            true => core.check_update_topic(update, &self.context).await,
+            false => core.call(update, &self.context).await.map(drop),
+        }
+    }
+}
+
+/// The changes of a broker or a group. None of their configs is a list.
+fn checked(
+    resource: &str,
+    asked: Asked<'_>,
+    all: &'static [Definition],
+    known: fn(&str) -> Result<&'static Definition, Failure>,
+) -> Result<Changes, Failure> {
+    let edits = asked.edits(&Table { all, known }, |_| String::new())?;
+    let changes = edits.into_iter().map(|(name, value)| {
+        let config = known(name)?;
+        let value = value.map(|value| config.check(&value)).transpose();
+        let value = value.map_err(|problem| invalid(&format!("configs.{name}"), problem))?;
+        Ok((name.to_owned(), value))
+    });
+    let changes = changes.collect::<Result<_, Failure>>()?;
+    Ok(Changes::from([(resource.to_owned(), changes)]))
+}

@@ -1,0 +1,178 @@
+//! The configs of a broker: the few that can be set, the defaults of topics, and node settings under Kafka's names.
+
+use super::{Config, Source, Type, group};
+use crate::{
+    config::keys,
+    consumer_groups::GROUPS_PARTITIONS,
+    controller::configs::{BROKER, Changes, Definition, TOPIC},
+    core::{
+        Core,
+        coordinator::{MAX_METADATA_BYTES, SESSION_MS},
+    },
+    failure::Failure,
+    listener::kafka::admin::{invalid, settings::Translation},
+    transactions,
+};
+
+pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
+    Definition::find(BROKER, name).ok_or_else(|| {
+        let allowed = Vec::from_iter(BROKER.iter().map(|config| config.name)).join(", ");
+        invalid(
+            "resources",
+            format!("{name:?} cannot be set on a broker; allowed: {allowed}"),
+        )
+    })
+}
+
+pub(super) fn check_name(name: &str) -> Result<(), Failure> {
+    match name.is_empty() || name.parse::<u64>().is_ok() {
+        true => Ok(()),
+        false => Err(invalid(
+            "resource_name",
+            format!("{name:?} is not a broker id"),
+        )),
+    }
+}
+
+/// Configs can be deleted from a broker that has left the cluster, but not set.
+pub(super) fn check(core: &Core, changes: &Changes) -> Result<(), Failure> {
+    for (name, configs) in changes {
+        if configs.values().any(Option::is_some) && !core.controller().has_broker(name) {
+            return Err(invalid(
+                "resource_name",
+                format!("there is no broker {name}"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> {
+    let own = core.node_id().0.to_string();
+    if name.is_empty() {
+        return Ok(dynamic(core, &[("", Source::AllBrokers)]));
+    }
+    if name != own {
+        let problem = format!("this is broker {own}, not {name:?}");
+        return Err(invalid("resource_name", problem));
+    }
+    let mut all = dynamic(core, &[(name, Source::Broker), ("", Source::AllBrokers)]);
+    let replication = core.controller().nodes.len().min(3) as u32;
+    all.extend(topic_defaults(core, replication));
+    all.extend(identity(core));
+    all.extend(facts(core, replication));
+    all.sort_by_key(|config| config.name);
+    Ok(all)
+}
+
+/// Those that are set for one of these names.
+fn dynamic(core: &Core, sources: &[(&str, Source)]) -> Vec<Config> {
+    let state = core.controller();
+    let described = BROKER.iter().map(|definition| {
+        let mut config = Config::of(definition);
+        for (name, source) in sources {
+            let set = state.sections.configs.brokers.get(*name);
+            if let Some(value) = set.and_then(|set| set.get(definition.name)) {
+                config.add(definition.name, Some(value.clone()), *source);
+            }
+        }
+        config
+    });
+    described.filter(Config::is_listed).collect()
+}
+
+fn topic_defaults(core: &Core, replication: u32) -> Vec<Config> {
+    let translation = Translation::new(core);
+    let described = TOPIC.iter().filter_map(|definition| {
+        let mut config = Config {
+            name: definition.synonym?,
+            read_only: true,
+            ..Config::of(definition)
+        };
+        config.add(
+            config.name,
+            translation.default_of(definition, replication),
+            Source::Default,
+        );
+        Some(config)
+    });
+    described.collect()
+}
+
+fn read_only(name: &'static str, kind: Type, documentation: &'static str) -> Config {
+    Config {
+        name,
+        documentation: documentation.into(),
+        kind,
+        read_only: true,
+        synonyms: Vec::new(),
+    }
+}
+
+fn identity(core: &Core) -> [Config; 3] {
+    let id = Some(core.node_id().0.to_string());
+    let rack = core.controller().rack(core.node_id()).map(str::to_owned);
+    [
+        (
+            read_only("broker.id", Type::Int, "The node setting node_id."),
+            id.clone(),
+        ),
+        (
+            read_only("broker.rack", Type::String, "The node setting rack."),
+            rack,
+        ),
+        (
+            read_only("node.id", Type::Int, "The node setting node_id."),
+            id,
+        ),
+    ]
+    .map(|(mut config, value)| {
+        let source = if value.is_some() {
+            Source::Static
+        } else {
+            Source::Default
+        };
+        config.add(config.name, value, source);
+        config
+    })
+}
+
+#[rustfmt::skip]
+fn facts(core: &Core, replication: u32) -> Vec<Config> {
+    use Type::{Boolean, Int, Long};
+    const FIXED: &str = "Fixed in Imprint.";
+    const REPLICAS: &str = "Three, or one per node in a smaller cluster.";
+    const GROUP: &str = "The default for groups with the consumer protocol.";
+    let fact = |name, kind, value: &dyn ToString, documentation| {
+        let mut config = read_only(name, kind, documentation);
+        config.add(name, Some(value.to_string()), Source::Default);
+        config
+    };
+    let (node, (session, heartbeat)) = (&core.node.settings, group::defaults(core));
+    vec![
+        fact("auto.create.topics.enable", Boolean, &node.get(keys::KAFKA_AUTO_CREATE_TOPICS), "The node setting kafka.auto_create_topics."),
+        fact("connections.max.idle.ms", Long, &node.get(keys::KAFKA_IDLE_TIMEOUT).as_millis(), "The node setting kafka.idle_timeout."),
+        fact("default.replication.factor", Int, &replication, REPLICAS),
+        fact("delete.topic.enable", Boolean, &true, FIXED),
+        fact("group.consumer.heartbeat.interval.ms", Int, &heartbeat.as_millis(), GROUP),
+        fact("group.consumer.session.timeout.ms", Int, &session.as_millis(), GROUP),
+        fact("group.initial.rebalance.delay.ms", Int, &node.get(keys::KAFKA_INITIAL_REBALANCE_DELAY).as_millis(), "The node setting kafka.initial_rebalance_delay."),
+        fact("group.max.session.timeout.ms", Int, SESSION_MS.end(), FIXED),
+        fact("group.max.size", Int, &node.get(keys::GROUPS_MAX_MEMBERS), "The node setting groups.max_members."),
+        fact("group.min.session.timeout.ms", Int, SESSION_MS.start(), FIXED),
+        fact("log.retention.check.interval.ms", Long, &node.get(keys::STORAGE_RETENTION_CHECK).as_millis(), "The node setting storage.retention_check."),
+        fact("log.retention.hours", Int, &-1, "Retention is unlimited unless a topic sets it."),
+        fact("num.partitions", Int, &node.get(keys::KAFKA_DEFAULT_PARTITIONS), "The node setting kafka.default_partitions."),
+        fact("offset.metadata.max.bytes", Int, &MAX_METADATA_BYTES, FIXED),
+        fact("offsets.retention.minutes", Int, &(node.get(keys::GROUPS_FORGET_AFTER).as_secs() / 60), "The node setting groups.forget_after."),
+        fact("offsets.topic.num.partitions", Int, &GROUPS_PARTITIONS, FIXED),
+        fact("offsets.topic.replication.factor", Int, &replication, REPLICAS),
+        fact("remote.log.storage.system.enable", Boolean, &false, "Imprint has no tiered storage."),
+        fact("socket.request.max.bytes", Int, &node.get(keys::KAFKA_MAX_REQUEST_BYTES), "The node setting kafka.max_request_bytes."),
+        fact("transaction.max.timeout.ms", Int, &node.get(keys::TRANSACTIONS_MAX_TIMEOUT).as_millis(), "The node setting transactions.max_timeout."),
+        fact("transaction.state.log.min.isr", Int, &(replication / 2 + 1), "A majority of the replicas."),
+        fact("transaction.state.log.num.partitions", Int, &transactions::PARTITIONS, FIXED),
+        fact("transaction.state.log.replication.factor", Int, &replication, REPLICAS),
+        fact("transactional.id.expiration.ms", Int, &node.get(keys::TRANSACTIONS_FORGET_AFTER).as_millis(), "The node setting transactions.forget_after."),
+    ]
+}

@@ -1,0 +1,305 @@
+//! The configs of topics, brokers and groups. The oracle compares every topic config with Kafka's.
+
+use super::{codecs::compressed, *};
+use kafka_protocol::{
+    ResponseError::*,
+    messages::{
+        DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
+        describe_configs_request::DescribeConfigsResource,
+        describe_configs_response::DescribeConfigsResourceResult,
+        incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
+    },
+};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+/// A resource's type and name.
+type Resource<'a> = (i8, &'a str);
+
+const T: Resource = (2, "t");
+const BROKER: Resource = (4, "1");
+const ALL_BROKERS: Resource = (4, "");
+const GROUP: Resource = (32, "g");
+const NEVER: &str = "9223372036854775807";
+
+/// Sets configs, or deletes those without a value. Returns the code and the message.
+async fn alter(
+    wire: &mut Wire,
+    resource: Resource<'_>,
+    configs: &[(&str, Option<&str>)],
+) -> (i16, String) {
+    let configs = configs.iter().map(|(name, value)| {
+        AlterableConfig::default()
+            .with_name(name.to_string().into())
+            .with_config_operation(value.is_none().into())
+            .with_value(value.map(|value| value.to_owned().into()))
+    });
+    let resource = AlterConfigsResource::default()
+        .with_resource_type(resource.0)
+        .with_resource_name(resource.1.to_owned().into())
+        .with_configs(configs.collect());
+    let request = IncrementalAlterConfigsRequest::default().with_resources(vec![resource]);
+    let result = wire.call(1, &request).await.responses.remove(0);
+    (
+        result.error_code,
+        result.error_message.unwrap_or_default().to_string(),
+    )
+}
+
+async fn set(wire: &mut Wire, resource: Resource<'_>, name: &str, value: &str) {
+    let result = alter(wire, resource, &[(name, Some(value))]).await;
+    assert_eq!(result, (0, String::new()), "{name}={value}");
+}
+
+async fn describe(
+    wire: &mut Wire,
+    resource: Resource<'_>,
+    name: &str,
+) -> DescribeConfigsResourceResult {
+    let resource = DescribeConfigsResource::default()
+        .with_resource_type(resource.0)
+        .with_resource_name(resource.1.to_owned().into())
+        .with_configuration_keys(Some(vec![name.to_owned().into()]));
+    let request = DescribeConfigsRequest::default()
+        .with_resources(vec![resource])
+        .with_include_synonyms(true)
+        .with_include_documentation(true);
+    let mut result = wire.call(4, &request).await.results.remove(0);
+    assert_eq!(result.error_code, 0, "{result:?}");
+    result.configs.pop().unwrap_or_default()
+}
+
+/// Each as `SOURCE:NAME=VALUE`. The first is in force.
+async fn synonyms(wire: &mut Wire, resource: Resource<'_>, name: &str) -> String {
+    let config = describe(wire, resource, name).await;
+    if let Some(first) = config.synonyms.first() {
+        assert_eq!(
+            (&first.value, first.source),
+            (&config.value, config.config_source)
+        );
+    }
+    let texts = config.synonyms.into_iter().map(|one| {
+        format!(
+            "{}:{}={}",
+            one.source,
+            one.name,
+            one.value.unwrap_or_default()
+        )
+    });
+    Vec::from_iter(texts).join(" ")
+}
+
+async fn with_topic() -> (Broker, Wire) {
+    let broker = Broker::start().await;
+    broker.create_topic("t", 1).await;
+    let wire = broker.connect().await;
+    (broker, wire)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_value_reads_back_as_set_until_a_native_call_changes_its_setting() {
+    let (broker, mut wire) = with_topic().await;
+    let admin = broker.client.admin();
+    for (name, value, setting, stored) in [
+        (
+            "cleanup.policy",
+            "delete,compact",
+            "cleanup_policy",
+            "compact,delete",
+        ),
+        ("cleanup.policy", "", "cleanup_policy", "none"),
+        ("compression.type", "producer", "compression", "producer"),
+        ("flush.ms", "5", "kafka.flush.ms", "5"),
+        ("max.message.bytes", "0", "max_batch_bytes", "1024"),
+        (
+            "min.cleanable.dirty.ratio",
+            "1.0",
+            "min_cleanable_dirty_ratio",
+            "1",
+        ),
+        ("retention.bytes", "-2", "retention_bytes", "none"),
+        ("segment.ms", "1", "segment_ms", "100"),
+        ("retention.ms", NEVER, "retention_ms", "none"),
+    ] {
+        set(&mut wire, T, name, value).await;
+        let shown = synonyms(&mut wire, T, name).await;
+        assert!(
+            shown.starts_with(&format!("1:{name}={value} 5:")),
+            "{shown}"
+        );
+        assert_eq!(
+            admin.get_topic("t").await.expect("a topic").settings[setting],
+            stored
+        );
+    }
+    for (name, text) in [("segment.ms", "1 acts as 100"), ("flush.ms", "No effect")] {
+        let documentation = describe(&mut wire, T, name).await.documentation;
+        assert!(documentation.expect("asked for").contains(text), "{name}");
+    }
+    let native = [("retention_ms".to_owned(), "none".to_owned())].into();
+    admin
+        .update_topic("t", native, Vec::new())
+        .await
+        .expect("updated");
+    let shown = synonyms(&mut wire, T, "retention.ms").await;
+    assert_eq!(shown, "1:retention.ms=-1 5:log.retention.ms=-1");
+    // Earlier releases took native values.
+    set(&mut wire, T, "retention.ms", "7d").await;
+    let value = describe(&mut wire, T, "retention.ms").await.value;
+    assert_eq!(value.as_deref(), Some("604800000"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_has_kafkas_name_and_changes_nothing() {
+    let (_broker, mut wire) = with_topic().await;
+    set(&mut wire, T, "max.compaction.lag.ms", "10").await;
+    let (list, long) = ("leader.replication.throttled.replicas", "0:1,".repeat(9000));
+    for (name, value, text) in [
+        ("retention.ms", "soon", "\"soon\""),
+        ("segment.bytes", "100", "1048576 to"),
+        ("min.insync.replicas", "0", "1 to"),
+        ("min.compaction.lag.ms", "11", "above max.compaction.lag.ms"),
+        ("remote.storage.enable", "TRUE", "tiered storage"),
+        (list, "0-1", "PARTITION:BROKER"),
+        (list, &long, "32767"),
+        ("colour", "red", "not a topic config"),
+    ] {
+        let configs = [("flush.ms", Some("1")), (name, Some(value))];
+        let (code, message) = alter(&mut wire, T, &configs).await;
+        assert_eq!(code, InvalidConfig.code(), "{message}");
+        assert!(
+            message.contains(name) && message.contains(text),
+            "{message}"
+        );
+    }
+    assert_eq!(describe(&mut wire, T, "flush.ms").await.config_source, 5);
+    assert_eq!(alter(&mut wire, T, &[("colour", None)]).await.0, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn timestamps_and_decompressed_records_are_held_to_the_topics_limits() {
+    let (_broker, mut wire) = with_topic().await;
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("later");
+    let at = |hours: i64| record(now.as_millis() as i64 + hours * 3_600_000, &[7; 1000]);
+    set(
+        &mut wire,
+        T,
+        "message.timestamp.difference.max.ms",
+        "3600000",
+    )
+    .await;
+    set(&mut wire, T, "message.timestamp.before.max.ms", "36000000").await;
+    let mixed = batch(&[at(0), at(2), at(-2), at(-11)]);
+    for records in [compressed(&mixed, Compression::Zstd), mixed.clone()] {
+        let response = wire.call(9, &produce_request("t", 0, records)).await;
+        let refused = &response.responses[0].partition_responses[0];
+        assert_eq!(refused.error_code, InvalidTimestamp.code());
+        assert!(
+            refused
+                .record_errors
+                .iter()
+                .map(|error| error.batch_index)
+                .eq([1, 3])
+        );
+    }
+    assert_eq!(
+        wire.produce("t", 0, batch(&[record(-1, b"v")])).await,
+        (0, 0)
+    );
+    set(&mut wire, T, "message.timestamp.type", "LogAppendTime").await;
+    assert_eq!(wire.produce("t", 0, mixed).await, (0, 1));
+
+    // The value, its length, and a byte each for attributes, time, offset, key and headers.
+    let one = batch(&[at(0)]);
+    for (limit, code) in [("1007", 0), ("1006", InvalidRecord.code())] {
+        set(&mut wire, T, "max.decompressed.message.bytes", limit).await;
+        assert_eq!(
+            wire.produce("t", 0, compressed(&one, Compression::Gzip))
+                .await
+                .0,
+            code
+        );
+        assert_eq!(wire.produce("t", 0, one.clone()).await.0, 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn brokers_and_groups_keep_their_configs_across_a_restart() {
+    let (broker, mut wire) = with_topic().await;
+    let (rate, session) = (
+        "leader.replication.throttled.rate",
+        "consumer.session.timeout.ms",
+    );
+    set(&mut wire, BROKER, rate, "2000000").await;
+    set(&mut wire, ALL_BROKERS, rate, "3000000").await;
+    set(&mut wire, GROUP, session, "50000").await;
+    for (resource, name, value, error) in [
+        (BROKER, rate, "-1", InvalidConfig),
+        (BROKER, "log.retention.ms", "1", InvalidRequest),
+        ((4, "9"), rate, "1", InvalidRequest),
+        (GROUP, session, "5", InvalidConfig),
+        (
+            GROUP,
+            "consumer.heartbeat.interval.ms",
+            "50000",
+            InvalidConfig,
+        ),
+        ((32, ""), session, "50000", InvalidRequest),
+    ] {
+        let (code, message) = alter(&mut wire, resource, &[(name, Some(value))]).await;
+        assert_eq!(code, error.code(), "{resource:?} {name}: {message}");
+    }
+    assert_eq!(alter(&mut wire, (4, "9"), &[(rate, None)]).await.0, 0);
+
+    let broker = broker.restart().await;
+    let mut wire = broker.connect().await;
+    let shown = synonyms(&mut wire, BROKER, rate).await;
+    assert_eq!(shown, format!("2:{rate}=2000000 3:{rate}=3000000"));
+    assert_eq!(
+        synonyms(&mut wire, BROKER, "broker.rack").await,
+        "4:broker.rack=rack-1"
+    );
+    let shown = synonyms(&mut wire, GROUP, session).await;
+    assert_eq!(shown, format!("8:{session}=50000 5:group.{session}=45000"));
+    for (version, kinds, expected) in [(1, vec![], "t 1 g"), (1, vec![32], "g"), (0, vec![], "")] {
+        let request = ListConfigResourcesRequest::default().with_resource_types(kinds);
+        let listed = wire.call(version, &request).await.config_resources;
+        let names = Vec::from_iter(listed.iter().map(|one| one.resource_name.as_str()));
+        assert_eq!(names.join(" "), expected);
+    }
+    assert_eq!(alter(&mut wire, BROKER, &[(rate, None)]).await.0, 0);
+    assert_eq!(
+        synonyms(&mut wire, BROKER, rate).await,
+        format!("3:{rate}=3000000")
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logical_version_3_drops_what_it_always_has_and_refuses_new_promises() {
+    let broker = Broker::start_configured(1, &[], |config| config.max_version = 3).await;
+    broker.create_topic("t", 1).await;
+    let mut wire = broker.connect().await;
+    set(&mut wire, T, "flush.ms", "5").await;
+    set(&mut wire, T, "retention.ms", NEVER).await;
+    let limit = "max.decompressed.message.bytes";
+    for (resource, name, value, code) in [
+        (T, limit, None, 0),
+        (BROKER, "leader.replication.throttled.rate", None, 0),
+        (T, limit, Some("5"), UnsupportedVersion.code()),
+        (T, "cleanup.policy", Some(""), UnsupportedVersion.code()),
+    ] {
+        let result = alter(&mut wire, resource, &[(name, value)]).await;
+        assert_eq!(result.0, code, "{name}: {result:?}");
+    }
+    let settings = broker
+        .client
+        .admin()
+        .get_topic("t")
+        .await
+        .expect("a topic")
+        .settings;
+    assert!(
+        !settings.keys().any(|name| name.starts_with("kafka.")),
+        "{settings:?}"
+    );
+    assert_eq!(settings["retention_ms"], "none");
+}

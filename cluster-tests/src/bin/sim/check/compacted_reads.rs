@@ -6,7 +6,7 @@ use imprint_client::{Fetched, records_of, v1};
 use imprint_proto::batch::{TransactionFilter, split_batches};
 use kafka_protocol::messages::fetch_response::PartitionData;
 
-use super::Invariant::{CommittedOnly, DenseOffsets, Integrity, Tables};
+use super::Invariant::{Atomicity, CommittedOnly, DenseOffsets, Integrity, Tables};
 use super::Log;
 use crate::history::{require, violated};
 use crate::world::Millis;
@@ -37,6 +37,9 @@ impl Log {
         let node = reply.served_by.as_ref().map_or(0, |node| node.node_id);
         let witness = &format!("a poll of {from}..{end} on n{node}");
         self.claim_read(from..end, reply.start_offset, reply.commit_offset);
+        if removed != Removed::AsGaps && end > from {
+            self.claim_stable(end, Atomicity, witness);
+        }
         self.require_fresh(reply.staleness_ms, witness);
         let filter = TransactionFilter::new(reply.aborted.clone());
         let (records, mut shown) = (self.records(), Vec::new());
@@ -85,6 +88,9 @@ impl Log {
         let (end, node) = (fetched.next_offset, fetched.served_by);
         let witness = &format!("a consumer's read of {from}..{end} on n{node}");
         self.claim_read(from..end, fetched.start_offset, fetched.commit_offset);
+        if end > from {
+            self.claim_stable(end, Atomicity, witness);
+        }
         let staleness = u64::try_from(fetched.staleness.as_millis());
         self.require_fresh(staleness.unwrap_or(u64::MAX), witness);
         let records = self.records();

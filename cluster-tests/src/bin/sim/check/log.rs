@@ -120,35 +120,57 @@ impl Log {
     /// Somebody claims that all offsets below `end` are committed. If they are not, that violates `invariant`.
     pub fn claim_committed(&mut self, end: u64, invariant: Invariant) {
         while self.end() < end {
-            let (partition, offset) = (&self.partition, self.end());
-            let copies = self
-                .voters
-                .keys()
-                .filter_map(|host| self.on_disk(*host, offset));
-            let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
-            let on_majority =
-                |bytes: &&Bytes| copies.iter().filter(|copy| copy == bytes).count() >= self.quorum;
-            let Some(bytes) = copies.iter().find(on_majority) else {
-                violated!(
-                    invariant,
-                    "{partition}: offset {offset} counts as committed, but no majority has synced it"
-                );
-            };
-            let batch = self.verified(bytes.clone());
-            let base = batch.base_offset();
             require!(
-                DenseOffsets,
-                base == offset,
-                "{partition}: offset {base} is stored in place of {offset}"
+                invariant,
+                self.grow(),
+                "{}: offset {} counts as committed, but no majority has synced it",
+                self.partition,
+                self.end()
             );
-            self.messages.committed(partition, &batch);
-            if let Some(records) = &mut self.records {
-                records.committed(&batch);
-            }
-            self.positions
-                .insert(batch.next_offset(), self.positions[&offset] + bytes.len());
-            self.batches.push(batch);
         }
+    }
+
+    /// Somebody claims that every transaction that began below `end` has a committed marker. That marker may lie above every high
+    /// watermark: a replica's producer table learns of a commit before the entries are applied, which may wait for the disk.
+    pub fn claim_stable(&mut self, end: u64, invariant: Invariant, witness: &str) {
+        while let Some(open) = self.records().first_open().filter(|open| *open < end) {
+            require!(
+                invariant,
+                self.grow(),
+                "{}: {witness} passes offset {open} of an open transaction",
+                self.partition
+            );
+        }
+    }
+
+    /// Adds the next batch, if a majority has synced it.
+    fn grow(&mut self) -> bool {
+        let (partition, offset) = (&self.partition, self.end());
+        let copies = self
+            .voters
+            .keys()
+            .filter_map(|host| self.on_disk(*host, offset));
+        let copies: Vec<Bytes> = copies.map(|copy| copy.bytes).collect();
+        let on_majority =
+            |bytes: &&Bytes| copies.iter().filter(|copy| copy == bytes).count() >= self.quorum;
+        let Some(bytes) = copies.iter().find(on_majority) else {
+            return false;
+        };
+        let batch = self.verified(bytes.clone());
+        let base = batch.base_offset();
+        require!(
+            DenseOffsets,
+            base == offset,
+            "{partition}: offset {base} is stored in place of {offset}"
+        );
+        self.messages.committed(partition, &batch);
+        if let Some(records) = &mut self.records {
+            records.committed(&batch);
+        }
+        self.positions
+            .insert(batch.next_offset(), self.positions[&offset] + bytes.len());
+        self.batches.push(batch);
+        true
     }
 
     fn on_disk(&self, host: Host, offset: u64) -> Option<StoredBatch> {

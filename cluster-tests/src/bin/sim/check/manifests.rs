@@ -117,12 +117,9 @@ impl History {
             self.newest
         );
         log.claim_committed(end, RaftSafety);
-        let open = log.records().first_open();
-        require!(
-            OnlyObsoleteRemoved,
-            rows.is_empty() || open.is_none_or(|open| open >= end),
-            "{partition}: history ends at {end}, above the open transaction at {open:?}"
-        );
+        if !rows.is_empty() {
+            log.claim_stable(end, OnlyObsoleteRemoved, &format!("history up to {end}"));
+        }
         self.adoptions += usize::from(!rows.is_empty() && end > self.newest.end());
         self.passes += usize::from(clean_end > self.newest.clean_end());
         if (&manifest.rows, clean_end) != (&self.newest.rows, self.newest.clean_end()) {

@@ -11,7 +11,7 @@ use imprint_client::{Record, records_of};
 use imprint_proto::batch::StampedBatch;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::Invariant::{Atomicity, Integrity, OnlyObsoleteRemoved, Tables};
+use super::Invariant::{Integrity, OnlyObsoleteRemoved, Tables};
 use super::Partition;
 use super::content::{TOMBSTONE_HEADER, body};
 use crate::history::{require, violated};
@@ -246,11 +246,6 @@ impl Records {
     /// A committed read has the record, and shows or hides it.
     pub fn require_visibility(&self, offset: u64, is_shown: bool, witness: &str) {
         let (partition, status) = (&self.partition, self.entry(offset).status);
-        require!(
-            Atomicity,
-            status != Status::Open,
-            "{partition}: {witness} reaches offset {offset} of an open transaction"
-        );
         require!(
             Tables,
             is_shown == (status == Status::Committed),

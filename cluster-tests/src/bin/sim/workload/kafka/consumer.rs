@@ -18,7 +18,9 @@ use kafka_protocol::records::Record;
 use super::client::{Client, Route};
 use super::wire::Api;
 use super::{topic_name, unexpected};
-use crate::check::Invariant::{CommittedOnly, DenseOffsets, Integrity, RealTime, Sessions};
+use crate::check::Invariant::{
+    Atomicity, CommittedOnly, DenseOffsets, Integrity, RealTime, Sessions,
+};
 use crate::check::Partition;
 use crate::history::{note, require, violated};
 use crate::workload::Actor;
@@ -140,6 +142,9 @@ impl Client<'_> {
         let mut log = self.actor.log(partition);
         let next = log.fetched_compacted(from, &data, &records);
         let (witness, mut shown) = (format!("a fetch of {from}..{next}"), Vec::new());
+        if next > from {
+            log.claim_stable(next, Atomicity, &witness);
+        }
         for (record, is_shown) in visibility(&data, &records) {
             let offset = record.offset as u64;
             if offset >= from {

@@ -32,6 +32,7 @@ mod logging;
 pub mod metrics;
 pub mod node;
 mod panic_exit;
+mod pattern;
 pub mod permits;
 mod private_file;
 mod replicated;

@@ -66,7 +66,7 @@ export function groupPage({ history, signal }, name) {
 
 /** @param {Group} group */
 function badges({ members, partitions, kafka_state }) {
-  const rebalancing = kafka_state.endsWith("Rebalance") || partitions.some((one) => one.rebalancing);
+  const rebalancing = /Rebalance|Reconciling/.test(kafka_state) || partitions.some((one) => one.rebalancing);
   return [rebalancing ? badge("info", "Rebalancing") : groupBadge(members.length), kafka_state && badge("neutral", "Kafka")];
 }
 

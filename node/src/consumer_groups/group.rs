@@ -4,6 +4,7 @@
 use super::{
     classic::ClassicGroup,
     command::{Refusal, TopicFacts},
+    consumer::ConsumerGroup,
     packed::PackedTopic,
 };
 use crate::failure::Reason;
@@ -84,8 +85,9 @@ pub struct Group {
     pub(super) next_member: u64,
     /// Numbers by member id.
     pub(super) ids: BTreeMap<String, u64>,
-    /// Its Kafka members. While there are any, `members` is empty.
+    /// Its Kafka members are in one of these two. While there are any, `members` is empty.
     pub(super) classic: ClassicGroup,
+    pub(crate) consumer: ConsumerGroup,
     /// The leader epochs that Kafka clients committed with their offsets, by topic id and partition.
     pub(super) leader_epochs: BTreeMap<(u64, u32), i32>,
     /// Sorted by topic id. Empty unless the group is packed.
@@ -161,7 +163,9 @@ impl Group {
     pub(super) fn prune(&mut self) {
         let subscribed = self.membership().subscribed_topics();
         let unused = self.topics.iter().filter(|(name, topic)| {
-            !subscribed.contains(name.as_str()) && !topic.slots.iter().any(Slot::is_in_use)
+            !subscribed.contains(name.as_str())
+                && !topic.slots.iter().any(Slot::is_in_use)
+                && !self.consumer.reads(topic.topic_id)
         });
         for name in unused.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.topics.remove(&name);

@@ -3,7 +3,7 @@
 use super::{
     Answer, Command, GROUPS_PARTITIONS, GROUPS_TOPIC, GroupsState, Refusal,
     classic::{self, ClassicCommand},
-    limits, pending,
+    consumer, limits, pending,
     sessions::{SessionClock, Sessions, TICK},
 };
 use crate::{
@@ -175,6 +175,9 @@ impl StateMachine for GroupsState {
                 Answer::new(self.apply_transactional(record, stamp_us)?),
                 false,
             ),
+            kind if consumer::KINDS.contains(&kind) => {
+                (Answer::new(self.apply_consumer(record, stamp_us)?), true)
+            }
             kind if classic::KINDS.contains(&kind) => {
                 let command = ClassicCommand::from_record(record)?;
                 let is_commit = matches!(command, ClassicCommand::Commit(_));

@@ -1,9 +1,8 @@
 //! What every membership protocol answers. A consumer group is its committed offsets and the members of one protocol.
 //!
-//! A new protocol is its commands, an implementation of [`Membership`] and an arm in [`Group::membership`]. One that assigns
-//! on the server can keep its members as `native` does, and so reuse the assignor and the handover.
+//! A new protocol is its commands, an implementation of [`Membership`] and an arm in [`Group::membership`].
 
-use super::{Group, Refusal, Slot, classic::Identity, offsets::By};
+use super::{Group, Refusal, Slot, classic::ClassicCommit, offsets::By};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 
@@ -11,6 +10,8 @@ use std::collections::BTreeSet;
 pub(crate) enum Protocol {
     Native,
     Classic,
+    /// KIP-848.
+    Consumer,
 }
 
 /// A commit that asks to be accepted. Any client may send one, whichever protocol the members use.
@@ -18,8 +19,8 @@ pub(crate) enum Protocol {
 pub(crate) enum Committer<'a> {
     /// A native client, for the slot of this topic and partition.
     Native(By, &'a Slot, &'a str, u32),
-    Kafka(&'a Identity),
-    KafkaTransaction(&'a Identity),
+    Kafka(&'a ClassicCommit),
+    KafkaTransaction(&'a ClassicCommit),
 }
 
 /// A group in Kafka's terms.
@@ -52,8 +53,8 @@ pub(crate) trait Membership {
     fn subscribed_topics(&self) -> BTreeSet<&str>;
     /// The command that removes members whose sessions have expired.
     fn expiry(&self, group: &str, member_ids: Vec<String>) -> Bytes;
-    /// During a rebalance, how many milliseconds its current phase may take, and the command that ends that phase.
-    fn rebalance_timeout(&self, group: &str) -> Option<(u32, Bytes)>;
+    /// For each step that a rebalance waits for: how many milliseconds it may take, and the command that then ends it.
+    fn rebalance_timeouts(&self, group: &str) -> Vec<(u32, Bytes)>;
     fn fence(&self, committer: Committer<'_>) -> Result<(), Refusal>;
     /// What the members are charged. Commands are refused by it, so it must not change between releases.
     fn member_bytes(&self) -> u64;
@@ -64,9 +65,10 @@ pub(crate) trait Membership {
 impl Group {
     /// The protocol of the members that it has, or had last. Native if it never had any.
     pub(crate) fn membership(&self) -> &dyn Membership {
-        match self.classic.is_unused() {
-            true => self,
-            false => &self.classic,
+        match (self.consumer.is_unused(), self.classic.is_unused()) {
+            (false, _) => &self.consumer,
+            (true, false) => &self.classic,
+            (true, true) => self,
         }
     }
 
@@ -86,5 +88,6 @@ impl Group {
     /// Forgets what other protocols left, before a native member joins.
     pub(super) fn become_native(&mut self) {
         self.classic = Default::default();
+        self.consumer = Default::default();
     }
 }

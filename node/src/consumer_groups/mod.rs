@@ -12,7 +12,7 @@
 //! memory only; a new coordinator gives every member a fresh session.
 //!
 //! A group is its committed offsets (`offsets`) and the members of one protocol (`membership`): `native`, described below, or
-//! Kafka's `classic`.
+//! Kafka's `classic` or `consumer`.
 //!
 //! # How is a partition reassigned?
 //!
@@ -36,6 +36,7 @@
 mod assign;
 pub(crate) mod classic;
 mod command;
+pub(crate) mod consumer;
 mod group;
 mod limits;
 mod machine;

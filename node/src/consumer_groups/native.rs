@@ -243,6 +243,7 @@ impl Group {
                 self.generation = generation;
             }
         }
+        self.retarget_if_topics_changed();
         self.prune();
     }
 
@@ -306,8 +307,8 @@ impl Membership for Group {
         Command::Leave(LeaveGroup { group, member_ids }).encode()
     }
 
-    fn rebalance_timeout(&self, _group: &str) -> Option<(u32, Bytes)> {
-        None
+    fn rebalance_timeouts(&self, _group: &str) -> Vec<(u32, Bytes)> {
+        Vec::new()
     }
 
     fn fence(&self, committer: Committer<'_>) -> Result<(), Refusal> {
@@ -315,8 +316,10 @@ impl Membership for Group {
             Committer::Native(by, slot, topic, partition) => {
                 return check_right(by, slot, topic, partition);
             }
-            Committer::Kafka(member) => (member, false),
-            Committer::KafkaTransaction(member) => (member, !member.member_id.is_empty()),
+            Committer::Kafka(commit) => (&commit.member, false),
+            Committer::KafkaTransaction(commit) => {
+                (&commit.member, !commit.member.member_id.is_empty())
+            }
         };
         match self.members.is_empty() && member.generation < 0 && !claims_id {
             true => Ok(()),

@@ -197,12 +197,8 @@ impl GroupsState {
     }
 
     fn fence_classic(&self, commit: ClassicCommit) -> Result<PendingCommit, Refusal> {
-        let ClassicCommit {
-            group,
-            member,
-            topics,
-        } = commit;
-        self.fence(&group, Committer::KafkaTransaction(&member))?;
+        self.fence(&commit.group, Committer::KafkaTransaction(&commit))?;
+        let ClassicCommit { group, topics, .. } = commit;
         Ok(PendingCommit {
             group,
             may_rewind: true,

@@ -4,6 +4,7 @@ use super::pending::PendingOffsets;
 use super::{
     GroupLimits,
     classic::ClassicGroup,
+    consumer::ConsumerGroup,
     group::{Committed, Group, Member, Slot, Topic},
     packed::PackedTopic,
 };
@@ -28,7 +29,7 @@ envelope! {
 
 envelope! {
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct GroupRecord: version 2, compat 0 {
+    pub(crate) struct GroupRecord: version 3, compat 0 {
         name: String,
         generation: u64,
         active_us: u64,
@@ -44,6 +45,9 @@ envelope! {
         /// Empty: the slots are in `topics`, as always before logical version 4.
         #[since(2)]
         packed: Vec<PackedTopicRecord> = Vec::new(),
+        /// Empty until the feature `consumer-protocol` is active.
+        #[since(3)]
+        consumer: ConsumerGroup = ConsumerGroup::default(),
     }
 }
 
@@ -136,6 +140,7 @@ pub(super) fn to_record(name: &str, group: &Group) -> GroupRecord {
         members: members.collect(),
         topics: topics.collect(),
         classic: group.classic.clone(),
+        consumer: group.consumer.clone(),
         leader_epochs: group.leader_epochs.clone(),
         packed: packed.collect(),
     }
@@ -175,6 +180,7 @@ pub(super) fn from_record(record: GroupRecord) -> Group {
         next_member: record.next_member,
         members: members.collect(),
         classic: record.classic,
+        consumer: record.consumer,
         leader_epochs: record.leader_epochs,
         ..Group::default()
     };

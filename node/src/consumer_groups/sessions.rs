@@ -4,11 +4,15 @@
 //! the process is paused, starved or suspended, so a stall does not expire every member.
 
 use super::{CONFIRM_EVERY, Group, GroupsState, Protocol};
+use crate::controller::ControllerState;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::{
     collections::{HashMap, HashSet, VecDeque},
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 use tokio::time::Instant;
@@ -49,11 +53,13 @@ impl SessionClock {
 }
 
 /// A member's last sign of life.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 struct Heard {
     at_ms: u64,
     /// False: its session only began anew with this coordinator.
     really: bool,
+    /// In the consumer protocol: the controller's state at its last heartbeat, unless that failed.
+    answered: Option<Weak<ControllerState>>,
 }
 
 /// The sessions of one term of leadership.
@@ -105,16 +111,15 @@ impl Sessions {
         }
         let phases = std::mem::take(&mut self.phases);
         for (name, group) in state.groups_with_members() {
-            let Some((timeout_ms, command)) = group.membership().rebalance_timeout(name) else {
-                continue;
-            };
-            let since_ms = phases.get(&command).copied().unwrap_or(now_ms);
-            if now_ms - since_ms > u64::from(timeout_ms) {
-                let generation = group.current_generation();
-                tracing::info!(group = ?name, generation, "a rebalance timed out; removing the members that held it up");
-                commands.push(command);
-            } else {
-                self.phases.insert(command, since_ms);
+            for (timeout_ms, command) in group.membership().rebalance_timeouts(name) {
+                let since_ms = phases.get(&command).copied().unwrap_or(now_ms);
+                if now_ms - since_ms > u64::from(timeout_ms) {
+                    let generation = group.current_generation();
+                    tracing::info!(group = ?name, generation, "a rebalance timed out; removing the members that held it up");
+                    commands.push(command);
+                } else {
+                    self.phases.insert(command, since_ms);
+                }
             }
         }
         commands
@@ -125,16 +130,37 @@ impl Sessions {
         let heard = Heard {
             at_ms: now_ms,
             really: true,
+            answered: None,
         };
         if !self.heard.contains_key(group) {
             self.heard.insert(group.to_owned(), HashMap::new());
         }
         if let Some(members) = self.heard.get_mut(group) {
             match members.get_mut(member) {
-                Some(known) => *known = heard,
+                Some(known) => (known.at_ms, known.really) = (now_ms, true),
                 None => drop(members.insert(member.to_owned(), heard)),
             }
         }
+    }
+
+    /// Notes that a heartbeat succeeded, and for which state of the controller.
+    pub(crate) fn answer(&mut self, group: &str, member: &str, state: &Arc<ControllerState>) {
+        if let Some(heard) = self
+            .heard
+            .get_mut(group)
+            .and_then(|all| all.get_mut(member))
+        {
+            heard.answered = Some(Arc::downgrade(state));
+        }
+    }
+
+    /// Returns and forgets what [`Self::answer`] noted.
+    pub(crate) fn take_answered(
+        &mut self,
+        group: &str,
+        member: &str,
+    ) -> Option<Weak<ControllerState>> {
+        self.heard.get_mut(group)?.get_mut(member)?.answered.take()
     }
 
     /// Milliseconds since the member was heard by this coordinator.
@@ -183,10 +209,11 @@ fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec
     let begins = Heard {
         at_ms: now_ms,
         really: false,
+        answered: None,
     };
     let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {
         let Some(heard) = known.get(id) else {
-            known.insert(id.clone(), begins);
+            known.insert(id.clone(), begins.clone());
             return false;
         };
         let patience = u64::from(session_timeout_ms) + GRACE_MS;

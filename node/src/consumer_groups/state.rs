@@ -73,8 +73,14 @@ impl GroupsState {
             Command::Commit(commit) => self.commit(commit, stamp_us),
             Command::Delete(delete) => Answer::new(self.delete(delete)),
             Command::Follow(follow) => {
-                self.change(&follow.group, |g| g.follow(&follow.topics, &follow.gone));
-                Answer::new(Ok(()))
+                let fits = self.check_follow(&follow.group, &follow.topics);
+                let topics = if fits.is_ok() {
+                    &follow.topics[..]
+                } else {
+                    &[]
+                };
+                self.change(&follow.group, |group| group.follow(topics, &follow.gone));
+                Answer::new(fits)
             }
         }
     }
@@ -312,6 +318,19 @@ impl GroupsState {
                 let (number, _) = group.member(id)?;
                 Ok(By::Member(number, commit.generation))
             }
+        }
+    }
+
+    /// Whether a group can take on these topics. Members of the consumer protocol may subscribe to a topic before it exists, so
+    /// their joins could not check that.
+    pub(crate) fn check_follow(
+        &self,
+        group: &str,
+        topics: &[super::TopicFacts],
+    ) -> Result<(), Refusal> {
+        match self.mixed_group(group) {
+            Some(_) => self.check_growth(group, topics, 0),
+            None => Ok(()),
         }
     }
 

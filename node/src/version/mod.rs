@@ -95,6 +95,8 @@ pub(crate) const CAPACITY: &str = "capacity";
 pub(crate) const PACKED_BATCHES: &str = "packed-batches";
 /// Topics, brokers and consumer groups store the configs that Kafka clients set.
 pub(crate) const KAFKA_CONFIGS: &str = "kafka-configs";
+/// Consumer groups may use the protocol of KIP-848.
+pub(crate) const CONSUMER_PROTOCOL: &str = "consumer-protocol";
 /// Topics store their tombstone retention, compaction lags and dirty ratio, whether or not [`COMPACTION`] is on.
 pub(crate) const COMPACTION_SETTINGS: &str = "compaction-settings";
 /// Topics may have the setting `compaction`, and their partitions history files. On from the start in a new cluster.
@@ -203,6 +205,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka's configs of topics, brokers and consumer groups read back as they were set",
+    },
+    Feature {
+        name: CONSUMER_PROTOCOL,
+        since: 4,
+        always: true,
+        about: "Kafka's consumer group protocol, in which the coordinator assigns",
     },
     Feature {
         name: COMPACTION_SETTINGS,

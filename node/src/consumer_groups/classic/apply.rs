@@ -55,6 +55,9 @@ impl GroupsState {
     }
 
     fn classic_join(&mut self, join: &ClassicJoin, stamp_us: u64) -> Result<(), Refusal> {
+        if self.mixed_group(&join.group).is_some() {
+            return self.mixed_join(join, stamp_us);
+        }
         let none = Group::default();
         let group = self.group(&join.group).unwrap_or(&none);
         if group.excludes(Protocol::Classic) {
@@ -75,6 +78,7 @@ impl GroupsState {
             .saturating_sub(previous.map_or(0, freed));
         self.check_growth(&join.group, &[], added)?;
         self.change_or_make(&join.group, |group| {
+            group.consumer = Default::default();
             group.classic.join(join);
             group.active_us = stamp_us;
         });
@@ -82,6 +86,9 @@ impl GroupsState {
     }
 
     fn classic_sync(&mut self, sync: &ClassicSync) -> Result<(), Refusal> {
+        if self.mixed_group(&sync.group).is_some() {
+            return Err(rebalancing());
+        }
         let group = self.classic_member(&sync.group, &sync.leader)?;
         match group.phase() {
             Phase::Completing if group.leader == sync.leader.member_id => {}
@@ -106,6 +113,9 @@ impl GroupsState {
     fn classic_leave(&mut self, leave: &ClassicLeave, stamp_us: u64) -> Answer {
         let members = || leave.members.iter();
         let results = self.change(&leave.group, |group| {
+            if !group.consumer.members.is_empty() {
+                return group.mixed_leave(leave, stamp_us);
+            }
             let results: Vec<_> = members()
                 .map(|member| group.classic.remove(member))
                 .collect();
@@ -124,13 +134,9 @@ impl GroupsState {
     }
 
     fn classic_commit(&mut self, commit: &ClassicCommit, stamp_us: u64) -> Result<(), Refusal> {
-        let ClassicCommit {
-            group,
-            member,
-            topics,
-        } = commit;
+        let ClassicCommit { group, topics, .. } = commit;
         if !imprint_raft::planted::Bug::UnfencedCommit.is_planted() {
-            self.fence(group, Committer::Kafka(member))?;
+            self.fence(group, Committer::Kafka(commit))?;
         }
         self.check_space(group, topics)?;
         self.store_offsets(group, topics, stamp_us);

@@ -131,6 +131,26 @@ mod kind {
     pub const DELETE_OFFSETS: u32 = 12;
 }
 
+impl Identity {
+    /// Older Kafka producers name no member; their transactional id alone fences them.
+    pub fn is_anonymous(&self) -> bool {
+        self.generation < 0 && self.member_id.is_empty()
+    }
+}
+
+impl ClassicLeave {
+    /// The command that removes members whose sessions have expired.
+    pub fn expiry(group: &str, member_ids: Vec<String>, generation: i32) -> Bytes {
+        let members = member_ids.into_iter().map(|member_id| Identity {
+            member_id,
+            instance_id: String::new(),
+            generation,
+        });
+        let (group, members) = (group.to_owned(), members.collect());
+        ClassicCommand::Leave(Self { group, members }).encode()
+    }
+}
+
 impl ClassicCommand {
     pub fn encode(&self) -> Bytes {
         match self {

@@ -1,6 +1,6 @@
 //! The metadata and assignments of the protocol type `consumer`.
 //!
-//! Every version starts with the same fields, and only those are read. Clients write these bytes, so nothing is
+//! Each version adds fields at the end, and only the first ones are read. Clients write these bytes, so nothing is
 //! allocated by a claimed count, and malformed input reads as `None`.
 
 use crate::consumer_groups::TopicSlots;
@@ -8,25 +8,53 @@ use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeSet;
 
 pub(crate) const PROTOCOL_TYPE: &str = "consumer";
+const VERSION_BYTES: usize = 2;
 
 /// The topics in a member's metadata.
 pub(crate) fn subscription(mut bytes: &[u8]) -> Option<BTreeSet<&str>> {
-    let _version = bytes.try_get_i16().ok()?;
-    let topics = 0..bytes.try_get_i32().ok()?;
-    topics.map(|_| string(&mut bytes)).collect()
+    topics(&mut bytes)
+}
+
+/// The owned partitions in a member's metadata. Version 0 has none.
+pub(crate) fn owned(mut bytes: &[u8]) -> Option<BTreeSet<(&str, u32)>> {
+    topics(&mut bytes)?;
+    user_data(&mut bytes)?;
+    partitions(&mut bytes)
 }
 
 /// The partitions in a member's assignment.
-pub(crate) fn assignment(mut bytes: &[u8]) -> Option<BTreeSet<(&str, u32)>> {
+pub(crate) fn assignment(bytes: &[u8]) -> Option<BTreeSet<(&str, u32)>> {
+    partitions(&mut bytes.get(VERSION_BYTES..)?)
+}
+
+/// Whether an assignment has data that only its assignor understands.
+pub(crate) fn has_user_data(assignment: &[u8]) -> bool {
+    let mut bytes = assignment.get(VERSION_BYTES..).unwrap_or_default();
+    let data = partitions(&mut bytes).and_then(|_| user_data(&mut bytes));
+    data.is_some_and(|data| !data.is_empty())
+}
+
+fn topics<'a>(bytes: &mut &'a [u8]) -> Option<BTreeSet<&'a str>> {
     let _version = bytes.try_get_i16().ok()?;
+    let topics = 0..bytes.try_get_i32().ok()?;
+    topics.map(|_| string(bytes)).collect()
+}
+
+fn partitions<'a>(bytes: &mut &'a [u8]) -> Option<BTreeSet<(&'a str, u32)>> {
     let mut partitions = BTreeSet::new();
     for _ in 0..bytes.try_get_i32().ok()? {
-        let topic = string(&mut bytes)?;
+        let topic = string(bytes)?;
         for _ in 0..bytes.try_get_i32().ok()? {
             partitions.insert((topic, bytes.try_get_u32().ok()?));
         }
     }
     Some(partitions)
+}
+
+/// Null reads as empty.
+fn user_data<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let length = usize::try_from(bytes.try_get_i32().ok()?).unwrap_or(0);
+    bytes.split_off(..length)
 }
 
 /// Version 0 of a member's metadata.

@@ -1,8 +1,11 @@
 //! The members of one classic group, and its rebalance. These types are also the snapshot format.
 
-use super::{ClassicJoin, ClassicSync, Identity, RebalanceTimeout, consumer_protocol};
+use super::{
+    ClassicJoin, ClassicSync, Identity, RebalanceTimeout, check_generation, check_protocols,
+    consumer_protocol, leaving_member, member_of, static_member,
+};
 use crate::{
-    consumer_groups::{Refusal, group::ENTRY_BYTES, unknown_member},
+    consumer_groups::{Refusal, group::ENTRY_BYTES},
     failure::Reason,
 };
 use bytes::Bytes;
@@ -78,7 +81,7 @@ impl ClassicMember {
     }
 
     /// Its approximate size in memory, with its id.
-    pub(super) fn bytes(&self) -> u64 {
+    pub fn bytes(&self) -> u64 {
         let texts = self.instance_id.len() + self.client_id.len() + self.client_host.len();
         let protocols = self.protocols.iter();
         let protocols = protocols.map(|(name, metadata)| 64 + name.len() + metadata.len());
@@ -87,6 +90,26 @@ impl ClassicMember {
 }
 
 impl ClassicGroup {
+    /// A group of consumers that have their assignments and must all rejoin.
+    pub fn rebalancing(
+        generation: i32,
+        members: BTreeMap<String, ClassicMember>,
+        topics: BTreeSet<String>,
+    ) -> Self {
+        let mut group = Self {
+            protocol_type: consumer_protocol::PROTOCOL_TYPE.to_owned(),
+            protocol: String::new(),
+            generation,
+            leader: members.keys().next().cloned().unwrap_or_default(),
+            preparing: true,
+            assigned: true,
+            members,
+            topics,
+        };
+        group.protocol = group.select_protocol();
+        group
+    }
+
     /// Whether the group's latest members, if any, were of another protocol.
     pub fn is_unused(&self) -> bool {
         self.protocol_type.is_empty() && self.members.is_empty()
@@ -95,14 +118,7 @@ impl ClassicGroup {
     /// Fails unless this is a member in the current generation.
     pub(super) fn check_member(&self, member: &Identity) -> Result<(), Refusal> {
         self.member(&member.member_id, &member.instance_id)?;
-        if member.generation != self.generation {
-            let text = format!(
-                "the consumer group is in generation {}; the request has generation {}",
-                self.generation, member.generation
-            );
-            return Err(Refusal::new(Reason::StaleGeneration, text));
-        }
-        Ok(())
+        check_generation(self.generation, member)
     }
 
     pub fn phase(&self) -> Phase {
@@ -121,29 +137,12 @@ impl ClassicGroup {
 
     /// The member with that id, unless another has taken over its instance id.
     pub fn member(&self, id: &str, instance_id: &str) -> Result<&ClassicMember, Refusal> {
-        match self.members.get(id) {
-            Some(member) if instance_id.is_empty() || member.instance_id == instance_id => {
-                Ok(member)
-            }
-            _ if self.static_member(instance_id).is_some() => {
-                let text = format!("another member has joined with instance id {instance_id:?}");
-                Err(Refusal::new(Reason::MemberFenced, text))
-            }
-            _ => Err(unknown_member(id)),
-        }
-    }
-
-    /// The id of the member that has this instance id.
-    fn static_member(&self, instance_id: &str) -> Option<&String> {
-        let mut members = self.members.iter();
-        let found = members.find(|(_, m)| !instance_id.is_empty() && m.instance_id == instance_id);
-        found.map(|(id, _)| id)
+        member_of(&self.members, id, instance_id)
     }
 
     /// The id of the member that a join updates or replaces.
     pub(super) fn predecessor<'a>(&'a self, join: &'a ClassicJoin) -> &'a String {
-        self.static_member(&join.member.instance_id)
-            .unwrap_or(&join.member_id)
+        static_member(&self.members, &join.member.instance_id).unwrap_or(&join.member_id)
     }
 
     /// How long each phase of a rebalance may take.
@@ -160,16 +159,12 @@ impl ClassicGroup {
             self.member(&join.member_id, &join.member.instance_id)?;
         }
         let own = self.predecessor(join);
-        let is_common = |(name, _): &(String, Bytes)| {
-            let mut others = self.members.iter().filter(|(id, _)| *id != own);
-            others.all(|(_, other)| other.metadata(name).is_some())
+        let others = self.members.iter().filter(|(id, _)| *id != own);
+        let protocol_type = match self.members.is_empty() {
+            true => &join.protocol_type,
+            false => &self.protocol_type,
         };
-        let same_type = self.members.is_empty() || self.protocol_type == join.protocol_type;
-        if same_type && join.member.protocols.iter().any(is_common) {
-            return Ok(());
-        }
-        let text = "the member has no protocol in common with the consumer group";
-        Err(Refusal::new(Reason::GroupHasMembers, text))
+        check_protocols(join, protocol_type, others.map(|(_, other)| other))
     }
 
     /// Applies a join that passed [`Self::check_join`].
@@ -286,11 +281,7 @@ impl ClassicGroup {
 
     /// Removes a member. The caller starts the rebalance.
     pub(super) fn remove(&mut self, member: &Identity) -> Result<(), Refusal> {
-        let id = match self.static_member(&member.instance_id) {
-            Some(id) if member.member_id.is_empty() => id.clone(),
-            _ => member.member_id.clone(),
-        };
-        self.member(&id, &member.instance_id)?;
+        let id = leaving_member(&self.members, member)?;
         self.members.remove(&id);
         Ok(())
     }

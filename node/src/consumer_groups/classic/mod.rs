@@ -21,6 +21,7 @@
 mod apply;
 mod command;
 pub(crate) mod consumer_protocol;
+mod members;
 mod membership;
 mod protocol;
 #[cfg(test)]
@@ -30,4 +31,8 @@ pub(crate) use command::{
     ClassicCommand, ClassicCommit, ClassicJoin, ClassicLeave, ClassicOffset, ClassicOffsets,
     ClassicSync, DeleteOffsets, Identity, KINDS, RebalanceTimeout,
 };
+pub(crate) use members::{
+    check_generation, check_protocols, leaving_member, member_of, static_member,
+};
 pub(crate) use membership::{ClassicGroup, ClassicMember, Phase, rebalancing};
+pub(super) use protocol::has_kafka_members;

@@ -1,7 +1,7 @@
 //! A classic group as a [`Membership`].
 
 use super::{
-    ClassicCommand, ClassicGroup, ClassicLeave, ClassicMember, Identity, Phase, RebalanceTimeout,
+    ClassicCommand, ClassicGroup, ClassicLeave, ClassicMember, Phase, RebalanceTimeout,
     consumer_protocol, rebalancing,
 };
 use crate::{
@@ -39,47 +39,34 @@ impl Membership for ClassicGroup {
     }
 
     fn expiry(&self, group: &str, member_ids: Vec<String>) -> Bytes {
-        let members = member_ids.into_iter().map(|member_id| Identity {
-            member_id,
-            instance_id: String::new(),
-            generation: self.generation,
-        });
-        let (group, members) = (group.to_owned(), members.collect());
-        ClassicCommand::Leave(ClassicLeave { group, members }).encode()
+        ClassicLeave::expiry(group, member_ids, self.generation)
     }
 
-    fn rebalance_timeout(&self, group: &str) -> Option<(u32, Bytes)> {
-        matches!(self.phase(), Phase::Preparing | Phase::Completing).then(|| {
-            let command = ClassicCommand::Timeout(RebalanceTimeout {
-                group: group.to_owned(),
-                generation: self.generation,
-                preparing: self.preparing,
-            });
-            (self.rebalance_timeout_ms(), command.encode())
-        })
+    fn rebalance_timeouts(&self, group: &str) -> Vec<(u32, Bytes)> {
+        if !matches!(self.phase(), Phase::Preparing | Phase::Completing) {
+            return Vec::new();
+        }
+        let command = ClassicCommand::Timeout(RebalanceTimeout {
+            group: group.to_owned(),
+            generation: self.generation,
+            preparing: self.preparing,
+        });
+        vec![(self.rebalance_timeout_ms(), command.encode())]
     }
 
     fn fence(&self, committer: Committer<'_>) -> Result<(), Refusal> {
         let is_empty = self.members.is_empty();
         match committer {
             Committer::Native(..) if is_empty => Ok(()),
-            Committer::Native(..) => {
-                let text = "the consumer group has Kafka members: stop them first";
-                Err(Refusal::new(Reason::PartitionOwned, text))
-            }
-            Committer::Kafka(member) if is_empty && member.generation < 0 => Ok(()),
+            Committer::Native(..) => Err(has_kafka_members()),
+            Committer::Kafka(commit) if is_empty && commit.member.generation < 0 => Ok(()),
             // Members commit before they rejoin, but own nothing in a generation that has no assignment yet.
-            Committer::Kafka(member) if self.phase() == Phase::Completing => {
-                self.check_member(member).and(Err(rebalancing()))
+            Committer::Kafka(commit) if self.phase() == Phase::Completing => {
+                self.check_member(&commit.member).and(Err(rebalancing()))
             }
-            // Older Kafka producers name no member; their transactional id alone fences them.
-            Committer::KafkaTransaction(member)
-                if member.generation < 0 && member.member_id.is_empty() =>
-            {
-                Ok(())
-            }
-            Committer::Kafka(member) | Committer::KafkaTransaction(member) => {
-                self.check_member(member)
+            Committer::KafkaTransaction(commit) if commit.member.is_anonymous() => Ok(()),
+            Committer::Kafka(commit) | Committer::KafkaTransaction(commit) => {
+                self.check_member(&commit.member)
             }
         }
     }
@@ -112,16 +99,33 @@ impl Membership for ClassicGroup {
                 group.slot(topic, partition).is_some() && listed.insert((topic, partition))
             });
             MemberView {
-                id,
-                instance_id: &member.instance_id,
-                client_id: &member.client_id,
-                client_host: &member.client_host,
-                session_timeout_ms: member.session_timeout_ms,
-                owned: owned.collect(),
                 metadata: if_stable(member.metadata(&self.protocol)),
                 assignment: if_stable(Some(&member.assignment)),
+                ..member.view(id, owned.collect())
             }
         });
         members.collect()
     }
+}
+
+impl ClassicMember {
+    /// Without metadata and assignment.
+    pub fn view<'a>(&'a self, id: &'a str, owned: Vec<(&'a str, u32)>) -> MemberView<'a> {
+        MemberView {
+            id,
+            instance_id: &self.instance_id,
+            client_id: &self.client_id,
+            client_host: &self.client_host,
+            session_timeout_ms: self.session_timeout_ms,
+            owned,
+            metadata: Bytes::new(),
+            assignment: Bytes::new(),
+        }
+    }
+}
+
+/// Refuses a native commit or seek.
+pub(crate) fn has_kafka_members() -> Refusal {
+    let text = "the consumer group has Kafka members: stop them first";
+    Refusal::new(Reason::PartitionOwned, text)
 }

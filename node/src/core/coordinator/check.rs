@@ -1,6 +1,10 @@
 //! Validates consumer group requests. Later stages rely on these checks.
 
-use crate::{consumer_groups::classic::ClassicJoin, controller::settings, failure::Failure};
+use crate::{
+    consumer_groups::{classic::ClassicJoin, consumer::ConsumerHeartbeat},
+    controller::settings,
+    failure::Failure,
+};
 use imprint_proto::v1;
 use std::collections::BTreeSet;
 
@@ -56,6 +60,13 @@ pub(super) fn classic_join(join: &ClassicJoin) -> Result<(), Failure> {
         within("protocols", name.len(), 0..=MAX_NAME_BYTES)?;
     }
     session(member.session_timeout_ms)
+}
+
+pub(super) fn consumer_heartbeat(beat: &ConsumerHeartbeat) -> Result<(), Failure> {
+    within("member_id", beat.member_id.len(), 1..=MAX_NAME_BYTES)?;
+    within("instance_id", beat.instance_id.len(), 0..=MAX_NAME_BYTES)?;
+    let rack_id = beat.rack_id.as_deref().unwrap_or_default();
+    within("rack_id", rack_id.len(), 0..=MAX_NAME_BYTES)
 }
 
 /// Native members name their group like a topic.

@@ -11,11 +11,12 @@ use super::{
 use crate::{
     config::keys,
     consumer_groups::{
-        CONFIRM_EVERY, GroupsState, Refusal,
+        CONFIRM_EVERY, Group, GroupsState, Refusal,
         classic::{
             ClassicCommand, ClassicGroup, ClassicJoin, ClassicMember, ClassicSync, Identity, Phase,
             consumer_protocol, rebalancing,
         },
+        consumer::ConsumerMember,
     },
     failure::{Failure, Reason},
     request_context::CallContext,
@@ -125,6 +126,11 @@ impl Coordinator {
                 tokio::time::sleep(delay).await;
             }
             let completed = self.wait_for(&coordinator, &name, &id, |state| {
+                if let Some(group) = state.mixed_group(&name) {
+                    let member = group.consumer.classic_member(&id, &instance_id)?;
+                    // It still waits if the group was converted after its join.
+                    return Ok(Some((!member.client.waiting).then(|| reconciled(member))));
+                }
                 let group = state.classic_group(&name, &id)?;
                 Ok(match group.member(&id, &instance_id)?.waiting {
                     true => None,
@@ -172,6 +178,9 @@ impl Coordinator {
     ) -> Result<Synced, Failure> {
         let coordinator = self.local_coordinator(name, context).await?;
         let checked = coordinator.shard.read(|state| {
+            if state.mixed_group(name).is_some() {
+                return Ok((false, true));
+            }
             let group = state.classic_member(name, member)?;
             if protocol
                 .0
@@ -180,8 +189,7 @@ impl Coordinator {
                     .1
                     .is_some_and(|expected| expected != group.protocol)
             {
-                let text = "the consumer group has selected another protocol";
-                return Err(Refusal::new(Reason::GroupHasMembers, text));
+                return Err(other_protocol());
             }
             match group.preparing {
                 true => Err(rebalancing()),
@@ -212,6 +220,9 @@ impl Coordinator {
                 .await?;
         }
         self.wait_for(&coordinator, name, &member.member_id, |state| {
+            if let Some(group) = state.mixed_group(name) {
+                return mixed_sync(group, member, protocol).map(Some);
+            }
             let group = state.classic_member(name, member)?;
             let member = group.member(&member.member_id, &member.instance_id)?;
             match (group.assigned, group.preparing) {
@@ -235,14 +246,17 @@ impl Coordinator {
         context: &CallContext,
     ) -> Result<(), Failure> {
         let coordinator = self.local_coordinator(group, context).await?;
-        let phase = coordinator
+        let must_rejoin = coordinator
             .shard
-            .read(|state| state.classic_member(group, member).map(ClassicGroup::phase));
-        let phase = phase.map_err(refused)?;
+            .read(|state| match state.mixed_group(group) {
+                Some(group) => group.consumer.must_rejoin(member),
+                None => Ok(state.classic_member(group, member)?.phase() == Phase::Preparing),
+            });
+        let must_rejoin = must_rejoin.map_err(refused)?;
         coordinator.hear(group, &member.member_id, self.shards.clock.now_ms());
-        match phase {
-            Phase::Preparing => Err(refused(rebalancing())),
-            _ => Ok(()),
+        match must_rejoin {
+            true => Err(refused(rebalancing())),
+            false => Ok(()),
         }
     }
 
@@ -296,4 +310,43 @@ fn joined(group: &ClassicGroup, member: &str) -> Joined {
         },
         assigned: group.assigned,
     }
+}
+
+/// The outcome of a join in a group of the consumer protocol, which has no leader.
+fn reconciled(member: &ConsumerMember) -> Joined {
+    Joined {
+        generation: member.epoch,
+        protocol: preferred(&member.client).to_owned(),
+        leader: String::new(),
+        members: BTreeMap::new(),
+        assigned: true,
+    }
+}
+
+fn mixed_sync(
+    group: &Group,
+    member: &Identity,
+    (protocol_type, protocol): (Option<&str>, Option<&str>),
+) -> Result<Synced, Refusal> {
+    let (client, assignment) = group.mixed_sync(member)?;
+    let protocol = protocol.unwrap_or(preferred(client));
+    if protocol_type.is_some_and(|expected| expected != consumer_protocol::PROTOCOL_TYPE)
+        || client.metadata(protocol).is_none()
+    {
+        return Err(other_protocol());
+    }
+    Ok(Synced {
+        protocol_type: consumer_protocol::PROTOCOL_TYPE.to_owned(),
+        protocol: protocol.to_owned(),
+        assignment,
+    })
+}
+
+fn preferred(member: &ClassicMember) -> &str {
+    member.protocols.first().map_or("", |(name, _)| name)
+}
+
+fn other_protocol() -> Refusal {
+    let text = "the consumer group has selected another protocol";
+    Refusal::new(Reason::GroupHasMembers, text)
 }

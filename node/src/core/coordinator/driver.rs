@@ -5,14 +5,17 @@
 
 use super::{Coordinator, lags, leader::GroupCoordinator, members::facts};
 use crate::{
-    consumer_groups::{Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, TICK},
+    consumer_groups::{
+        Command, DeleteGroup, FollowTopics, Group, GroupLimits, GroupsState, Protocol, TICK,
+        TopicFacts,
+    },
     controller::ControllerState,
     retention::is_expired,
     version::CAPACITY,
 };
 use bytes::Bytes;
 use futures_util::future::join_all;
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// For one step of this work, which is then left to the next tick.
@@ -146,11 +149,24 @@ impl Tick<'_> {
         if known.is_some_and(|(_, seen)| *seen == changes) {
             return;
         }
-        let changed = |(name, group): (&String, &Group)| changed_topics(name, group, &topics);
-        let commands = shard.read(|state| match known {
-            // A member's join can bring outdated topics. The other groups wait for the next full scan.
-            Some(_) => state.groups_with_members().flat_map(changed).collect(),
-            None => state.groups().iter().flat_map(changed).collect(),
+        let commands = shard.read(|state| {
+            let changed = |(name, group): (&String, &Group)| {
+                let mut changed = changed_topics(group, &topics);
+                if let Err(refusal) = state.check_follow(name, &changed) {
+                    // Once per change of the topics.
+                    if known.is_none() {
+                        tracing::warn!(group = ?name, problem = %refusal.text, "a consumer group cannot take on its new partitions");
+                        self.service.node.metrics().error(refusal.reason.name());
+                    }
+                    changed.clear();
+                }
+                follow_commands(name, group, &changed, &topics)
+            };
+            match known {
+                // A member's join can bring outdated topics. The other groups wait for the next full scan.
+                Some(_) => state.groups_with_members().flat_map(changed).collect(),
+                None => state.groups().iter().flat_map(changed).collect(),
+            }
         });
         if self.propose(commands).await {
             done.topics = Some((topics, changes));
@@ -185,16 +201,18 @@ fn has_same_topics(a: &ControllerState, b: &ControllerState) -> bool {
 }
 
 /// What a group doesn't know yet of its topics.
-fn changed_topics(name: &str, group: &Group, state: &ControllerState) -> Vec<Command> {
-    let gone = group
-        .topics
-        .values()
-        .filter(|topic| state.topic_was_deleted(topic.topic_id));
-    let mut gone: Vec<u64> = gone.map(|topic| topic.topic_id).collect();
-    let read = group.members.values().flat_map(|member| &member.reads);
-    let names: BTreeSet<&String> = read.chain(group.topics.keys()).collect();
+fn changed_topics(group: &Group, state: &ControllerState) -> Vec<TopicFacts> {
+    let mut names = match group.membership().protocol() {
+        // Its leader follows the topics.
+        Protocol::Classic => Default::default(),
+        _ => group.membership().subscribed_topics(),
+    };
+    names.extend(group.topics.keys().map(String::as_str));
     let changed = names.into_iter().filter_map(|name| {
-        let topic = state.topics.get(name)?;
+        let topic = state
+            .topics
+            .get(name)
+            .filter(|topic| !topic.is_internal())?;
         let known = group.topics.get(name);
         let is_known = known.is_some_and(|known| {
             known.topic_id > topic.topic_id
@@ -203,7 +221,21 @@ fn changed_topics(name: &str, group: &Group, state: &ControllerState) -> Vec<Com
         });
         (!is_known).then(|| facts(topic))
     });
-    let changed: Vec<_> = changed.collect();
+    changed.collect()
+}
+
+/// The commands that tell a group of changed and deleted topics.
+fn follow_commands(
+    name: &str,
+    group: &Group,
+    changed: &[TopicFacts],
+    state: &ControllerState,
+) -> Vec<Command> {
+    let gone = group
+        .topics
+        .values()
+        .filter(|topic| state.topic_was_deleted(topic.topic_id));
+    let mut gone: Vec<u64> = gone.map(|topic| topic.topic_id).collect();
     let mut commands: Vec<Command> = Vec::new();
     let mut changed = changed.chunks(TOPICS_PER_COMMAND);
     while !gone.is_empty() || changed.len() > 0 {

@@ -73,9 +73,12 @@ impl GroupCoordinator {
 
     /// Notes a sign of life.
     pub fn hear(&self, group: &str, member: &str, now_ms: u64) {
-        if let Some(sessions) = self.shard.sessions.lock().as_mut() {
-            sessions.hear(group, member, now_ms);
-        }
+        self.with_sessions(|sessions| sessions.hear(group, member, now_ms));
+    }
+
+    /// `None` unless this node is the coordinator.
+    pub fn with_sessions<T>(&self, change: impl FnOnce(&mut Sessions) -> T) -> Option<T> {
+        self.shard.sessions.lock().as_mut().map(change)
     }
 
     /// Has a command committed; a refusal of the whole is a failure.

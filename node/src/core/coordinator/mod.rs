@@ -6,7 +6,7 @@
 //!
 //! A request is validated where it arrives and served by the leader of the `@groups` partition that stores the consumer
 //! group. `leader` confirms leadership; `members`, `offsets` and `inspect` serve requests; `driver` does the periodic
-//! work. The `classic` modules serve Kafka clients.
+//! work. `consumer` and the `classic` modules serve Kafka clients.
 //!
 //! Every request except Delete is idempotent, so an unknown outcome is retried until the deadline.
 
@@ -15,6 +15,7 @@ mod calls;
 mod check;
 mod classic;
 mod classic_offsets;
+mod consumer;
 pub(crate) mod driver;
 mod inspect;
 mod lags;

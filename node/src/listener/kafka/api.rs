@@ -65,6 +65,8 @@ handlers! {
     SyncGroup => groups::sync,
     Heartbeat => groups::heartbeat,
     LeaveGroup => groups::leave,
+    ConsumerGroupHeartbeat => groups::consumer::heartbeat,
+    ConsumerGroupDescribe => groups::consumer::describe,
     OffsetCommit => groups::commit_offsets,
     OffsetFetch => groups::fetch_offsets,
     OffsetDelete => groups::delete_offsets,

@@ -119,6 +119,10 @@ fn cases(key: ApiKey, version: i16) -> Vec<Case> {
         ApiKey::SyncGroup => case!(SyncGroupRequest, [(Read, Group)], |r| r.group_id = x()),
         ApiKey::Heartbeat => case!(HeartbeatRequest, [(Read, Group)], |r| r.group_id = x()),
         ApiKey::LeaveGroup => case!(LeaveGroupRequest, [(Read, Group)], |r| r.group_id = x()),
+        ApiKey::ConsumerGroupHeartbeat => case!(ConsumerGroupHeartbeatRequest, [(Read, Group), (Describe, Topic)], |r| {
+            (r.group_id, r.subscribed_topic_names) = (x(), Some(vec![x()]));
+        }),
+        ApiKey::ConsumerGroupDescribe => case!(ConsumerGroupDescribeRequest, [(Describe, Group)], |r| r.group_ids.push(x())),
         ApiKey::OffsetCommit => case!(OffsetCommitRequest, [(Read, Group), (Read, Topic)], |r| {
             r.group_id = x();
             partition!(&mut r.topics, name, partitions);

@@ -1,5 +1,7 @@
 //! Classic consumer groups, request by request.
 
+mod consumer;
+
 use super::{Broker, Wire};
 use bytes::Bytes;
 use imprint_client::{Position, SeekGroup};

@@ -45,6 +45,8 @@ outcomes! {
     AddPartitionsToTxnResponse: results_by_topic_v3_and_below/results_by_partition/partition_error_code;
     AlterConfigsResponse: responses/error_code;
     ApiVersionsResponse: error_code;
+    ConsumerGroupDescribeResponse: groups/error_code;
+    ConsumerGroupHeartbeatResponse: error_code;
     CreateAclsResponse: results/error_code;
     CreatePartitionsResponse: results/error_code;
     CreateTopicsResponse: topics/error_code;

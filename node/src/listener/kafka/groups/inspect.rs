@@ -1,9 +1,9 @@
-//! ListGroups, DescribeGroups and DeleteGroups. Native groups appear as groups of consumers.
+//! ListGroups, DescribeGroups and DeleteGroups. Native groups appear as classic groups of consumers.
 
 use super::{code_of, error_code, non_empty, text};
 use crate::{
     access::{Resource, Right},
-    consumer_groups::{Group, GroupsState},
+    consumer_groups::{Group, GroupsState, Protocol},
     listener::kafka::Call,
 };
 use imprint_proto::v1;
@@ -14,33 +14,42 @@ use kafka_protocol::messages::{
     describe_groups_response::{DescribedGroup, DescribedGroupMember},
     list_groups_response::ListedGroup,
 };
+use kafka_protocol::{ResponseError, protocol::StrBytes};
 use std::collections::BTreeSet;
 
 /// The groups that this node coordinates: clients ask every broker.
 pub(crate) async fn list(call: &Call, request: ListGroupsRequest) -> ListGroupsResponse {
     let (context, mut groups) = (call.context(), Vec::new());
-    let states: BTreeSet<_> = request
-        .states_filter
-        .iter()
-        .map(|state| state.to_lowercase())
-        .collect();
+    let lowercase = |filter: &[StrBytes]| -> BTreeSet<String> {
+        filter.iter().map(|one| one.trim().to_lowercase()).collect()
+    };
+    let (states, types) = (
+        lowercase(&request.states_filter),
+        lowercase(&request.types_filter),
+    );
     let sees_all = call.sees(Resource::Cluster);
     let visit = |name: &str, group: &Group| {
         let summary = group.membership().summary();
         let (state, protocol_type) = (summary.state, summary.protocol_type);
-        let is_wanted = states.is_empty() || states.contains(&state.to_lowercase());
+        let group_type = match group.membership().protocol() {
+            Protocol::Consumer => "consumer",
+            Protocol::Classic | Protocol::Native => "classic",
+        };
+        let is_wanted = (states.is_empty() || states.contains(&state.to_lowercase()))
+            && (types.is_empty() || types.contains(group_type));
         if is_wanted && (sees_all || call.sees(Resource::Group(name))) {
             let listed = ListedGroup::default().with_group_id(GroupId(text(name)));
             groups.push(
                 listed
                     .with_group_state(state.into())
+                    .with_group_type(group_type.into())
                     .with_protocol_type(text(protocol_type)),
             );
         }
     };
     let code = match call.core.coordinator.visit_groups(&context, visit).await {
         Ok(()) => 0,
-        Err(_) => kafka_protocol::ResponseError::CoordinatorNotAvailable.code(),
+        Err(_) => ResponseError::CoordinatorNotAvailable.code(),
     };
     ListGroupsResponse::default()
         .with_error_code(code)
@@ -56,16 +65,31 @@ pub(crate) async fn describe(
     request.groups.retain(|name| seen.insert(name.clone()));
     for name in request.groups {
         let found = async {
-            let read = |state: &GroupsState| state.group(&name).map(described);
+            let read = |state: &GroupsState| {
+                let group = state
+                    .group(&name)
+                    .filter(|group| group.consumer.is_unused());
+                group.map(described)
+            };
             let coordinator = call.group(Right::Describe, &name)?;
             coordinator.read_state(&name, &context, read).await
         };
+        let dead = DescribedGroup::default().with_group_state("Dead".into());
         let group = match found.await {
             Ok(Some(group)) => group,
-            Ok(None) => DescribedGroup::default().with_group_state("Dead".into()),
+            Ok(None) if call.version < 6 => dead,
+            Ok(None) => dead
+                .with_error_code(ResponseError::GroupIdNotFound.code())
+                .with_error_message(Some(format!("there is no classic group {name:?}").into())),
             Err(failure) => DescribedGroup::default().with_error_code(error_code(&failure)),
         };
-        groups.push(group.with_group_id(name));
+        let asked = request.include_authorized_operations && group.error_code == 0;
+        let operations = call.operations(asked, Resource::Group(&name));
+        groups.push(
+            group
+                .with_authorized_operations(operations)
+                .with_group_id(name),
+        );
     }
     DescribeGroupsResponse::default().with_groups(groups)
 }

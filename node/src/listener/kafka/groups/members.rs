@@ -1,6 +1,6 @@
 //! JoinGroup, SyncGroup, Heartbeat and LeaveGroup.
 
-use super::{code_of, error_code, identity, non_empty};
+use super::{client_host, client_id, code_of, error_code, identity, non_empty};
 use crate::{
     access::Right,
     consumer_groups::classic::{ClassicCommand, ClassicJoin, ClassicLeave, ClassicMember},
@@ -16,9 +16,6 @@ use kafka_protocol::{
         leave_group_response::MemberResponse,
     },
 };
-
-/// How much of a client id is stored for DescribeGroups.
-const CLIENT_ID_BYTES: usize = 256;
 
 fn rebalance_error(failure: &Failure) -> i16 {
     match failure.reason {
@@ -87,15 +84,15 @@ async fn try_join(call: &Call, request: &JoinGroupRequest) -> Result<JoinGroupRe
 
 fn member(call: &Call, request: &JoinGroupRequest) -> ClassicMember {
     let session_timeout_ms = u32::try_from(request.session_timeout_ms).unwrap_or(0);
-    let (client_id, protocols) = (call.client_id.as_str(), request.protocols.iter());
+    let protocols = request.protocols.iter();
     ClassicMember {
         instance_id: request
             .group_instance_id
             .as_deref()
             .unwrap_or_default()
             .to_owned(),
-        client_id: client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES)].to_owned(),
-        client_host: format!("/{}", call.connection.peer.ip()),
+        client_id: client_id(call),
+        client_host: client_host(call),
         session_timeout_ms,
         // Version 0 has none.
         rebalance_timeout_ms: u32::try_from(request.rebalance_timeout_ms)

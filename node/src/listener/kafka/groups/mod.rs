@@ -1,5 +1,6 @@
-//! Kafka's consumer group APIs. The rules are in `consumer_groups::classic`; this module translates.
+//! Kafka's consumer group APIs. The rules are in `consumer_groups`; this module translates.
 
+pub(super) mod consumer;
 mod find;
 mod inspect;
 mod members;
@@ -11,8 +12,19 @@ pub(super) use members::{heartbeat, join, leave, sync};
 pub(super) use offsets::{commit_offsets, delete_offsets, fetch_offsets};
 
 pub(super) use super::errors::group_code as error_code;
-use crate::{consumer_groups::classic::Identity, failure::Failure};
+use crate::{consumer_groups::classic::Identity, failure::Failure, listener::kafka::Call};
 use kafka_protocol::protocol::StrBytes;
+
+/// How much of a client id is stored to describe a member.
+const CLIENT_ID_BYTES: usize = 256;
+
+fn client_id(call: &Call) -> String {
+    call.client_id[..call.client_id.floor_char_boundary(CLIENT_ID_BYTES)].to_owned()
+}
+
+fn client_host(call: &Call) -> String {
+    format!("/{}", call.connection.peer.ip())
+}
 
 fn code_of<T>(result: &Result<T, Failure>) -> i16 {
     result.as_ref().err().map_or(0, error_code)

@@ -9,7 +9,7 @@ use crate::{
     },
     controller::ControllerState,
     core::coordinator::MAX_METADATA_BYTES,
-    failure::Reason,
+    failure::{Failure, Reason},
     listener::kafka::Call,
     request_context::CallContext,
 };
@@ -37,6 +37,14 @@ fn topic_code(call: &Call, right: Right, topic: &str) -> i16 {
     match topic.len() > MAX_TOPIC_NAME_BYTES as usize {
         true => ResponseError::UnknownTopicOrPartition.code(),
         false => code_of(&call.topic(right, topic)),
+    }
+}
+
+/// A member of the consumer protocol retries with its next epoch. In a transaction the code is ILLEGAL_GENERATION.
+fn offsets_error(failure: &Failure) -> i16 {
+    match failure.reason {
+        Reason::NotOwner => ResponseError::StaleMemberEpoch.code(),
+        _ => error_code(failure),
     }
 }
 
@@ -91,7 +99,7 @@ pub(crate) async fn commit_offsets(
             Err(failure) if failure.reason == Reason::GroupLimit => {
                 ResponseError::InvalidCommitOffsetSize.code()
             }
-            Err(failure) => error_code(failure),
+            Err(failure) => offsets_error(failure),
         };
     }
     OffsetCommitResponse::default().with_topics(topics)
@@ -155,7 +163,14 @@ async fn fetch_group(
             .or_default()
             .extend(topic.partition_indexes);
     }
+    let member_id = request.member_id.as_deref().unwrap_or_default();
+    let member = identity(member_id, None, request.member_epoch);
     let read = |state: &GroupsState| {
+        if state.consumer_group(group).is_some() && !member.is_anonymous() {
+            let known = state.consumer_member(group, member_id);
+            let checked = known.and_then(|known| known.check_epoch(&member));
+            checked.map_err(|refusal| Failure::new(refusal.reason, refusal.text))?;
+        }
         let pending = if require_stable {
             state.pending.of_group(group)
         } else {
@@ -170,7 +185,7 @@ async fn fetch_group(
             wanted.retain(|topic, _| call.sees(Resource::Topic(topic)));
         }
         let controller = call.core.controller();
-        by_topic(&wanted, |topic, index| {
+        Ok(by_topic(&wanted, |topic, index| {
             match topic_code(call, Right::Describe, topic) {
                 0 if pending.contains(&(topic, index)) => {
                     no_offset(ResponseError::UnstableOffsetCommit.code())
@@ -179,13 +194,13 @@ async fn fetch_group(
                     .unwrap_or_else(|| no_offset(0)),
                 code => no_offset(code),
             }
-        })
+        }))
     };
     let topics = match call.group(Right::Describe, group) {
-        Ok(coordinator) => coordinator.read_state(group, context, read).await,
+        Ok(coordinator) => coordinator.read_state(group, context, read).await.flatten(),
         Err(failure) => Err(failure),
     };
-    let code = code_of(&topics);
+    let code = topics.as_ref().err().map_or(0, offsets_error);
     // Version 1 has no error code for the group.
     let topics = topics.unwrap_or_else(|_| by_topic(&wanted, |_, _| no_offset(code)));
     OffsetFetchResponseGroup::default()
@@ -293,7 +308,7 @@ pub(crate) async fn delete_offsets(
         deleted.push(slots);
     }
     let results = async {
-        let coordinator = call.group(Right::Admin, group)?;
+        let coordinator = call.group(Right::Delete, group)?;
         let delete = DeleteOffsets {
             group: group.to_owned(),
             topics: deleted,

@@ -1,0 +1,262 @@
+//! The members of a group in the consumer protocol, and how each reaches its target. These types are also the snapshot format.
+
+use super::{DEFAULT_ASSIGNOR, STATIC_LEAVE, assignors};
+use crate::consumer_groups::{
+    Group, Refusal, TopicFacts,
+    classic::{ClassicMember, member_of},
+};
+use imprint_proto::envelope;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A topic id and a partition's index.
+pub(crate) type Partition = (u64, u32);
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct Subscription: version 0, compat 0 {
+        topics: BTreeSet<String>,
+        /// Empty: none.
+        pattern: String,
+        /// The topics that matched the pattern.
+        matched: BTreeSet<String>,
+        /// Empty: no preference.
+        assignor: String,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct ConsumerMember: version 0, compat 0 {
+        /// Names and timeouts. Only a classic member has protocols.
+        client: ClassicMember,
+        /// Empty: none.
+        rack_id: String,
+        subscription: Subscription,
+        epoch: i32,
+        /// What the member still sends if it has missed a response.
+        previous_epoch: i32,
+        target: BTreeSet<(u64, u32)>,
+        /// What it was told to read, each with the member epoch at which it got it.
+        assigned: BTreeMap<(u64, u32), i32>,
+        /// What it was told to give up, and may still read. Likewise with epochs.
+        revoking: BTreeMap<(u64, u32), i32>,
+    }
+}
+
+envelope! {
+    #[derive(Debug, Clone, Default, PartialEq)]
+    pub(crate) struct ConsumerGroup: version 0, compat 0 {
+        /// 0 unless the group's latest members used this protocol.
+        epoch: i32,
+        /// By member id.
+        members: BTreeMap<String, ConsumerMember>,
+        /// The id and partition count of each topic that the targets cover.
+        topics: Vec<(u64, u32)>,
+    }
+}
+
+impl Subscription {
+    pub fn names(&self) -> impl Iterator<Item = &String> {
+        self.topics.union(&self.matched)
+    }
+}
+
+impl AsRef<ClassicMember> for ConsumerMember {
+    fn as_ref(&self) -> &ClassicMember {
+        &self.client
+    }
+}
+
+impl ConsumerMember {
+    pub fn is_classic(&self) -> bool {
+        !self.client.protocols.is_empty()
+    }
+
+    /// The partitions that it may be reading.
+    pub(super) fn owned(&self) -> impl Iterator<Item = &Partition> {
+        self.assigned.keys().chain(self.revoking.keys())
+    }
+
+    /// Its approximate size in memory, without its partitions.
+    pub(super) fn bytes(&self) -> u64 {
+        let Subscription {
+            topics,
+            pattern,
+            matched,
+            ..
+        } = &self.subscription;
+        let names = topics.iter().chain(matched).map(|name| 48 + name.len());
+        self.client.bytes() + (self.rack_id.len() + pattern.len() + names.sum::<usize>()) as u64
+    }
+}
+
+impl ConsumerGroup {
+    pub fn is_unused(&self) -> bool {
+        self.epoch == 0
+    }
+
+    /// The member with that id, unless another has taken over its instance id.
+    pub fn member(&self, id: &str, instance_id: &str) -> Result<&ConsumerMember, Refusal> {
+        member_of(&self.members, id, instance_id)
+    }
+
+    /// The one that most members prefer.
+    pub fn assignor(&self) -> &str {
+        let mut votes = BTreeMap::<&str, usize>::new();
+        for member in self.members.values() {
+            *votes.entry(&member.subscription.assignor).or_default() += 1;
+        }
+        votes.remove("");
+        let winner = votes.into_iter().max_by_key(|(_, votes)| *votes);
+        winner.map_or(DEFAULT_ASSIGNOR, |(name, _)| name)
+    }
+
+    /// Whether some member may be reading the topic.
+    pub(in crate::consumer_groups) fn reads(&self, topic_id: u64) -> bool {
+        let has = |partitions: &BTreeMap<Partition, i32>| {
+            let mut of_topic = partitions.range((topic_id, 0)..=(topic_id, u32::MAX));
+            of_topic.next().is_some()
+        };
+        let mut members = self.members.values();
+        members.any(|member| has(&member.assigned) || has(&member.revoking))
+    }
+
+    /// Whether the member has the group's epoch and nothing to revoke. It may still wait for partitions.
+    pub(super) fn is_current(&self, member: &ConsumerMember) -> bool {
+        member.epoch == self.epoch && member.revoking.is_empty()
+    }
+
+    pub(super) fn is_reconciled(&self, member: &ConsumerMember) -> bool {
+        self.is_current(member) && member.assigned.len() == member.target.len()
+    }
+
+    /// The partitions of a member's target that it lacks and no other member owns.
+    pub(super) fn free_for(&self, id: &str, member: &ConsumerMember) -> BTreeSet<Partition> {
+        let mut free = member.target.clone();
+        free.retain(|partition| !member.assigned.contains_key(partition));
+        if !free.is_empty() {
+            let others = self.members.iter().filter(|(other, _)| *other != id);
+            for partition in others.flat_map(|(_, other)| other.owned()) {
+                free.remove(partition);
+            }
+        }
+        free
+    }
+
+    /// Moves a member as far towards its target as it can go. `owned` is what it says that it reads.
+    pub(super) fn reconcile(
+        &self,
+        id: &str,
+        member: &mut ConsumerMember,
+        owned: Option<&BTreeSet<Partition>>,
+    ) {
+        let reads_any = |partitions: &BTreeMap<Partition, i32>| {
+            let mut partitions = partitions.keys();
+            partitions.any(|partition| owned.is_none_or(|owned| owned.contains(partition)))
+        };
+        if self.is_reconciled(member) || reads_any(&member.revoking) {
+            return;
+        }
+        let has_revoked = !std::mem::take(&mut member.revoking).is_empty();
+        let assigned = std::mem::take(&mut member.assigned).into_iter();
+        let (kept, lost) = assigned.partition(|(partition, _)| member.target.contains(partition));
+        member.assigned = kept;
+        let epoch = if reads_any(&lost) {
+            member.revoking = lost;
+            // Each revocation has an epoch of its own, and with that its own timeout.
+            member.epoch.saturating_add(has_revoked.into())
+        } else {
+            let free = self.free_for(id, member).into_iter();
+            member.assigned.extend(free.map(|one| (one, self.epoch)));
+            self.epoch
+        };
+        if epoch != member.epoch {
+            member.previous_epoch = std::mem::replace(&mut member.epoch, epoch);
+        }
+    }
+}
+
+impl Group {
+    /// Puts a member in the place of `previous_id`, if there is one, and reconciles it.
+    pub(super) fn admit(
+        &mut self,
+        previous_id: &str,
+        (id, member): (&str, ConsumerMember),
+        facts: &[TopicFacts],
+        owned: Option<&BTreeSet<Partition>>,
+    ) {
+        let previous = self.consumer.members.remove(previous_id);
+        let is_same = previous.is_some_and(|old| old.subscription == member.subscription);
+        self.consumer.members.insert(id.to_owned(), member);
+        if is_same {
+            // A group that was just converted has no targets of its own yet.
+            self.retarget_if_topics_changed();
+        } else {
+            self.note_topics(facts);
+            self.retarget();
+        }
+        if let Some(mut member) = self.consumer.members.remove(id) {
+            self.consumer.reconcile(id, &mut member, owned);
+            self.consumer.members.insert(id.to_owned(), member);
+        }
+        self.downgrade();
+        self.prune();
+    }
+
+    /// Follows the removal of members.
+    pub(super) fn members_left(&mut self, stamp_us: u64) {
+        if !self.downgrade() {
+            self.retarget();
+        }
+        if self.consumer.members.is_empty() {
+            // An emptied map keeps its root node.
+            self.consumer.members.clear();
+        }
+        self.active_us = stamp_us;
+        self.prune();
+    }
+
+    /// Computes new targets if a subscribed topic was created, was deleted or has grown.
+    pub(in crate::consumer_groups) fn retarget_if_topics_changed(&mut self) {
+        if !self.consumer.members.is_empty()
+            && !self.subscribed().values().eq(&self.consumer.topics)
+        {
+            self.retarget();
+        }
+    }
+
+    /// Starts the next epoch.
+    fn retarget(&mut self) {
+        let topics = self.subscribed();
+        let targets = assignors::assign(&self.consumer, &topics);
+        self.consumer.topics = topics.into_values().collect();
+        self.consumer.epoch = self.consumer.epoch.saturating_add(1);
+        for (member, target) in self.consumer.members.values_mut().zip(targets) {
+            if member.epoch == STATIC_LEAVE {
+                // It reads nothing, so nobody needs to wait for it.
+                member.assigned.retain(|one, _| target.contains(one));
+            }
+            member.target = target;
+        }
+    }
+
+    /// The id and partition count of each subscribed topic that exists, by name.
+    fn subscribed(&self) -> BTreeMap<&str, (u64, u32)> {
+        let members = self.consumer.members.values();
+        let names = members.flat_map(|member| member.subscription.names());
+        let mut found = BTreeMap::new();
+        for (name, topic) in names.filter_map(|name| self.topics.get_key_value(name)) {
+            let partitions = self.partitions_of(topic) as u32;
+            found.insert(name.as_str(), (topic.topic_id, partitions));
+        }
+        found
+    }
+
+    /// The names of the group's topics, by id.
+    pub(crate) fn topic_names(&self) -> BTreeMap<u64, &str> {
+        let topics = self.topics.iter();
+        topics
+            .map(|(name, topic)| (topic.topic_id, name.as_str()))
+            .collect()
+    }
+}

@@ -1,0 +1,241 @@
+//! Checks and applies a heartbeat. The coordinator runs the same checks first, and proposes only what changes the group.
+
+use super::{
+    ConsumerGroup, ConsumerHeartbeat, ConsumerMember, JOIN, LEAVE, RevocationTimeout, STATIC_LEAVE,
+    Subscription, protocol::PARTITION_BYTES,
+};
+use crate::{
+    consumer_groups::{
+        Group, GroupsState, Protocol, Refusal, TopicFacts,
+        classic::{ClassicMember, static_member},
+        state::too_many,
+        unknown_member,
+    },
+    failure::Reason,
+};
+use std::{borrow::Cow, collections::BTreeSet};
+
+/// A pattern subscribes every member to many topics, so these groups may have this many times the subscriptions of native ones.
+const SUBSCRIPTIONS_FACTOR: usize = 10;
+
+/// A heartbeat that has passed the checks.
+struct Accepted {
+    /// The members of a classic group that it converts.
+    upgraded: Option<ConsumerGroup>,
+    /// The member that it updates or replaces.
+    previous_id: String,
+    /// Not yet reconciled.
+    member: ConsumerMember,
+}
+
+impl GroupsState {
+    /// The group, if its latest members used the consumer protocol.
+    pub(crate) fn consumer_group(&self, name: &str) -> Option<&Group> {
+        self.group(name).filter(|group| !group.consumer.is_unused())
+    }
+
+    pub(crate) fn consumer_member(
+        &self,
+        group: &str,
+        id: &str,
+    ) -> Result<&ConsumerMember, Refusal> {
+        let group = self.group(group).ok_or_else(|| unknown_member(id))?;
+        group.consumer.member(id, "")
+    }
+
+    /// Whether applying the heartbeat would change anything.
+    pub(crate) fn is_changed_by(&self, beat: &ConsumerHeartbeat) -> Result<bool, Refusal> {
+        let mut member = self.accept(beat)?.member;
+        let Some(group) = self.consumer_group(&beat.group).filter(|_| !beat.leaves()) else {
+            return Ok(true);
+        };
+        let (group, id) = (&group.consumer, &beat.member_id);
+        group.reconcile(id, &mut member, beat.owned.as_ref());
+        Ok(group.members.get(id) != Some(&member))
+    }
+
+    pub(super) fn consumer_heartbeat(
+        &mut self,
+        beat: &ConsumerHeartbeat,
+        stamp_us: u64,
+    ) -> Result<(), Refusal> {
+        let Accepted {
+            upgraded,
+            previous_id,
+            mut member,
+        } = self.accept(beat)?;
+        self.change_or_make(&beat.group, |group| {
+            group.classic = Default::default();
+            if let Some(upgraded) = upgraded {
+                group.consumer = upgraded;
+            }
+            group.active_us = stamp_us;
+            match beat.epoch {
+                LEAVE => {
+                    group.consumer.members.remove(&previous_id);
+                    group.members_left(stamp_us);
+                }
+                STATIC_LEAVE => {
+                    member.epoch = STATIC_LEAVE;
+                    member.revoking.clear();
+                    member.assigned.retain(|one, _| member.target.contains(one));
+                    group.consumer.members.insert(previous_id, member);
+                }
+                _ => {
+                    let member = (beat.member_id.as_str(), member);
+                    group.admit(&previous_id, member, &beat.facts, beat.owned.as_ref());
+                }
+            }
+        });
+        Ok(())
+    }
+
+    pub(super) fn time_out_revocation(&mut self, timeout: &RevocationTimeout, stamp_us: u64) {
+        self.change(&timeout.group, |group| {
+            let (members, id) = (&group.consumer, &timeout.member_id);
+            let member = members.members.get(id);
+            if member.is_some_and(|one| one.epoch == timeout.epoch && members.waits_for(id, one)) {
+                group.consumer.members.remove(id);
+                group.members_left(stamp_us);
+            }
+        });
+    }
+
+    fn accept(&self, beat: &ConsumerHeartbeat) -> Result<Accepted, Refusal> {
+        let none = Group::default();
+        let group = self.group(&beat.group).unwrap_or(&none);
+        let members = match group.membership().protocol() {
+            _ if beat.epoch != JOIN || !group.excludes(Protocol::Consumer) => {
+                Cow::Borrowed(&group.consumer)
+            }
+            Protocol::Classic => Cow::Owned(group.upgraded()?),
+            _ => {
+                let text = "the consumer group has native members, so Kafka clients cannot join it";
+                return Err(Refusal::new(Reason::GroupNotFound, text));
+            }
+        };
+        let previous_id = members.sender(beat)?.clone();
+        let previous = members.members.get(&previous_id);
+        let mut member = previous.cloned().unwrap_or_default();
+        if !beat.leaves() {
+            member.update(beat);
+            self.check_room(&beat.group, &members, previous, &member, &beat.facts)?;
+        }
+        Ok(Accepted {
+            upgraded: match members {
+                Cow::Owned(upgraded) => Some(upgraded),
+                Cow::Borrowed(_) => None,
+            },
+            previous_id,
+            member,
+        })
+    }
+
+    /// Whether `member` fits in the place of `previous`. One that asks for nothing new always does.
+    pub(super) fn check_room(
+        &self,
+        name: &str,
+        group: &ConsumerGroup,
+        previous: Option<&ConsumerMember>,
+        member: &ConsumerMember,
+        facts: &[TopicFacts],
+    ) -> Result<(), Refusal> {
+        let bounds = self.bounds;
+        if previous.is_none() && group.members.len() >= bounds.members {
+            return Err(too_many("members per consumer group", bounds.members));
+        }
+        let added = member.bytes();
+        let added = added.saturating_sub(previous.map_or(0, ConsumerMember::bytes));
+        if previous.is_some_and(|old| old.subscription == member.subscription) {
+            let added = if member.is_classic() { added } else { 0 };
+            return self.check_growth(name, &[], added);
+        }
+        let count = |member: &ConsumerMember| member.subscription.names().count();
+        let (before, after) = (previous.map_or(0, count), count(member));
+        let others = group.members.values().map(count).sum::<usize>() - before;
+        let most = bounds.subscriptions.saturating_mul(SUBSCRIPTIONS_FACTOR);
+        if after > before && others + after > most {
+            let what = "subscribed topics per consumer group, summed over its members";
+            return Err(too_many(what, most));
+        }
+        let covered: BTreeSet<u64> = group.topics.iter().map(|(id, _)| *id).collect();
+        let new = facts.iter().filter(|one| !covered.contains(&one.topic_id));
+        let partitions: u64 = new.map(|one| u64::from(one.partitions)).sum();
+        self.check_growth(name, facts, added + partitions * PARTITION_BYTES)
+    }
+}
+
+impl ConsumerGroup {
+    /// The id of the member that a heartbeat updates or replaces, or its own if it adds one.
+    fn sender<'a>(&'a self, beat: &'a ConsumerHeartbeat) -> Result<&'a String, Refusal> {
+        let (id, instance_id) = (&beat.member_id, &beat.instance_id);
+        if beat.epoch != JOIN {
+            let member = self.member(id, instance_id)?;
+            if member.is_classic() {
+                return Err(unknown_member(id));
+            }
+            return member.check_heartbeat_epoch(beat).map(|()| id);
+        }
+        let Some(holder) = static_member(&self.members, instance_id).filter(|one| *one != id)
+        else {
+            return Ok(id);
+        };
+        // A classic static member stops without a word.
+        let previous = &self.members[holder];
+        if self.members.contains_key(id) || previous.epoch != STATIC_LEAVE && !previous.is_classic()
+        {
+            let text = format!(
+                "instance id {instance_id:?} belongs to member {holder:?} until that leaves or its session ends"
+            );
+            return Err(Refusal::new(Reason::GroupHasMembers, text));
+        }
+        Ok(holder)
+    }
+}
+
+impl ConsumerMember {
+    /// The previous epoch is accepted from a member that has only missed a response.
+    fn check_heartbeat_epoch(&self, beat: &ConsumerHeartbeat) -> Result<(), Refusal> {
+        let missed_response = || {
+            let mut owned = beat.owned.iter().flatten();
+            beat.epoch == self.previous_epoch
+                && beat.epoch < self.epoch
+                && beat.owned.is_some()
+                && owned.all(|partition| self.assigned.contains_key(partition))
+        };
+        if beat.leaves() || beat.epoch == self.epoch || missed_response() {
+            return Ok(());
+        }
+        let text = format!(
+            "the member has epoch {}, and the request {}: it must give up its partitions and rejoin",
+            self.epoch, beat.epoch
+        );
+        Err(Refusal::new(Reason::StaleGeneration, text))
+    }
+
+    fn update(&mut self, beat: &ConsumerHeartbeat) {
+        fn set<T: Clone>(field: &mut T, given: &Option<T>) {
+            if let Some(given) = given {
+                field.clone_from(given);
+            }
+        }
+        if beat.epoch == JOIN {
+            self.client = ClassicMember {
+                instance_id: beat.instance_id.clone(),
+                client_id: beat.client_id.clone(),
+                client_host: beat.client_host.clone(),
+                ..ClassicMember::default()
+            };
+            self.rack_id.clear();
+            self.subscription = Subscription::default();
+        }
+        let (client, subscription) = (&mut self.client, &mut self.subscription);
+        client.session_timeout_ms = beat.session_timeout_ms;
+        set(&mut client.rebalance_timeout_ms, &beat.rebalance_timeout_ms);
+        set(&mut self.rack_id, &beat.rack_id);
+        set(&mut subscription.topics, &beat.topics);
+        set(&mut subscription.pattern, &beat.pattern);
+        set(&mut subscription.matched, &beat.matched);
+        set(&mut subscription.assignor, &beat.assignor);
+    }
+}

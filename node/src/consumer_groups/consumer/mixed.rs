@@ -1,0 +1,121 @@
+//! Classic members in a group of the consumer protocol.
+//!
+//! Each has a generation of its own, its member epoch. A heartbeat tells it to rejoin, a join reconciles it at once, and a sync
+//! returns what it is assigned. None of them leads.
+
+use super::{ConsumerGroup, ConsumerMember, Subscription};
+use crate::{
+    consumer_groups::{
+        Group, GroupsState, Refusal,
+        classic::{
+            ClassicJoin, ClassicLeave, ClassicMember, Identity, check_generation, check_protocols,
+            consumer_protocol, leaving_member, rebalancing, static_member,
+        },
+        unknown_member,
+    },
+    failure::Reason,
+};
+use bytes::Bytes;
+
+impl GroupsState {
+    /// The group, if it uses the consumer protocol and has members.
+    pub(crate) fn mixed_group(&self, name: &str) -> Option<&Group> {
+        let group = self.group(name);
+        group.filter(|group| !group.consumer.members.is_empty())
+    }
+
+    /// The coordinator's periodic work adds any topics that the group does not know yet.
+    pub(in crate::consumer_groups) fn mixed_join(
+        &mut self,
+        join: &ClassicJoin,
+        stamp_us: u64,
+    ) -> Result<(), Refusal> {
+        let (id, instance_id) = (&join.member_id, &join.member.instance_id);
+        let group = self.group(&join.group).ok_or_else(|| unknown_member(id))?;
+        let members = &group.consumer.members;
+        if !join.is_new {
+            group.consumer.classic_member(id, instance_id)?;
+        }
+        let previous_id = static_member(members, instance_id).unwrap_or(id).clone();
+        let others = members.iter();
+        let others = others.filter(|(id, other)| **id != previous_id && other.is_classic());
+        let others = others.map(|(_, other)| &other.client);
+        check_protocols(join, consumer_protocol::PROTOCOL_TYPE, others)?;
+        let subscription = Subscription::of_classic(&join.member).ok_or_else(|| {
+            let text = "the member's subscription is malformed";
+            Refusal::new(Reason::GroupHasMembers, text)
+        })?;
+        let previous = members.get(&previous_id);
+        let member = ConsumerMember {
+            client: join.member.clone(),
+            subscription,
+            ..previous.cloned().unwrap_or_default()
+        };
+        self.check_room(&join.group, &group.consumer, previous, &member, &[])?;
+        let owned = group.reported_by(&join.member);
+        self.change(&join.group, |group| {
+            group.admit(&previous_id, (id, member), &[], Some(&owned));
+            group.active_us = stamp_us;
+        });
+        Ok(())
+    }
+}
+
+impl Group {
+    /// Removes members of either protocol, each with its own result.
+    pub(in crate::consumer_groups) fn mixed_leave(
+        &mut self,
+        leave: &ClassicLeave,
+        stamp_us: u64,
+    ) -> Vec<Result<(), Refusal>> {
+        let members = &mut self.consumer.members;
+        let results = leave.members.iter().map(|member| {
+            let id = leaving_member(members, member)?;
+            members.remove(&id);
+            Ok(())
+        });
+        let results: Vec<_> = results.collect();
+        if results.iter().any(Result::is_ok) {
+            self.members_left(stamp_us);
+        }
+        results
+    }
+
+    /// A classic member with its assignment, unless it must rejoin first.
+    pub(crate) fn mixed_sync(&self, sender: &Identity) -> Result<(&ClassicMember, Bytes), Refusal> {
+        let member = self.consumer.in_generation(sender)?;
+        if member.epoch < self.consumer.epoch && member.revoking.is_empty() {
+            return Err(rebalancing());
+        }
+        let assignment = member.encode_assignment(&self.topic_names());
+        Ok((&member.client, assignment))
+    }
+}
+
+impl ConsumerGroup {
+    pub fn classic_member(&self, id: &str, instance_id: &str) -> Result<&ConsumerMember, Refusal> {
+        let member = self.member(id, instance_id)?;
+        let classic = member.is_classic().then_some(member);
+        classic.ok_or_else(|| unknown_member(id))
+    }
+
+    /// Whether a classic member's heartbeat tells it to rejoin.
+    pub fn must_rejoin(&self, sender: &Identity) -> Result<bool, Refusal> {
+        Ok(self.waits_for(&sender.member_id, self.in_generation(sender)?))
+    }
+
+    /// Whether the next step is the member's: to revoke partitions, or to rejoin if it is classic.
+    pub(super) fn waits_for(&self, id: &str, member: &ConsumerMember) -> bool {
+        if !member.is_classic() {
+            return !member.revoking.is_empty();
+        }
+        // A join interrupts an eager member, so it waits until all that it lacks is free.
+        let lacks = member.target.len().saturating_sub(member.assigned.len());
+        !self.is_current(member) || lacks > 0 && self.free_for(id, member).len() == lacks
+    }
+
+    fn in_generation(&self, sender: &Identity) -> Result<&ConsumerMember, Refusal> {
+        let member = self.classic_member(&sender.member_id, &sender.instance_id)?;
+        check_generation(member.epoch, sender).map(|()| member)
+    }
+}

@@ -1,0 +1,31 @@
+//! Kafka's consumer protocol (KIP-848), in which the coordinator assigns and each member catches up by itself.
+//!
+//! ```text
+//! members, subscriptions or topics change ─▶ group epoch + 1, new targets ─▶ each member, in its own heartbeats:
+//!     revoke what is not in its target ─▶ acknowledge ─▶ member epoch = group epoch ─▶ get each partition once it is free
+//! ```
+//!
+//! A heartbeat is a command in `@groups` only if it changes the member, so a stable group writes nothing. A new coordinator
+//! has every epoch and assignment, and starts only the timers anew.
+//!
+//! The first such member converts a classic group of consumers (`convert`). Its classic members stay, and catch up by
+//! rejoining (`mixed`). The group turns classic again when only they are left.
+//!
+//! Invariants:
+//! * A partition is assigned to, or being revoked from, one member at most.
+//! * The targets are those of the group epoch. No member's epoch is above it.
+//! * A member at the group epoch is assigned only partitions of its target.
+
+mod assignors;
+mod command;
+mod convert;
+mod group;
+mod heartbeat;
+mod mixed;
+mod protocol;
+#[cfg(test)]
+mod tests;
+
+pub(crate) use assignors::{ASSIGNORS, DEFAULT_ASSIGNOR};
+pub(crate) use command::{ConsumerHeartbeat, JOIN, KINDS, LEAVE, RevocationTimeout, STATIC_LEAVE};
+pub(crate) use group::{ConsumerGroup, ConsumerMember, Partition, Subscription};

@@ -1,0 +1,168 @@
+//! Heartbeats of Kafka's consumer protocol. As with classic groups, only the coordinator serves them.
+
+use super::{
+    Coordinator, check,
+    leader::{GroupCoordinator, refused},
+    members::facts,
+};
+use crate::{
+    config::keys,
+    consumer_groups::{
+        GroupsState,
+        consumer::{ConsumerHeartbeat, JOIN, Partition},
+    },
+    controller::ControllerState,
+    failure::{Failure, Reason},
+    pattern::Pattern,
+    request_context::CallContext,
+    version::CONSUMER_PROTOCOL,
+};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+/// Other tasks run after this many topics were compared with a pattern.
+const TOPICS_AT_A_TIME: usize = 32;
+
+/// The response to a heartbeat.
+pub(crate) struct Reconciled {
+    pub epoch: i32,
+    pub interval: Duration,
+    pub assigned: Vec<Partition>,
+    /// The member may not have this assignment yet.
+    pub is_news: bool,
+}
+
+impl Coordinator {
+    /// Fills in the heartbeat's session timeout, matched topics and facts. `may_describe` decides which topics a pattern covers.
+    pub async fn consumer_heartbeat(
+        &self,
+        mut beat: ConsumerHeartbeat,
+        may_describe: impl Fn(&str) -> Result<bool, Failure>,
+        context: &CallContext,
+    ) -> Result<Reconciled, Failure> {
+        check::consumer_heartbeat(&beat)?;
+        Box::pin(self.control.need_feature(CONSUMER_PROTOCOL, context)).await?;
+        let coordinator = self.local_coordinator(&beat.group, context).await?;
+        let (session, interval) = self.consumer_timeouts(&beat.group);
+        beat.session_timeout_ms = u32::try_from(session.as_millis()).unwrap_or(u32::MAX);
+        if beat.leaves() {
+            write_if_changed(&coordinator, &beat, context).await?;
+            return Ok(Reconciled {
+                epoch: beat.epoch,
+                interval: Duration::ZERO,
+                assigned: Vec::new(),
+                is_news: false,
+            });
+        }
+        let (group, id) = (beat.group.clone(), beat.member_id.clone());
+        let topics = self.node.controller();
+        let answered = coordinator.with_sessions(|sessions| sessions.take_answered(&group, &id));
+        let answered = answered.flatten();
+        let stored = coordinator.shard.read(|state| {
+            let member = state.consumer_member(&group, &id).ok();
+            let member = member.filter(|_| beat.epoch != JOIN);
+            member.map(|member| member.subscription.pattern.clone())
+        });
+        let keeps_pattern = beat.pattern.is_none() || beat.pattern == stored;
+        // Topics and rights are both in the controller's state.
+        let is_matched = answered
+            .as_ref()
+            .is_some_and(|seen| seen.as_ptr() == Arc::as_ptr(&topics));
+        if let Some(pattern) = beat.pattern.as_ref().or(stored.as_ref())
+            && !(keeps_pattern && is_matched)
+        {
+            beat.matched = Some(matching(pattern, &topics, may_describe).await?);
+        }
+        let names = beat.topics.iter().chain(&beat.matched).flatten();
+        let known = BTreeSet::from_iter(names).into_iter();
+        let known = known.filter_map(|name| topics.topics.get(name));
+        let known = known.filter(|topic| !topic.is_internal());
+        beat.facts = known.map(|topic| facts(topic)).collect();
+
+        let before = coordinator.shard.read(|state| assignment(state, &beat));
+        let mut written = write_if_changed(&coordinator, &beat, context).await;
+        if let Err(failure) = &written
+            && failure.reason == Reason::GroupLimit
+            && keeps_pattern
+            && stored.is_some()
+            && beat.matched.take().is_some()
+        {
+            tracing::warn!(?group, %failure, "a consumer group cannot take on further topics that match its pattern");
+            self.node.metrics().error(Reason::GroupLimit.name());
+            let named = beat.topics.clone().unwrap_or_default();
+            beat.facts.retain(|topic| named.contains(&topic.name));
+            written = write_if_changed(&coordinator, &beat, context).await;
+        }
+        written?;
+        let after = coordinator.shard.read(|state| assignment(state, &beat));
+        let (epoch, assigned) = after?;
+        coordinator.hear(&group, &id, self.shards.clock.now_ms());
+        coordinator.with_sessions(|sessions| sessions.answer(&group, &id, &topics));
+        let is_known = before.is_ok_and(|(_, before)| before == assigned);
+        Ok(Reconciled {
+            epoch,
+            interval,
+            assigned,
+            is_news: !is_known || answered.is_none(),
+        })
+    }
+
+    /// The session timeout and the heartbeat interval of a group's members.
+    fn consumer_timeouts(&self, group: &str) -> (Duration, Duration) {
+        let settings = &self.node.settings;
+        let (session, interval) = self.node.controller().sections.configs.timeouts_of(group);
+        let session = session.unwrap_or(settings.get(keys::KAFKA_CONSUMER_SESSION_TIMEOUT));
+        let interval = interval.unwrap_or(settings.get(keys::KAFKA_CONSUMER_HEARTBEAT_INTERVAL));
+        (session, interval.min(session / 2))
+    }
+}
+
+/// The sender's epoch and partitions.
+fn assignment(
+    state: &GroupsState,
+    beat: &ConsumerHeartbeat,
+) -> Result<(i32, Vec<Partition>), Failure> {
+    let member = state.consumer_member(&beat.group, &beat.member_id);
+    let member = member.map_err(refused)?;
+    Ok((member.epoch, member.assigned.keys().copied().collect()))
+}
+
+async fn write_if_changed(
+    coordinator: &GroupCoordinator,
+    beat: &ConsumerHeartbeat,
+    context: &CallContext,
+) -> Result<(), Failure> {
+    let check = || coordinator.shard.read(|state| state.is_changed_by(beat));
+    let mut changes = check();
+    if changes.is_err() {
+        // A refusal costs the member its partitions, so it must not come from a deposed coordinator.
+        coordinator.confirm(context.deadline).await?;
+        changes = check();
+    }
+    if changes.map_err(refused)? {
+        let proposed = coordinator.propose_encoded(beat.encode(), context.deadline);
+        proposed.await?;
+    }
+    Ok(())
+}
+
+/// An empty pattern matches nothing.
+async fn matching(
+    pattern: &str,
+    state: &ControllerState,
+    may_describe: impl Fn(&str) -> Result<bool, Failure>,
+) -> Result<BTreeSet<String>, Failure> {
+    let mut matched = BTreeSet::new();
+    if pattern.is_empty() {
+        return Ok(matched);
+    }
+    let pattern = Pattern::new(pattern).map_err(|problem| Failure::invalid("pattern", problem))?;
+    for (at, (name, topic)) in (1..).zip(&state.topics) {
+        if !topic.is_internal() && pattern.matches(name) && may_describe(name)? {
+            matched.insert(name.clone());
+        }
+        if at % TOPICS_AT_A_TIME == 0 {
+            tokio::task::yield_now().await;
+        }
+    }
+    Ok(matched)
+}

@@ -1,0 +1,247 @@
+//! ConsumerGroupHeartbeat and ConsumerGroupDescribe.
+
+use super::{client_host, client_id, error_code, non_empty, text};
+use crate::{
+    access::{Resource, Right},
+    consumer_groups::{
+        Group, GroupsState,
+        consumer::{ASSIGNORS, ConsumerHeartbeat, JOIN, Partition, STATIC_LEAVE},
+    },
+    failure::{Argument, Failure, Reason},
+    listener::kafka::{Call, errors, topic_ids},
+};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, ConsumerGroupHeartbeatRequest,
+        ConsumerGroupHeartbeatResponse, TopicName,
+        consumer_group_describe_response::{self as described, DescribedGroup},
+        consumer_group_heartbeat_response::{Assignment, TopicPartitions},
+    },
+    protocol::StrBytes,
+};
+use std::collections::{BTreeMap, BTreeSet};
+
+const CLASSIC_MEMBER: i8 = 0;
+const CONSUMER_MEMBER: i8 = 1;
+
+pub(crate) async fn heartbeat(
+    call: &Call,
+    request: ConsumerGroupHeartbeatRequest,
+) -> ConsumerGroupHeartbeatResponse {
+    let response = Box::pin(try_heartbeat(call, request)).await;
+    response.unwrap_or_else(|failure| {
+        let error = match (failure.reason, failure.invalid_argument()) {
+            (_, Some(Argument::Assignor)) => ResponseError::UnsupportedAssignor.code(),
+            (_, Some(Argument::Pattern)) => ResponseError::InvalidRegularExpression.code(),
+            (Reason::StaleGeneration, _) => ResponseError::FencedMemberEpoch.code(),
+            (Reason::GroupHasMembers, _) => ResponseError::UnreleasedInstanceId.code(),
+            _ => errors::coordinator_code(&failure),
+        };
+        ConsumerGroupHeartbeatResponse::default()
+            .with_error_code(error)
+            .with_error_message(errors::message(&failure))
+    })
+}
+
+async fn try_heartbeat(
+    call: &Call,
+    mut request: ConsumerGroupHeartbeatRequest,
+) -> Result<ConsumerGroupHeartbeatResponse, Failure> {
+    let (context, group) = (call.context(), request.group_id.clone());
+    let coordinator = call.group(Right::Read, &group)?;
+    for topic in request.subscribed_topic_names.iter().flatten() {
+        call.topic(Right::Describe, topic)?;
+    }
+    // From version 1 the client makes up its id.
+    if call.version == 0 && request.member_epoch == JOIN && request.member_id.is_empty() {
+        let issued = coordinator.issue_member_id(&group, &call.client_id, &context);
+        request.member_id = issued.await?.into();
+    }
+    check(&request)?;
+    let beat = command(call, &request);
+    // After an error or a lost connection, a client sends every field.
+    let is_full = beat.rebalance_timeout_ms.is_some()
+        && (beat.topics.is_some() || beat.pattern.is_some())
+        && beat.owned.is_some();
+    let wants_assignment = is_full && !beat.leaves();
+    // A node that is unsure of the rights denies them all. That fails the heartbeat, and unsubscribes nobody.
+    let may_describe = |topic: &str| match call.sees(Resource::Topic(topic)) {
+        true => Ok(true),
+        false => call.group(Right::Read, &group).map(|_| false),
+    };
+    let member = coordinator
+        .consumer_heartbeat(beat, may_describe, &context)
+        .await?;
+    let assignment = (wants_assignment || member.is_news).then(|| {
+        let topics = by_topic(&member.assigned).map(|(topic_id, partitions)| {
+            TopicPartitions::default()
+                .with_topic_id(topic_ids::uuid(&call.core, topic_id))
+                .with_partitions(partitions)
+        });
+        Assignment::default().with_topic_partitions(topics.collect())
+    });
+    Ok(ConsumerGroupHeartbeatResponse::default()
+        .with_member_id(Some(request.member_id))
+        .with_member_epoch(member.epoch)
+        .with_heartbeat_interval_ms(member.interval.as_millis().try_into().unwrap_or(i32::MAX))
+        .with_assignment(assignment))
+}
+
+/// Which fields a heartbeat with its epoch must have. The coordinator checks their sizes.
+fn check(request: &ConsumerGroupHeartbeatRequest) -> Result<(), Failure> {
+    let is_blank = |text: Option<&StrBytes>| text.is_some_and(|text| text.trim().is_empty());
+    let (epoch, joins) = (request.member_epoch, request.member_epoch == JOIN);
+    let owned = request.topic_partitions.as_ref();
+    let subscribes =
+        request.subscribed_topic_names.is_some() || request.subscribed_topic_regex.is_some();
+    let (field, problem) = match () {
+        () if is_blank(Some(&request.member_id)) => ("member_id", "must not be empty"),
+        () if is_blank(Some(&request.group_id)) => ("group_id", "must not be empty"),
+        () if is_blank(request.instance_id.as_ref()) => ("instance_id", "must not be empty"),
+        () if is_blank(request.rack_id.as_ref()) => ("rack_id", "must not be empty"),
+        () if epoch < STATIC_LEAVE => ("member_epoch", "must be at least -2"),
+        () if epoch == STATIC_LEAVE && request.instance_id.is_none() => {
+            ("instance_id", "is required with member epoch -2")
+        }
+        () if joins && request.rebalance_timeout_ms < 0 => {
+            ("rebalance_timeout_ms", "is required to join")
+        }
+        () if joins && owned.is_none_or(|owned| !owned.is_empty()) => {
+            ("topic_partitions", "must be an empty list to join")
+        }
+        () if joins && !subscribes => ("subscribed_topic_names", "or a regex is required to join"),
+        () => match request.server_assignor.as_deref() {
+            Some(name) if !ASSIGNORS.contains(&name) => {
+                let problem = format!("{name:?} is unknown; allowed: {}", ASSIGNORS.join(", "));
+                return Err(Failure::invalid("server_assignor", problem));
+            }
+            _ => return Ok(()),
+        },
+    };
+    Err(Failure::invalid(field, problem))
+}
+
+fn command(call: &Call, request: &ConsumerGroupHeartbeatRequest) -> ConsumerHeartbeat {
+    let string = |text: &Option<StrBytes>| text.as_deref().map(str::to_owned);
+    let topics = request.subscribed_topic_names.as_ref();
+    let owned = request.topic_partitions.as_ref().map(|topics| {
+        let partitions = topics.iter().flat_map(|topic| {
+            // No topic has the number 0.
+            let topic_id = topic_ids::number(&call.core, topic.topic_id).unwrap_or(0);
+            let indexes = topic.partitions.iter();
+            indexes.map(move |index| (topic_id, index.cast_unsigned()))
+        });
+        partitions.collect()
+    });
+    ConsumerHeartbeat {
+        group: request.group_id.to_string(),
+        member_id: request.member_id.to_string(),
+        epoch: request.member_epoch,
+        instance_id: string(&request.instance_id).unwrap_or_default(),
+        client_id: client_id(call),
+        client_host: client_host(call),
+        rebalance_timeout_ms: request.rebalance_timeout_ms.try_into().ok(),
+        rack_id: string(&request.rack_id),
+        topics: topics.map(|names| names.iter().map(|name| name.to_string()).collect()),
+        pattern: string(&request.subscribed_topic_regex),
+        assignor: string(&request.server_assignor),
+        owned,
+        ..ConsumerHeartbeat::default()
+    }
+}
+
+fn by_topic(sorted: &[Partition]) -> impl Iterator<Item = (u64, Vec<i32>)> {
+    sorted.chunk_by(|a, b| a.0 == b.0).map(|of_topic| {
+        let indexes = of_topic.iter().map(|(_, index)| index.cast_signed());
+        (of_topic[0].0, indexes.collect())
+    })
+}
+
+pub(crate) async fn describe(
+    call: &Call,
+    mut request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
+    let (context, mut groups) = (call.context(), Vec::new());
+    let mut seen = BTreeSet::new();
+    request.group_ids.retain(|name| seen.insert(name.clone()));
+    let asked = request.include_authorized_operations;
+    for name in request.group_ids {
+        let found = async {
+            let read = |state: &GroupsState| Some(described(call, state.consumer_group(&name)?));
+            let coordinator = call.group(Right::Describe, &name)?;
+            let group = coordinator.read_state(&name, &context, read).await?;
+            let group = group.ok_or_else(|| {
+                let message = format!("there is no group {name:?} that uses the consumer protocol");
+                Failure::new(Reason::GroupNotFound, message)
+            })?;
+            let members = group.members.iter();
+            let assignments = members.flat_map(|one| [&one.assignment, &one.target_assignment]);
+            let topics = assignments.flat_map(|assignment| &assignment.topic_partitions);
+            let topics = BTreeSet::from_iter(topics.map(|topic| topic.topic_name.as_str()));
+            let sees_topics = topics.iter().all(|one| call.sees(Resource::Topic(one)));
+            Ok(match sees_topics {
+                true => {
+                    group.with_authorized_operations(call.operations(asked, Resource::Group(&name)))
+                }
+                false => DescribedGroup::default()
+                    .with_error_code(ResponseError::TopicAuthorizationFailed.code())
+                    .with_error_message(Some(
+                        "the group reads topics that the user may not describe".into(),
+                    )),
+            })
+        };
+        let group = found.await.unwrap_or_else(|failure: Failure| {
+            DescribedGroup::default()
+                .with_error_code(error_code(&failure))
+                .with_error_message(errors::message(&failure))
+        });
+        groups.push(group.with_group_id(name));
+    }
+    ConsumerGroupDescribeResponse::default().with_groups(groups)
+}
+
+fn described(call: &Call, group: &Group) -> DescribedGroup {
+    let (names, summary) = (group.topic_names(), group.membership().summary());
+    let members = group.consumer.members.iter().map(|(id, member)| {
+        let (client, subscription) = (&member.client, &member.subscription);
+        let topics = subscription.topics.iter().map(|name| TopicName(text(name)));
+        described::Member::default()
+            .with_member_id(text(id))
+            .with_instance_id(non_empty(&client.instance_id))
+            .with_rack_id(non_empty(&member.rack_id))
+            .with_member_epoch(member.epoch)
+            .with_client_id(text(&client.client_id))
+            .with_client_host(text(&client.client_host))
+            .with_subscribed_topic_names(topics.collect())
+            .with_subscribed_topic_regex(Some(text(&subscription.pattern)))
+            .with_assignment(named(call, &names, member.assigned.keys()))
+            .with_target_assignment(named(call, &names, member.target.iter()))
+            .with_member_type(match member.is_classic() {
+                true => CLASSIC_MEMBER,
+                false => CONSUMER_MEMBER,
+            })
+    });
+    DescribedGroup::default()
+        .with_group_state(summary.state.into())
+        .with_group_epoch(group.consumer.epoch)
+        .with_assignment_epoch(group.consumer.epoch)
+        .with_assignor_name(text(summary.assignor))
+        .with_members(members.collect())
+}
+
+/// Leaves out deleted topics.
+fn named<'a>(
+    call: &Call,
+    names: &BTreeMap<u64, &str>,
+    sorted: impl Iterator<Item = &'a Partition>,
+) -> described::Assignment {
+    let sorted: Vec<_> = sorted.copied().collect();
+    let topics = by_topic(&sorted).filter_map(|(topic_id, partitions)| {
+        let topic = described::TopicPartitions::default()
+            .with_topic_name(TopicName(text(names.get(&topic_id)?)))
+            .with_topic_id(topic_ids::uuid(&call.core, topic_id));
+        Some(topic.with_partitions(partitions))
+    });
+    described::Assignment::default().with_topic_partitions(topics.collect())
+}

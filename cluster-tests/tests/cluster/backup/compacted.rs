@@ -108,7 +108,7 @@ async fn the_kept_backup_of_a_compacted_topic_is_restored_and_compacted_further(
     let shell = Shell::new();
     let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v2-compacted");
     if std::env::var_os("WRITE_COMPACTED_BACKUP_FIXTURE").is_some() {
-        let cluster = start(1, &[]).await;
+        let cluster = Cluster::start().await;
         compacted::write(&cluster).await;
         shell.run(&cluster, "backup written");
         copy_dir(&shell.path("written"), &fixture);

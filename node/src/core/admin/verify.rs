@@ -10,9 +10,9 @@
 //! different steps, or that are still copying files, make the result incomplete.
 
 use super::{Admin, history::may_have_history};
-use crate::core::health::LOST_HISTORY_REMEDY;
 use crate::{
     backend::Replica,
+    core::health::LOST_HISTORY_REMEDY,
     core::routing::{
         leader::read_failure,
         lookup::{Found, all_partitions},
@@ -274,7 +274,9 @@ async fn check_history_files(replica: &dyn Replica) -> Result<(), Failure> {
         return Ok(());
     };
     let count = bad.len();
-    let message = format!("{count} history file(s) are damaged or lost; the first is {first}");
+    let message = format!(
+        "{count} history file(s) are damaged or lost; the first is {first}; if no replica has it, {LOST_HISTORY_REMEDY}"
+    );
     Err(Failure::new(Reason::Corrupt, message))
 }
 

@@ -222,9 +222,8 @@ async fn a_recovery_ends_each_open_transaction_as_it_was_decided_or_aborts_it() 
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn health_reports_a_transaction_that_no_coordinator_has_open() {
-    let mut cluster = Cluster::start().await;
+/// Leaves a transaction open on node 3 in `waiting`, and one in `held` that the restored coordinators never heard of.
+pub async fn with_orphan(mut cluster: Cluster) -> Cluster {
     let client = cluster.client();
     run(
         &cluster,
@@ -258,6 +257,12 @@ async fn health_reports_a_transaction_that_no_coordinator_has_open() {
     })
     .await;
     cluster.start_node(3);
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_reports_a_transaction_that_no_coordinator_has_open() {
+    let cluster = with_orphan(Cluster::start().await).await;
     let mut report = String::new();
     eventually("health names the partition", async || {
         let output = cluster.imprint_at(1, &["cluster", "health"]).stdout;

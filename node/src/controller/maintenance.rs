@@ -15,12 +15,15 @@ use std::{
 envelope! {
     /// The controller's section `placement`.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct PlacementRecord: version 0, compat 0 {
+    pub(crate) struct PlacementRecord: version 1, compat 0 {
         racks: BTreeMap<u64, String>,
         drained: BTreeSet<u64>,
         /// The nodes that were unreachable when partitions were last created.
         down: BTreeSet<u64>,
         leader_balance_off: bool,
+        /// The partitions whose preferred leader an operator chose. Empty before logical version 4.
+        #[since(1)]
+        pinned: BTreeSet<u64> = BTreeSet::new(),
     }
 }
 

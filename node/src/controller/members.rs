@@ -162,6 +162,7 @@ impl Mutation for RecoverFrom {
             .map(|(_, partition)| partition.partition_id)
             .collect();
         state.edit_partitions(&all, &|state, partition| {
+            state.pin_leader(partition.partition_id, false);
             let kept = self.replicas.get(&partition.partition_id).copied();
             if kept.is_none() {
                 partition.partition_id = take(&mut state.next_partition_id);

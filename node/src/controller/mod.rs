@@ -14,6 +14,7 @@
 //!
 //! This module knows no file, socket or openraft type, and never reads a clock or a random number.
 
+pub(crate) mod assignment;
 pub(crate) mod command;
 pub(crate) mod configs;
 pub(crate) mod epochs;

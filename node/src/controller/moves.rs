@@ -117,7 +117,7 @@ impl ControllerState {
         Ok(())
     }
 
-    fn check_target(&self, nodes: &[u64]) -> Result<(), Failure> {
+    pub(super) fn check_target(&self, nodes: &[u64]) -> Result<(), Failure> {
         let invalid = |problem: String| Err(Failure::invalid("nodes", problem));
         if nodes.is_empty() {
             return invalid("at least one is needed".to_owned());
@@ -138,6 +138,9 @@ impl ControllerState {
 
     fn set_target(&mut self, partition: &mut PartitionRecord, target: &[u64]) {
         let id = partition.partition_id;
+        if self.target_nodes(partition).first() != target.first() {
+            self.pin_leader(id, false);
+        }
         let kept = replicas_on(partition, target);
         let mut adding = match self.move_of(id) {
             Some(moving) if moving.target == target => return,
@@ -198,10 +201,11 @@ impl ControllerState {
         self.topics = topics;
     }
 
-    /// Forgets the moves of deleted partitions.
+    /// Forgets the moves and pinned leaders of deleted partitions.
     pub(super) fn forget_moves(&mut self, partitions: &[PartitionRecord]) {
-        let moves = Arc::make_mut(&mut self.sections.moves);
         for partition in partitions {
+            self.pin_leader(partition.partition_id, false);
+            let moves = Arc::make_mut(&mut self.sections.moves);
             moves.active.remove(&partition.partition_id);
             moves.moved.remove(&partition.partition_id);
         }

@@ -20,6 +20,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::maintenance::SetDrained>(),
     Handler::of::<super::maintenance::SetLeaderBalance>(),
     Handler::of::<super::maintenance::AddPartitions>(),
+    Handler::of::<super::assignment::CreateAssignedTopic>(),
+    Handler::of::<super::assignment::AddAssignedPartitions>(),
+    Handler::of::<super::assignment::PinLeaders>(),
     // 60 to 79: users, rights and quotas.
     Handler::of::<super::users::PutUser>(),
     Handler::of::<super::users::DeleteUser>(),

@@ -6,6 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Bytes per second that a node sends to new replicas, unless an operator sets another limit.
 const DEFAULT_THROTTLE: u64 = 32 << 20;
+/// At this rate a batch of 1 MiB already takes 16 seconds.
+pub(crate) const MIN_THROTTLE: u64 = 64 << 10;
 
 envelope! {
     /// How the members differ from the founders.
@@ -78,8 +80,12 @@ impl ControllerState {
         self.sections.moves.active.get(&partition_id)
     }
 
+    /// A throttle that Kafka's tools have set counts until they clear it.
     pub(crate) fn move_throttle(&self) -> u64 {
-        self.sections.moves.throttle.unwrap_or(DEFAULT_THROTTLE)
+        let kafka = self.kafka_throttle().map(|rate| rate.max(MIN_THROTTLE));
+        kafka
+            .or(self.sections.moves.throttle)
+            .unwrap_or(DEFAULT_THROTTLE)
     }
 
     /// The partition's nodes once its move, if any, is complete.

@@ -130,6 +130,10 @@ impl Core {
                     .verify_here(&query, context)
                     .await
             }
+            Op::AbortProducer => {
+                let query = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                Box::pin(self.transactions.abort_here(&query, context)).await
+            }
             Op::RestoreBatches => {
                 let request =
                     v1::RestoreBatchesRequest::decode(body).map_err(|e| unreadable(&e))?;

@@ -49,7 +49,10 @@ pub(crate) use fetch::{
 pub use fetch::{poll::Polled, poll_stream::PolledOne};
 pub(crate) use hosted::Hosted;
 pub(crate) use produce::pipeline::{Pipeline, Submission};
-pub(crate) use routing::lookup::{Found, all_partitions};
+pub(crate) use routing::{
+    lookup::{Found, all_partitions, partition_in},
+    query::ask_each,
+};
 pub use streams::Items;
 
 #[cfg(test)]

@@ -139,7 +139,7 @@ impl Verifier {
         query: &VerifyTransaction,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
-        let place = self.coordinator_of(query, context).await?;
+        let place = self.coordinator_of(query.producer.id, context).await?;
         let op = (Op::VerifyTransaction, Effect::Reads);
         let local = |_| self.verify_here(query, context);
         self.router
@@ -153,7 +153,10 @@ impl Verifier {
         query: &VerifyTransaction,
         context: &CallContext,
     ) -> Result<Bytes, Failure> {
-        let log = self.coordinator_of(query, context).await?.group();
+        let log = self
+            .coordinator_of(query.producer.id, context)
+            .await?
+            .group();
         let replica = self.node.open_replica(log)?;
         // Taken first: the shard of a replica that is removed after the check would be empty.
         let shard = self.shards.hosted.of::<TransactionsState>(log);
@@ -187,12 +190,12 @@ impl Verifier {
             })
     }
 
-    async fn coordinator_of(
+    pub async fn coordinator_of(
         &self,
-        query: &VerifyTransaction,
+        producer_id: u64,
         context: &CallContext,
     ) -> Result<Found, Failure> {
-        let partition = (query.producer.id % u64::from(PARTITIONS)) as u32;
+        let partition = (producer_id % u64::from(PARTITIONS)) as u32;
         Box::pin(
             self.router
                 .find(TRANSACTIONS_TOPIC, partition, &questions(context)),

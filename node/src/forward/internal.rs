@@ -100,6 +100,8 @@ ops! {
     Transaction = 50, "transaction";
     /// A participant's question to the coordinator: `VerifyTransaction` to `Verified`.
     VerifyTransaction = 51, "verify_transaction";
+    /// A partition's request to the coordinator: `AbortProducer` to `AbortProducerReply`.
+    AbortProducer = 52, "abort_producer";
     /// `RestoreBatchesRequest` to `RestoreBatchesResponse`, at the partition's leader.
     RestoreBatches = 70, "restore_batches";
     /// `PauseCompactionRequest` for one partition to `PauseCompactionResponse`, at its leader.

@@ -239,7 +239,7 @@ impl Node {
         let rpc = RpcServer::serve(bound.peer, Arc::new(dispatcher), Arc::clone(&peers));
         let close = watch::Sender::new(false);
         let connections = Arc::new(Semaphore::new(config.limits.max_connections));
-        let kafka = kafka::Server::new(&core, Arc::clone(&connections));
+        let kafka = kafka::Server::new(&core, Arc::clone(&connections), &config.data_dir);
         let mut servers = serve_clients(
             &config,
             &core,

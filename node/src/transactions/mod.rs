@@ -30,5 +30,17 @@ pub(crate) use command::{
 pub(crate) use machine::Shard;
 pub(crate) use state::{Phase, Transaction, TransactionsRecord, TransactionsState, not_found};
 
+use imprint_proto::batch::{MAX_PRODUCER_EPOCH, Marker};
+
 /// Of `@transactions`.
 pub(crate) const PARTITIONS: u32 = 8;
+
+/// The number of a marker that no coordinator sent. It is above every real one, so a partition never takes the marker for a repeat.
+pub(crate) const FORCED: u64 = u64::MAX;
+
+/// Aborts a producer's transaction in one partition, and fences it there. The partition ignores its later markers, so the coordinator
+/// must forget the producer id.
+pub(crate) fn forced_abort(producer_id: u64, epoch: u16) -> Marker {
+    let fencing = epoch.saturating_add(1).min(MAX_PRODUCER_EPOCH);
+    Marker::abort(producer_id, fencing, FORCED)
+}

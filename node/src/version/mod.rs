@@ -101,6 +101,8 @@ pub(crate) const CONSUMER_PROTOCOL: &str = "consumer-protocol";
 pub(crate) const COMPACTION_SETTINGS: &str = "compaction-settings";
 /// Topics may have the setting `compaction`, and their partitions history files. On from the start in a new cluster.
 pub(crate) const COMPACTION: &str = "compaction";
+/// New partitions may be assigned to nodes by hand, and an operator's choice of leader is kept.
+pub(crate) const KAFKA_ADMIN: &str = "kafka-admin";
 
 /// Every feature, in the order that they came. A version that was released takes no further one.
 pub const FEATURES: &[Feature] = &[
@@ -181,6 +183,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka leader epochs keep rising when a topic is re-created",
+    },
+    Feature {
+        name: KAFKA_ADMIN,
+        since: 4,
+        always: true,
+        about: "Kafka's tools can assign new partitions to nodes and choose preferred leaders",
     },
     Feature {
         name: CAPACITY,

@@ -37,6 +37,7 @@ pub fn request(input: &[u8]) -> Option<Vec<u8>> {
         ListTransactionsRequest DescribeTransactionsRequest DescribeProducersRequest SaslHandshakeRequest
         SaslAuthenticateRequest DescribeAclsRequest CreateAclsRequest DeleteAclsRequest ConsumerGroupHeartbeatRequest
         ConsumerGroupDescribeRequest AlterPartitionReassignmentsRequest ListPartitionReassignmentsRequest
+        AlterReplicaLogDirsRequest UnregisterBrokerRequest
         ElectLeadersRequest DescribeLogDirsRequest DescribeTopicPartitionsRequest DescribeQuorumRequest
         UpdateFeaturesRequest DescribeUserScramCredentialsRequest AlterUserScramCredentialsRequest
         DescribeClientQuotasRequest AlterClientQuotasRequest WriteTxnMarkersRequest ListConfigResourcesRequest

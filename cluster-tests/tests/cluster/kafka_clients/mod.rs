@@ -9,6 +9,7 @@ mod failover;
 mod flink;
 mod idempotence;
 mod json_copy;
+mod operator_tools;
 mod round_trip;
 mod secured;
 pub mod sizes;

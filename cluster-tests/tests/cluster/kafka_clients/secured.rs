@@ -5,8 +5,10 @@ use imprint_cluster_tests::cluster::{Cluster, tls::TlsUse};
 use super::support::{Process, java, kcat, run, tool};
 use crate::access::{PASSWORD, REQUIRED, admin, create_app};
 
+const TRUST: [&str; 2] = ["ssl.truststore.type=PEM", "ssl.truststore.location=ca.crt"];
+
 /// The cluster of [`create_app`], and the token.
-async fn secured() -> (Cluster, String) {
+pub async fn secured() -> (Cluster, String) {
     let mut cluster = Cluster::prepare().await;
     cluster.use_tls(TlsUse::NodesAndClients);
     cluster.enable_kafka();
@@ -14,6 +16,17 @@ async fn secured() -> (Cluster, String) {
     cluster.start_all().await;
     let token = create_app(&cluster);
     (cluster, token)
+}
+
+/// Writes the file with which a tool that runs in the TLS directory connects as the admin, and returns its name.
+pub fn admin_properties(cluster: &Cluster) -> &'static str {
+    let dir = cluster.tls_dir();
+    let identity = ["admin.key", "admin.crt"].map(|file| std::fs::read(dir.join(file)).unwrap());
+    std::fs::write(dir.join("admin.pem"), identity.concat()).unwrap();
+    let config = TRUST.join("\n")
+        + "\nsecurity.protocol=SSL\nssl.keystore.type=PEM\nssl.keystore.location=admin.pem\n";
+    std::fs::write(dir.join("admin.properties"), config).unwrap();
+    "admin.properties"
 }
 
 async fn assert_fails(command: &mut std::process::Command, input: &str, text: &str) {
@@ -72,7 +85,6 @@ async fn kcat_connects_with_tls_and_each_credential() {
 #[ignore = "needs java"]
 async fn java_connects_with_tls_and_credentials_and_manages_acls() {
     const RECORD: &str = "key\t1700000000000\tname=value\thello\n";
-    const TRUST: [&str; 2] = ["ssl.truststore.type=PEM", "ssl.truststore.location=ca.crt"];
     let (cluster, _) = secured().await;
     let (dir, bootstrap) = (cluster.tls_dir(), cluster.kafka_bootstrap());
     let client = |mechanism: &str, action: &str, line: &str| {
@@ -101,11 +113,7 @@ async fn java_connects_with_tls_and_credentials_and_manages_acls() {
     )
     .await;
 
-    let identity = ["admin.key", "admin.crt"].map(|file| std::fs::read(dir.join(file)).unwrap());
-    std::fs::write(dir.join("admin.pem"), identity.concat()).unwrap();
-    let config = TRUST.join("\n")
-        + "\nsecurity.protocol=SSL\nssl.keystore.type=PEM\nssl.keystore.location=admin.pem\n";
-    std::fs::write(dir.join("admin.properties"), config).unwrap();
+    admin_properties(&cluster);
     let add = "org.apache.kafka.tools.AclCommand --command-config admin.properties --add --allow-principal User:app \
                --producer --consumer --topic other --group readers";
     run(tool(&cluster, add).current_dir(&dir), "").await;

@@ -1,6 +1,7 @@
 //! Administration of topics: create, change, delete, describe, trim, compact and verify.
 
 mod compact;
+mod create;
 mod describe;
 mod dry_run;
 mod give_up;

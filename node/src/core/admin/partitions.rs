@@ -2,7 +2,12 @@
 
 use super::{Admin, topics::to_wire};
 use crate::{
-    controller::{ControllerState, TopicRecord, maintenance::AddPartitions, mutation::Mutation},
+    controller::{
+        TopicRecord,
+        assignment::{AddAssignedPartitions, Assignments},
+        maintenance::AddPartitions,
+        mutation::Mutation,
+    },
     core::routing::lookup::check_not_internal,
     failure::{Failure, Reason},
     request_context::CallContext,
@@ -16,6 +21,34 @@ impl Admin {
         request: v1::AddPartitionsRequest,
         context: &CallContext,
     ) -> Result<v1::AddPartitionsResponse, Failure> {
+        let dry_run = request.dry_run;
+        let (topic, previous_total) = self.grow(request, Vec::new(), context).await?;
+        if !dry_run {
+            let mut added = topic.clone();
+            added.partitions.drain(..previous_total as usize);
+            if self
+                .router
+                .wait_usable(&Arc::new(added), context)
+                .await
+                .is_err()
+            {
+                let message = "the partitions are added, but not all of them have a leader yet";
+                return Err(Failure::new(Reason::NotUsableYet, message));
+            }
+        }
+        Ok(v1::AddPartitionsResponse {
+            topic: Some(to_wire(&topic)),
+            previous_total,
+        })
+    }
+
+    /// Returns the topic, and how many partitions it had. Without assignments the controller places the new ones.
+    pub(super) async fn grow(
+        &self,
+        request: v1::AddPartitionsRequest,
+        assignments: Assignments,
+        context: &CallContext,
+    ) -> Result<(TopicRecord, u32), Failure> {
         self.node.check_not_stopping()?;
         check_not_internal(&request.topic)?;
         self.node.check_formed()?;
@@ -37,31 +70,18 @@ impl Admin {
             topic_id: before.topic_id,
             total,
         };
-        let reply = if request.dry_run {
-            let mut state = ControllerState::clone(&self.node.controller());
-            self.control.down_nodes().apply(&mut state)?;
-            add.apply(&mut state)?
-        } else {
-            self.control.prepare_placement(context).await?;
-            self.control.mutate(add, context).await?
-        };
-        let topic: TopicRecord = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
-        if !request.dry_run {
-            let mut added = topic.clone();
-            added.partitions.drain(..before.partitions.len());
-            if self
-                .router
-                .wait_usable(&Arc::new(added), context)
-                .await
-                .is_err()
-            {
-                let message = "the partitions are added, but not all of them have a leader yet";
-                return Err(Failure::new(Reason::NotUsableYet, message));
+        let dry_run = request.dry_run;
+        let reply = if assignments.is_empty() {
+            if !dry_run {
+                self.control.prepare_placement(context).await?;
             }
-        }
-        Ok(v1::AddPartitionsResponse {
-            topic: Some(to_wire(&topic)),
-            previous_total,
-        })
+            self.mutate_or_preview(add, dry_run, context).await?
+        } else {
+            self.check_some_alive(&assignments)?;
+            let add = AddAssignedPartitions { add, assignments };
+            self.mutate_or_preview(add, dry_run, context).await?
+        };
+        let topic = envelope::decode(reply).map_err(Failure::outcome_unknown)?;
+        Ok((topic, previous_total))
     }
 }

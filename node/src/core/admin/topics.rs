@@ -4,7 +4,7 @@ use super::Admin;
 use crate::{
     access::{Resource, Right},
     config::keys,
-    controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, redundancy, settings},
+    controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings},
     core::{
         control::refusal,
         routing::lookup::{all_partitions, check_not_internal},
@@ -33,11 +33,9 @@ impl Admin {
         request: v1::CreateTopicRequest,
         context: &CallContext,
     ) -> Result<v1::CreateTopicResponse, Failure> {
-        let command = self.create_command(request, context).await?;
-        let topic = self.control.change_topic(&command, context).await?;
-        if let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
-            tracing::warn!("{warning}");
-        }
+        let topic = self
+            .commit_topic(request, Vec::new(), false, context)
+            .await?;
         self.router.wait_usable(&topic, context).await?;
         Ok(v1::CreateTopicResponse {
             topic: Some(to_wire(&topic)),
@@ -48,7 +46,7 @@ impl Admin {
         &self,
         request: v1::CreateTopicRequest,
         context: &CallContext,
-    ) -> Result<Command, Failure> {
+    ) -> Result<CreateTopic, Failure> {
         self.node.check_not_stopping()?;
         let given = request.settings.into_iter().collect();
         let mut settings = settings::check_name(&request.name)
@@ -65,13 +63,13 @@ impl Admin {
         settings::write_out_initial(&mut settings, is_on);
         let mut token = [0; 16];
         self.entropy.fill(&mut token);
-        Ok(Command::CreateTopic(CreateTopic {
+        Ok(CreateTopic {
             name: request.name,
             partitions: request.partitions,
             replication: self.replication_for(request.replication),
             settings,
             token,
-        }))
+        })
     }
 
     /// A new cluster reaches its logical version just after it has formed. Its first topics should start like all later ones.

@@ -3,12 +3,12 @@
 use super::Control;
 use crate::{
     config::keys,
-    controller::{ControllerState, maintenance::SetDownNodes},
+    controller::{ControllerState, assignment::PinLeaders, maintenance::SetDownNodes},
     failure::Failure,
     request_context::CallContext,
-    version::PLACEMENT,
+    version::{KAFKA_ADMIN, PLACEMENT},
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// The nodes of a new cluster register their racks within this time after they are ready.
 const RACKS_WITHIN: Duration = Duration::from_secs(3);
@@ -27,6 +27,22 @@ impl Control {
         let (state, down) = (self.node.controller(), self.down_nodes());
         if state.versions.is_on(PLACEMENT) && state.sections.placement.down != down.nodes {
             self.mutate(down, context).await?;
+        }
+        Ok(())
+    }
+
+    /// Does nothing before the feature, when leader balance knows no preferred leaders.
+    pub(crate) async fn pin_leaders(
+        &self,
+        mut partitions: BTreeSet<u64>,
+        pinned: bool,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let state = self.node.controller();
+        partitions.retain(|id| state.is_pinned(*id) != pinned);
+        if state.versions.is_on(KAFKA_ADMIN) && !partitions.is_empty() {
+            self.mutate(PinLeaders { partitions, pinned }, context)
+                .await?;
         }
         Ok(())
     }

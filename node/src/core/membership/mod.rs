@@ -4,6 +4,7 @@
 //! or refusal as a real one. `tasks::membership` carries out what the controller has recorded.
 
 pub(crate) mod plan;
+pub(crate) mod reassign;
 mod space;
 mod status;
 
@@ -19,6 +20,7 @@ use crate::{
         members::{AddMember, SetLeaving},
         moves::{SetThrottle, StartMoves, Targets},
         mutation::Mutation,
+        roster::MIN_THROTTLE,
     },
     failure::{Failure, Reason},
     request_context::CallContext,
@@ -30,8 +32,6 @@ use parking_lot::Mutex;
 use plan::Planner;
 use std::{collections::BTreeSet, sync::Arc};
 
-/// At this rate a batch of 1 MiB already takes 16 seconds.
-const MIN_THROTTLE: u64 = 64 << 10;
 /// The longest host name, and a port.
 const MAX_ADDRESS_BYTES: usize = 260;
 

@@ -156,22 +156,29 @@ impl Planner<'_> {
     /// Refuses targets that add a node that is down, or that lack a live majority before or after the move.
     pub(super) fn check(&self, targets: &Targets) -> Result<(), Failure> {
         for (topic, index, partition) in self.state.indexed_partitions() {
-            let Some(target) = targets.get(&partition.partition_id) else {
-                continue;
-            };
-            let name = format!("{}/{index}", topic.name);
-            let mut new = target
-                .iter()
-                .filter(|node| partition.replica_on(**node).is_none());
-            if let Some(node) = new.find(|node| !self.alive.contains(*node)) {
-                return Err(Subreason::NodeIneligible.failure(format!(
-                    "node {node} is down and cannot take a replica of {name}"
-                )));
+            if let Some(target) = targets.get(&partition.partition_id) {
+                self.check_move(&format!("{}/{index}", topic.name), partition, target)?;
             }
-            self.check_quorum(&format!("{name} has"), &self.state.origin_nodes(partition))?;
-            self.check_quorum(&format!("{name} would have"), target)?;
         }
         Ok(())
+    }
+
+    pub(super) fn check_move(
+        &self,
+        name: &str,
+        partition: &PartitionRecord,
+        target: &[u64],
+    ) -> Result<(), Failure> {
+        let mut new = target
+            .iter()
+            .filter(|node| partition.replica_on(**node).is_none());
+        if let Some(node) = new.find(|node| !self.alive.contains(*node)) {
+            return Err(Subreason::NodeIneligible.failure(format!(
+                "node {node} is down and cannot take a replica of {name}"
+            )));
+        }
+        self.check_quorum(&format!("{name} has"), &self.state.origin_nodes(partition))?;
+        self.check_quorum(&format!("{name} would have"), target)
     }
 
     pub(super) fn check_quorum(&self, subject: &str, nodes: &[u64]) -> Result<(), Failure> {

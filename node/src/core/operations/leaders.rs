@@ -58,6 +58,14 @@ impl Operations {
         let survey = self.survey_until(context, &possible).await;
         let transfer = choose(&survey, &found, request.to_node)?;
         if !request.dry_run {
+            if found.nodes().first() != Some(&NodeId(transfer.to_node)) {
+                // Or else balance would undo the transfer. Without a controller there is no balance.
+                let (partitions, brief) = (
+                    BTreeSet::from([transfer.group]),
+                    context.within(context.left() / 4),
+                );
+                let _ = self.control.pin_leaders(partitions, false, &brief).await;
+            }
             self.transfer(transfer, context).await?;
         }
         Ok(v1::TransferLeaderResponse {
@@ -87,14 +95,22 @@ impl Operations {
         let survey = self.survey(context).await;
         let mut fit: BTreeSet<u64> = survey.reports.keys().copied().collect();
         fit.retain(|node| survey.reports[node].balances && survey.unfit(*node).is_none());
-        let transfers = plan(&survey, &|items| {
-            for item in items.iter_mut() {
+        let transfers = plan(&survey, &|items, pinned| {
+            for (item, pinned) in items.iter_mut().zip(pinned) {
                 item.candidates
                     .retain(|node| fit.contains(node) && fit_before.contains(node));
+                if let Some(node) = *pinned
+                    && [node, item.holders[0]]
+                        .iter()
+                        .all(|one| item.candidates.contains(one))
+                {
+                    (item.holders, item.candidates) = (vec![node], Vec::new());
+                }
             }
             even::even_out_leaders(items);
         });
-        self.transfer_all(&transfers, "balance", context).await;
+        self.transfer_all(&survey, &transfers, "balance", context)
+            .await;
         fit
     }
 
@@ -109,7 +125,7 @@ impl Operations {
             return;
         }
         let (survey, own) = (self.survey(context).await, self.node.node_id().0);
-        let mut transfers = plan(&survey, &|items| even::evict(items, own));
+        let mut transfers = plan(&survey, &|items, _| even::evict(items, own));
         if let Some(group) = survey.led.get(&CONTROLLER.0)
             && group.leader == own
             && let Some(to_node) = survey.candidates(group).pop()
@@ -120,18 +136,25 @@ impl Operations {
                 to_node,
             });
         }
-        self.transfer_all(&transfers, "drain", context).await;
+        self.transfer_all(&survey, &transfers, "drain", context)
+            .await;
     }
 
     /// What fails, or does not fit before the deadline, is planned again in the next round.
-    async fn transfer_all(&self, transfers: &[LeaderTransfer], cause: &str, context: &CallContext) {
+    async fn transfer_all(
+        &self,
+        survey: &Survey,
+        transfers: &[LeaderTransfer],
+        cause: &str,
+        context: &CallContext,
+    ) {
         if !transfers.is_empty() {
             tracing::info!(count = transfers.len(), cause, "transferring leaderships");
         }
-        let placement = self.node.controller().sections.placement.clone();
+        let placement = &survey.state.sections.placement;
         for chunk in transfers.chunks(TRANSFERS_AT_ONCE) {
-            // An undrain or the off-switch cancels the rest.
-            if context.left().is_zero() || self.node.controller().sections.placement != placement {
+            // An undrain, a pinned leader or the off-switch cancels the rest.
+            if context.left().is_zero() || self.node.controller().sections.placement != *placement {
                 return;
             }
             let started: Vec<_> = chunk
@@ -144,7 +167,7 @@ impl Operations {
         }
     }
 
-    async fn transfer(
+    pub(super) async fn transfer(
         &self,
         transfer: LeaderTransfer,
         context: &CallContext,
@@ -190,7 +213,11 @@ impl Operations {
 }
 
 /// The transfer that a request asks for; `wanted` is 0 for any follower.
-fn choose(survey: &Survey, found: &Found, wanted: u64) -> Result<LeaderTransfer, Failure> {
+pub(super) fn choose(
+    survey: &Survey,
+    found: &Found,
+    wanted: u64,
+) -> Result<LeaderTransfer, Failure> {
     let name = format!("partition {}/{}", found.topic.name, found.index);
     let Some(group) = survey.led.get(&found.group().0) else {
         let silent = found
@@ -220,12 +247,15 @@ fn choose(survey: &Survey, found: &Found, wanted: u64) -> Result<LeaderTransfer,
     })
 }
 
+/// Gets the partitions, and for each the leader that an operator chose.
+type Arrange<'a> = &'a dyn Fn(&mut [Item], &[Option<u64>]);
+
 /// The transfers that lead to what `arrange` makes of the partitions. Internal topics are counted apart, so that their small
 /// partitions do not outweigh those with data.
-fn plan(survey: &Survey, arrange: &dyn Fn(&mut [Item])) -> Vec<LeaderTransfer> {
+fn plan(survey: &Survey, arrange: Arrange<'_>) -> Vec<LeaderTransfer> {
     let mut transfers = Vec::new();
     for internal in [false, true] {
-        let (mut groups, mut items) = (Vec::new(), Vec::new());
+        let (mut groups, mut items, mut pinned) = (Vec::new(), Vec::new(), Vec::new());
         for (topic, partition) in survey.state.partitions() {
             let id = partition.partition_id;
             let Some(group) = survey
@@ -240,6 +270,8 @@ fn plan(survey: &Survey, arrange: &dyn Fn(&mut [Item])) -> Vec<LeaderTransfer> {
             if survey.state.move_of(id).is_some() {
                 candidates.retain(|node| *node != group.leader);
             }
+            let first = partition.replicas.first().map(|first| first.node_id);
+            pinned.push(first.filter(|_| survey.state.is_pinned(id)));
             groups.push((id, group.leader));
             items.push(Item {
                 topic: topic.topic_id,
@@ -247,7 +279,7 @@ fn plan(survey: &Survey, arrange: &dyn Fn(&mut [Item])) -> Vec<LeaderTransfer> {
                 candidates,
             });
         }
-        arrange(&mut items);
+        arrange(&mut items, &pinned);
         for ((group, from_node), item) in groups.into_iter().zip(items) {
             transfers.push(LeaderTransfer {
                 group,

@@ -4,6 +4,7 @@
 //! memory and wakes no Raft group. [`even`] plans both leader transfers and replica moves.
 
 pub(crate) mod activity;
+pub(crate) mod elections;
 mod even;
 mod leaders;
 mod maintenance;

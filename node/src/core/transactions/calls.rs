@@ -89,6 +89,8 @@ pub(crate) fn envelopes() -> Vec<Kind> {
         Kind::of::<InspectTransactions>(),
         Kind::of::<WriteMarker>(),
         Kind::of::<WriteOffsets>(),
+        Kind::of::<super::hanging::AbortProducer>(),
+        Kind::of::<super::hanging::AbortProducerReply>(),
         Kind::of::<CreateTransactionsTopic>(),
         Kind::of::<verifier::VerifyTransaction>(),
         Kind::of::<verifier::Verified>(),

@@ -1,11 +1,13 @@
 //! Transaction requests, from any node to the coordinator, and from there to the participants.
 //!
 //! `native` validates gRPC requests, `coordinator` proposes commands, `participant` appends markers and offsets, `driver`
-//! completes and times out transactions, and `inspect` describes them. The rules are in [`crate::transactions`].
+//! completes and times out transactions, `inspect` describes them, and `hanging` aborts one in a partition.
+//! The rules are in [`crate::transactions`].
 
 pub(crate) mod calls;
 mod coordinator;
 pub(crate) mod driver;
+mod hanging;
 mod inspect;
 mod native;
 mod participant;

@@ -77,6 +77,16 @@ handlers! {
     DeleteTopics => admin::delete_topics,
     CreatePartitions => admin::create_partitions,
     DeleteRecords => admin::delete_records,
+    DescribeTopicPartitions => admin::describe_topic_partitions,
+    AlterPartitionReassignments => admin::reassign::alter,
+    ListPartitionReassignments => admin::reassign::list,
+    UnregisterBroker => admin::reassign::unregister,
+    ElectLeaders => admin::elect_leaders,
+    DescribeLogDirs => admin::log_dirs::describe,
+    AlterReplicaLogDirs => admin::log_dirs::alter,
+    DescribeQuorum => admin::describe_quorum,
+    UpdateFeatures => admin::features::update,
+    WriteTxnMarkers => admin::write_txn_markers,
     DescribeConfigs => admin::describe_configs,
     AlterConfigs => admin::alter_configs,
     IncrementalAlterConfigs => admin::incremental_alter_configs,
@@ -132,8 +142,8 @@ pub(super) fn refuse(error: RequestError) -> Result<Reply, Closed> {
     }
 }
 
-async fn api_versions(_: &Call, _: ApiVersionsRequest) -> ApiVersionsResponse {
-    advertised()
+async fn api_versions(call: &Call, _: ApiVersionsRequest) -> ApiVersionsResponse {
+    super::admin::features::with_features(call, advertised())
 }
 
 pub(super) fn advertised() -> ApiVersionsResponse {

@@ -36,6 +36,7 @@ use futures_util::StreamExt;
 use imprint_raft::{panics, seams::Listener};
 use parking_lot::Mutex;
 use std::{
+    path::Path,
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
 };
@@ -65,6 +66,8 @@ pub(crate) struct Server {
     core: Arc<Core>,
     /// Shared with gRPC.
     connections: Arc<Semaphore>,
+    /// The absolute path of the data directory.
+    log_dir: String,
     next_connection: AtomicU64,
     warned: Mutex<Option<Instant>>,
     inbox: inbox::Inbox,
@@ -73,10 +76,12 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    pub fn new(core: &Arc<Core>, connections: Arc<Semaphore>) -> Arc<Self> {
+    pub fn new(core: &Arc<Core>, connections: Arc<Semaphore>, data_dir: &Path) -> Arc<Self> {
+        let log_dir = std::path::absolute(data_dir).unwrap_or_else(|_| data_dir.to_owned());
         Arc::new(Self {
             core: Arc::clone(core),
             connections,
+            log_dir: log_dir.display().to_string(),
             next_connection: AtomicU64::new(1),
             warned: Mutex::default(),
             inbox: inbox::Inbox::new(core),

@@ -18,14 +18,13 @@ use crate::{
     consumer_groups::{GroupsState, pending::OffsetsMarker},
     controller::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, batch_of},
     replicated::{Shard, ShardMachine},
-    transactions::{self, AbortOpen, Action, Expire, Phase, Transaction, TransactionCommand},
+    transactions::{
+        self, AbortOpen, Action, Expire, FORCED, Phase, Transaction, TransactionCommand,
+        forced_abort,
+    },
 };
 use bytes::Bytes;
-use imprint_proto::{
-    batch::{MAX_PRODUCER_EPOCH, Marker, StampedBatch},
-    envelope,
-    ids::GroupId,
-};
+use imprint_proto::{batch::StampedBatch, envelope, ids::GroupId};
 use imprint_raft::consensus::{Machine, Survivor};
 use parking_lot::Mutex;
 use std::{
@@ -34,8 +33,6 @@ use std::{
     sync::Arc,
 };
 
-/// Above every real number, so a partition never takes the marker for a repeat.
-const FORCED: u64 = u64::MAX;
 /// Markers are searched from this long before the oldest open transaction, and in the whole logs if an outcome is then
 /// ambiguous, or unknown for pending offsets.
 const SEARCH_MARGIN_US: u64 = 2 * super::outcome::MAX_SKEW_US;
@@ -160,8 +157,7 @@ impl Recovery {
         );
         let batch = match orphan.part {
             Part::Batches(open) => {
-                let fencing = open.epoch.saturating_add(1).min(MAX_PRODUCER_EPOCH);
-                let mut marker = Marker::abort(orphan.producer_id, fencing, FORCED);
+                let mut marker = forced_abort(orphan.producer_id, open.epoch);
                 marker.committed = committed;
                 let batch = marker.batch(group.0, now_us);
                 batch.ok_or_else(|| io::Error::other("a marker could not be built"))?

@@ -150,6 +150,18 @@ fn cases(key: ApiKey, version: i16) -> Vec<Case> {
             let topic = one(&mut r.topics);
             (topic.name, topic.count, topic.assignments) = (x(), 1, None);
         }),
+        ApiKey::DescribeTopicPartitions => case!(DescribeTopicPartitionsRequest, [(Describe, Topic)], |r| one(&mut r.topics).name = x()),
+        ApiKey::AlterPartitionReassignments => case!(AlterPartitionReassignmentsRequest, [(Admin, Cluster)]),
+        ApiKey::ListPartitionReassignments => case!(ListPartitionReassignmentsRequest, [(Describe, Cluster)]),
+        ApiKey::UnregisterBroker => case!(UnregisterBrokerRequest, [(Admin, Cluster)]),
+        ApiKey::ElectLeaders => case!(ElectLeadersRequest, [(Admin, Cluster)], |r| partition!(r.topic_partitions.insert(Vec::new()), topic, partitions)),
+        // Before version 3 a refusal is an empty list, without an error code.
+        ApiKey::DescribeLogDirs if version < 3 => case!(DescribeLogDirsRequest, []),
+        ApiKey::DescribeLogDirs => case!(DescribeLogDirsRequest, [(Describe, Cluster)]),
+        ApiKey::AlterReplicaLogDirs => case!(AlterReplicaLogDirsRequest, [(Admin, Cluster)], |r| partition!(&mut one(&mut r.dirs).topics, name, partitions)),
+        ApiKey::DescribeQuorum => case!(DescribeQuorumRequest, [(Describe, Cluster)]),
+        ApiKey::UpdateFeatures => case!(UpdateFeaturesRequest, [(Admin, Cluster)]),
+        ApiKey::WriteTxnMarkers => case!(WriteTxnMarkersRequest, [(Admin, Cluster)], |r| partition!(&mut one(&mut r.markers).topics, name, partition_indexes)),
         ApiKey::DescribeConfigs => [
             case!(DescribeConfigsRequest, [(Describe, Topic)], |r| { one(&mut r.resources).resource_type = 2; r.resources[0].resource_name = x() }),
             case!(DescribeConfigsRequest, [(Describe, Cluster)], |r| one(&mut r.resources).resource_type = 4),

@@ -151,7 +151,7 @@ async fn an_invalid_topic_gets_kafkas_code_and_a_message_with_the_value() {
         (
             topic(&[]).with_assignments(vec![Default::default()]),
             InvalidReplicaAssignment,
-            "manual",
+            "at least one",
         ),
         (topic(&[("colour", "red")]), InvalidConfig, "colour"),
         (topic(&[("retention.ms", "soon")]), InvalidConfig, "soon"),

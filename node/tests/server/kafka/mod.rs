@@ -11,6 +11,7 @@ mod epochs;
 mod gaps;
 mod groups;
 mod log;
+mod operating;
 mod oracle;
 mod packed;
 mod policy;

@@ -10,6 +10,8 @@ pub(super) const APIS: &[Api] = &[
     api(ApiKey::DescribeQuorum, 0, 2, &[Structs(&[Str, Structs(&[I32])])]),
     api(ApiKey::UpdateFeatures, 0, 2, &[I32, Structs(&[Str, I16, I8]), Since(1, &I8)]),
     api(ApiKey::DescribeLogDirs, 1, 4, &[Structs(&[Str, List(&I32)])]),
+    api(ApiKey::AlterReplicaLogDirs, 1, 2, &[Structs(&[Str, Structs(&[Str, List(&I32)])])]),
+    api(ApiKey::UnregisterBroker, 0, 0, &[I32]),
     api(ApiKey::ElectLeaders, 0, 2, &[Since(1, &I8), Structs(&[Str, List(&I32)]), I32]),
     api(ApiKey::AlterPartitionReassignments, 0, 1, &[I32, Since(1, &I8), Structs(&[Str, Structs(&[I32, List(&I32)])])]),
     api(ApiKey::ListPartitionReassignments, 0, 0, &[I32, Structs(&[Str, List(&I32)])]),

@@ -1,18 +1,41 @@
 //! Kafka's admin APIs, mapped onto the native calls. Any node serves them.
 
+mod abort;
 mod configs;
+mod create;
+mod describe;
+mod elect;
+pub(super) mod features;
+pub(super) mod log_dirs;
+mod quorum;
+pub(super) mod reassign;
 mod settings;
 mod topics;
 
+pub(super) use abort::write_txn_markers;
 pub(super) use configs::{
     alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
 };
+pub(super) use create::{create_partitions, create_topics};
+pub(super) use describe::describe_topic_partitions;
+pub(super) use elect::elect_leaders;
+pub(super) use quorum::describe_quorum;
 pub(super) use settings::initial_settings;
-pub(super) use topics::{create_partitions, create_topics, delete_records, delete_topics};
+pub(super) use topics::{delete_records, delete_topics};
 
-use super::errors;
-use crate::failure::{Failure, Reason};
-use kafka_protocol::protocol::StrBytes;
+use super::{Call, errors};
+use crate::{
+    access::Principal,
+    controller::{ControllerState, assignment, is_internal},
+    core::{
+        Found,
+        access::{Action, Need, Rule},
+        partition_in,
+    },
+    failure::{Failure, Reason},
+};
+use kafka_protocol::{messages::BrokerId, protocol::StrBytes};
+use topics::context_for;
 
 /// The error code and message for one resource of a request.
 fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
@@ -26,4 +49,36 @@ fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
 
 fn invalid(field: &str, problem: impl Into<String>) -> Failure {
     Failure::field(Reason::InvalidArgument, field, problem)
+}
+
+fn node_ids(brokers: &[BrokerId]) -> Result<Vec<u64>, Failure> {
+    let unknown = |id| assignment::invalid(format!("node {id} is not registered"));
+    let ids = brokers.iter().map(|broker| broker.0);
+    ids.map(|id| u64::try_from(id).map_err(|_| unknown(id)))
+        .collect()
+}
+
+/// For callers with a right on the cluster, which covers every topic.
+fn user_partition(state: &ControllerState, topic: &str, index: i32) -> Result<Found, Failure> {
+    match is_internal(topic) {
+        true => Err(Failure::topic_not_found(topic)),
+        false => partition_in(state, topic, index.cast_unsigned()),
+    }
+}
+
+/// Begins an action that has no native call. The caller has checked its rights, and `line` is logged when it ends.
+fn audit(call: &Call, line: String) -> Result<Action, Failure> {
+    struct Line(String);
+
+    impl Rule for Line {
+        fn needs(&self, _: &Principal) -> Vec<Need<'_>> {
+            Vec::new()
+        }
+
+        fn actions(&self) -> Vec<String> {
+            vec![self.0.clone()]
+        }
+    }
+
+    call.core.node.access.admit(&Line(line), &call.context())
 }

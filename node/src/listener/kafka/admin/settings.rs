@@ -6,6 +6,7 @@ use super::{
 };
 use crate::{
     controller::{
+        TopicRecord,
         configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, PREFIX, TOPIC},
         settings::{
             self, COMPACTION, Change, Kind, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
@@ -16,7 +17,6 @@ use crate::{
     failure::Failure,
     version::{self, COMPACTION_SETTINGS, KAFKA_CONFIGS, PACKED_BATCHES},
 };
-use imprint_proto::v1;
 use kafka_protocol::messages::{
     create_topics_request::CreatableTopicConfig, create_topics_response::CreatableTopicConfigs,
 };
@@ -44,9 +44,8 @@ pub(super) fn of_new_topic(
 }
 
 /// The configs for a CreateTopics response.
-pub(super) fn of_created(core: &Core, topic: &v1::Topic) -> Vec<CreatableTopicConfigs> {
-    let settings = topic.settings.clone().into_iter().collect();
-    let configs = Translation::new(core).describe(&settings, topic.replication);
+pub(super) fn of_created(core: &Core, topic: &TopicRecord) -> Vec<CreatableTopicConfigs> {
+    let configs = Translation::new(core).describe(&topic.settings, topic.replication);
     let entry = |config: Config| {
         let (value, source) = config.in_force();
         CreatableTopicConfigs::default()

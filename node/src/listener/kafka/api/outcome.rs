@@ -44,6 +44,8 @@ outcomes! {
     AddOffsetsToTxnResponse: error_code;
     AddPartitionsToTxnResponse: results_by_topic_v3_and_below/results_by_partition/partition_error_code;
     AlterConfigsResponse: responses/error_code;
+    AlterPartitionReassignmentsResponse: error_code, responses/partitions/error_code;
+    AlterReplicaLogDirsResponse: results/partitions/error_code;
     ApiVersionsResponse: error_code;
     ConsumerGroupDescribeResponse: groups/error_code;
     ConsumerGroupHeartbeatResponse: error_code;
@@ -58,8 +60,12 @@ outcomes! {
     DescribeClusterResponse: error_code;
     DescribeConfigsResponse: results/error_code;
     DescribeGroupsResponse: groups/error_code;
+    DescribeLogDirsResponse: error_code;
     DescribeProducersResponse: topics/partitions/error_code;
+    DescribeQuorumResponse: error_code, topics/partitions/error_code;
+    DescribeTopicPartitionsResponse: topics/error_code;
     DescribeTransactionsResponse: transaction_states/error_code;
+    ElectLeadersResponse: error_code, replica_election_results/partition_result/error_code;
     EndTxnResponse: error_code;
     FetchResponse: error_code, responses/partitions/error_code;
     FindCoordinatorResponse: error_code, coordinators/error_code;
@@ -71,6 +77,7 @@ outcomes! {
     ListConfigResourcesResponse: error_code;
     ListGroupsResponse: error_code;
     ListOffsetsResponse: topics/partitions/error_code;
+    ListPartitionReassignmentsResponse: error_code;
     ListTransactionsResponse: error_code;
     MetadataResponse: error_code, topics/error_code, topics/partitions/error_code;
     OffsetCommitResponse: topics/partitions/error_code;
@@ -82,4 +89,7 @@ outcomes! {
     SaslHandshakeResponse: error_code;
     SyncGroupResponse: error_code;
     TxnOffsetCommitResponse: topics/partitions/error_code;
+    UnregisterBrokerResponse: error_code;
+    UpdateFeaturesResponse: error_code;
+    WriteTxnMarkersResponse: markers/topics/partitions/error_code;
 }

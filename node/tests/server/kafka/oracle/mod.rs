@@ -12,6 +12,7 @@ mod configs;
 mod differences;
 mod groups;
 mod log;
+mod operating;
 mod producers;
 mod requests;
 mod rights;
@@ -42,13 +43,22 @@ enum Scenario {
     Groups,
     Transactions,
     Admin,
+    Operating,
     Rights,
 }
 
 impl Scenario {
     fn of(seed: u64) -> Self {
         use Scenario::*;
-        let all = [Log, LeaderChanges, Groups, Transactions, Admin, Rights];
+        let all = [
+            Log,
+            LeaderChanges,
+            Groups,
+            Transactions,
+            Admin,
+            Operating,
+            Rights,
+        ];
         all[seed as usize % all.len()]
     }
 
@@ -59,6 +69,7 @@ impl Scenario {
             Self::Groups => Box::pin(groups::run(side)).await,
             Self::Transactions => Box::pin(transactions::run(side)).await,
             Self::Admin => Box::pin(admin::run(side)).await,
+            Self::Operating => Box::pin(operating::run(side)).await,
             Self::Rights => Box::pin(rights::run(side)).await,
         }
         side.delete_topics().await;
@@ -104,7 +115,7 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
     join_all((0..WORKERS).map(async |worker| {
         while let Some(seed) = next() {
             let imprint = match Scenario::of(seed) {
-                Scenario::LeaderChanges => &pair,
+                Scenario::LeaderChanges | Scenario::Operating => &pair,
                 _ => &single,
             };
             let ((expected, kafka_finished), (actual, finished)) =

@@ -1,0 +1,156 @@
+//! Creates topics and adds partitions in two steps, so that a request's topics wait for their leaders together.
+
+use super::Admin;
+use crate::{
+    access::Principal,
+    controller::{
+        Answer, Command, ControllerState, TopicRecord, Verdict,
+        assignment::{self, Assignments, CreateAssignedTopic},
+        mutation::Mutation,
+        redundancy,
+    },
+    core::{
+        Core,
+        access::{Need, Rule},
+        control::refusal,
+    },
+    failure::Failure,
+    request_context::CallContext,
+};
+use bytes::Bytes;
+use imprint_proto::{ids::NodeId, v1};
+use std::sync::Arc;
+
+impl Core {
+    /// As the call `CreateTopic`, but returns when the topic is committed. Assignments override the request's two counts.
+    pub(crate) async fn commit_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+        assignments: Assignments,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let assigned = Assigned(&request, &assignments, dry_run);
+        let action = self.node.access.admit(&assigned, context)?;
+        let result = self
+            .admin
+            .commit_topic(request, assignments, dry_run, context)
+            .await;
+        action.ended(result.as_ref().err());
+        result
+    }
+
+    /// The same for the call `AddPartitions`.
+    pub(crate) async fn commit_partitions(
+        &self,
+        request: v1::AddPartitionsRequest,
+        assignments: Assignments,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let assigned = Assigned(&request, &assignments, false);
+        let action = self.node.access.admit(&assigned, context)?;
+        let result = self.admin.grow(request, assignments, context).await;
+        action.ended(result.as_ref().err());
+        result.map(|(topic, _)| Arc::new(topic))
+    }
+
+    /// Waits until the partitions have leaders, for at most half of the time that is left. One without a live majority holds up nothing.
+    pub(crate) async fn await_leaders(&self, topics: &[Arc<TopicRecord>], context: &CallContext) {
+        let (context, state) = (context.within(context.left() / 2), self.controller());
+        for topic in topics {
+            let mut electing = TopicRecord::clone(topic);
+            electing
+                .partitions
+                .retain(|partition| self.node.reaches_majority_of(&state, partition));
+            // The topic exists either way, and clients retry until it has leaders.
+            let _ = self.router.wait_usable(&Arc::new(electing), &context).await;
+        }
+    }
+}
+
+/// A native request with its assignments, and whether it is only validated.
+struct Assigned<'a>(&'a dyn Rule, &'a Assignments, bool);
+
+impl Rule for Assigned<'_> {
+    fn needs(&self, caller: &Principal) -> Vec<Need<'_>> {
+        self.0.needs(caller)
+    }
+
+    fn actions(&self) -> Vec<String> {
+        let Self(request, assignments, dry_run) = *self;
+        let lines = request.actions().into_iter().filter(|_| !dry_run);
+        match assignments.is_empty() {
+            true => lines.collect(),
+            false => lines
+                .map(|line| format!("{line} on nodes {assignments:?}"))
+                .collect(),
+        }
+    }
+}
+
+impl Admin {
+    pub(super) async fn commit_topic(
+        &self,
+        request: v1::CreateTopicRequest,
+        assignments: Assignments,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Arc<TopicRecord>, Failure> {
+        let create = self.create_command(request, context).await?;
+        if dry_run {
+            Box::pin(self.router.catch_up_with_controller(context)).await?;
+        }
+        let answer = if !assignments.is_empty() {
+            self.check_some_alive(&assignments)?;
+            let create = CreateAssignedTopic {
+                create,
+                assignments,
+            };
+            let reply = self.mutate_or_preview(create, dry_run, context).await?;
+            Answer::decode(reply).map_err(Failure::outcome_unknown)?
+        } else if dry_run {
+            ControllerState::clone(&self.node.controller()).apply(Command::CreateTopic(create))
+        } else {
+            let command = Command::CreateTopic(create);
+            self.control.repeatable_command(&command, context).await?
+        };
+        let (Verdict::Done, Some(topic)) = (answer.verdict, answer.topic.clone()) else {
+            return Err(refusal(answer));
+        };
+        if !dry_run && let Some(warning) = redundancy::warning(&topic.name, topic.replication) {
+            tracing::warn!("{warning}");
+        }
+        Ok(Arc::new(topic))
+    }
+
+    /// A dry run applies the mutation to a copy of the state.
+    pub(super) async fn mutate_or_preview<M: Mutation>(
+        &self,
+        mutation: M,
+        dry_run: bool,
+        context: &CallContext,
+    ) -> Result<Bytes, Failure> {
+        if !dry_run {
+            return self.control.mutate(mutation, context).await;
+        }
+        Box::pin(self.control.need_feature(M::FEATURE, context)).await?;
+        let mut state = ControllerState::clone(&self.node.controller());
+        self.control.down_nodes().apply(&mut state)?;
+        mutation.apply(&mut state)
+    }
+
+    /// Refuses a partition whose nodes are all down. The controller refuses those that it does not know.
+    pub(super) fn check_some_alive(&self, assignments: &Assignments) -> Result<(), Failure> {
+        let state = self.node.controller();
+        let is_down = |node: &u64| {
+            state.nodes.contains_key(&NodeId(*node)) && !self.node.is_alive(NodeId(*node))
+        };
+        let mut all = assignments.iter();
+        match all.find(|nodes| !nodes.is_empty() && nodes.iter().all(is_down)) {
+            Some(nodes) => Err(assignment::invalid(format!(
+                "all of nodes {nodes:?} are down"
+            ))),
+            None => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! Kafka's features, in ApiVersions and UpdateFeatures. Their levels follow the logical version, which is also their epoch.
+
+use super::{audit, invalid};
+use crate::{
+    access::{Resource, Right},
+    failure::Failure,
+    listener::kafka::{Call, errors},
+    version,
+};
+use kafka_protocol::{
+    ResponseError,
+    messages::{
+        ApiVersionsResponse, UpdateFeaturesRequest, UpdateFeaturesResponse,
+        api_versions_response::{FinalizedFeatureKey, SupportedFeatureKey},
+        update_features_request::FeatureUpdateKey,
+        update_features_response::UpdatableFeatureResult,
+    },
+};
+
+/// Each is at level 1 while Imprint's feature is active, and else at 0. `transaction.version` 2 would make producers use another protocol.
+const FEATURES: [(&str, &str); 2] = [
+    ("group.version", version::CONSUMER_PROTOCOL),
+    ("transaction.version", version::TRANSACTIONS),
+];
+
+pub(crate) fn with_features(call: &Call, mut response: ApiVersionsResponse) -> ApiVersionsResponse {
+    if call.version < 3 {
+        return response;
+    }
+    let state = call.core.controller();
+    response.finalized_features_epoch = state.versions.active().into();
+    for (name, feature) in FEATURES {
+        // Clients that send version 3 reject a range that starts at 0.
+        if call.version >= 4 {
+            let supported = SupportedFeatureKey::default().with_name(name.into());
+            response
+                .supported_features
+                .push(supported.with_max_version(1));
+        }
+        if state.versions.is_on(feature) {
+            let finalized = FinalizedFeatureKey::default()
+                .with_name(name.into())
+                .with_min_version_level(1)
+                .with_max_version_level(1);
+            response.finalized_features.push(finalized);
+        }
+    }
+    response
+}
+
+/// Succeeds if every feature is at the requested level already.
+pub(crate) async fn update(call: &Call, request: UpdateFeaturesRequest) -> UpdateFeaturesResponse {
+    let refused = |error: i16, failure: &Failure| {
+        UpdateFeaturesResponse::default()
+            .with_error_code(error)
+            .with_error_message(errors::message(failure))
+    };
+    let updates = &request.feature_updates;
+    let levels = updates
+        .iter()
+        .map(|one| (one.feature.as_str(), one.max_version_level));
+    let action = call
+        .require(Right::Alter, Resource::Cluster)
+        .and_then(|()| audit(call, format!("UpdateFeatures {:?}", Vec::from_iter(levels))));
+    let action = match action {
+        Ok(action) => action,
+        Err(failure) => return refused(errors::code(&failure), &failure),
+    };
+    let checked = updates.iter().try_for_each(|one| check(call, one));
+    action.ended(checked.as_ref().err());
+    if let Err(failure) = checked {
+        return refused(ResponseError::InvalidUpdateVersion.code(), &failure);
+    }
+    let results = updates.iter().filter(|_| call.version < 2).map(|one| {
+        UpdatableFeatureResult::default()
+            .with_feature(one.feature.clone())
+            .with_error_message(None)
+    });
+    UpdateFeaturesResponse::default()
+        .with_error_message(None)
+        .with_results(results.collect())
+}
+
+fn check(call: &Call, update: &FeatureUpdateKey) -> Result<(), Failure> {
+    let (name, wanted) = (update.feature.as_str(), update.max_version_level);
+    let state = call.core.controller();
+    let is_on = |(known, feature): &(&str, &str)| *known == name && state.versions.is_on(feature);
+    match i16::from(FEATURES.iter().any(is_on)) {
+        level if level == wanted => Ok(()),
+        level => Err(invalid(
+            "feature_updates",
+            format!(
+                "{name:?} cannot change from level {level} to {wanted}: levels follow the logical version, see `imprint cluster features`"
+            ),
+        )),
+    }
+}

@@ -1,0 +1,343 @@
+//! Kafka's APIs for operators: assignments, reassignments, elections, log directories and aborts.
+
+use super::{transactions::Producer, *};
+use crate::transactions::{read, with_topics};
+use kafka_protocol::{
+    ResponseError::*,
+    messages::{
+        alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic},
+        create_partitions_request::{CreatePartitionsAssignment, CreatePartitionsTopic},
+        create_topics_request::{CreatableReplicaAssignment, CreatableTopic},
+        describe_topic_partitions_request::{Cursor, TopicRequest},
+        elect_leaders_request::TopicPartitions,
+        write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic},
+        *,
+    },
+};
+
+fn brokers(nodes: &[i32]) -> Vec<BrokerId> {
+    nodes.iter().copied().map(BrokerId).collect()
+}
+
+pub fn create_assigned(topic: &str, assignments: &[&[i32]]) -> CreateTopicsRequest {
+    let assignments = (0..).zip(assignments).map(|(index, nodes)| {
+        CreatableReplicaAssignment::default()
+            .with_partition_index(index)
+            .with_broker_ids(brokers(nodes))
+    });
+    let topic = CreatableTopic::default()
+        .with_name(topic_name(topic))
+        .with_num_partitions(-1)
+        .with_replication_factor(-1)
+        .with_assignments(assignments.collect());
+    CreateTopicsRequest::default().with_topics(vec![topic])
+}
+
+pub fn add_assigned(topic: &str, total: i32, assignments: &[&[i32]]) -> CreatePartitionsRequest {
+    let one =
+        |nodes: &&[i32]| CreatePartitionsAssignment::default().with_broker_ids(brokers(nodes));
+    let topic = CreatePartitionsTopic::default()
+        .with_name(topic_name(topic))
+        .with_count(total)
+        .with_assignments(Some(assignments.iter().map(one).collect()));
+    CreatePartitionsRequest::default().with_topics(vec![topic])
+}
+
+pub fn reassign(
+    topic: &str,
+    targets: &[(i32, Option<&[i32]>)],
+) -> AlterPartitionReassignmentsRequest {
+    let partitions = targets.iter().map(|(index, nodes)| {
+        ReassignablePartition::default()
+            .with_partition_index(*index)
+            .with_replicas(nodes.map(brokers))
+    });
+    let topic = ReassignableTopic::default()
+        .with_name(topic_name(topic))
+        .with_partitions(partitions.collect());
+    AlterPartitionReassignmentsRequest::default().with_topics(vec![topic])
+}
+
+pub fn elect(topic: &str, partition: i32) -> ElectLeadersRequest {
+    let named = TopicPartitions::default()
+        .with_topic(topic_name(topic))
+        .with_partitions(vec![partition]);
+    ElectLeadersRequest::default().with_topic_partitions(Some(vec![named]))
+}
+
+pub fn describe(topics: &[&str]) -> DescribeTopicPartitionsRequest {
+    let named = |name: &&str| TopicRequest::default().with_name(topic_name(name));
+    DescribeTopicPartitionsRequest::default().with_topics(topics.iter().map(named).collect())
+}
+
+pub fn cursor(topic: &str, partition: i32) -> Option<Cursor> {
+    let cursor = Cursor::default().with_topic_name(topic_name(topic));
+    Some(cursor.with_partition_index(partition))
+}
+
+pub fn abort(topic: &str, producer_id: i64, epoch: i16) -> WriteTxnMarkersRequest {
+    let topic = WritableTxnMarkerTopic::default()
+        .with_name(topic_name(topic))
+        .with_partition_indexes(vec![0]);
+    let marker = WritableTxnMarker::default()
+        .with_producer_id(ProducerId(producer_id))
+        .with_producer_epoch(epoch)
+        .with_topics(vec![topic]);
+    WriteTxnMarkersRequest::default().with_markers(vec![marker])
+}
+
+/// The leader and the replicas of each partition of `t`.
+async fn layout(wire: &mut Wire) -> Vec<(i32, Vec<i32>)> {
+    let partitions = wire
+        .call(0, &describe(&["t"]))
+        .await
+        .topics
+        .remove(0)
+        .partitions;
+    let layout = partitions.into_iter().map(|one| {
+        let replicas = one.replica_nodes.iter().map(|node| node.0);
+        (one.leader_id.0, replicas.collect())
+    });
+    layout.collect()
+}
+
+async fn await_layout(wire: &mut Wire, expected: &[&[i32]]) {
+    let expected = Vec::from_iter(expected.iter().map(|nodes| (nodes[0], nodes.to_vec())));
+    eventually(&format!("{expected:?}"), async || {
+        (layout(wire).await == expected).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn assigned_partitions_are_placed_as_given_and_balance_keeps_their_leaders() {
+    let broker = Broker::start_with(3, &[("balance.interval", "100ms")]).await;
+    let mut wire = broker.connect_to(2).await;
+    let invalid: [&[&[i32]]; 5] = [&[&[]], &[&[1, 1]], &[&[9]], &[&[-1]], &[&[1], &[1, 2]]];
+    for assignments in invalid {
+        let result = wire
+            .call(7, &create_assigned("t", assignments))
+            .await
+            .topics
+            .remove(0);
+        assert_eq!(
+            result.error_code,
+            InvalidReplicaAssignment.code(),
+            "{result:?}"
+        );
+    }
+    let mut all: Vec<&[i32]> = vec![&[3, 1, 2]; 4];
+    for (validate_only, code) in [(true, 0), (false, 0), (false, TopicAlreadyExists.code())] {
+        let request = create_assigned("t", &all).with_validate_only(validate_only);
+        let result = wire.call(7, &request).await.topics.remove(0);
+        assert_eq!(result.error_code, code, "{result:?}");
+        assert!(code != 0 || (result.num_partitions, result.replication_factor) == (4, 3));
+    }
+    let additions: [(&[&[i32]], _); 3] = [
+        (&[&[1]], InvalidReplicaAssignment.code()),
+        (&[&[1, 2, 3], &[1, 2, 3]], InvalidReplicaAssignment.code()),
+        (&[&[3, 2, 1]], 0),
+    ];
+    for (added, code) in additions {
+        let result = wire
+            .call(3, &add_assigned("t", 5, added))
+            .await
+            .results
+            .remove(0);
+        assert_eq!(result.error_code, code, "{result:?}");
+    }
+    all.push(&[3, 2, 1]);
+    await_layout(&mut wire, &all).await;
+
+    // Balance brings a partition to its new first replica, and leaves the others with node 3.
+    wire.call(0, &reassign("t", &[(0, Some(&[2, 1, 3]))])).await;
+    all[0] = &[2, 1, 3];
+    await_layout(&mut wire, &all).await;
+
+    // A native transfer frees the partition. Node 1 leads nothing else, so it stays there.
+    let admin = broker.client.admin();
+    admin
+        .transfer_leader("t", 1, Some(1), false)
+        .await
+        .expect("transferred");
+    wire.call(0, &reassign("t", &[(0, Some(&[3, 1, 2]))])).await;
+    eventually("balance has run again", async || {
+        (layout(&mut wire).await[0].0 == 3).then_some(())
+    })
+    .await;
+    assert_ne!(layout(&mut wire).await[1].0, 3);
+
+    let elected = wire.call(2, &elect("t", 1)).await.replica_election_results;
+    let code = elected[0].partition_result[0].error_code;
+    assert!([0, ElectionNotNeeded.code()].contains(&code), "{elected:?}");
+    all[0] = &[3, 1, 2];
+    await_layout(&mut wire, &all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_reassignment_of_a_request_succeeds_or_fails_by_itself() {
+    let broker = Broker::start_with(3, &[("balance.leaders", "false")]).await;
+    let mut wire = broker.connect().await;
+    wire.call(7, &create_assigned("t", &[&[1], &[1], &[1]]))
+        .await;
+    assert_eq!(
+        wire.produce("t", 0, batch(&[record(1, b"kept")])).await,
+        (0, 0)
+    );
+    let mut codes = async |request: AlterPartitionReassignmentsRequest| {
+        let partitions = wire.call(1, &request).await.responses.remove(0).partitions;
+        Vec::from_iter(partitions.iter().map(|one| one.error_code))
+    };
+    let request = reassign(
+        "t",
+        &[
+            (0, Some(&[2, 3, 1])),
+            (1, Some(&[9])),
+            (2, None),
+            (3, Some(&[1])),
+        ],
+    );
+    let refused = [
+        InvalidReplicaAssignment,
+        NoReassignmentInProgress,
+        UnknownTopicOrPartition,
+    ]
+    .map(|error| error.code());
+    let fixed = request.clone().with_allow_replication_factor_change(false);
+    assert_eq!(
+        codes(fixed).await,
+        [&[InvalidReplicationFactor.code()], &refused[..]].concat()
+    );
+    assert_eq!(codes(request).await, [&[0], &refused[..]].concat());
+    eventually("the move ends", async || {
+        let all = ListPartitionReassignmentsRequest::default().with_topics(None);
+        wire.call(0, &all).await.topics.is_empty().then_some(())
+    })
+    .await;
+
+    let all = ElectLeadersRequest::default().with_topic_partitions(None);
+    let elected = wire
+        .call(2, &all)
+        .await
+        .replica_election_results
+        .remove(0)
+        .partition_result;
+    assert!(
+        elected
+            .iter()
+            .all(|one| (one.partition_id, one.error_code) == (0, 0)),
+        "{elected:?}"
+    );
+    await_layout(&mut wire, &[&[2, 3, 1], &[1], &[1]]).await;
+    for kind in [0, 1] {
+        let elected = wire.call(2, &elect("t", 0).with_election_type(kind)).await;
+        let code = elected.replica_election_results[0].partition_result[0].error_code;
+        assert_eq!(code, ElectionNotNeeded.code());
+    }
+
+    let mut leader = broker.connect_to(2).await;
+    let fetched = leader.fetch(12, &fetch_request("t", &[0], 0)).await;
+    assert_eq!(records_in(&fetched).len(), 1);
+    let all = DescribeLogDirsRequest::default().with_topics(None);
+    let dir = leader.call(4, &all).await.results.remove(0);
+    assert!(
+        std::path::Path::new(dir.log_dir.as_str())
+            .join("identity")
+            .exists(),
+        "{dir:?}"
+    );
+    let hosted = &dir.topics[0].partitions;
+    assert!(hosted.len() == 1 && hosted[0].partition_size > 0, "{dir:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_request_creates_many_topics_beside_bad_ones_and_pages_list_each_partition_once() {
+    let broker = Broker::start().await;
+    let mut wire = broker.connect().await;
+    let new = |name: &str, replicas| {
+        CreatableTopic::default()
+            .with_name(topic_name(name))
+            .with_num_partitions(2)
+            .with_replication_factor(replicas)
+    };
+    let mut topics = vec![new("wide", 9), new("twice", 1), new("twice", 1)];
+    topics.extend((10..50).map(|number| new(&format!("t{number}"), 1)));
+    let created = wire
+        .call(7, &CreateTopicsRequest::default().with_topics(topics))
+        .await
+        .topics;
+    let codes = Vec::from_iter(created.iter().map(|one| one.error_code));
+    let refused = [InvalidReplicationFactor.code(), InvalidRequest.code()];
+    assert_eq!(codes, [&refused[..], &[0; 40]].concat());
+
+    let (mut request, mut listed) = (describe(&[]).with_response_partition_limit(3), Vec::new());
+    loop {
+        let page = wire.call(0, &request).await;
+        let before = listed.len();
+        for topic in page.topics {
+            let indexes = topic.partitions.iter().map(|one| one.partition_index);
+            listed.extend(indexes.map(|index| (topic.topic_id, index)));
+        }
+        let Some(next) = page.next_cursor else { break };
+        assert_eq!(listed.len() - before, 3);
+        request.cursor = cursor(&next.topic_name, next.partition_index);
+    }
+    let expected = created[2..]
+        .iter()
+        .flat_map(|one| [(one.topic_id, 0), (one.topic_id, 1)]);
+    assert_eq!(listed, Vec::from_iter(expected));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_marker_from_a_client_aborts_the_whole_transaction_and_never_commits() {
+    let broker = with_topics(&["t"]).await;
+    let mut wire = broker.connect().await;
+    wire.call(3, &add_assigned("t", 2, &[&[1]])).await;
+    let mut producer = Producer::init(&broker, 3).await;
+    assert_eq!(producer.add(&[0, 1]).await, [0, 0]);
+    let sent = producer.record(0, "aborted");
+    for partition in [0, 1] {
+        assert_eq!(
+            wire.produce("t", partition, batch(std::slice::from_ref(&sent)))
+                .await,
+            (0, 0)
+        );
+    }
+    let mut code = async |request: WriteTxnMarkersRequest| {
+        wire.call(1, &request).await.markers[0].topics[0].partitions[0].error_code
+    };
+    let request = abort("t", sent.producer_id, sent.producer_epoch);
+    let mut commit = request.clone();
+    commit.markers[0].transaction_result = true;
+    assert_eq!(code(commit).await, InvalidRequest.code());
+    assert_eq!(
+        code(abort("t", sent.producer_id, -1)).await,
+        InvalidProducerEpoch.code()
+    );
+    assert_eq!(code(request).await, 0);
+    assert_ne!(producer.end(true).await, 0);
+
+    let mut next = Producer::init(&broker, 3).await;
+    assert_eq!(next.add(&[0]).await, [0]);
+    let sent = next.record(0, "committed");
+    assert_eq!(
+        next.wire
+            .produce("t", 0, batch(std::slice::from_ref(&sent)))
+            .await
+            .0,
+        0
+    );
+    assert_eq!(next.end(true).await, 0);
+    let mut late = abort("t", sent.producer_id, sent.producer_epoch);
+    late.markers[0].coordinator_epoch = i32::MAX;
+    assert!([0, InvalidTxnState.code()].contains(&code(late).await));
+    eventually("only the commit is visible", async || {
+        (read(&broker.client, "t").await == ["committed"]).then_some(())
+    })
+    .await;
+    let other = next
+        .wire
+        .fetch(12, &fetch_request("t", &[1], 0).with_isolation_level(1))
+        .await;
+    assert_eq!(other.aborted_transactions.map(|all| all.len()), Some(1));
+}

@@ -93,14 +93,18 @@ planted_bugs! {
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 10 with "--kafka",
     an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 1 with "--kafka",
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
-    an_adoption_above_the_stable_offset_is_caught: "adopt-above-stable" by "I17" from seed 2 with "--compaction",
+    an_adoption_above_the_stable_offset_is_caught: "adopt-above-stable" by "I17" from seed 3 with "--compaction",
     an_early_tombstone_removal_is_caught: "tombstone-by-append-time" by "I18" from seed 0 with "--compaction",
     a_pass_from_the_newest_file_is_caught: "newest-file-first" by "I18" from seed 6 with "--compaction",
     a_read_from_a_stale_replica_is_caught: "stale-replica-serves" by "I18" from seed 1 with "--compaction",
+    aborted_ranges_from_a_newer_manifest_are_caught: "aborted-from-newer-manifest" by "I18" from seed 2 with "--compaction",
+    an_aborted_range_without_its_marker_is_caught: "range-outlives-marker" by "I18" from seed 2 with "--compaction",
+    a_start_that_skips_history_entries_is_caught: "start-skips-history" by "I19" from seed 1 with "--compaction",
     a_snapshot_without_its_manifest_is_caught: "snapshot-without-manifest" by "I19" from seed 0 with "--compaction",
     a_commit_before_the_copy_is_caught: "commit-before-copy" by "I20" from seed 0 with "--compaction",
     a_promotion_without_the_files_is_caught: "promote-without-files" by "I20" from seed 1 with "--compaction",
     a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 2 with "--compaction",
+    a_clean_end_that_stays_is_caught: "clean-end-stays" by "I21" from seed 1 with "--compaction",
 }
 
 #[test]

@@ -27,6 +27,11 @@ pub enum Fault {
     FullDisk {
         free_bytes: u64,
     },
+    /// The next write of a manifest finds no space, and the node is killed this much later. It starts again at once, with committed
+    /// entries that its manifest lacks.
+    ManifestStall {
+        ms: Millis,
+    },
     BitFlip,
 }
 
@@ -154,6 +159,10 @@ impl Fault {
             Self::FullDisk { free_bytes } => {
                 world.machine(host).drive.set_free_bytes(free_bytes);
                 later(|machine| machine.drive.set_free_bytes(CAPACITY_BYTES))
+            }
+            Self::ManifestStall { ms } => {
+                world.machine(host).drive.set_manifest_stall(Some(ms));
+                later(|machine| machine.drive.set_manifest_stall(None))
             }
             Self::BitFlip => {
                 let partition = rng.pick(&model.partitions());

@@ -193,6 +193,16 @@ impl Plan {
                 target: Target::Node(Host(1 + rng.within(0..self.nodes))),
             });
         }
+        if rng.one_in(2) {
+            // The commit point is saved within 100 ms. After a long stall a snapshot brings the manifest.
+            let ms = rng.pick(&[130, 130, 130, 1500]);
+            let from = rng.within(0..2000);
+            self.actions.push(Action {
+                during: from..from + 4000,
+                fault: Fault::ManifestStall { ms },
+                target: Target::Node(Host(1 + rng.within(0..self.nodes))),
+            });
+        }
         self.duration += BEFORE_FAULTS;
         let faults = self.actions.iter_mut().map(|action| &mut action.during);
         for period in faults.chain([&mut self.idle]) {

@@ -243,7 +243,7 @@ impl Scenario {
         note!("caught up after {} ms", now() - healed);
     }
 
-    fn finish_compaction(&mut self) {
+    fn wait_for_compaction(&mut self) {
         let began = now();
         self.wait(
             CompactionEnds,
@@ -251,6 +251,20 @@ impl Scenario {
             manifests::unmet_compaction,
         );
         note!("compacted after {} ms", now() - began);
+    }
+
+    fn finish_compaction(&mut self) {
+        self.wait_for_compaction();
+        let write = self
+            .world
+            .spawn_client(writers::insert_new_keys(self.actor()));
+        self.join(
+            Liveness,
+            now() + PATIENCE,
+            &[write],
+            "a compacted partition accepts no write",
+        );
+        self.wait_for_compaction();
         let read = self
             .world
             .spawn_client(tables::read_to_the_end(self.actor()));

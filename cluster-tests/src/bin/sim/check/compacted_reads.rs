@@ -42,7 +42,7 @@ impl Log {
         }
         self.require_fresh(reply.staleness_ms, witness);
         let filter = TransactionFilter::new(reply.aborted.clone());
-        let (records, mut shown) = (self.records(), Vec::new());
+        let (records, mut present, mut shown) = (self.records(), Vec::new(), Vec::new());
         let (mut covered, mut next) = (from, from);
         for bytes in split_batches(reply.batches.clone()) {
             let bytes = bytes.unwrap_or_else(|error| violated!(Integrity, "{partition}: {error}"));
@@ -68,6 +68,7 @@ impl Log {
                         records.require_same(&record, witness);
                         records.require_visibility(record.offset, is_shown, witness);
                         records.require_removable(next..record.offset, witness);
+                        present.push(record.offset);
                         shown.extend(is_shown.then_some(record.offset));
                         next = record.offset + 1;
                     }
@@ -80,6 +81,9 @@ impl Log {
             "{partition}: the batches of {witness} end at {covered}"
         );
         records.require_removable(next..end, witness);
+        for aborted in &reply.aborted {
+            records.require_marker(aborted.first_offset, from..end, &present, witness);
+        }
         shown
     }
 
@@ -122,6 +126,11 @@ impl Log {
         let offsets = fetched.iter().map(|record| record.offset as u64);
         let offsets: Vec<u64> = offsets.skip_while(|offset| *offset < from).collect();
         self.require_only_gaps(read.clone(), &offsets, witness);
+        for aborted in data.aborted_transactions.iter().flatten() {
+            let first = aborted.first_offset as u64;
+            self.records()
+                .require_marker(first, read.clone(), &offsets, witness);
+        }
         read.end
     }
 

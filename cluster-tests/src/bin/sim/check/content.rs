@@ -62,6 +62,14 @@ impl<'a> Content<'a> {
         }
     }
 
+    /// A value for a key that no other message has.
+    pub fn inserted(body: &'a [u8]) -> Self {
+        Self {
+            key: Some(body.to_vec()),
+            ..Self::plain(body)
+        }
+    }
+
     pub fn payload(&self) -> &'a [u8] {
         self.value.unwrap_or_default()
     }

@@ -254,6 +254,20 @@ impl Records {
         );
     }
 
+    /// A reply that covers `read` and has the records at `present` lists the aborted transaction that began at `first`. Only its
+    /// marker ends that in a Kafka client, which would otherwise hide the producer's later commits.
+    pub fn require_marker(&self, first: u64, read: Range<u64>, present: &[u64], witness: &str) {
+        let marker = self.entry(first).aborted_by;
+        if let Some(marker) = marker.filter(|marker| read.contains(marker)) {
+            require!(
+                Tables,
+                present.contains(&marker),
+                "{}: {witness} lists the transaction at {first} as aborted, but lacks its marker at {marker}",
+                self.partition
+            );
+        }
+    }
+
     /// A committed read shows the record to the table's reader.
     pub fn apply(&self, table: &mut Table, offset: u64) {
         if let Some(key) = &self.entry(offset).key {

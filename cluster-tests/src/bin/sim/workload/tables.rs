@@ -89,7 +89,8 @@ pub async fn read_aborted(actor: &Actor) {
         let count = polls.entry((partition.id, offset)).or_insert(0);
         *count += 1;
         if *count <= POLLS_PER_ABORTED_RECORD {
-            let mut reader = Reader::new(actor, partition, Kind::Poll(Removed::InSpans), offset);
+            // Not with `packed`: such a poll starts over whenever its file is replaced, which would hide a mistake.
+            let mut reader = Reader::new(actor, partition, Kind::Poll(Removed::AsFillers), offset);
             Box::pin(reader.advance()).await;
         }
     }

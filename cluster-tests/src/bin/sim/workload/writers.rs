@@ -14,11 +14,15 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Actor, sleep};
 use crate::check::Invariant::{AcknowledgedIsStored, NoDuplicate};
+use crate::check::content::{Content, HEADER_BODY_BYTES};
 use crate::check::{MessageId, Partition};
 use crate::history::{note, require};
 
 /// Messages of one producer whose replies are awaited at a time.
 const IN_FLIGHT: usize = 16;
+
+/// More than a key map of 1 KiB holds, so that a pass meets only these.
+const NEW_KEYS: usize = 50;
 
 type InFlight = (Partition, MessageId, Delivery);
 
@@ -119,22 +123,57 @@ pub async fn probe(actor: Actor, partition: Partition) {
     }
 }
 
-/// True if the message was acknowledged.
+/// Returns once a partition has acknowledged a batch of new keys. Among other writes, nearly every pass finds something to remove.
+pub async fn insert_new_keys(actor: Actor) {
+    let (partition, lens) = (actor.any_partition(), [HEADER_BODY_BYTES; NEW_KEYS]);
+    while !send_batch(
+        &actor,
+        &partition,
+        &lens,
+        |body| Content::inserted(body),
+        None,
+    )
+    .await
+    {
+        sleep(20).await;
+    }
+}
+
 async fn send_one(actor: &Actor, partition: &Partition, expected_offset: Option<u64>) -> bool {
-    let (id, payload) = actor.log(partition).new_message(actor.message_len(), None);
-    note!("{actor} {partition} {id:?} send");
-    let mut builder = BatchBuilder::new(BatchLimits::default());
-    let content = actor.content(&payload);
-    let message = Message {
-        id: 0,
-        origin_timestamp_us: 1,
-        payload: content.payload(),
-        headers: &content.native_headers(),
-    };
-    let batch = builder
-        .push(message)
-        .and_then(|()| builder.build())
-        .expect("within the limits");
+    let lens = [actor.message_len()];
+    send_batch(
+        actor,
+        partition,
+        &lens,
+        |body| actor.content(body),
+        expected_offset,
+    )
+    .await
+}
+
+/// Sends a message of each length. True if they were acknowledged.
+async fn send_batch(
+    actor: &Actor,
+    partition: &Partition,
+    lens: &[usize],
+    content: impl Fn(&[u8]) -> Content<'_>,
+    expected_offset: Option<u64>,
+) -> bool {
+    let (mut builder, mut ids) = (BatchBuilder::new(BatchLimits::default()), Vec::new());
+    for len in lens {
+        let (id, payload) = actor.log(partition).new_message(*len, None);
+        note!("{actor} {partition} {id:?} send");
+        let content = content(&payload);
+        let message = Message {
+            id: 0,
+            origin_timestamp_us: 1,
+            payload: content.payload(),
+            headers: &content.native_headers(),
+        };
+        builder.push(message).expect("within the limits");
+        ids.push(id);
+    }
+    let batch = builder.build().expect("it has a message");
     let options = SendOptions {
         expected_offset,
         ..SendOptions::default()
@@ -146,18 +185,20 @@ async fn send_one(actor: &Actor, partition: &Partition, expected_offset: Option<
                 .send(&partition.topic, partition.index, &batch, options),
         )
         .await;
-    match &reply {
-        Ok(reply) => {
-            let offset = reply.base_offset;
-            actor.acknowledged(partition, id, Some(offset), reply.leader_epoch);
-            let expected = expected_offset.unwrap_or(offset);
-            require!(
-                AcknowledgedIsStored,
-                offset == expected,
-                "{partition}: {id:?} is at {offset}, not at the expected {expected}"
-            );
+    for (position, id) in (0..).zip(ids) {
+        match &reply {
+            Ok(reply) => {
+                let offset = reply.base_offset + position;
+                actor.acknowledged(partition, id, Some(offset), reply.leader_epoch);
+                let expected = expected_offset.map_or(offset, |first| first + position);
+                require!(
+                    AcknowledgedIsStored,
+                    offset == expected,
+                    "{partition}: {id:?} is at {offset}, not at the expected {expected}"
+                );
+            }
+            Err(error) => actor.failed(partition, id, error.outcome(), error),
         }
-        Err(error) => actor.failed(partition, id, error.outcome(), error),
     }
     reply.is_ok()
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use imprint_raft::disk::sim::Call;
 use imprint_raft::disk::{Offload, SimDisk, Space};
+use imprint_raft::journal::history::is_manifest_file;
 use parking_lot::Mutex;
 
 use super::{Millis, Rng, now};
@@ -38,6 +39,9 @@ struct State {
     submitted: u64,
     extra_latency: Millis,
     full: bool,
+    /// How long the process lives on after its next write of a manifest, and then when it dies.
+    manifest_stall: Option<Millis>,
+    dies_at: Option<Millis>,
     /// From reading the write-ahead log until it is emptied.
     replaying: bool,
     /// The changes that still succeed, and what happens in place of the next.
@@ -63,6 +67,15 @@ impl State {
         }
         if self.halted {
             return Some(io::Error::other("the node has crashed"));
+        }
+        let name = path.file_name().and_then(|name| name.to_str());
+        if call == Call::Write && name.is_some_and(is_manifest_file) {
+            if let Some(stall) = self.manifest_stall.take() {
+                self.dies_at = Some(now() + stall);
+            }
+            if self.dies_at.is_some() {
+                return Some(io::ErrorKind::StorageFull.into());
+            }
         }
         // The state log and the small files live on the space that data leaves free. A replay is assumed to fit into the reserve:
         // otherwise the node refuses to start, which the storage tests cover.
@@ -100,6 +113,16 @@ impl Drive {
         });
     }
 
+    /// From the next write of a manifest on there is no space for one, and the process is killed `stall` later. `None` ends that.
+    pub fn set_manifest_stall(&self, stall: Option<Millis>) {
+        let mut state = self.state.lock();
+        (state.manifest_stall, state.dies_at) = (stall, None);
+    }
+
+    pub(super) fn dies_at(&self) -> Option<Millis> {
+        self.state.lock().dies_at
+    }
+
     /// Lets `changes` more changes succeed. The next one calls `on_halt`, and it and all later ones fail.
     pub(super) fn halt_after(&self, changes: u64, on_halt: impl FnOnce() + Send + 'static) {
         self.state.lock().fuse = Some((changes, Box::new(on_halt)));
@@ -117,7 +140,7 @@ impl Drive {
     pub(super) fn reset(&self) {
         while self.take_job(Millis::MAX).is_some() {}
         let mut state = self.state.lock();
-        (state.fuse, state.halted) = (None, false);
+        (state.fuse, state.halted, state.dies_at) = (None, false, None);
     }
 
     pub(super) fn next_due(&self) -> Option<Millis> {

@@ -272,6 +272,9 @@ impl Machine {
             self.service = Service::Refused { had_joined };
             running.stopping = Some((Stop::Graceful, time));
         }
+        if self.drive.dies_at().is_some_and(|at| at <= time) {
+            running.stopping.get_or_insert((Stop::Kill, time));
+        }
         if let Some((how, by)) = running.stopping
             && (time >= by || self.drive.is_halted() || running.main.is_finished())
         {

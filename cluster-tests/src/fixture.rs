@@ -9,6 +9,7 @@ use crate::ledger::Ledger;
 pub mod clients;
 pub mod compacted;
 pub mod configs;
+pub mod consumer_protocol;
 pub mod expired;
 pub mod kafka_group;
 pub mod kafka_records;

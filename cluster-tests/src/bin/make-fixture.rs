@@ -56,6 +56,7 @@ async fn make(target: &Path) {
     kafka_records::write(&cluster).await;
     packed::write(&cluster).await;
     imprint_cluster_tests::fixture::configs::write(&cluster).await;
+    imprint_cluster_tests::fixture::consumer_protocol::write(&cluster).await;
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
@@ -135,6 +136,7 @@ async fn make(target: &Path) {
     kafka_records::check(&cluster).await;
     packed::check(&cluster).await;
     imprint_cluster_tests::fixture::configs::check(&cluster).await;
+    imprint_cluster_tests::fixture::consumer_protocol::check(&cluster).await;
     compacted::check(&cluster);
     transactions::check(&cluster).await;
     moved::check(&cluster).await;

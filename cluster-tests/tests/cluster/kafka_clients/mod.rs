@@ -3,6 +3,7 @@
 mod codecs;
 mod compaction;
 mod configs;
+mod consumer_protocol;
 mod cut_off;
 mod epochs;
 mod failover;

@@ -6,18 +6,18 @@ use super::support::{cluster_with, committed, read_natively, run, tool};
 
 const TOPICS: &str = "org.apache.kafka.tools.TopicCommand";
 const CONFIGS: &str = "org.apache.kafka.tools.ConfigCommand";
-const GROUPS: &str = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
+pub const GROUPS: &str = "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand";
 const PRODUCER: &str = "org.apache.kafka.tools.ConsoleProducer";
-const CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
+pub const CONSUMER: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 
 /// The output, with each run of white space as one space.
-async fn output(cluster: &Cluster, class: &str, arguments: &str) -> String {
+pub async fn output(cluster: &Cluster, class: &str, arguments: &str) -> String {
     let output = run(&mut tool(cluster, &format!("{class} {arguments}")), "").await;
     output.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[track_caller]
-fn assert_has(output: &str, expected: &str) {
+pub fn assert_has(output: &str, expected: &str) {
     assert!(output.contains(expected), "no {expected:?} in: {output}");
 }
 

@@ -7,6 +7,7 @@ mod every_method;
 mod exposure;
 mod kafka;
 mod logins;
+mod patterns;
 mod quotas;
 mod transactions;
 mod users;

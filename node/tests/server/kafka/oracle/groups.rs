@@ -353,8 +353,13 @@ impl Group {
                 4 => self.join_wrongly(side).await,
                 5..10 => self.commit(side, &case, &id, instance, generation).await,
                 10 => {
-                    self.commit_in_transaction(side, &case, &id, instance, generation)
-                        .await
+                    commit_in_transaction(
+                        side,
+                        &case,
+                        (&self.name, &self.topics[0]),
+                        (&id, instance, generation),
+                    )
+                    .await
                 }
                 _ => self.inspect(side).await,
             }
@@ -382,7 +387,7 @@ impl Group {
         .with_member_id(text(id))
         .with_group_instance_id(instance.map(text))
         .with_generation_id_or_member_epoch(generation);
-        let version = side.within(if instance.is_some() { 7 } else { 2 }..=8);
+        let version = side.within(if instance.is_some() { 7 } else { 2 }..=9);
         let committed = &mut request.topics[0].partitions[0];
         let length = side.pick(&[
             None,
@@ -406,41 +411,6 @@ impl Group {
             .await;
     }
 
-    async fn commit_in_transaction(
-        &self,
-        side: &mut Side<'_>,
-        case: &str,
-        id: &str,
-        instance: Option<&str>,
-        generation: i32,
-    ) {
-        // A new id each time, so that no earlier transaction is in the way.
-        let name = side.name(&format!("x{}", side.steps.len()));
-        side.ask(3, &requests::find_coordinator(1, &name)).await;
-        let producer = side
-            .ask(4, &requests::init_producer(Some(&name)))
-            .await
-            .producer_id;
-        side.ask(3, &requests::add_offsets(&name, producer, 0, &self.name))
-            .await;
-        let request = requests::commit_in_transaction(
-            &name,
-            producer,
-            0,
-            &self.name,
-            &self.topics[0],
-            0,
-            side.within(0..100),
-        )
-        .with_member_id(text(id))
-        .with_group_instance_id(instance.map(text))
-        .with_generation_id(generation);
-        side.step(case, 3..=3, &request).await;
-        side.ask(3, &requests::end_transaction(&name, producer, 0, true))
-            .await;
-        side.await_markers(&name).await;
-    }
-
     async fn join_wrongly(&self, side: &mut Side<'_>) {
         let request = self.join_request(&["range"], 0);
         let (case, request) = match side.within(0..7) {
@@ -462,14 +432,17 @@ impl Group {
 
     async fn inspect(&self, side: &mut Side<'_>) {
         match side.within(0..10) {
-            0..3 => _ = side.step(self.phase, 0..=5, &self.describe()).await,
+            0..3 => _ = side.step(self.phase, 0..=6, &self.describe()).await,
             3 => {
-                let (version, request) = (side.within(0..=4), ListGroupsRequest::default());
-                let mut response = side.ask(version, &request).await;
-                response
-                    .groups
-                    .retain(|group| group.group_id.as_str() == self.name);
-                side.record(self.phase, version, &request, &response);
+                let version = side.within(0..=5);
+                list(
+                    side,
+                    self.phase,
+                    &self.name,
+                    version,
+                    &ListGroupsRequest::default(),
+                )
+                .await;
             }
             4 => {
                 let request =
@@ -485,11 +458,53 @@ impl Group {
                 side.step(self.phase, 0..=0, &request).await;
             }
             _ => {
-                let (version, topic) = (side.within(1..=8), side.pick(&self.topics));
+                let (version, topic) = (side.within(1..=9), side.pick(&self.topics));
                 let topic = (version == 1 || side.one_in(2)).then_some(topic.as_str());
                 let request = requests::fetch_offsets(version, &self.name, topic);
                 side.step("", version..=version, &request).await;
             }
         }
     }
+}
+
+/// The sender is a member id, an instance id and a generation.
+pub async fn commit_in_transaction(
+    side: &mut Side<'_>,
+    case: &str,
+    (group, topic): (&str, &str),
+    (id, instance, generation): (&str, Option<&str>, i32),
+) {
+    // A new id each time, so that no earlier transaction is in the way.
+    let name = side.name(&format!("x{}", side.steps.len()));
+    side.ask(3, &requests::find_coordinator(1, &name)).await;
+    let producer = side
+        .ask(4, &requests::init_producer(Some(&name)))
+        .await
+        .producer_id;
+    side.ask(3, &requests::add_offsets(&name, producer, 0, group))
+        .await;
+    let request =
+        requests::commit_in_transaction(&name, producer, 0, group, topic, 0, side.within(0..100))
+            .with_member_id(text(id))
+            .with_group_instance_id(instance.map(text))
+            .with_generation_id(generation);
+    side.step(case, 3..=3, &request).await;
+    side.ask(3, &requests::end_transaction(&name, producer, 0, true))
+        .await;
+    side.await_markers(&name).await;
+}
+
+/// Records only this group, since other seeds run meanwhile.
+pub async fn list(
+    side: &mut Side<'_>,
+    case: &str,
+    name: &str,
+    version: i16,
+    request: &ListGroupsRequest,
+) {
+    let mut response = side.ask(version, request).await;
+    response
+        .groups
+        .retain(|group| group.group_id.as_str() == name);
+    side.record(case, version, request, &response);
 }

@@ -4,11 +4,13 @@
 //! records its responses. Every field in which the two recordings differ must match a pattern in `differences.toml`, from which
 //! the manual's list is generated.
 //!
-//! `ORACLE_SEEDS=17..18` selects seeds. `ORACLE_TRANSCRIPTS=DIR` keeps both recordings of each seed that fails.
+//! `ORACLE_SEEDS=17..18` selects seeds, and `ORACLE_SCENARIO=Groups` those of one scenario among them. `ORACLE_TRANSCRIPTS=DIR`
+//! keeps both recordings of each seed that fails.
 
 mod admin;
 mod apache;
 mod configs;
+mod consumers;
 mod differences;
 mod groups;
 mod log;
@@ -45,6 +47,7 @@ enum Scenario {
     Admin,
     Operating,
     Rights,
+    Consumers,
 }
 
 impl Scenario {
@@ -58,6 +61,7 @@ impl Scenario {
             Admin,
             Operating,
             Rights,
+            Consumers,
         ];
         all[seed as usize % all.len()]
     }
@@ -67,6 +71,7 @@ impl Scenario {
             Self::Log => Box::pin(log::run(side, 1)).await,
             Self::LeaderChanges => Box::pin(log::run(side, 2)).await,
             Self::Groups => Box::pin(groups::run(side)).await,
+            Self::Consumers => Box::pin(consumers::run(side)).await,
             Self::Transactions => Box::pin(transactions::run(side)).await,
             Self::Admin => Box::pin(admin::run(side)).await,
             Self::Operating => Box::pin(operating::run(side)).await,
@@ -104,6 +109,9 @@ async fn compare(seeds: Range<u64>, limit: Duration) -> Verdicts {
     let (single, _node) = System::imprint(1).await;
     let (pair, _nodes) = System::imprint(2).await;
     let kafka = System::kafka(&brokers).await;
+    let only = std::env::var("ORACLE_SCENARIO").ok();
+    let is_chosen = |name: String| only.as_ref().is_none_or(|only| *only == name);
+    let seeds = seeds.filter(|seed| is_chosen(format!("{:?}", Scenario::of(*seed))));
     let (seeds, began) = (RefCell::new(seeds), Instant::now());
     let next = || {
         seeds

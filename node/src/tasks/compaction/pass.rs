@@ -9,10 +9,11 @@ use crate::{
     controller::settings::TopicSettings,
     core::Core,
 };
+use futures_util::future::join;
 use imprint_proto::ids::GroupId;
 use imprint_raft::{
-    consensus::history::StepError,
-    disk::offloaded,
+    consensus::history::{Scratch, StepError},
+    disk::{SpaceLevel, offloaded},
     journal::history::{HashedFiles, MAX_STEP_ROWS, Row, Step},
     planted::Bug,
 };
@@ -32,6 +33,12 @@ pub(super) struct Pass<'a> {
     pub is_wanted: IsWanted<'a>,
     /// The stages read the same files, and only the first hashes them.
     pub hashed: HashedFiles,
+}
+
+/// Files that were rewritten before their turn.
+struct Rewritten {
+    inputs: Vec<Row>,
+    output: Option<(Row, Scratch)>,
 }
 
 impl Pass<'_> {
@@ -66,9 +73,11 @@ impl Pass<'_> {
         if Bug::NewestFileFirst.is_planted() {
             groups.reverse();
         }
-        let mut has_changed = false;
-        for offsets in groups {
-            has_changed |= self.compact_retained(offsets, &fates).await?;
+        let (mut has_changed, mut ahead) = (false, None);
+        for (n, offsets) in groups.iter().enumerate() {
+            has_changed |= self
+                .compact(offsets, groups.get(n + 1), &mut ahead, &fates)
+                .await?;
         }
         if has_changed || !Bug::CleanEndStays.is_planted() {
             let step = Step {
@@ -83,38 +92,68 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Compacts the files within `offsets`, and starts over if retention drops one of them meanwhile.
-    async fn compact_retained(
+    /// Replaces the files within `offsets` with one, and starts over if retention drops one of them meanwhile. False if that would
+    /// change nothing. While the replicas copy the file, it rewrites the files within `next`, and leaves the result in `ahead`.
+    async fn compact(
         &self,
-        offsets: Range<u64>,
+        offsets: &Range<u64>,
+        next: Option<&Range<u64>>,
+        ahead: &mut Option<Rewritten>,
         fates: &Arc<Fates>,
     ) -> Result<bool, PassError> {
-        let current = || {
-            let manifest = self.history.manifest();
-            let overlaps = |row: &&Row| row.from < offsets.end && offsets.start < row.to;
-            Vec::from_iter(manifest.rows.iter().filter(overlaps).cloned())
-        };
         loop {
-            let rows = current();
-            match self.compact(&rows, fates).await {
-                Err(PassError::Step(StepError::Void)) if current() != rows => {}
+            let rows = self.rows_within(offsets);
+            let attempt = async {
+                let output = match ahead.take().filter(|ahead| ahead.inputs == rows) {
+                    Some(ahead) => ahead.output,
+                    None => self.rewrite(&rows, fates).await?,
+                };
+                let Some((output, scratch)) = output else {
+                    return Ok(false);
+                };
+                let replaced;
+                (replaced, *ahead) = join(
+                    self.replace(&rows, output, scratch),
+                    self.rewrite_ahead(next, fates),
+                )
+                .await;
+                replaced.map(|()| true)
+            };
+            match attempt.await {
+                Err(PassError::Step(StepError::Void)) if self.rows_within(offsets) != rows => {}
                 result => return result,
             }
         }
     }
 
-    /// Replaces `rows` with one file. False if that would change nothing.
-    async fn compact(&self, rows: &[Row], fates: &Arc<Fates>) -> Result<bool, PassError> {
+    fn rows_within(&self, offsets: &Range<u64>) -> Vec<Row> {
+        let manifest = self.history.manifest();
+        let overlaps = |row: &&Row| row.from < offsets.end && offsets.start < row.to;
+        Vec::from_iter(manifest.rows.iter().filter(overlaps).cloned())
+    }
+
+    /// `None` on a disk that is low on space, and after any error: these files are then rewritten in their turn.
+    async fn rewrite_ahead(
+        &self,
+        offsets: Option<&Range<u64>>,
+        fates: &Arc<Fates>,
+    ) -> Option<Rewritten> {
+        let has_space = self.history.local_journal().io().space.level() == SpaceLevel::Enough;
+        let inputs = self.rows_within(offsets.filter(|_| has_space)?);
+        let output = self.rewrite(&inputs, fates).await.ok()?;
+        Some(Rewritten { inputs, output })
+    }
+
+    /// Writes the survivors of `rows` to one file. `None` if that would change nothing.
+    async fn rewrite(
+        &self,
+        rows: &[Row],
+        fates: &Arc<Fates>,
+    ) -> Result<Option<(Row, Scratch)>, PassError> {
+        let survey = || self.read(rows, Survey::new(Arc::clone(fates)));
         let from = match rows {
-            [] => return Ok(false),
-            [_] if !self
-                .read(rows, Survey::new(Arc::clone(fates)))
-                .await?
-                .0
-                .would_change =>
-            {
-                return Ok(false);
-            }
+            [] => return Ok(None),
+            [_] if !survey().await?.0.would_change => return Ok(None),
             [first, ..] => first.from,
         };
         let journal = self.history.local_journal();
@@ -129,8 +168,11 @@ impl Pass<'_> {
         });
         let (rewrite, inputs) = self.read(rows, rewrite.await??).await?;
         let disk = Arc::clone(&io.disk);
-        let (output, scratch) =
-            offloaded(io, move || rewrite.finish(disk.as_ref(), &inputs.aborted)).await??;
+        let finish = move || rewrite.finish(disk.as_ref(), &inputs.aborted);
+        Ok(Some(offloaded(io, finish).await??))
+    }
+
+    async fn replace(&self, rows: &[Row], output: Row, scratch: Scratch) -> Result<(), PassError> {
         let records: u64 = rows.iter().map(|row| row.records).sum();
         let removed = records.saturating_sub(output.records);
         let step = Step::compact(rows, output);
@@ -141,7 +183,7 @@ impl Pass<'_> {
             .compaction
             .removed_records
             .fetch_add(removed, Relaxed);
-        Ok(true)
+        Ok(())
     }
 
     /// Gives the batches of `rows` to `job`, within the node's rate limit.

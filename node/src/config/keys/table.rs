@@ -140,6 +140,8 @@ keys! {
         "A member of a Kafka group with group.protocol=consumer is removed after this long without a heartbeat.";
     KAFKA_CONSUMER_HEARTBEAT_INTERVAL: Duration = "kafka.consumer_heartbeat_interval", duration(100 * MS, 60 * SECOND), "5s",
         "How often such a member sends a heartbeat; at most half its session timeout. A partition changes hands within about two intervals.";
+    KAFKA_FETCH_SESSION_BYTES: u64 = "kafka.fetch_session_bytes", size(0, 4096 * MIB), "64MiB",
+        "Memory for fetch sessions, at about 270 bytes per partition of each consumer. A consumer that finds no room sends full fetch requests; 0 turns sessions off.";
     KAFKA_IDLE_TIMEOUT: Duration = "kafka.idle_timeout", duration(100 * MS, 24 * 3600 * SECOND), "600s",
         "A Kafka connection without a request for this long is closed.";
 

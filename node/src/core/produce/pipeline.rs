@@ -66,12 +66,13 @@ impl Pipeline {
         }
     }
 
-    /// Admits a record batch and proposes it. Waits for the byte budgets, but not for the outcome.
+    /// Admits a record batch and proposes it. Waits for the byte budgets, but not for the outcome. `topic` is the name or id in the request.
     ///
     /// # Errors
     /// The batch's header is invalid, so it has no place in a producer's sequence.
     pub async fn submit(
         &mut self,
+        topic: &[u8],
         found: &Found,
         records: &Bytes,
         context: &CallContext,
@@ -79,7 +80,7 @@ impl Pipeline {
         let records = RecordBatch::parse(records).map_err(|error| Refused::from(error).failure)?;
         let produce = Arc::clone(&self.produce);
         let (stamp, policy) = (records.producer(), produce.policy(found));
-        let key = PartitionKey::of(&found.topic.name, found.index);
+        let key = PartitionKey::of(topic, found.index);
         let admitted = produce.admit_records(found, records, policy, context).await;
         let (mut batch, permit) = match admitted {
             Ok(admitted) => admitted,
@@ -104,7 +105,7 @@ impl Pipeline {
     /// Notes a batch whose partition could not be looked up, and which its producer will retry.
     pub fn refuse(
         &self,
-        topic: &str,
+        topic: &[u8],
         partition: u32,
         records: &Bytes,
         failure: Failure,

@@ -15,16 +15,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 /// Entries of each kind per connection, about half a mebibyte: a client can name any number of partitions and producers.
 const MAX_ENTRIES: usize = 10_000;
 
-/// A hash of a partition's name, since a failed lookup gives no id and the name may be long.
+/// A hash of a partition as the client names it, by its topic's name or id, since the lookup may have failed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct PartitionKey(u64);
 
 impl PartitionKey {
-    pub fn of(topic: &str, partition: u32) -> Self {
-        Self(xxh3_64_with_seed(
-            &partition.to_le_bytes(),
-            xxh3_64(topic.as_bytes()),
-        ))
+    pub fn of(topic: &[u8], partition: u32) -> Self {
+        Self(xxh3_64_with_seed(&partition.to_le_bytes(), xxh3_64(topic)))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Metadata and DescribeCluster.
 
-use super::{Call, cut_off, errors, partitions::broker_id, topic_ids};
+use super::{Call, cut_off, errors, leaders::endpoint, partitions::broker_id, topic_ids};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -30,6 +30,8 @@ use uuid::Uuid;
 /// For other nodes to answer; after it, what this node knows must do.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) const PARTITIONS_AT_A_TIME: usize = 32;
+const BROKER_ENDPOINT: i8 = 1;
+const CONTROLLER_ENDPOINT: i8 = 2;
 
 /// A topic, or the response that says why there is none.
 type Resolved = Result<Arc<TopicRecord>, MetadataResponseTopic>;
@@ -49,14 +51,21 @@ pub(super) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataR
     let mut topics = Vec::new();
     for topic in resolved {
         topics.push(match topic {
-            Ok(topic) => describe_topic(call, &topic, &brokers, &context).await,
+            Ok(topic) => {
+                let asked = request.include_topic_authorized_operations;
+                let operations = call.operations(asked, Resource::Topic(&topic.name));
+                let described = describe_topic(call, &topic, &brokers, &context).await;
+                described.with_topic_authorized_operations(operations)
+            }
             Err(refused) => refused,
         });
     }
     if is_cut_off && !names_all_leaders(&topics) {
         call.disconnect();
     }
+    let asked = request.include_cluster_authorized_operations;
     MetadataResponse::default()
+        .with_cluster_authorized_operations(call.operations(asked, Resource::Cluster))
         .with_cluster_id(Some(cluster_id(&call.core)))
         .with_controller_id(controller(call, &brokers))
         .with_brokers(brokers)
@@ -71,19 +80,36 @@ fn names_all_leaders(topics: &[MetadataResponseTopic]) -> bool {
     !topics.is_empty() && topics.iter().all(is_led)
 }
 
-pub(super) async fn describe(call: &Call, _: DescribeClusterRequest) -> DescribeClusterResponse {
-    let brokers = brokers(call);
-    let convert = |broker: MetadataResponseBroker| {
-        DescribeClusterBroker::default()
-            .with_broker_id(broker.node_id)
-            .with_host(broker.host)
-            .with_port(broker.port)
-            .with_rack(broker.rack)
-    };
-    DescribeClusterResponse::default()
+pub(super) async fn describe(
+    call: &Call,
+    request: DescribeClusterRequest,
+) -> DescribeClusterResponse {
+    let response = DescribeClusterResponse::default();
+    if request.endpoint_type != BROKER_ENDPOINT {
+        let error = match request.endpoint_type {
+            CONTROLLER_ENDPOINT => ResponseError::MismatchedEndpointType,
+            _ => ResponseError::UnsupportedEndpointType,
+        };
+        let message = format!(
+            "endpoint type {} is not served: connect with bootstrap.servers",
+            request.endpoint_type
+        );
+        return response
+            .with_error_code(error.code())
+            .with_error_message(Some(message.into()));
+    }
+    let (live, state) = (brokers(call), call.core.controller());
+    let described = state.nodes.keys().filter_map(|node| {
+        let described = endpoint!(DescribeClusterBroker, broker_id, broker(call, *node)?);
+        let is_fenced = listed(&live, *node).is_none();
+        (request.include_fenced_brokers || !is_fenced).then(|| described.with_is_fenced(is_fenced))
+    });
+    let asked = request.include_cluster_authorized_operations;
+    response
         .with_cluster_id(cluster_id(&call.core))
-        .with_controller_id(controller(call, &brokers))
-        .with_brokers(brokers.into_iter().map(convert).collect())
+        .with_controller_id(controller(call, &live))
+        .with_brokers(described.collect())
+        .with_cluster_authorized_operations(call.operations(asked, Resource::Cluster))
 }
 
 fn cluster_id(core: &Core) -> StrBytes {
@@ -98,20 +124,19 @@ pub(super) fn brokers(call: &Call) -> Vec<MetadataResponseBroker> {
         .nodes
         .keys()
         .filter(|node| lists_all || call.core.node.is_alive(**node));
-    let broker = |node: &NodeId| {
-        let (host, port) = call.broker(*node)?;
-        let rack = state
-            .rack(*node)
-            .map(|rack| StrBytes::from_string(rack.to_owned()));
-        Some(
-            MetadataResponseBroker::default()
-                .with_node_id(broker_id(*node))
-                .with_host(host)
-                .with_port(port)
-                .with_rack(rack),
-        )
-    };
-    live.filter_map(broker).collect()
+    live.filter_map(|node| broker(call, *node)).collect()
+}
+
+/// A node's address, if it has the client's listener.
+pub(super) fn broker(call: &Call, node: NodeId) -> Option<MetadataResponseBroker> {
+    let ((host, port), state) = (call.broker(node)?, call.core.controller());
+    Some(
+        MetadataResponseBroker::default()
+            .with_node_id(broker_id(node))
+            .with_host(host)
+            .with_port(port)
+            .with_rack(state.rack(node).map(|rack| rack.to_owned().into())),
+    )
 }
 
 fn listed(brokers: &[MetadataResponseBroker], node: NodeId) -> Option<BrokerId> {
@@ -163,11 +188,9 @@ async fn named_topics(
         seen.insert((topic.name.clone(), topic.topic_id))
     });
     let (core, state) = (&call.core, call.core.controller());
-    let all_known = wanted.iter().all(|topic| {
-        topic
-            .name
-            .as_ref()
-            .is_some_and(|name| state.topics.contains_key(name.as_str()))
+    let all_known = wanted.iter().all(|topic| match &topic.name {
+        Some(name) => state.topics.contains_key(name.as_str()),
+        None => topic_ids::find(call, topic.topic_id).is_some(),
     });
     let is_current = all_known
         || core
@@ -177,9 +200,13 @@ async fn named_topics(
     let (context, mut resolved) = (call.context(), Vec::new());
     for topic in wanted {
         let found = match &topic.name {
-            None => topic_ids::find(call, topic.topic_id)
-                .filter(|topic| call.sees(Resource::Topic(&topic.name)))
-                .ok_or(ResponseError::UnknownTopicId),
+            None => match topic_ids::find(call, topic.topic_id) {
+                Some(found) => call
+                    .require(Right::Describe, Resource::Topic(&found.name))
+                    .map(|()| found.clone())
+                    .map_err(|failure| errors::error(&failure)),
+                None => Err(ResponseError::UnknownTopicId),
+            },
             Some(name) => match look_up(call, name) {
                 Err(ResponseError::UnknownTopicOrPartition) if !is_current => {
                     Err(ResponseError::LeaderNotAvailable)

@@ -1,6 +1,4 @@
 //! Fetch: a read of several partitions, as record batches. A packed Kafka batch is sent as its producer wrote it, and any other is rendered.
-//!
-//! Fetch sessions are declined, so every request names all its partitions.
 
 use super::{
     Call,
@@ -8,12 +6,15 @@ use super::{
     call::millis,
     errors,
     fetch_frame::{Fetched, Pieces},
-    partitions::{Epochs, Named, broker_id},
+    fetch_sessions::{Position, Wanted},
+    leaders::{Hints, endpoint},
+    partitions::{Epochs, broker_id, replica_in_epoch},
     throttle,
+    topic_ids::{self, TopicRef},
 };
 use crate::{
     access::Right,
-    core::{Cursor, Form, ReadLimits, Sink, access::Direction},
+    core::{Cursor, Form, Found, ReadLimits, Sink, access::Direction},
     failure::Failure,
     permits::Permit,
     request_context::CallContext,
@@ -28,14 +29,14 @@ use kafka_protocol::{
     ResponseError,
     messages::{
         FetchRequest, FetchResponse,
-        fetch_request::FetchPartition,
-        fetch_response::{AbortedTransaction, FetchableTopicResponse, PartitionData},
+        fetch_response::{AbortedTransaction, FetchableTopicResponse, NodeEndpoint, PartitionData},
     },
 };
 use std::{sync::Arc, time::Duration};
 
 /// The first version whose clients may read from followers.
 const FOLLOWER_FETCH: i16 = 11;
+const LEADER_HINTS: i16 = 16;
 /// For followers to say how far they are.
 const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -46,7 +47,11 @@ struct Partition {
     redirect: Option<NodeId>,
 }
 
-type Slot = Result<Partition, ResponseError>;
+struct Slot {
+    /// `None` if the lookup failed.
+    found: Option<Found>,
+    opened: Result<Partition, ResponseError>,
+}
 
 /// A partition's record batches.
 struct Records {
@@ -104,36 +109,46 @@ impl Sink for Records {
 }
 
 pub(super) async fn fetch(call: &Call, request: FetchRequest) -> Fetched {
-    let (response, mut records) = (FetchResponse::default(), Vec::new());
-    if request.session_epoch > 0 {
-        let response = response.with_error_code(ResponseError::FetchSessionIdNotFound.code());
-        return Fetched { response, records };
-    }
-    let (context, mut slots) = (call.context_for(ASK_TIMEOUT), Vec::new());
-    for topic in &request.topics {
-        for wanted in &topic.partitions {
-            slots.push(open(call, &request, &topic.topic, wanted, &context).await);
+    let (mut response, mut records) = (FetchResponse::default(), Vec::new());
+    let sessions = &call.server().fetch_sessions;
+    let mut fetching = match sessions.begin(call, &request) {
+        Ok(fetching) => fetching,
+        Err(error) => {
+            let response = response.with_error_code(error.code());
+            return Fetched { response, records };
+        }
+    };
+    let mut slots = open_all(call, &request, &fetching.partitions).await;
+    read(call, &request, &mut slots).await;
+    let (mut hints, mut last_topic) = (Hints::default(), None);
+    for (wanted, slot) in fetching.partitions.iter_mut().zip(slots) {
+        let answer = slot
+            .opened
+            .and_then(|read| respond(call, &wanted.topic, read));
+        let (data, pieces) = answer
+            .unwrap_or_else(|error| (refuse(call, slot.found, error, &mut hints), Frame::new()));
+        if !wanted.tell(&data, !pieces.is_empty()) {
+            continue;
+        }
+        if last_topic.replace(&wanted.topic) != Some(&wanted.topic) {
+            let mut topic = FetchableTopicResponse::default();
+            (topic.topic, topic.topic_id) = wanted.topic.fields();
+            response.responses.push(topic);
+        }
+        if let Some(topic) = response.responses.last_mut() {
+            topic
+                .partitions
+                .push(data.with_partition_index(wanted.index));
+            records.push(pieces);
         }
     }
-    read(call, &request, &mut slots).await;
-    let mut slots = slots.into_iter();
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().zip(&mut slots);
-        let partitions = partitions.map(|(wanted, slot)| {
-            let (data, pieces) = slot.and_then(respond).unwrap_or_else(|error| {
-                let data = PartitionData::default().with_error_code(error.code());
-                (data.with_high_watermark(-1), Vec::new())
-            });
-            records.push(pieces);
-            data.with_partition_index(wanted.partition)
-        });
-        FetchableTopicResponse::default()
-            .with_partitions(partitions.collect())
-            .with_topic(topic.topic)
-    });
+    let endpoints = hints
+        .brokers()
+        .map(|broker| endpoint!(NodeEndpoint, node_id, broker));
     let response = response
+        .with_session_id(sessions.end(fetching))
         .with_throttle_time_ms(throttle::pause_ms(call, Direction::Read))
-        .with_responses(topics.collect());
+        .with_node_endpoints(endpoints.collect());
     Fetched { response, records }
 }
 
@@ -148,25 +163,63 @@ fn byte_count(bytes: i32) -> usize {
     bytes.try_into().unwrap_or(0)
 }
 
+async fn open_all(call: &Call, request: &FetchRequest, partitions: &[Wanted]) -> Vec<Slot> {
+    let (context, mut slots) = (
+        call.context_for(ASK_TIMEOUT),
+        Vec::with_capacity(partitions.len()),
+    );
+    // A run of partitions of one topic needs one lookup and one check of the right.
+    let mut allowed: Option<(&TopicRef, Found)> = None;
+    for Wanted {
+        topic,
+        index,
+        position,
+        ..
+    } in partitions
+    {
+        let sibling = allowed.as_ref().filter(|(known, _)| *known == topic);
+        let found = match sibling.and_then(|(_, found)| sibling_of(found, *index)) {
+            Some(found) => Ok(found),
+            None => topic.partition(call, Right::Read, *index, &context).await,
+        };
+        let opened = match &found {
+            Ok(found) => {
+                allowed = Some((topic, found.clone()));
+                open(call, request, found.clone(), *position, &context).await
+            }
+            Err(failure) => Err(read_error(topic, failure)),
+        };
+        let found = found.ok();
+        slots.push(Slot { found, opened });
+    }
+    slots
+}
+
+fn sibling_of(found: &Found, index: i32) -> Option<Found> {
+    let (topic, index) = (Arc::clone(&found.topic), u32::try_from(index).ok()?);
+    ((index as usize) < topic.partitions.len()).then_some(Found { topic, index })
+}
+
+fn read_error(topic: &TopicRef, failure: &Failure) -> ResponseError {
+    match topic.is_unknown_id(failure) {
+        true => ResponseError::UnknownTopicId,
+        false => errors::read_error(failure),
+    }
+}
+
 async fn open(
     call: &Call,
     request: &FetchRequest,
-    topic: &str,
-    wanted: &FetchPartition,
+    found: Found,
+    wanted: Position,
     context: &CallContext,
-) -> Slot {
-    let named = Named {
-        topic,
-        index: wanted.partition,
-    };
-    let hosted = named
-        .replica(call, Right::Read, wanted.current_leader_epoch, context)
-        .await?;
+) -> Result<Partition, ResponseError> {
+    let hosted = replica_in_epoch(&call.core, found, wanted.leader_epoch)?;
     let may_serve = call.version >= FOLLOWER_FETCH || hosted.replica.is_leader();
     if !may_serve || !hosted.is_current(context).await {
         return Err(ResponseError::NotLeaderOrFollower);
     }
-    let offset = u64::try_from(wanted.fetch_offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
+    let offset = u64::try_from(wanted.offset).map_err(|_| ResponseError::OffsetOutOfRange)?;
     let is_reachable = |node| call.broker(node).is_some();
     let redirect = call
         .core
@@ -177,26 +230,35 @@ async fn open(
         fetch_version: call.version,
         out: Pieces::default(),
     };
-    let max_bytes = byte_count(wanted.partition_max_bytes);
+    let max_bytes = byte_count(wanted.max_bytes);
     let isolation = isolation(request.isolation_level);
     let cursor = Cursor::new(hosted, offset, max_bytes, isolation, records);
     Ok(Partition { cursor, redirect })
 }
 
 async fn read(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
-    let count = slots.len();
-    let mut cursors = Vec::with_capacity(count);
-    for partition in slots.iter_mut().flatten() {
-        if partition.redirect.is_none() {
-            cursors.push(&mut partition.cursor);
+    let (mut cursors, mut min_bytes) = (
+        Vec::with_capacity(slots.len()),
+        byte_count(request.min_bytes),
+    );
+    for slot in slots {
+        match &mut slot.opened {
+            Ok(Partition {
+                cursor,
+                redirect: None,
+            }) => cursors.push(cursor),
+            // These may last, and a client that keeps asking must not spin.
+            Err(
+                ResponseError::UnknownTopicId
+                | ResponseError::UnknownTopicOrPartition
+                | ResponseError::TopicAuthorizationFailed,
+            ) => {}
+            // Any other error, or a redirect, does not wait for records.
+            _ => min_bytes = 0,
         }
     }
     let limits = ReadLimits {
-        // An error or a redirect does not wait for records.
-        min_bytes: match cursors.len() == count {
-            true => byte_count(request.min_bytes),
-            false => 0,
-        },
+        min_bytes,
         max_bytes: byte_count(request.max_bytes),
         max_wait: millis(request.max_wait_ms),
     };
@@ -205,11 +267,36 @@ async fn read(call: &Call, request: &FetchRequest, slots: &mut [Slot]) {
         .await;
 }
 
+fn refuse(
+    call: &Call,
+    found: Option<Found>,
+    error: ResponseError,
+    hints: &mut Hints,
+) -> PartitionData {
+    let mut data = PartitionData::default().with_error_code(error.code());
+    if call.version >= LEADER_HINTS
+        && let Some(leader) = found.and_then(|found| hints.add(call, &found, error))
+    {
+        data.current_leader.leader_id = broker_id(leader.node);
+        data.current_leader.leader_epoch = leader.epoch;
+    }
+    data.with_high_watermark(-1)
+}
+
 fn respond(
+    call: &Call,
+    topic: &TopicRef,
     Partition { cursor, redirect }: Partition,
 ) -> Result<(PartitionData, Frame), ResponseError> {
+    // Reads go by name, so they may have come from a topic that has replaced this one.
+    if let TopicRef::Id(id) = topic
+        && (cursor.sink.bytes() > 0 || cursor.failure.is_some())
+        && topic_ids::find(call, *id).is_none()
+    {
+        return Err(ResponseError::UnknownTopicId);
+    }
     if let Some(failure) = &cursor.failure {
-        return Err(errors::read_error(failure));
+        return Err(read_error(topic, failure));
     }
     let (log, stable) = cursor.bounds();
     let aborted = cursor.aborted.iter().map(|(first, producer)| {

@@ -1,7 +1,7 @@
 //! Encodes a Fetch response without copying its records.
 //!
 //! The topics of a response, the partitions of a topic and the records of a partition are each the last field. So the library encodes
-//! each level with that field empty, and the real length and content take its place. No level may have tagged fields.
+//! each level with that field empty, and the real length and content take its place. Tagged fields follow that field.
 
 use super::{api::Frame, connection::Closed};
 use bytes::{BufMut, Bytes};
@@ -70,11 +70,17 @@ pub(super) fn encode(
     let mut out = Encoder { version, pieces };
     out.close();
     let topics = take(&mut response.responses);
+    let endpoints = take(&mut response.node_endpoints);
     out.open(&response, topics.len())?;
     for mut topic in topics {
         let partitions = take(&mut topic.partitions);
         out.open(&topic, partitions.len())?;
         for (partition, records) in partitions.iter().zip(&mut records) {
+            if records.is_empty() {
+                // Only such a partition has a tagged field.
+                out.write(partition)?;
+                continue;
+            }
             out.open(partition, records.iter().map(Bytes::len).sum())?;
             for piece in records {
                 out.pieces.push(piece);
@@ -83,7 +89,13 @@ pub(super) fn encode(
         }
         out.close();
     }
-    out.close();
+    // What the endpoints add to the encoding replaces its last byte, which counts the tagged fields.
+    let start = out.pieces.tail.len();
+    out.write(&response)?;
+    let tags_at = out.pieces.tail.len() - start - usize::from(version >= FLEXIBLE);
+    out.pieces.tail.truncate(start);
+    out.write(&response.with_node_endpoints(endpoints))?;
+    out.pieces.tail.drain(start..start + tags_at);
     let size = Bytes::copy_from_slice(&(out.pieces.bytes() as u32).to_be_bytes());
     Ok([size].into_iter().chain(out.pieces.finish()).collect())
 }
@@ -94,12 +106,17 @@ struct Encoder {
 }
 
 impl Encoder {
-    /// Writes a level up to the content of its last field, which has this length.
+    fn write(&mut self, level: &impl Encodable) -> Result<(), Closed> {
+        let version = self.version;
+        let encoded = level.encode(&mut self.pieces.tail, version);
+        encoded.map_err(|error| Closed::Encoding(format!("Fetch version {version}: {error}")))
+    }
+
+    /// Writes a level without tagged fields up to the content of its last field, which has this length.
     fn open(&mut self, emptied: &impl Encodable, length: usize) -> Result<(), Closed> {
-        let (fields, version) = (&mut self.pieces.tail, self.version);
-        let encoded = emptied.encode(fields, version);
-        encoded.map_err(|error| Closed::Encoding(format!("Fetch version {version}: {error}")))?;
-        if version >= FLEXIBLE {
+        self.write(emptied)?;
+        let fields = &mut self.pieces.tail;
+        if self.version >= FLEXIBLE {
             debug_assert!(matches!(fields[..], [.., 0 | 1, 0]), "a tagged field");
             fields.truncate(fields.len() - 2);
             prost::encoding::encode_varint(length as u64 + 1, fields);

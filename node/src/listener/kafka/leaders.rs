@@ -1,16 +1,20 @@
-//! The leader of each partition, for Metadata.
+//! The leader of each partition, for Metadata and for the hints in Produce and Fetch responses.
 //!
 //! Clients ignore metadata whose epoch is lower than one they have seen. So the reported epoch never falls, and a term counts only
 //! once it has a leader: a candidate's may be ahead of the group's.
 
-use super::partitions::{Epochs, PerPartition};
+use super::{
+    Call, cluster,
+    partitions::{Epochs, PerPartition},
+};
 use crate::{
     core::{Core, Found},
     request_context::CallContext,
 };
 use imprint_proto::ids::NodeId;
+use kafka_protocol::{ResponseError, messages::metadata_response::MetadataResponseBroker};
 use parking_lot::Mutex;
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 use tokio::time::Instant;
 
 /// How long other nodes' answers are reused: the default retry backoff of clients.
@@ -62,6 +66,49 @@ impl Leaders {
         cached.leader
     }
 }
+
+/// The leaders to which one response sends its client, which saves it a Metadata request (KIP-951).
+#[derive(Default)]
+pub(super) struct Hints(BTreeMap<NodeId, MetadataResponseBroker>);
+
+impl Hints {
+    /// The leader that goes with this error, if the local replica knows one that the client can use.
+    pub fn add(&mut self, call: &Call, found: &Found, error: ResponseError) -> Option<Leader> {
+        let core = &call.core;
+        let (node, term) = local(core, found)?;
+        let helps = match error {
+            ResponseError::FencedLeaderEpoch => true,
+            // A leader gives it for temporary failures, and a hint would make the client skip its backoff.
+            ResponseError::NotLeaderOrFollower => node != core.node_id(),
+            _ => false,
+        };
+        if !helps
+            || !core
+                .node
+                .reaches_majority_of(&core.controller(), found.partition())
+        {
+            return None;
+        }
+        self.0.insert(node, cluster::broker(call, node)?);
+        let epoch = Epochs::of(core, found).of_term(term);
+        Some(Leader { node, epoch })
+    }
+
+    pub fn brokers(self) -> impl Iterator<Item = MetadataResponseBroker> {
+        self.0.into_values()
+    }
+}
+
+/// Copies a broker's address into one of the types that each response has for it.
+macro_rules! endpoint {
+    ($kind:ty, $id:ident, $broker:expr) => {{
+        let (broker, mut endpoint) = ($broker, <$kind>::default());
+        (endpoint.$id, endpoint.rack) = (broker.node_id, broker.rack);
+        (endpoint.host, endpoint.port) = (broker.host, broker.port);
+        endpoint
+    }};
+}
+pub(super) use endpoint;
 
 fn local(core: &Core, found: &Found) -> Option<(NodeId, u64)> {
     let replica = core.node.replica(found.group())?;

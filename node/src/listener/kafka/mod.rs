@@ -17,6 +17,7 @@ mod cut_off;
 mod errors;
 mod fetch;
 mod fetch_frame;
+mod fetch_sessions;
 mod groups;
 mod inbox;
 mod leaders;
@@ -70,6 +71,7 @@ pub(crate) struct Server {
     log_dir: String,
     next_connection: AtomicU64,
     warned: Mutex<Option<Instant>>,
+    fetch_sessions: Arc<fetch_sessions::Sessions>,
     inbox: inbox::Inbox,
     leaders: leaders::Leaders,
     topic_ids: topic_ids::Index,
@@ -84,6 +86,7 @@ impl Server {
             log_dir: log_dir.display().to_string(),
             next_connection: AtomicU64::new(1),
             warned: Mutex::default(),
+            fetch_sessions: fetch_sessions::Sessions::new(core),
             inbox: inbox::Inbox::new(core),
             leaders: Default::default(),
             topic_ids: Default::default(),

@@ -29,6 +29,8 @@ use kafka_protocol::{
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
 const MAX_TIMESTAMP: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+const LATEST_TIERED: i64 = -5;
 
 const PARTITIONS_AT_A_TIME: usize = 32;
 
@@ -88,6 +90,9 @@ async fn locate(
         LATEST => Lookup::End,
         EARLIEST => Lookup::Start,
         MAX_TIMESTAMP => Lookup::Newest,
+        // There is no tiered storage: every record is local.
+        EARLIEST_LOCAL if call.version >= 8 => Lookup::Start,
+        LATEST_TIERED if call.version >= 9 => return Ok(None),
         time @ 0.. => Lookup::AtOrAfter(time),
         _ => return Err(ResponseError::UnsupportedVersion),
     };

@@ -46,16 +46,25 @@ impl Named<'_> {
         known_epoch: i32,
         context: &CallContext,
     ) -> Result<Hosted, ResponseError> {
-        let hosted = self
-            .find(call, right, context)
-            .await
-            .and_then(|found| call.core.hosted(found));
-        let hosted = hosted.map_err(|failure| errors::read_error(&failure))?;
-        match Epochs::of(&call.core, &hosted.found).of_term(hosted.replica.epoch()) {
-            current if known_epoch < 0 || known_epoch == current => Ok(hosted),
-            current if known_epoch < current => Err(ResponseError::FencedLeaderEpoch),
-            _ => Err(ResponseError::UnknownLeaderEpoch),
-        }
+        let found = self.find(call, right, context).await;
+        let found = found.map_err(|failure| errors::read_error(&failure))?;
+        replica_in_epoch(&call.core, found, known_epoch)
+    }
+}
+
+/// The second half of [`Named::replica`].
+pub(super) fn replica_in_epoch(
+    core: &Core,
+    found: Found,
+    known_epoch: i32,
+) -> Result<Hosted, ResponseError> {
+    let hosted = core
+        .hosted(found)
+        .map_err(|failure| errors::read_error(&failure))?;
+    match Epochs::of(core, &hosted.found).of_term(hosted.replica.epoch()) {
+        current if known_epoch < 0 || known_epoch == current => Ok(hosted),
+        current if known_epoch < current => Err(ResponseError::FencedLeaderEpoch),
+        _ => Err(ResponseError::UnknownLeaderEpoch),
     }
 }
 

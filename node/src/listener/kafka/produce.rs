@@ -2,30 +2,43 @@
 //!
 //! Every `acks` value takes the same write path: a batch is acknowledged when a majority has synced it.
 
-use super::{Call, call::millis, errors, partitions::Named, throttle};
+use super::{
+    Call,
+    call::millis,
+    errors,
+    leaders::{Hints, endpoint},
+    partitions::broker_id,
+    throttle,
+    topic_ids::TopicRef,
+    transactions,
+};
 use crate::{
     access::Right,
-    core::{Pipeline, Submission, access::Direction},
+    core::{Found, Pipeline, Submission, access::Direction},
     failure::Failure,
     request_context::CallContext,
 };
 use bytes::Bytes;
-use imprint_proto::{ids::GroupId, kafka::MAX_REPORTED_RECORDS, v1};
+use imprint_proto::{kafka::MAX_REPORTED_RECORDS, v1};
 use kafka_protocol::{
     ResponseError,
     messages::{
         InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse, ProducerId,
-        TopicName,
         produce_response::{
-            BatchIndexAndErrorMessage, PartitionProduceResponse, TopicProduceResponse,
+            BatchIndexAndErrorMessage, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
         },
     },
 };
 
+/// The first versions with leader hints, with TRANSACTION_ABORTABLE, and with topic ids.
+const LEADER_HINTS: i16 = 10;
+const ABORTABLE: i16 = 11;
+const TOPIC_IDS: i16 = 13;
+
 /// A request whose batches are proposed or refused. It holds no slice of the request's buffer.
 pub(super) struct Submitted {
     acks: i16,
-    topics: Vec<(String, Vec<Partition>)>,
+    topics: Vec<(TopicRef, Vec<Partition>)>,
 }
 
 struct Partition {
@@ -35,7 +48,7 @@ struct Partition {
 
 struct InFlight {
     /// `None` if the lookup failed.
-    group: Option<GroupId>,
+    found: Option<Found>,
     batch: Submission,
 }
 
@@ -55,11 +68,8 @@ pub(super) async fn submit(
     let mut reportable = MAX_REPORTED_RECORDS;
     for topic in request.topic_data {
         let mut partitions = Vec::with_capacity(topic.partition_data.len());
+        let named = TopicRef::new(call.version >= TOPIC_IDS, &topic.name, topic.topic_id);
         for data in topic.partition_data {
-            let named = Named {
-                topic: &topic.name,
-                index: data.index,
-            };
             let mut response = PartitionProduceResponse::default()
                 .with_index(data.index)
                 .with_base_offset(-1);
@@ -67,13 +77,14 @@ pub(super) async fn submit(
                 let proposed = propose(
                     call,
                     pipeline,
-                    named,
+                    &named,
+                    data.index,
                     data.records.unwrap_or_default(),
                     &context,
                 )
                 .await;
                 proposed
-                    .inspect_err(|failure| fail(call, &mut response, failure))
+                    .inspect_err(|failure| fail(call, &named, &mut response, failure))
                     .ok()
             } else {
                 response.error_code = ResponseError::InvalidRequiredAcks.code();
@@ -90,7 +101,7 @@ pub(super) async fn submit(
             });
             tokio::task::consume_budget().await;
         }
-        topics.push((topic.name.to_string(), partitions));
+        topics.push((named, partitions));
     }
     Submitted {
         acks: request.acks,
@@ -101,39 +112,46 @@ pub(super) async fn submit(
 async fn propose(
     call: &Call,
     pipeline: &mut Pipeline,
-    named: Named<'_>,
+    topic: &TopicRef,
+    index: i32,
     records: Bytes,
     context: &CallContext,
 ) -> Result<InFlight, Failure> {
-    let (group, batch) = match named.find(call, Right::Write, context).await {
+    let (found, batch) = match topic.partition(call, Right::Write, index, context).await {
         Ok(found) => {
-            let batch = pipeline.submit(&found, &records, context);
-            (Some(found.group()), batch.await?)
+            let batch = pipeline
+                .submit(topic.as_bytes(), &found, &records, context)
+                .await?;
+            (Some(found), batch)
         }
         Err(failure) if errors::error(&failure).is_retriable() => {
-            let batch = pipeline.refuse(named.topic, named.index as u32, &records, failure);
+            let batch = pipeline.refuse(topic.as_bytes(), index as u32, &records, failure);
             (None, batch)
         }
         Err(failure) => return Err(failure),
     };
-    Ok(InFlight { group, batch })
+    Ok(InFlight { found, batch })
 }
 
-fn fail(call: &Call, response: &mut PartitionProduceResponse, failure: &Failure) {
+fn fail(call: &Call, topic: &TopicRef, response: &mut PartitionProduceResponse, failure: &Failure) {
     tracing::debug!(client = ?call.client_id, %failure, "a Kafka batch failed");
     call.core.metrics().error(failure.reason_name());
-    response.error_code = errors::code(failure);
+    response.error_code = match topic.is_unknown_id(failure) {
+        true => ResponseError::UnknownTopicId.code(),
+        false => transactions::abortable(errors::code(failure), call, ABORTABLE),
+    };
     response.error_message = errors::message(failure);
 }
 
 impl Submitted {
     /// Waits for the outcomes. `acks=0` has no response; a failure closes the connection, so that the client refreshes its metadata.
     pub async fn response(self, call: &Call) -> Option<ProduceResponse> {
-        let mut response = ProduceResponse::default();
-        for (name, partitions) in self.topics {
-            let mut topic = TopicProduceResponse::default().with_name(TopicName(name.into()));
+        let (mut response, mut hints) = (ProduceResponse::default(), Hints::default());
+        for (named, partitions) in self.topics {
+            let mut topic = TopicProduceResponse::default();
+            (topic.name, topic.topic_id) = named.fields();
             for partition in partitions {
-                let partition = partition.finish(call).await;
+                let partition = partition.finish(call, &named, &mut hints).await;
                 if self.acks == 0 && partition.error_code != 0 {
                     call.disconnect();
                 }
@@ -141,15 +159,24 @@ impl Submitted {
             }
             response.responses.push(topic);
         }
+        let endpoints = hints
+            .brokers()
+            .map(|broker| endpoint!(NodeEndpoint, node_id, broker));
+        response.node_endpoints = endpoints.collect();
         response.throttle_time_ms = throttle::pause_ms(call, Direction::Write);
         (self.acks != 0).then_some(response)
     }
 }
 
 impl Partition {
-    async fn finish(self, call: &Call) -> PartitionProduceResponse {
+    async fn finish(
+        self,
+        call: &Call,
+        topic: &TopicRef,
+        hints: &mut Hints,
+    ) -> PartitionProduceResponse {
         let mut response = self.response;
-        let Some(InFlight { group, batch }) = self.in_flight else {
+        let Some(InFlight { found, batch }) = self.in_flight else {
             return response;
         };
         match batch.outcome.await {
@@ -159,7 +186,7 @@ impl Partition {
                     response.log_append_time_ms = (stored.timestamp_us / 1000) as i64;
                 }
             }
-            Err(failure) => fail(call, &mut response, &failure),
+            Err(failure) => fail(call, topic, &mut response, &failure),
         }
         for index in batch.refused_records {
             let record = BatchIndexAndErrorMessage::default()
@@ -167,7 +194,16 @@ impl Partition {
                 .with_batch_index_error_message(response.error_message.clone());
             response.record_errors.push(record);
         }
-        let replica = group.and_then(|group| call.core.node.replica(group));
+        if call.version >= LEADER_HINTS
+            && let Some(error) = ResponseError::try_from_code(response.error_code)
+            && let Some(leader) = found
+                .as_ref()
+                .and_then(|found| hints.add(call, found, error))
+        {
+            response.current_leader.leader_id = broker_id(leader.node);
+            response.current_leader.leader_epoch = leader.epoch;
+        }
+        let replica = found.and_then(|found| call.core.node.replica(found.group()));
         response.with_log_start_offset(replica.map_or(-1, |replica| replica.offsets().start as i64))
     }
 }

@@ -1,10 +1,14 @@
 //! Kafka's topic ids: half of the cluster's id, then the controller's id of the topic, which is never reused.
 
-use super::Call;
+use super::{Call, partitions::Named};
 use crate::{
+    access::{Resource, Right},
     controller::{ControllerState, TopicRecord},
-    core::Core,
+    core::{Core, Found},
+    failure::{Failure, Reason},
+    request_context::CallContext,
 };
+use kafka_protocol::messages::TopicName;
 use parking_lot::Mutex;
 use std::{
     collections::BTreeMap,
@@ -43,3 +47,76 @@ pub(super) fn find(call: &Call, id: Uuid) -> Option<Arc<TopicRecord>> {
 /// The topics by id, for one version of the controller's state.
 #[derive(Default)]
 pub(super) struct Index(Mutex<(Weak<ControllerState>, BTreeMap<u64, Arc<TopicRecord>>)>);
+
+/// A topic as Produce and Fetch name it.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum TopicRef {
+    /// A copy, since a slice would keep the whole request in memory.
+    Name(Arc<str>),
+    Id(Uuid),
+}
+
+impl TopicRef {
+    pub fn new(by_id: bool, name: &str, id: Uuid) -> Self {
+        match by_id {
+            true => Self::Id(id),
+            false => Self::Name(name.into()),
+        }
+    }
+
+    pub fn as_bytes(&self) -> &[u8] {
+        match self {
+            Self::Name(name) => name.as_bytes(),
+            Self::Id(id) => id.as_bytes(),
+        }
+    }
+
+    /// The two fields of a response, of which each version has one.
+    pub fn fields(&self) -> (TopicName, Uuid) {
+        match self {
+            Self::Name(name) => (TopicName(name.to_string().into()), Uuid::nil()),
+            Self::Id(id) => (TopicName::default(), *id),
+        }
+    }
+
+    /// As [`Named::find`].
+    pub async fn partition(
+        &self,
+        call: &Call,
+        right: Right,
+        index: i32,
+        context: &CallContext,
+    ) -> Result<Found, Failure> {
+        let id = match self {
+            Self::Name(topic) => return Named { topic, index }.find(call, right, context).await,
+            Self::Id(id) => *id,
+        };
+        if find(call, id).is_none() && !call.core.knows_topics() {
+            call.core.refresh_topics(context).await?;
+        }
+        let known = find(call, id).ok_or_else(|| unknown(id))?;
+        let named = Named {
+            topic: &known.name,
+            index,
+        };
+        match named.find(call, right, context).await {
+            Ok(found) if found.topic.topic_id == known.topic_id => Ok(found),
+            Ok(_) => Err(unknown(id)),
+            Err(failure) if call.sees(Resource::Topic(&known.name)) => Err(failure),
+            // An id must not reveal the topic's name.
+            Err(failure) => Err(Failure {
+                message: "access to the topic is denied".into(),
+                ..failure
+            }),
+        }
+    }
+
+    /// Whether the failure is UNKNOWN_TOPIC_ID.
+    pub fn is_unknown_id(&self, failure: &Failure) -> bool {
+        matches!(self, Self::Id(_)) && failure.reason == Reason::TopicNotFound
+    }
+}
+
+fn unknown(id: Uuid) -> Failure {
+    Failure::new(Reason::TopicNotFound, format!("no topic has the id {id}"))
+}

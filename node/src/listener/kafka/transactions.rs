@@ -10,6 +10,7 @@ use crate::{
     controller::is_internal,
     core::{coordinator::MAX_METADATA_BYTES, transactions::Transactions},
     failure::{Failure, Reason, Subreason},
+    pattern::Pattern,
     transactions::{Action, End, Init, ProducerEpoch},
 };
 use imprint_proto::v1::{self, TransactionState};
@@ -61,6 +62,14 @@ fn code(call: &Call, failure: &Failure, fenced_since: i16) -> i16 {
         (Some(Subreason::ConcurrentTransaction), _) => Kafka::ConcurrentTransactions.code(),
         (_, Reason::ProducerFenced) if call.version >= fenced_since => Kafka::ProducerFenced.code(),
         _ => errors::coordinator_code(failure),
+    }
+}
+
+/// From the API's version `since`, a write outside its transaction fails only that transaction, and not the producer.
+pub(super) fn abortable(code: i16, call: &Call, since: i16) -> i16 {
+    match code == Kafka::InvalidTxnState.code() && call.version >= since {
+        true => Kafka::TransactionAbortable.code(),
+        false => code,
     }
 }
 
@@ -267,7 +276,7 @@ pub(super) async fn commit_offsets(
             Err(failure) if failure.reason == Reason::GroupLimit => {
                 Kafka::InvalidCommitOffsetSize.code()
             }
-            Err(failure) => groups::error_code(failure),
+            Err(failure) => abortable(groups::error_code(failure), call, 4),
         };
     }
     TxnOffsetCommitResponse::default().with_topics(topics)
@@ -308,6 +317,13 @@ pub(super) async fn list(
     request: ListTransactionsRequest,
 ) -> ListTransactionsResponse {
     let (context, mut response) = (call.context(), ListTransactionsResponse::default());
+    let pattern = request
+        .transactional_id_pattern
+        .as_deref()
+        .filter(|pattern| !pattern.is_empty());
+    let Ok(pattern) = pattern.map(Pattern::new).transpose() else {
+        return response.with_error_code(Kafka::InvalidRegularExpression.code());
+    };
     let Ok(all) = call.core.transactions.list_local(&context).await else {
         return response.with_error_code(Kafka::CoordinatorLoadInProgress.code());
     };
@@ -317,10 +333,27 @@ pub(super) async fn list(
         .map(|state| state.as_str())
         .collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
+    let now_us = call.core.parts.clock.now_micros();
+    let is_old_enough = |one: &v1::TransactionDescription| match (
+        u64::try_from(request.duration_filter),
+        one.opened_at_us,
+    ) {
+        (Err(_), _) => true,
+        (Ok(longer_than_ms), Some(opened_us)) => {
+            now_us.saturating_sub(opened_us) / 1000 > longer_than_ms
+        }
+        // Kafka takes an id that has begun no transaction for the oldest.
+        (Ok(_), None) => one.state() == TransactionState::Empty,
+    };
     for one in all {
+        tokio::task::consume_budget().await;
         let (state, producer_id) = (state_name(one.state()), one.producer_id.cast_signed());
         let is_wanted = (states.is_empty() || states.contains(state))
-            && (producers.is_empty() || producers.contains(&producer_id));
+            && (producers.is_empty() || producers.contains(&producer_id))
+            && is_old_enough(&one)
+            && pattern
+                .as_ref()
+                .is_none_or(|pattern| pattern.matches(&one.transactional_id));
         if is_wanted && call.sees(Resource::TransactionalId(&one.transactional_id)) {
             let listed = list_transactions_response::TransactionState::default()
                 .with_transactional_id(TransactionalId(one.transactional_id.into()))

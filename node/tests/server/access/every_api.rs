@@ -35,6 +35,8 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
     // FindCoordinator creates the topics of the coordinators.
     let (first, last) = (ApiKey::FindCoordinator as i16, ApiKey::DeleteTopics as i16);
     apis.sort_by_key(|api| (api.api_key != first, api.api_key == last));
+    let describer = secured.user_with(&[(Describe, Topic)]).await;
+    let id = crate::kafka::topic_ids::id_of(&mut secured.kafka(1, &describer).await, X).await;
     let mut wrong = Vec::new();
     for api in apis {
         let key = ApiKey::try_from(api.api_key).unwrap();
@@ -46,7 +48,7 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
             api.min_version.max(key.valid_versions().min),
             api.max_version,
         ] {
-            for case in cases(key, version) {
+            for case in cases(key, version, id) {
                 let short = secured.users_short_of(case.needs).await.into_iter();
                 let mut tries: Vec<_> = short.map(|((_, kind), user)| (user, vec![kind])).collect();
                 tries.push((secured.user_with(case.needs).await, Vec::new()));
@@ -85,7 +87,7 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
 }
 
 #[rustfmt::skip]
-fn cases(key: ApiKey, version: i16) -> Vec<Case> {
+fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
     macro_rules! case {
         ($request:ident, $needs:expr) => { case!($request, $needs, |_| ()) };
         ($request:ident, $needs:expr, $fill:expr) => { vec![Case::new::<m::$request>(version, &$needs, $fill)] };
@@ -105,8 +107,8 @@ fn cases(key: ApiKey, version: i16) -> Vec<Case> {
         ApiKey::SaslAuthenticate => case!(SaslAuthenticateRequest, []),
         ApiKey::DescribeCluster => case!(DescribeClusterRequest, []),
         ApiKey::Metadata => case!(MetadataRequest, [(Describe, Topic)], |r| one(r.topics.insert(Vec::new())).name = Some(x())),
-        ApiKey::Produce => case!(ProduceRequest, [(Write, Topic)], |r| *r = produce_request(X, 0, batch(&[record(1, b"sample")]))),
-        ApiKey::Fetch => case!(FetchRequest, [(Read, Topic)], |r| *r = fetch_request(X, &[0], 0).with_max_wait_ms(0)),
+        ApiKey::Produce => case!(ProduceRequest, [(Write, Topic)], |r| { *r = produce_request(X, 0, batch(&[record(1, b"sample")])); r.topic_data[0].topic_id = id }),
+        ApiKey::Fetch => case!(FetchRequest, [(Read, Topic)], |r| { *r = fetch_request(X, &[0], 0).with_max_wait_ms(0); r.topics[0].topic_id = id }),
         ApiKey::ListOffsets => case!(ListOffsetsRequest, [(Describe, Topic)], |r| partition!(&mut r.topics, name, partitions)),
         ApiKey::OffsetForLeaderEpoch => case!(OffsetForLeaderEpochRequest, [(Describe, Topic)], |r| partition!(&mut r.topics, topic, partitions)),
 
@@ -144,7 +146,7 @@ fn cases(key: ApiKey, version: i16) -> Vec<Case> {
             (topic.name, topic.num_partitions, topic.replication_factor) = (x(), 1, 1);
             r.validate_only = validate_only;
         })).concat(),
-        ApiKey::DeleteTopics => case!(DeleteTopicsRequest, [(Admin, Topic)], |r| r.topic_names.push(x())),
+        ApiKey::DeleteTopics => case!(DeleteTopicsRequest, [(Admin, Topic)], |r| if version < 6 { r.topic_names.push(x()) } else { one(&mut r.topics).name = Some(x()) }),
         ApiKey::DeleteRecords => case!(DeleteRecordsRequest, [(Admin, Topic)], |r| partition!(&mut r.topics, name, partitions)),
         ApiKey::CreatePartitions => case!(CreatePartitionsRequest, [(Admin, Topic)], |r| {
             let topic = one(&mut r.topics);

@@ -9,6 +9,7 @@ mod kafka;
 mod logins;
 mod patterns;
 mod quotas;
+mod topic_ids;
 mod transactions;
 mod users;
 

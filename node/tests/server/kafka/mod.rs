@@ -8,6 +8,7 @@ mod cluster;
 mod codecs;
 mod configs;
 mod epochs;
+pub mod fetch_sessions;
 mod gaps;
 mod groups;
 mod log;
@@ -19,6 +20,7 @@ mod producers;
 mod sizes;
 mod slow_readers;
 mod time_index;
+pub mod topic_ids;
 mod transactions;
 
 use bytes::{Buf, Bytes};

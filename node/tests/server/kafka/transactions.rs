@@ -180,6 +180,28 @@ async fn messages_and_offsets_commit_together_at_every_version() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn transactions_are_listed_by_duration_and_pattern() {
+    let broker = with_topics(&["t"]).await;
+    let mut producer = Producer::init(&broker, 3).await;
+    producer.add(&[0]).await;
+    tokio::time::sleep(Duration::from_millis(5)).await;
+    let mut wire = broker.connect().await;
+    let mut list = async |duration_ms, pattern: &'static str| {
+        let request = ListTransactionsRequest::default()
+            .with_duration_filter(duration_ms)
+            .with_transactional_id_pattern(Some(pattern.into()));
+        let listed = wire.call(2, &request).await;
+        (listed.error_code, listed.transaction_states.len())
+    };
+    assert_eq!(list(0, "i.").await, (0, 1));
+    assert_eq!(list(3_600_000, "").await, (0, 0));
+    assert_eq!(list(-1, "i").await, (0, 0));
+    assert_eq!(list(-1, "(").await, (128, 0));
+    assert_eq!(producer.end(true).await, 0);
+    assert_eq!(list(-1, "").await, (0, 1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn late_requests_are_refused_and_reads_report_open_and_aborted_transactions() {
     let broker = with_topics(&["t"]).await;
     let mut older = broker.connect().await;

@@ -6,7 +6,7 @@ use super::*;
 pub(super) const APIS: &[Api] = &[
     api(ApiKey::ApiVersions, 0, 4, &[Since(3, &Str), Since(3, &Str)]),
     api(ApiKey::Metadata, 0, 13, &[Structs(&[Since(10, &UUID), Str]), Since(4, &I8), In(8, 10, &I8), Since(8, &I8)]),
-    api(ApiKey::DescribeCluster, 0, 0, &[I8, Since(1, &I8), Since(2, &I8)]),
+    api(ApiKey::DescribeCluster, 0, 2, &[I8, Since(1, &I8), Since(2, &I8)]),
     api(ApiKey::DescribeQuorum, 0, 2, &[Structs(&[Str, Structs(&[I32])])]),
     api(ApiKey::UpdateFeatures, 0, 2, &[I32, Structs(&[Str, I16, I8]), Since(1, &I8)]),
     api(ApiKey::DescribeLogDirs, 1, 4, &[Structs(&[Str, List(&I32)])]),

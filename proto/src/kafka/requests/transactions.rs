@@ -13,7 +13,7 @@ pub(super) const APIS: &[Api] = &[
         Structs(&[Str, Structs(&[I32, I64, Since(2, &I32), Str])])]),
     api(ApiKey::EndTxn, 0, 4, &[Str, I64, I16, I8]),
     api(ApiKey::WriteTxnMarkers, 1, 1, &[Structs(&[I64, I16, I8, Structs(&[Str, List(&I32)]), I32])]),
-    api(ApiKey::ListTransactions, 0, 0, &[List(&Str), List(&I64), Since(1, &I64), Since(2, &Str)]),
+    api(ApiKey::ListTransactions, 0, 2, &[List(&Str), List(&I64), Since(1, &I64), Since(2, &Str)]),
     api(ApiKey::DescribeTransactions, 0, 0, &[List(&Str)]),
     api(ApiKey::DescribeProducers, 0, 0, &[Structs(&[Str, List(&I32)])]),
 ];

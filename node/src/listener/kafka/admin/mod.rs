@@ -3,6 +3,7 @@
 mod abort;
 mod configs;
 mod create;
+mod delete;
 mod describe;
 mod elect;
 pub(super) mod features;
@@ -17,11 +18,12 @@ pub(super) use configs::{
     alter_configs, describe_configs, incremental_alter_configs, list_config_resources,
 };
 pub(super) use create::{create_partitions, create_topics};
+pub(super) use delete::delete_topics;
 pub(super) use describe::describe_topic_partitions;
 pub(super) use elect::elect_leaders;
 pub(super) use quorum::describe_quorum;
 pub(super) use settings::initial_settings;
-pub(super) use topics::{delete_records, delete_topics};
+pub(super) use topics::delete_records;
 
 use super::{Call, errors};
 use crate::{

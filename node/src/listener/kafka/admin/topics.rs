@@ -1,6 +1,5 @@
-//! DeleteTopics and DeleteRecords.
+//! DeleteRecords, and the deadline of admin requests.
 
-use super::outcome;
 use crate::{
     controller::is_internal,
     failure::{Failure, Reason},
@@ -9,10 +8,9 @@ use crate::{
 };
 use imprint_proto::v1::{self, position::At};
 use kafka_protocol::messages::{
-    DeleteRecordsRequest, DeleteRecordsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
+    DeleteRecordsRequest, DeleteRecordsResponse,
     delete_records_request::DeleteRecordsPartition,
     delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult},
-    delete_topics_response::DeletableTopicResult,
 };
 use std::time::Duration;
 
@@ -20,26 +18,6 @@ use std::time::Duration;
 pub(super) fn context_for(call: &Call, timeout_ms: i32) -> CallContext {
     let timeout_ms = timeout_ms.clamp(10_000, 300_000).unsigned_abs();
     call.context_for(Duration::from_millis(timeout_ms.into()))
-}
-
-pub(crate) async fn delete_topics(
-    call: &Call,
-    request: DeleteTopicsRequest,
-) -> DeleteTopicsResponse {
-    let (context, mut results) = (context_for(call, request.timeout_ms), Vec::new());
-    for name in request.topic_names {
-        let delete = v1::DeleteTopicRequest {
-            name: name.to_string(),
-        };
-        let (code, message) = outcome(&call.core.call(delete, &context).await);
-        results.push(
-            DeletableTopicResult::default()
-                .with_name(Some(name))
-                .with_error_code(code)
-                .with_error_message(message),
-        );
-    }
-    DeleteTopicsResponse::default().with_responses(results)
 }
 
 pub(crate) async fn delete_records(

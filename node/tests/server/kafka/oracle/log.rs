@@ -1,5 +1,7 @@
 //! Produce, Fetch, offset lookups and trims. With two replicas, the leader changes in between.
 
+mod sessions;
+
 use super::{
     producers::Producer,
     requests::{self, TIMESTAMPS, some_batch, some_records},
@@ -44,6 +46,9 @@ struct Partition {
 }
 
 pub async fn run(side: &mut Side<'_>, replicas: i16) {
+    if replicas == 1 {
+        Box::pin(sessions::run(side)).await;
+    }
     let count = if replicas == 1 { 3 } else { 1 };
     let limit = MAX_MESSAGE_BYTES.to_string();
     let configs = [
@@ -118,7 +123,7 @@ impl Log {
         } else {
             side.pick(&[-1, 1])
         };
-        let response = side.step("plain", 3..=9, &request.with_acks(acks)).await;
+        let response = requests::produce(side, "plain", &request.with_acks(acks)).await;
         self.note(&response, count);
     }
 
@@ -153,7 +158,7 @@ impl Log {
             "invalid-acks" => request.acks = 2,
             _ => {}
         }
-        let response = side.step(case, 3..=9, &request).await;
+        let response = requests::produce(side, case, &request).await;
         self.note(&response, 1);
     }
 
@@ -174,7 +179,7 @@ impl Log {
     }
 
     async fn fetch(&self, side: &mut Side<'_>) {
-        let (version, mut indexes) = (side.within(4..=12), self.all_indexes(side));
+        let (version, mut indexes) = (side.within(4..=18), self.all_indexes(side));
         indexes.extend(side.one_in(8).then_some(9));
         let mut request =
             fetch_request(&self.topic, &indexes, 0).with_isolation_level(side.within(0..2));
@@ -206,7 +211,7 @@ impl Log {
         if case == "response-limit" {
             request.max_bytes = limit();
         }
-        let version = side.within(4..=12);
+        let version = side.within(4..=18);
         requests::fetch(side, case, version, request).await;
     }
 
@@ -216,11 +221,13 @@ impl Log {
             ("earliest", -2, 1),
             ("latest", -1, 1),
             ("by-time", time, 1),
+            ("earliest-local", -4, 8),
+            ("latest-tiered", -5, 9),
             ("newest", -3, 7),
         ];
         let (case, timestamp, oldest) =
-            side.pick(&cases[..if self.has_create_times { 4 } else { 3 }]);
-        let version = side.within(oldest..=7);
+            side.pick(&cases[..if self.has_create_times { 6 } else { 5 }]);
+        let version = side.within(oldest..=10);
         let epoch = if version >= 4 {
             Self::known_epoch(side)
         } else {
@@ -265,7 +272,10 @@ impl Log {
     async fn ask_follower(&self, side: &mut Side<'_>) {
         side.node = 3 - side.node;
         let request = self.request(0, batch(&some_records(side, 1)));
-        side.step("at-follower", 3..=9, &request).await;
+        let refused = requests::produce(side, "at-follower", &request).await;
+        // Beside an error code, it would not be compared.
+        let hint = &refused.responses[0].partition_responses[0].current_leader;
+        side.record("hint", 0, &request, hint);
         side.step(
             "at-follower",
             1..=7,

@@ -30,7 +30,7 @@ struct Sent {
 impl Producer {
     pub async fn new(side: &mut Side<'_>, partition: i32) -> Self {
         let granted = side
-            .step("idempotent", 0..=4, &requests::init_producer(None))
+            .step("idempotent", 0..=5, &requests::init_producer(None))
             .await;
         Self {
             id: granted.producer_id.0,
@@ -106,7 +106,7 @@ impl Producer {
             0..2 => {
                 let sent = self.batch(side, epoch, side.within(1..100), count);
                 let request = log.request(self.partition, sent.bytes.clone());
-                side.step("unknown-producer", 3..=9, &request).await;
+                requests::produce(side, "unknown-producer", &request).await;
                 self.send(side, log, "unknown-producer-again", sent).await;
             }
             2 => self.pipeline(side, log, "first-", epoch, 0).await,
@@ -119,7 +119,7 @@ impl Producer {
 
     async fn send(&mut self, side: &mut Side<'_>, log: &mut Log, case: &str, sent: Sent) {
         let request = log.request(self.partition, sent.bytes.clone());
-        let response = side.step(case, 3..=9, &request).await;
+        let response = requests::produce(side, case, &request).await;
         self.note(log, &response, sent);
     }
 

@@ -311,21 +311,45 @@ fn whole_batches(mut bytes: Bytes) -> Vec<Batch> {
     batches
 }
 
+/// A recorded Produce, in any version. Those above 11 mean transaction version 2 to Kafka.
+pub async fn produce(side: &mut Side<'_>, case: &str, request: &ProduceRequest) -> ProduceResponse {
+    let mut request = request.clone();
+    request.topic_data[0].topic_id = side.topic_id(&request.topic_data[0].name);
+    let newest = if request.transactional_id.is_some() {
+        11
+    } else {
+        13
+    };
+    side.step(case, 3..=newest, &request).await
+}
+
 /// A recorded Fetch of one topic, with its records decoded. It does not wait.
-pub async fn fetch(side: &mut Side<'_>, case: &str, version: i16, request: FetchRequest) {
-    let request = request.with_max_wait_ms(0);
+pub async fn fetch(
+    side: &mut Side<'_>,
+    case: &str,
+    version: i16,
+    request: FetchRequest,
+) -> FetchResponse {
+    let mut request = request.with_max_wait_ms(0);
+    for topic in request
+        .topics
+        .iter_mut()
+        .filter(|topic| topic.topic_id.is_nil())
+    {
+        topic.topic_id = side.topic_id(&topic.topic);
+    }
     let version = side.usable_version::<FetchRequest>(version);
-    let (mut response, mut read) = (side.wire().await.call(version, &request).await, Vec::new());
+    let whole = side.wire().await.call(version, &request).await;
+    let (mut response, mut read) = (whole.clone(), Vec::new());
     for partition in response
         .responses
         .iter_mut()
         .flat_map(|topic| &mut topic.partitions)
     {
-        let mut wanted = request.topics[0].partitions.iter();
+        let mut wanted = request.topics.iter().flat_map(|topic| &topic.partitions);
         let wanted = wanted.find(|wanted| wanted.partition == partition.partition_index);
         let limit = wanted
-            .expect("it was requested")
-            .partition_max_bytes
+            .map_or(i32::MAX, |wanted| wanted.partition_max_bytes)
             .min(request.max_bytes);
         let batches = whole_batches(partition.records.take().unwrap_or_default());
         let bytes: usize = batches.iter().map(|batch| batch.bytes).sum();
@@ -354,4 +378,5 @@ pub async fn fetch(side: &mut Side<'_>, case: &str, version: i16, request: Fetch
         });
     }
     side.record(case, version, &request, &Fetched { response, read });
+    whole
 }

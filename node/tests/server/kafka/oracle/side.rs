@@ -5,7 +5,7 @@ use super::{
     system::{ROOT, System},
     tree::{Aliases, Tree},
 };
-use crate::kafka::{PATIENCE, Wire, eventually, topic_name};
+use crate::kafka::{PATIENCE, Wire, eventually, topic_ids::id_of, topic_name};
 use kafka_protocol::{
     messages::{ApiKey, DeleteTopicsRequest, DescribeTransactionsRequest},
     protocol::Request,
@@ -22,6 +22,7 @@ use std::{
     ops::RangeInclusive,
     time::{Duration, Instant},
 };
+use uuid::Uuid;
 
 /// The codes that mean "not yet": LEADER_NOT_AVAILABLE, the three of a coordinator, CONCURRENT_TRANSACTIONS and
 /// OFFSET_NOT_AVAILABLE. They depend on timing, so the request is repeated.
@@ -54,6 +55,7 @@ pub struct Side<'a> {
     pub steps: Vec<Step>,
     /// To delete at the end.
     pub topics: Vec<String>,
+    topic_ids: BTreeMap<String, Uuid>,
     /// Only some seeds do, since zstd rules out the older versions of Produce and Fetch.
     pub sends_zstd: bool,
     wires: BTreeMap<(i32, String), Wire>,
@@ -70,6 +72,7 @@ impl<'a> Side<'a> {
             aliases: Aliases::new(format!("seed{seed}-")),
             steps: Vec::new(),
             topics: Vec::new(),
+            topic_ids: BTreeMap::new(),
             // The divisor has no factor in common with the number of scenarios.
             sends_zstd: seed % 5 < 2,
             wires: BTreeMap::new(),
@@ -178,10 +181,20 @@ impl<'a> Side<'a> {
         self.topics.push(name.clone());
         self.aliases.leader_epochs.clear();
         self.follow_leader(&name, partitions, None).await;
+        let id = id_of(self.wire().await, &name).await;
+        self.topic_ids.insert(name.clone(), id);
         if replicas > 1 {
             self.await_follower(&name).await;
         }
         name
+    }
+
+    /// The id of a topic from [`Self::create_topic`], or else one that no topic has.
+    pub fn topic_id(&self, topic: &str) -> Uuid {
+        self.topic_ids
+            .get(topic)
+            .copied()
+            .unwrap_or(Uuid::from_u128(7))
     }
 
     pub async fn move_leader(&mut self, topic: &str) {

@@ -68,7 +68,7 @@ pub async fn run(side: &mut Side<'_>) {
             20 => producer.add_wrongly(side).await,
             21 => {
                 let request = produce_request(&topic, partition, batch(&some_records(side, 1)));
-                side.step("plain", 3..=9, &request).await;
+                requests::produce(side, "plain", &request).await;
             }
             22..25 => producer.inspect(side, partition).await,
             _ => read(side, &topic, &group, partition, have_overlapped).await,
@@ -103,13 +103,13 @@ async fn read(
         return;
     }
     let request = requests::list_offsets(topic, partition, -1, -1).with_isolation_level(isolation);
-    let end = side.step(case, 2..=7, &request).await.topics[0].partitions[0].offset;
+    let end = side.step(case, 2..=10, &request).await.topics[0].partitions[0].offset;
     let request = fetch_request(
         topic,
         &[partition],
         side.within((end - 10).max(0)..=end + 1),
     );
-    let version = side.within(4..=12);
+    let version = side.within(4..=18);
     requests::fetch(side, case, version, request.with_isolation_level(isolation)).await;
 }
 
@@ -131,7 +131,7 @@ impl Producer {
     }
 
     async fn init(&mut self, side: &mut Side<'_>, case: &str, request: InitProducerIdRequest) {
-        let version = side.within(if request.producer_epoch < 0 { 0 } else { 3 }..=4);
+        let version = side.within(if request.producer_epoch < 0 { 0 } else { 3 }..=5);
         let granted = side.step(case, version..=version, &request).await;
         if granted.error_code != 0 || self.epochs.last() == Some(&granted.producer_epoch) {
             return;
@@ -236,13 +236,11 @@ impl Producer {
         }
         let request = produce_request(&self.topic, partition, requests::some_batch(side, &records))
             .with_transactional_id(Some(text(&self.name)));
-        let response = side
-            .step(&self.write_case(who, partition), 3..=9, &request)
-            .await;
+        let response = requests::produce(side, &self.write_case(who, partition), &request).await;
         if response.responses[0].partition_responses[0].error_code == 0 {
             self.sequences.insert((epoch, partition), sequence + count);
             if side.one_in(6) {
-                side.step("transactional-retry", 3..=9, &request).await;
+                requests::produce(side, "transactional-retry", &request).await;
             }
         }
     }
@@ -251,7 +249,7 @@ impl Producer {
         let (who, epoch) = self.any_epoch(side);
         if !self.added.contains(&OFFSETS) && !side.one_in(8) {
             let request = requests::add_offsets(&self.name, self.id, epoch, &self.group);
-            side.step(who, 0..=3, &request).await;
+            side.step(who, 0..=4, &request).await;
             self.added.extend((who == "current").then_some(OFFSETS));
         }
         let (index, offset) = (
@@ -272,10 +270,10 @@ impl Producer {
             let request = request
                 .with_member_id("nobody".into())
                 .with_generation_id(1);
-            side.step(&format!("{case}-stranger"), 3..=3, &request)
+            side.step(&format!("{case}-stranger"), 3..=4, &request)
                 .await;
         } else {
-            let response = side.step(&case, 0..=3, &request).await;
+            let response = side.step(&case, 0..=4, &request).await;
             let is_staged = response.topics[0].partitions[0].error_code == 0;
             self.staged.extend(is_staged.then_some(index));
         }
@@ -286,7 +284,7 @@ impl Producer {
         let mut request = requests::end_transaction(&self.name, self.id, epoch, commit);
         if side.one_in(20) {
             request.transactional_id = text(&side.name("none"));
-            side.step("unknown-id", 0..=3, &request).await;
+            side.step("unknown-id", 0..=4, &request).await;
             return;
         }
         let state = match self.committed {
@@ -295,7 +293,7 @@ impl Producer {
             Some(_) => "reversed",
             None => "empty",
         };
-        let ended = side.step(&format!("{who}-{state}"), 0..=3, &request).await;
+        let ended = side.step(&format!("{who}-{state}"), 0..=4, &request).await;
         if ended.error_code == 0 && state == "open" {
             self.added.clear();
             self.staged.clear();
@@ -314,7 +312,15 @@ impl Producer {
             0 => {
                 let request =
                     ListTransactionsRequest::default().with_producer_id_filters(vec![self.id]);
-                side.step(case, 0..=0, &request).await;
+                side.step(case, 0..=2, &request).await;
+                let pattern = format!("{}{}", side.name(""), side.pick(&["x", "[xy]", "", "("]));
+                let request = request.with_transactional_id_pattern(Some(text(&pattern)));
+                side.step(
+                    "pattern",
+                    2..=2,
+                    &request.with_duration_filter(side.pick(&[-1, 3_600_000])),
+                )
+                .await;
             }
             1 => {
                 let topic = TopicRequest::default()

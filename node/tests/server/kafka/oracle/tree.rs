@@ -9,7 +9,7 @@ use std::{
 };
 
 /// Fields that describe the cluster's layout or are text for people.
-const IGNORED: [&str; 18] = [
+const IGNORED: [&str; 19] = [
     "batch_index_error_message",
     "brokers",
     "cluster_id",
@@ -23,6 +23,7 @@ const IGNORED: [&str; 18] = [
     "node_id",
     "offline_replicas",
     "port",
+    "rack",
     "replica_nodes",
     "synonyms",
     "throttle_time_ms",
@@ -105,6 +106,7 @@ impl Aliases {
                 let at = self.producers.iter().position(|id| *id == number)?;
                 Some(format!("producer{at}"))
             }
+            "session_id" => (number > 0).then(|| "open".into()),
             "producer_epoch" => {
                 let id = producer?;
                 self.grants.contains(&(id, 0)).then_some(())?;

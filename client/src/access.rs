@@ -137,4 +137,45 @@ impl Access {
                 .acls,
         )
     }
+
+    /// Adds ACL bindings with Kafka's meaning, all or none.
+    ///
+    /// # Errors
+    /// `ACCESS_LIMIT`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown, the bindings may have
+    /// been added; repeating the call is safe.
+    pub async fn create_bindings(&self, bindings: Vec<v1::Binding>) -> Result<(), ClientError> {
+        let request = v1::CreateBindingsRequest { bindings };
+        call!(self.client, Service.create_bindings(request))
+            .await
+            .map(drop)
+    }
+
+    /// Removes exactly these bindings, and returns those that existed.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors). If the outcome is unknown, the bindings may have been removed.
+    pub async fn delete_bindings(
+        &self,
+        bindings: Vec<v1::Binding>,
+    ) -> Result<Vec<v1::Binding>, ClientError> {
+        let request = v1::DeleteBindingsRequest { bindings };
+        let response = call!(
+            self.client,
+            Service.delete_bindings(request),
+            Policy::once()
+        )
+        .await?;
+        Ok(response.deleted)
+    }
+
+    /// Lists all bindings, sorted by resource.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn list_bindings(&self) -> Result<Vec<v1::Binding>, ClientError> {
+        let request = v1::ListBindingsRequest {};
+        Ok(call!(self.client, Service.list_bindings(request))
+            .await?
+            .bindings)
+    }
 }

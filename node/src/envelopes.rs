@@ -129,6 +129,13 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::users::DeleteUser>(),
         Kind::of::<crate::controller::users::PutToken>(),
         Kind::of::<crate::controller::users::ChangeAcls>(),
+        Kind::of::<crate::access::bindings::Binding>(),
+        Kind::of::<crate::access::bindings::Bindings>(),
+        Kind::of::<crate::controller::kafka_access::ChangeBindings>(),
+        Kind::of::<crate::controller::kafka_access::CredentialChange>(),
+        Kind::of::<crate::controller::kafka_access::ChangeCredentials>(),
+        Kind::of::<crate::controller::kafka_access::QuotaChange>(),
+        Kind::of::<crate::controller::kafka_access::ChangeQuotas>(),
         Kind::of::<crate::controller::restore::RestoreRecord>(),
         Kind::of::<crate::controller::restore::RestoredTopic>(),
         Kind::of::<crate::controller::restore::BeginRestore>(),
@@ -242,6 +249,8 @@ fn forwarded() -> Vec<Bytes> {
         timeout_ms: 3000,
         hops_left: 1,
         user: None,
+        subject: None,
+        host: None,
     };
     let parts = wire::join(envelope::encode(&head), Bytes::from_static(b"body"));
     vec![parts.concat().into()]

@@ -92,12 +92,29 @@ pub type BoxStream = Box<dyn Stream>;
 /// What the TLS handshake of an accepted connection has established. It is final once the first byte has been read from the
 /// connection. The default is a plaintext connection. Clones share their state.
 #[derive(Debug, Clone, Default)]
-pub struct Session(Arc<OnceLock<Option<String>>>);
+pub struct Session(Arc<OnceLock<Peer>>);
+
+#[derive(Debug)]
+struct Peer {
+    name: Option<String>,
+    subject: Option<String>,
+}
 
 impl Session {
     /// Records a completed handshake. Only the first call counts.
     pub fn establish(&self, client_name: Option<String>) {
-        self.0.get_or_init(|| client_name);
+        self.0.get_or_init(|| Peer {
+            name: client_name,
+            subject: None,
+        });
+    }
+
+    /// As [`Session::establish`], for a client certificate with this common name and this distinguished name.
+    pub fn establish_client(&self, name: String, subject: String) {
+        self.0.get_or_init(|| Peer {
+            name: Some(name),
+            subject: Some(subject),
+        });
     }
 
     pub fn is_encrypted(&self) -> bool {
@@ -106,7 +123,12 @@ impl Session {
 
     /// The name in the client's verified certificate, if it presented one.
     pub fn client_name(&self) -> Option<&str> {
-        self.0.get()?.as_deref()
+        self.0.get()?.name.as_deref()
+    }
+
+    /// The distinguished name in that certificate.
+    pub fn client_subject(&self) -> Option<&str> {
+        self.0.get()?.subject.as_deref()
     }
 }
 

@@ -60,6 +60,7 @@ async fn make(target: &Path) {
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
     imprint_cluster_tests::fixture::users::write(&cluster).await;
+    imprint_cluster_tests::fixture::bindings::write(&cluster).await;
     moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,

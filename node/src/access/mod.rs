@@ -3,7 +3,9 @@
 //! The controller replicates a [`users::Users`]. Listeners turn credentials into a [`Principal`], which travels with each request,
 //! and `core::access` checks it against the newest applied state.
 
+pub(crate) mod bindings;
 pub(crate) mod password;
+pub(crate) mod policy;
 mod principal;
 pub(crate) mod rate;
 pub(crate) mod rights;

@@ -11,6 +11,9 @@ use subtle::ConstantTimeEq;
 
 /// The most that Kafka allows. SCRAM clients pay this on every connection.
 const ITERATIONS: u32 = 16_384;
+const MIN_ITERATIONS: u32 = 4_096;
+const MAX_SALT_BYTES: i64 = 128;
+const ID_BYTES: usize = 16;
 const LENGTH: RangeInclusive<usize> = 8..=1024;
 
 /// Checks a new password. No error repeats it.
@@ -34,6 +37,13 @@ pub(crate) enum Hash {
 }
 
 impl Hash {
+    pub(super) fn other(self) -> Self {
+        match self {
+            Self::Sha256 => Self::Sha512,
+            Self::Sha512 => Self::Sha256,
+        }
+    }
+
     fn algorithms(self) -> (hmac::Algorithm, pbkdf2::Algorithm) {
         match self {
             Self::Sha256 => (hmac::HMAC_SHA256, pbkdf2::PBKDF2_HMAC_SHA256),
@@ -63,13 +73,17 @@ impl Hash {
             password.as_bytes(),
             &mut salted,
         );
-        let stored = self.digest(&self.hmac(&salted, b"Client Key"));
-        (stored, self.hmac(&salted, b"Server Key"))
+        self.keys_of(&salted)
+    }
+
+    fn keys_of(self, salted: &[u8]) -> (Bytes, Bytes) {
+        let stored = self.digest(&self.hmac(salted, b"Client Key"));
+        (stored, self.hmac(salted, b"Server Key"))
     }
 }
 
 envelope! {
-    /// What is stored of a password.
+    /// What is stored of a password. One that a Kafka client has set has the keys of only one mechanism.
     #[derive(Clone, PartialEq)]
     pub(crate) struct PasswordRecord: version 0, compat 0 {
         salt: Bytes,
@@ -102,6 +116,78 @@ impl PasswordRecord {
         }
     }
 
+    /// From the `SaltedPassword` of one mechanism, which is all that a Kafka client sends.
+    pub fn salted(
+        hash: Hash,
+        salted: &[u8],
+        salt: &[u8],
+        iterations: i32,
+    ) -> Result<Self, Failure> {
+        let digest = hash.algorithms().0.digest_algorithm().output_len() as i64;
+        for (field, value, least, most) in [
+            (
+                "iterations",
+                iterations.into(),
+                MIN_ITERATIONS.into(),
+                ITERATIONS.into(),
+            ),
+            ("bytes of salt", salt.len() as i64, 1, MAX_SALT_BYTES),
+            (
+                "bytes of salted password",
+                salted.len() as i64,
+                digest,
+                digest,
+            ),
+        ] {
+            if !(least..=most).contains(&value) {
+                return Err(Failure::invalid(
+                    field,
+                    format!("{value}; allowed: {least} to {most}"),
+                ));
+            }
+        }
+        let keys = hash.keys_of(salted);
+        let both = Self {
+            salt: Bytes::copy_from_slice(salt),
+            iterations: iterations.unsigned_abs(),
+            sha256: keys.clone(),
+            sha512: keys,
+        };
+        Ok(both.without(hash.other()))
+    }
+
+    pub fn serves(&self, hash: Hash) -> bool {
+        !self.keys(hash).0.is_empty()
+    }
+
+    pub(super) fn without(mut self, hash: Hash) -> Self {
+        match hash {
+            Hash::Sha256 => self.sha256 = Default::default(),
+            Hash::Sha512 => self.sha512 = Default::default(),
+        }
+        self
+    }
+
+    /// The mechanism whose keys verify a password that is sent as it is.
+    pub fn plain_hash(&self) -> Hash {
+        match self.serves(Hash::Sha512) && !self.serves(Hash::Sha256) {
+            true => Hash::Sha512,
+            false => Hash::Sha256,
+        }
+    }
+
+    /// Tells one mechanism's credential from any that replaces it. The salt can't, since a Kafka client may use one again.
+    pub fn id(&self, hash: Hash) -> Bytes {
+        let stored = &self.keys(hash).0;
+        stored.slice(..ID_BYTES.min(stored.len()))
+    }
+
+    pub fn has_id(&self, id: &[u8]) -> bool {
+        [&self.sha256.0, &self.sha512.0]
+            .iter()
+            .any(|stored| stored.get(..ID_BYTES) == Some(id))
+    }
+
     /// A record that no password matches, so that an unknown user looks like a known one and takes as long.
     pub fn decoy(key: &[u8], user: &str) -> Self {
         Self {
@@ -114,13 +200,14 @@ impl PasswordRecord {
 
     /// Takes milliseconds of CPU.
     pub fn matches(&self, password: &str) -> bool {
-        let (stored, _) = Hash::Sha256.derive(password, &self.salt, self.iterations);
-        stored[..].ct_eq(&self.sha256.0[..]).into()
+        let hash = self.plain_hash();
+        let (stored, _) = hash.derive(password, &self.salt, self.iterations);
+        stored[..].ct_eq(&self.keys(hash).0[..]).into()
     }
 
     /// A quick hash by which a connection recognizes a password that it has verified against this record.
     pub fn fingerprint(&self, password: &str) -> [u8; 32] {
-        let keyed = Sha256::new().chain_update(&self.sha256.1);
+        let keyed = Sha256::new().chain_update(&self.keys(self.plain_hash()).1);
         keyed
             .chain_update(&self.salt)
             .chain_update(password)

@@ -1,9 +1,17 @@
 //! Who is behind a request.
 
+use super::bindings::{MAX_PRINCIPAL_BYTES, Requester};
 use bytes::Bytes;
 use imprint_raft::seams::Session;
 use parking_lot::Mutex;
-use std::{fmt, net::SocketAddr, sync::Arc};
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
+
+/// Kafka's name for a client that has not logged in.
+const ANONYMOUS: &str = "ANONYMOUS";
 
 /// What is known about a client.
 #[derive(Debug, Clone, Default)]
@@ -12,6 +20,8 @@ pub(crate) struct Principal {
     pub origin: Option<Arc<Origin>>,
     /// `None`: anonymous.
     pub login: Option<Login>,
+    /// The client's address, also in a forwarded request.
+    pub host: Option<IpAddr>,
 }
 
 impl Principal {
@@ -25,23 +35,41 @@ impl Principal {
         Self {
             origin: Some(Arc::new(origin)),
             login: None,
+            host: Some(address.ip().to_canonical()),
         }
     }
 
     /// The user for whom another node forwarded a request.
-    pub fn forwarded(user: &str) -> Self {
-        Self::default().with_login(Login::new(user, AuthMethod::Forwarded))
+    pub fn forwarded(user: &str, subject: Option<&str>, host: Option<IpAddr>) -> Self {
+        let login = Login::new(user, AuthMethod::Forwarded).with_subject(subject);
+        Self {
+            origin: None,
+            login: Some(login),
+            host,
+        }
     }
 
     pub fn with_login(&self, login: Login) -> Self {
         Self {
             origin: self.origin.clone(),
+            host: self.host,
             login: Some(login),
         }
     }
 
     pub fn user(&self) -> Option<&str> {
         self.login.as_ref().map(|login| &*login.user)
+    }
+
+    pub fn requester(&self) -> Requester<'_> {
+        Requester {
+            user: self.user().unwrap_or(ANONYMOUS),
+            subject: self
+                .login
+                .as_ref()
+                .and_then(|login| login.subject.as_deref()),
+            host: self.host,
+        }
     }
 
     pub fn address(&self) -> Option<SocketAddr> {
@@ -51,6 +79,12 @@ impl Principal {
     /// The name in the connection's verified client certificate; empty if that names no user.
     pub fn certificate(&self) -> Option<&str> {
         self.origin.as_ref()?.session.client_name()
+    }
+
+    /// The distinguished name in that certificate, unless it is too long for any binding.
+    pub fn certificate_subject(&self) -> Option<&str> {
+        let subject = self.origin.as_ref()?.session.client_subject();
+        subject.filter(|subject| subject.len() <= MAX_PRINCIPAL_BYTES)
     }
 }
 
@@ -92,6 +126,8 @@ impl fmt::Debug for Origin {
 pub(crate) struct Login {
     pub user: Arc<str>,
     pub method: AuthMethod,
+    /// The distinguished name of the certificate that the user logged in with. Without a user record it is also `user`.
+    pub subject: Option<Arc<str>>,
 }
 
 impl Login {
@@ -99,16 +135,22 @@ impl Login {
         Self {
             user: user.into(),
             method,
+            subject: None,
         }
+    }
+
+    pub fn with_subject(self, subject: Option<&str>) -> Self {
+        let subject = subject.map(Arc::from);
+        Self { subject, ..self }
     }
 }
 
 /// How a user authenticated. Holds no secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum AuthMethod {
-    /// The salt identifies the password: a new password has a new one.
+    /// See [`super::password::PasswordRecord::id`].
     Password {
-        salt: Bytes,
+        id: Bytes,
     },
     Token {
         id: String,

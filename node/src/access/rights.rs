@@ -14,7 +14,7 @@ const MAX_NAME_BYTES: usize = 255;
 /// What a request needs: one of Kafka's operations, with its code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Right {
-    /// Every operation at once.
+    /// Kafka's ALL. Only a restore needs it.
     Admin = 2,
     Read = 3,
     Write = 4,
@@ -29,7 +29,6 @@ pub(crate) enum Right {
     IdempotentWrite = 12,
 }
 
-/// The least grant that includes an operation.
 impl From<Right> for AclRight {
     fn from(right: Right) -> Self {
         use Right::*;
@@ -76,9 +75,13 @@ pub(crate) fn describe(acl: &v1::Acl) -> String {
 pub(crate) enum Resource<'a> {
     /// The nodes, the users and the placement of replicas.
     Cluster,
-    /// The cluster with all of its data, as a backup reads it.
+    /// The cluster with all of its data, as a backup reads it. Only an `admin` grant reaches it.
     Everything,
+    /// The list of users with their rights and quotas. It is the cluster to a binding, and a grant must be `admin`.
+    Users,
     Topic(&'a str),
+    /// A topic that is created or deleted, which the same operation on the cluster allows too.
+    WholeTopic(&'a str),
     Group(&'a str),
     TransactionalId(&'a str),
 }
@@ -86,8 +89,8 @@ pub(crate) enum Resource<'a> {
 impl<'a> Resource<'a> {
     pub fn kind(self) -> AclResource {
         match self {
-            Self::Cluster | Self::Everything => AclResource::Cluster,
-            Self::Topic(_) => AclResource::Topic,
+            Self::Cluster | Self::Everything | Self::Users => AclResource::Cluster,
+            Self::Topic(_) | Self::WholeTopic(_) => AclResource::Topic,
             Self::Group(_) => AclResource::Group,
             Self::TransactionalId(_) => AclResource::TransactionalId,
         }
@@ -97,7 +100,7 @@ impl<'a> Resource<'a> {
     pub fn operations(self) -> &'static [Right] {
         use Right::*;
         match self {
-            Self::Cluster | Self::Everything => &[
+            Self::Cluster | Self::Everything | Self::Users => &[
                 Create,
                 Alter,
                 Describe,
@@ -106,7 +109,7 @@ impl<'a> Resource<'a> {
                 AlterConfigs,
                 IdempotentWrite,
             ],
-            Self::Topic(_) => &[
+            Self::Topic(_) | Self::WholeTopic(_) => &[
                 Read,
                 Write,
                 Create,
@@ -121,10 +124,21 @@ impl<'a> Resource<'a> {
         }
     }
 
+    /// The least grant that includes an operation on it.
+    pub fn least_grant(self, right: Right) -> AclRight {
+        match self {
+            Self::Everything | Self::Users => AclRight::Admin,
+            _ => right.into(),
+        }
+    }
+
     fn name(self) -> &'a str {
         match self {
-            Self::Cluster | Self::Everything => "",
-            Self::Topic(name) | Self::Group(name) | Self::TransactionalId(name) => name,
+            Self::Cluster | Self::Everything | Self::Users => "",
+            Self::Topic(name)
+            | Self::WholeTopic(name)
+            | Self::Group(name)
+            | Self::TransactionalId(name) => name,
         }
     }
 }
@@ -132,7 +146,7 @@ impl<'a> Resource<'a> {
 impl fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Cluster => f.write_str("the cluster"),
+            Self::Cluster | Self::Users => f.write_str("the cluster"),
             Self::Everything => f.write_str("the cluster and everything in it"),
             _ => {
                 // The name has not been validated yet.
@@ -158,7 +172,7 @@ envelope! {
 
 impl AclRecord {
     pub fn allows(&self, right: Right, resource: Resource<'_>) -> bool {
-        let least = AclRight::from(right);
+        let least = resource.least_grant(right);
         let implied = least == AclRight::Describe || self.right == AclRight::Admin as i32;
         (implied || self.right == least as i32) && self.covers(right, resource)
     }
@@ -168,10 +182,12 @@ impl AclRecord {
         match resource {
             _ if self.resource == AclResource::Cluster as i32 => true,
             // Internal topics hold every user's groups and transactions.
-            Resource::Topic(name) if name.starts_with('@') => false,
-            Resource::Topic(_) if cluster_only => right == Right::Create,
+            Resource::Topic(name) | Resource::WholeTopic(name) if name.starts_with('@') => false,
+            Resource::Topic(_) | Resource::WholeTopic(_) if cluster_only => right == Right::Create,
             // The status and the metrics name topics, which the right to create one must not reveal.
-            Resource::Cluster if cluster_only => self.right != AclRight::Create as i32,
+            Resource::Cluster | Resource::Users if cluster_only => {
+                self.right != AclRight::Create as i32
+            }
             _ if self.resource != resource.kind() as i32 => false,
             _ if self.prefix => resource.name().starts_with(&self.name),
             _ => resource.name() == self.name,

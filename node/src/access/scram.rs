@@ -49,7 +49,7 @@ pub(crate) struct Challenge {
     pub user: String,
     pub server_first: String,
     pub password: PasswordRecord,
-    hash: Hash,
+    pub hash: Hash,
     nonce: String,
     binding: String,
     client_first: String,

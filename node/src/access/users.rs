@@ -1,6 +1,10 @@
 //! The replicated records of users and tokens.
 
-use super::{password::PasswordRecord, rights::AclRecord};
+use super::{
+    bindings::{Binding, Bindings},
+    password::{Hash, PasswordRecord},
+    rights::AclRecord,
+};
 use crate::failure::{Failure, Subreason};
 use bytes::Bytes;
 use imprint_proto::{envelope, v1};
@@ -15,21 +19,32 @@ pub(crate) const MAX_ACLS: usize = 10_000;
 /// Each request scans its user's ACLs. Also the most that one call changes.
 pub(crate) const MAX_ACLS_PER_USER: usize = 1_000;
 
+/// Bytes per second for writes and for reads; 0: not set.
+pub(crate) type Quota = (u64, u64);
+/// Its quotas apply to everyone who has none.
+pub(crate) const DEFAULT_USER: &str = "";
+
 envelope! {
     /// A section of the controller's state.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct Users: version 0, compat 0 {
+    pub(crate) struct Users: version 1, compat 0 {
         /// Counts changes.
         revision: u64,
         by_name: BTreeMap<String, UserRecord>,
         /// By id. The user of each exists.
         tokens: BTreeMap<String, TokenRecord>,
+        /// None before the feature `kafka-access`.
+        #[since(1)]
+        bindings: Bindings = Bindings::default(),
+        /// Of [`DEFAULT_USER`] and of names without a record. None before the feature `kafka-access`.
+        #[since(1)]
+        quotas: BTreeMap<String, Quota> = BTreeMap::new(),
     }
 }
 
 envelope! {
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct UserRecord: version 0, compat 0 {
+    pub(crate) struct UserRecord: version 1, compat 0 {
         /// Random, so that a retried creation recognizes its first attempt.
         creation: u64,
         password: Option<PasswordRecord>,
@@ -37,6 +52,29 @@ envelope! {
         write_quota: u64,
         read_quota: u64,
         acls: BTreeSet<AclRecord>,
+        /// An earlier password, for the SCRAM mechanism that `password` lacks. `None`: there is no other.
+        #[since(1)]
+        earlier_password: Option<PasswordRecord> = None,
+    }
+}
+
+impl UserRecord {
+    /// The latest first.
+    pub fn passwords(&self) -> impl Iterator<Item = &PasswordRecord> {
+        self.password.iter().chain(&self.earlier_password)
+    }
+
+    /// Sets or removes the password of one mechanism, and keeps that of the other.
+    pub fn set_credential(&mut self, hash: Hash, new: Option<PasswordRecord>) {
+        let kept = self.passwords().find(|record| record.serves(hash.other()));
+        let mut both = new
+            .into_iter()
+            .chain(kept.map(|record| record.clone().without(hash)));
+        (self.password, self.earlier_password) = (both.next(), both.next());
+    }
+
+    pub fn quota(&self) -> Quota {
+        (self.write_quota, self.read_quota)
     }
 }
 
@@ -76,13 +114,72 @@ impl Users {
         self.by_name.get_mut(name).ok_or_else(|| not_found(name))
     }
 
-    pub fn acls_of(&self, name: &str) -> Vec<v1::Acl> {
-        let acls = self
-            .by_name
-            .get(name)
-            .into_iter()
-            .flat_map(|user| &user.acls);
-        acls.map(|acl| acl.to_wire(name)).collect()
+    /// Adds a user, who gets the quotas that were set for the name.
+    pub fn add(&mut self, name: &str, creation: u64) {
+        let (write_quota, read_quota) = self.quotas.remove(name).unwrap_or_default();
+        let user = UserRecord {
+            creation,
+            write_quota,
+            read_quota,
+            ..UserRecord::default()
+        };
+        self.by_name.insert(name.to_owned(), user);
+    }
+
+    pub fn quota(&self, name: &str) -> Quota {
+        let own = self.by_name.get(name).map(UserRecord::quota);
+        own.or_else(|| self.quotas.get(name).copied())
+            .unwrap_or_default()
+    }
+
+    pub fn set_quota(&mut self, name: &str, quota: Quota) {
+        match self.by_name.get_mut(name) {
+            Some(user) => (user.write_quota, user.read_quota) = quota,
+            None if quota == Quota::default() => _ = self.quotas.remove(name),
+            None => _ = self.quotas.insert(name.to_owned(), quota),
+        }
+    }
+
+    /// The grants of one user or of all, with their bindings that have the form of a grant.
+    pub fn acls_of(&self, wanted: Option<&str>) -> Vec<v1::Acl> {
+        let is_wanted = |name: &str| {
+            wanted.is_none_or(|wanted| wanted == name) && self.by_name.contains_key(name)
+        };
+        let users = self.by_name.iter().filter(|(name, _)| is_wanted(name));
+        let grants = users.flat_map(|(name, user)| user.acls.iter().map(|acl| acl.to_wire(name)));
+        let bindings = self
+            .bindings
+            .sorted
+            .iter()
+            .filter(|one| one.user().is_some_and(is_wanted));
+        let mut acls = Vec::from_iter(grants.chain(bindings.filter_map(Binding::as_grant)));
+        acls.sort_by_cached_key(|acl| {
+            (
+                acl.user.clone(),
+                acl.resource,
+                acl.name.clone(),
+                acl.prefix,
+                acl.right,
+            )
+        });
+        acls.dedup();
+        acls
+    }
+
+    /// Whether it holds anything that only a cluster with the feature `kafka-access` can.
+    pub fn needs_kafka_access(&self) -> bool {
+        let mut passwords = self.by_name.values().flat_map(UserRecord::passwords);
+        !self.bindings.sorted.is_empty()
+            || !self.quotas.is_empty()
+            || passwords.any(|record| !record.serves(Hash::Sha256) || !record.serves(Hash::Sha512))
+    }
+
+    /// For a backup. A release that would restore the grants and skip the denials refuses these bytes.
+    pub fn export(&self) -> Bytes {
+        let mut bytes = envelope::encode_checked(self).to_vec();
+        // The header's `compat`, which the checksum does not cover.
+        bytes[1] = self.needs_kafka_access().into();
+        bytes.into()
     }
 }
 

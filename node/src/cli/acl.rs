@@ -1,5 +1,6 @@
 //! `imprint acl`.
 
+use super::bindings::{self, Filter};
 use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, table};
@@ -24,6 +25,14 @@ pub enum AclCommand {
         #[arg(value_name = "USER")]
         name: Option<String>,
     },
+    /// List the ACLs that Kafka clients have created, including denials
+    Bindings(Filter),
+    /// Remove the bindings that `imprint acl bindings` lists with the same flags
+    #[command(
+        group(ArgGroup::new("any").args(Filter::FLAGS).required(true).multiple(true)),
+        after_help = "Example: imprint acl unbind --principal 'User:*' --permission deny --name orders"
+    )]
+    Unbind(Filter),
 }
 
 #[derive(Debug, Args)]
@@ -108,8 +117,19 @@ pub async fn run(context: &Context, command: AclCommand) -> Result<(), CliError>
         }
         AclCommand::List { name } => {
             let acls = access.list_acls(name.as_deref()).await?;
-            output::document(context.format, &value(&acls), || table(&acls))
+            output::document(context.format, &value(&acls), || table(&acls))?;
+            // An older cluster has no such call, and no bindings.
+            if access
+                .list_bindings()
+                .await
+                .is_ok_and(|all| !all.is_empty())
+            {
+                output::say("Kafka ACLs apply too; `imprint acl bindings` lists them");
+            }
+            Ok(())
         }
+        AclCommand::Bindings(filter) => bindings::list(context, &filter).await,
+        AclCommand::Unbind(filter) => bindings::remove(context, &filter).await,
     }
 }
 

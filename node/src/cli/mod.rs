@@ -24,6 +24,7 @@ mod args;
 mod audit;
 mod backup;
 mod bench;
+mod bindings;
 mod cluster;
 mod confirm;
 mod connection;

@@ -5,7 +5,7 @@ use super::context::Context;
 use super::exit::CliError;
 use super::output::{self, Table, table, yes_no};
 use super::time::format_micros;
-use super::{acl, units};
+use super::{acl, bindings, units};
 use crate::config::format_size;
 use crate::text_file;
 use clap::{ArgGroup, Args, Subcommand};
@@ -221,8 +221,14 @@ async fn list(context: &Context) -> Result<(), CliError> {
 async fn whoami(context: &Context) -> Result<(), CliError> {
     let me = context.client.access().who_am_i().await?;
     let user = (!me.user.is_empty()).then_some(&me.user);
-    let value = json!({ "user": user, "superuser": me.superuser, "acls": acl::value(&me.acls) });
+    let value = json!({ "user": user, "superuser": me.superuser, "acls": acl::value(&me.acls), "bindings": bindings::value(&me.bindings) });
     output::document(context.format, &value, || match user {
+        _ if !me.bindings.is_empty() && me.acls.is_empty() => bindings::table(&me.bindings),
+        _ if !me.bindings.is_empty() => format!(
+            "{}\n{}",
+            acl::table(&me.acls),
+            bindings::table(&me.bindings)
+        ),
         None => {
             "anonymous, with every right: the node does not require authentication\n".to_owned()
         }

@@ -18,6 +18,7 @@ pub(crate) mod assignment;
 pub(crate) mod command;
 pub(crate) mod configs;
 pub(crate) mod epochs;
+pub(crate) mod kafka_access;
 mod machine;
 pub(crate) mod maintenance;
 pub(crate) mod members;

@@ -28,6 +28,9 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::users::DeleteUser>(),
     Handler::of::<super::users::PutToken>(),
     Handler::of::<super::users::ChangeAcls>(),
+    Handler::of::<super::kafka_access::ChangeBindings>(),
+    Handler::of::<super::kafka_access::ChangeCredentials>(),
+    Handler::of::<super::kafka_access::ChangeQuotas>(),
     // 80 to 99: the Kafka protocol.
     Handler::of::<super::configs::ChangeConfigs>(),
     // 100 to 119: transactions.

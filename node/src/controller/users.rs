@@ -3,11 +3,11 @@
 use super::{ControllerState, mutation::Mutation};
 use crate::{
     access::{
+        bindings::Binding,
         password::PasswordRecord,
         rights::AclRecord,
         users::{
-            MAX_ACLS, MAX_ACLS_PER_USER, MAX_TOKENS, MAX_USERS, TokenRecord, UserRecord, Users,
-            check_name,
+            MAX_ACLS, MAX_ACLS_PER_USER, MAX_TOKENS, MAX_USERS, TokenRecord, Users, check_name,
         },
     },
     failure::{Failure, Subreason},
@@ -72,19 +72,18 @@ impl Mutation for PutUser {
                 }
                 None => {}
             }
-            let user = UserRecord {
-                creation,
-                ..UserRecord::default()
-            };
-            users.by_name.insert(self.name.clone(), user);
+            users.add(&self.name, creation);
             within(users.by_name.len(), MAX_USERS, "users")?;
         }
         let user = users.user_mut(&self.name)?;
         if self.remove_password || self.password.is_some() {
-            user.password = self.password;
+            (user.password, user.earlier_password) = (self.password, None);
         }
-        user.write_quota = self.write_quota.unwrap_or(user.write_quota);
-        user.read_quota = self.read_quota.unwrap_or(user.read_quota);
+        // For a new user, 0 means that none was given.
+        let given =
+            |quota: Option<u64>| quota.filter(|quota| *quota > 0 || self.creation.is_none());
+        user.write_quota = given(self.write_quota).unwrap_or(user.write_quota);
+        user.read_quota = given(self.read_quota).unwrap_or(user.read_quota);
         Ok(Bytes::new())
     }
 }
@@ -97,6 +96,9 @@ impl Mutation for DeleteUser {
         let users = users(state);
         users.by_name.remove(&self.name);
         users.tokens.retain(|_, token| token.user != self.name);
+        // Denials stay: they must not lapse for a later user of that name.
+        let is_own = |binding: &Binding| !binding.deny && binding.user() == Some(&self.name);
+        users.bindings.change(Vec::new(), is_own);
         Ok(Bytes::new())
     }
 }
@@ -140,13 +142,25 @@ impl Mutation for ChangeAcls {
     }
 }
 
-/// Adds a backup's users and their tokens. Returns the names that exist here: those users stay as they are, so that whoever
+/// Adds a backup's users, tokens, bindings and quotas. Returns the names that exist here: those users stay as they are, so that whoever
 /// restores is not locked out.
 pub(super) fn merge(
     state: &mut ControllerState,
     mut restored: Users,
 ) -> Result<Vec<String>, Failure> {
     let users = users(state);
+    let is_new = |name: &str| !users.by_name.contains_key(name);
+    let bindings = restored
+        .bindings
+        .sorted
+        .iter()
+        .filter(|one| one.user().is_none_or(is_new));
+    let bindings = bindings
+        .map(|one| Binding::try_from(&one.to_wire()))
+        .collect::<Result<_, _>>()?;
+    restored.quotas.retain(|name, _| is_new(name));
+    users.bindings.change(bindings, |_| false);
+    users.quotas.append(&mut restored.quotas);
     let mut existing = Vec::from_iter(users.by_name.keys().cloned());
     existing.retain(|name| restored.by_name.remove(name).is_some());
     for (id, token) in restored.tokens {
@@ -157,22 +171,23 @@ pub(super) fn merge(
     for (name, user) in restored.by_name {
         check_name("users", &name)?;
         within(user.acls.len(), MAX_ACLS_PER_USER, "ACLs of one user")?;
+        users.quotas.remove(&name);
         users.by_name.insert(name, user);
     }
-    within(users.by_name.len(), MAX_USERS, "users")?;
+    super::kafka_access::check_limits(users)?;
     within(users.tokens.len(), MAX_TOKENS, "tokens")?;
     let acls = users.by_name.values().map(|user| user.acls.len()).sum();
     within(acls, MAX_ACLS, "ACLs")?;
     Ok(existing)
 }
 
-fn users(state: &mut ControllerState) -> &mut Users {
+pub(super) fn users(state: &mut ControllerState) -> &mut Users {
     let users = Arc::make_mut(&mut state.sections.users);
     users.revision = users.revision.saturating_add(1);
     users
 }
 
-fn within(count: usize, limit: usize, what: &str) -> Result<(), Failure> {
+pub(super) fn within(count: usize, limit: usize, what: &str) -> Result<(), Failure> {
     if count <= limit {
         return Ok(());
     }
@@ -184,7 +199,7 @@ fn within(count: usize, limit: usize, what: &str) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::ControllerMachine;
+    use crate::{access::users::UserRecord, controller::ControllerMachine};
 
     #[test]
     fn a_rebuilt_replica_never_shows_a_deleted_user_again() {

@@ -16,8 +16,8 @@ use super::{
 use crate::{
     access::{
         Principal,
-        Resource::{Everything, Group, Topic, TransactionalId},
-        Right::{Admin, Create, Describe, Read, Write},
+        Resource::{Everything, Group, Topic, TransactionalId, WholeTopic},
+        Right::{Alter, AlterConfigs, Create, Delete, Describe, Read, Write},
         token,
     },
     failure::Failure,
@@ -52,21 +52,21 @@ macro_rules! with_calls {
 
             admin_service_server::AdminService {
                 create_topic(CreateTopicRequest) -> CreateTopicResponse
-                    { admin.create_topic, needs [(Create, Topic(&r.name))], audit whole(r), waits LONG }
-                get_topic(GetTopicRequest) -> GetTopicResponse { admin.get_topic, needs [(Describe, Topic(&r.name))] }
-                list_topics(ListTopicsRequest) -> ListTopicsResponse { admin.list_topics, needs ANY_USER }
+                    { admin.create_topic, needs [(Create, WholeTopic(&r.name))], audit whole(r), waits LONG }
+                get_topic(GetTopicRequest) -> GetTopicResponse { visible_topic, needs [(Describe, Topic(&r.name))] }
+                list_topics(ListTopicsRequest) -> ListTopicsResponse { visible_topics, needs ANY_USER }
                 update_topic(UpdateTopicRequest) -> UpdateTopicResponse
-                    { admin.update_topic, needs [(Admin, Topic(&r.name))], audit whole(r) }
+                    { admin.update_topic, needs [(AlterConfigs, Topic(&r.name))], audit whole(r) }
                 delete_topic(DeleteTopicRequest) -> DeleteTopicResponse
-                    { admin.delete_topic, needs [(Admin, Topic(&r.name))], audit whole(r) }
+                    { admin.delete_topic, needs [(Delete, WholeTopic(&r.name))], audit whole(r) }
                 trim_partition(TrimPartitionRequest) -> TrimPartitionResponse
-                    { admin.trim_partition, needs [(Admin, Topic(&r.topic))], audit whole(r) }
-                trim_topic(TrimTopicRequest) -> TrimTopicResponse { admin.trim_topic, needs [(Admin, Topic(&r.topic))], audit whole(r) }
+                    { admin.trim_partition, needs [(Delete, Topic(&r.topic))], audit whole(r) }
+                trim_topic(TrimTopicRequest) -> TrimTopicResponse { admin.trim_topic, needs [(Delete, Topic(&r.topic))], audit whole(r) }
                 compact_topic(CompactTopicRequest) -> CompactTopicResponse
-                    { admin.compact_topic, needs [(Admin, Topic(&r.topic))],
+                    { admin.compact_topic, needs [(Alter, Topic(&r.topic))],
                       audit whole(r).into_iter().filter(|_| r.target_offsets.is_empty()) }
                 give_up_history(GiveUpHistoryRequest) -> GiveUpHistoryResponse
-                    { admin.give_up_history, needs [(Admin, Topic(&r.topic))], audit whole(r) }
+                    { admin.give_up_history, needs [(Delete, Topic(&r.topic))], audit whole(r) }
                 describe_partitions(DescribePartitionsRequest) -> DescribePartitionsResponse
                     { admin.describe_partitions, needs [(Describe, Topic(&r.topic))] }
                 get_status(GetStatusRequest) -> GetStatusResponse { visible_status, needs ANY_USER }
@@ -75,7 +75,7 @@ macro_rules! with_calls {
                 get_features(GetFeaturesRequest) -> FeaturesStatus { control.get_features, needs OBSERVER }
                 set_feature(SetFeatureRequest) -> FeaturesStatus { control.set_feature, needs OPERATOR, audit whole(r) }
                 verify(VerifyRequest) -> VerifyResponse
-                    { admin.verify, needs [(Admin, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG }
+                    { admin.verify, needs [(Alter, named(&r.topic).map_or(Everything, Topic))], audit whole(r), waits LONG }
             }
 
             group_service_server::GroupService {
@@ -96,7 +96,7 @@ macro_rules! with_calls {
                       needs group_and_topics(Read, &r.group, r.partitions.iter().map(|p| &p.topic).chain([&r.topic])),
                       audit whole(r) }
                 delete(DeleteGroupRequest) -> DeleteGroupResponse
-                    { coordinator.delete_group, needs [(Admin, Group(&r.group))], audit whole(r) }
+                    { coordinator.delete_group, needs [(Delete, Group(&r.group))], audit whole(r) }
             }
 
             transaction_service_server::TransactionService {
@@ -115,7 +115,7 @@ macro_rules! with_calls {
 
             operations_service_server::OperationsService {
                 add_partitions(AddPartitionsRequest) -> AddPartitionsResponse
-                    { admin.add_partitions, needs [(Admin, Topic(&r.topic))], audit whole(r), waits LONG }
+                    { grown_topic, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
                 transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse
                     { operations.transfer_leader, needs OPERATOR, audit whole(r), waits LONG }
                 set_leader_balance(SetLeaderBalanceRequest) -> SetLeaderBalanceResponse
@@ -140,9 +140,9 @@ macro_rules! with_calls {
             }
 
             backup_service_server::BackupService {
-                pause_compaction(PauseCompactionRequest) -> PauseCompactionResponse { backups().pause_compaction, needs OWNER }
-                get_checkpoint(GetCheckpointRequest) -> Checkpoint { backups().get_checkpoint, needs OWNER, audit whole(r) }
-                export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse { backups().export_offsets, needs OWNER }
+                pause_compaction(PauseCompactionRequest) -> PauseCompactionResponse { backups().pause_compaction, needs BACKUP }
+                get_checkpoint(GetCheckpointRequest) -> Checkpoint { backups().get_checkpoint, needs BACKUP, audit whole(r) }
+                export_offsets(ExportOffsetsRequest) -> ExportOffsetsResponse { backups().export_offsets, needs BACKUP }
                 begin_restore(BeginRestoreRequest) -> BeginRestoreResponse
                     { backups().begin_restore, needs OWNER,
                       audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)] }
@@ -167,7 +167,12 @@ macro_rules! with_calls {
                     { users.create_acls, needs OPERATOR, audit each_acl("CreateAcl", &r.acls) }
                 delete_acls(DeleteAclsRequest) -> DeleteAclsResponse
                     { users.delete_acls, needs OPERATOR, audit each_acl("DeleteAcl", &r.acls) }
-                list_acls(ListAclsRequest) -> ListAclsResponse { users.list_acls, needs OPERATOR }
+                list_acls(ListAclsRequest) -> ListAclsResponse { users.list_acls, needs AUDITOR }
+                create_bindings(CreateBindingsRequest) -> CreateBindingsResponse
+                    { users.create_bindings, needs OPERATOR, audit each_binding("CreateBinding", &r.bindings) }
+                delete_bindings(DeleteBindingsRequest) -> DeleteBindingsResponse
+                    { users.delete_bindings, needs OPERATOR, audit each_binding("DeleteBinding", &r.bindings) }
+                list_bindings(ListBindingsRequest) -> ListBindingsResponse { users.list_bindings, needs AUDITOR }
             }
         }
     };

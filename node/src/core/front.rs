@@ -58,6 +58,53 @@ impl Core {
         Ok(self.get_limits())
     }
 
+    pub(super) async fn visible_topic(
+        &self,
+        request: v1::GetTopicRequest,
+        context: &CallContext,
+    ) -> Result<v1::GetTopicResponse, Failure> {
+        let mut response = self.admin.get_topic(request, context).await?;
+        self.hide_settings(&mut response.topic, context);
+        Ok(response)
+    }
+
+    pub(super) async fn visible_topics(
+        &self,
+        request: v1::ListTopicsRequest,
+        context: &CallContext,
+    ) -> Result<v1::ListTopicsResponse, Failure> {
+        let mut response = self.admin.list_topics(request, context).await?;
+        self.hide_settings(&mut response.topics, context);
+        Ok(response)
+    }
+
+    pub(super) async fn grown_topic(
+        &self,
+        request: v1::AddPartitionsRequest,
+        context: &CallContext,
+    ) -> Result<v1::AddPartitionsResponse, Failure> {
+        let mut response = self.admin.add_partitions(request, context).await?;
+        self.hide_settings(&mut response.topic, context);
+        Ok(response)
+    }
+
+    /// A caller who may not see a topic's settings gets only the one that producers need.
+    fn hide_settings<'a>(
+        &self,
+        topics: impl IntoIterator<Item = &'a mut v1::Topic>,
+        context: &CallContext,
+    ) {
+        for topic in topics {
+            if !self.may(
+                context,
+                Right::DescribeConfigs,
+                Resource::Topic(&topic.name),
+            ) {
+                topic.settings.retain(|name, _| name == "max_batch_bytes");
+            }
+        }
+    }
+
     /// A group's committed offsets, in the topics that the caller may describe.
     pub(super) async fn visible_offsets(
         &self,

@@ -12,13 +12,16 @@ use crate::{
 };
 use bytes::{Buf, Bytes};
 use imprint_proto::{envelope, ids::NodeId};
-use std::time::Duration;
+use std::{
+    net::{IpAddr, Ipv6Addr},
+    time::Duration,
+};
 use tokio::time::Instant;
 
 envelope! {
     /// Everything about a forwarded call but its body.
     #[derive(Debug, Clone, PartialEq)]
-    pub(crate) struct RequestHead: version 1, compat 0 {
+    pub(crate) struct RequestHead: version 2, compat 0 {
         op: u32,
         listener: String,
         /// Milliseconds left for it.
@@ -27,6 +30,12 @@ envelope! {
         /// The authenticated user. `None`: the node itself, or a client of a node that does not require authentication.
         #[since(1)]
         user: Option<String> = None,
+        /// The distinguished name of the user's certificate. `None`: it logged in otherwise.
+        #[since(2)]
+        subject: Option<String> = None,
+        /// The user's address as IPv6, which maps IPv4. `None`: unknown, so that no binding for a host applies.
+        #[since(2)]
+        host: Option<u128> = None,
     }
 }
 
@@ -104,15 +113,19 @@ pub fn encode_request(op: ops::Op, context: &request::CallContext, body: Bytes) 
 }
 
 pub(crate) fn encode(op: Op, context: &CallContext, body: Bytes) -> Vec<Bytes> {
+    let client = context.principal().filter(|client| client.login.is_some());
+    let who = client.map(Principal::requester);
     let head = RequestHead {
         op: op.number(),
         listener: context.listener.to_string(),
         timeout_ms: u64::try_from(context.left().as_millis()).unwrap_or(u64::MAX),
         hops_left: context.hops_left.saturating_sub(1),
-        user: context
-            .principal()
-            .and_then(Principal::user)
-            .map(str::to_owned),
+        user: who.map(|who| who.user.to_owned()),
+        subject: who.and_then(|who| who.subject).map(str::to_owned),
+        host: who.and_then(|who| who.host).map(|host| match host {
+            IpAddr::V4(host) => host.to_ipv6_mapped().to_bits(),
+            IpAddr::V6(host) => host.to_bits(),
+        }),
     };
     join(envelope::encode(&head), body)
 }
@@ -131,7 +144,12 @@ impl Forwarded {
         let (head, body) = split(bytes)?;
         let head: RequestHead = envelope::decode(head)?;
         let timeout = Duration::from_millis(head.timeout_ms.min(MAX_TIMEOUT_MS));
-        let client = |user: String| Identity::Client(Principal::forwarded(&user));
+        let host = head
+            .host
+            .map(|bits| Ipv6Addr::from_bits(bits).to_canonical());
+        let client = |user: String| {
+            Identity::Client(Principal::forwarded(&user, head.subject.as_deref(), host))
+        };
         Ok(Self {
             op: Op::from_number(head.op),
             context: CallContext {
@@ -232,7 +250,7 @@ mod tests {
     #[test]
     fn a_request_carries_its_user() {
         let mut context = CallContext::node(Duration::from_secs(3));
-        context.identity = Identity::Client(Principal::forwarded("app"));
+        context.identity = Identity::Client(Principal::forwarded("app", None, None));
         let bytes = whole(encode(Op::Send, &context, Bytes::new()));
         let read = Forwarded::decode(bytes.clone()).expect("request").context;
         assert_eq!(read.principal().and_then(Principal::user), Some("app"));

@@ -1,5 +1,6 @@
 //! What a certificate says. Verification is rustls's job.
 
+use super::subject::distinguished_name;
 use imprint_proto::ids::NodeId;
 use std::net::IpAddr;
 use x509_parser::extensions::GeneralName;
@@ -11,7 +12,8 @@ pub(super) const NODE_URI: &str = "imprint://node/";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Holder {
     Node(NodeId),
-    Client(String),
+    /// The common name and the distinguished name.
+    Client(String, String),
     Nobody,
     /// The other side of a connection presented no certificate.
     Anonymous,
@@ -49,7 +51,7 @@ impl Certificate {
             ([], [name]) => name
                 .as_str()
                 .ok()
-                .map(|name| Holder::Client(name.to_owned())),
+                .map(|name| Holder::Client(name.to_owned(), distinguished_name(parsed.subject()))),
             _ => None,
         };
         Some(Certificate {

@@ -51,7 +51,7 @@ impl Listener for TlsListener {
                 () = stopping => return Err(io::Error::from(io::ErrorKind::ConnectionAborted)),
             };
             match holder {
-                Some(Holder::Client(name)) => result.establish(Some(name)),
+                Some(Holder::Client(name, subject)) => result.establish_client(name, subject),
                 Some(Holder::Node(_) | Holder::Nobody) => result.establish(Some(String::new())),
                 Some(Holder::Anonymous) => result.establish(None),
                 None => {}

@@ -15,6 +15,7 @@ mod material;
 mod metrics;
 mod peer;
 mod stream;
+mod subject;
 
 use crate::config::{NodeConfig, Settings, keys};
 pub(crate) use expiry::{expired_certificate, unusable_files};

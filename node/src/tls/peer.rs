@@ -85,7 +85,7 @@ impl Wrap for PeerNet {
 fn node_id(holder: Holder) -> io::Result<NodeId> {
     let presented = match holder {
         Holder::Node(node) => return Ok(node),
-        Holder::Client(name) => format!("the client certificate of {name:?}"),
+        Holder::Client(name, _) => format!("the client certificate of {name:?}"),
         Holder::Anonymous => "no certificate".to_owned(),
         Holder::Nobody => "a certificate without a node id".to_owned(),
     };

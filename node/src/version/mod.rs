@@ -83,6 +83,8 @@ pub(crate) const PLACEMENT: &str = "placement";
 pub(crate) const MEMBERSHIP: &str = "membership";
 /// Users, tokens and ACLs in the controller.
 pub(crate) const ACCESS_CONTROL: &str = "access-control";
+/// Kafka's ACL bindings, passwords for one SCRAM mechanism, and quotas without a user, in the controller.
+pub(crate) const KAFKA_ACCESS: &str = "kafka-access";
 /// The controller keeps a base for the Kafka leader epochs of each partition.
 pub(crate) const EPOCH_BASES: &str = "epoch-bases";
 /// The controller's restore commands, and Raft logs that begin above offset 0.
@@ -189,6 +191,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka's tools can assign new partitions to nodes and choose preferred leaders",
+    },
+    Feature {
+        name: KAFKA_ACCESS,
+        since: 4,
+        always: true,
+        about: "Kafka's ACLs, SCRAM credentials and default quotas",
     },
     Feature {
         name: CAPACITY,

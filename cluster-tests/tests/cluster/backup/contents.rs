@@ -5,7 +5,9 @@ use std::path::Path;
 
 use imprint_client::{BatchBuilder, BatchLimits, Message, SendOptions};
 use imprint_cluster_tests::cluster::Cluster;
-use imprint_cluster_tests::fixture::{kafka_group, packed, restored, transactions, users};
+use imprint_cluster_tests::fixture::{
+    bindings, kafka_group, packed, restored, transactions, users,
+};
 use imprint_cluster_tests::tamper::{copy_dir, files_below};
 
 use super::{Shell, chunks, start, stored};
@@ -159,6 +161,29 @@ async fn later_replicas_of_a_restored_partition_begin_at_its_first_offset() {
     let cluster = Cluster::start().await;
     restored::write(&cluster).await;
     restored::check(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn what_kafka_clients_set_for_users_comes_back() {
+    let shell = Shell::new();
+    let with_kafka = async || {
+        let mut cluster = Cluster::prepare_growing(1, 0).await;
+        cluster.enable_kafka();
+        cluster.start_all().await;
+        cluster
+    };
+    let cluster = with_kafka().await;
+    users::write(&cluster).await;
+    bindings::write(&cluster).await;
+    shell.run(&cluster, "backup vault");
+    drop(cluster);
+
+    let older = start(1, &[("IMPRINT_CLUSTER_MAX_VERSION", "3")]).await;
+    shell.expect(&older, "restore vault", 1, "kafka-access");
+    drop(older);
+    let cluster = with_kafka().await;
+    shell.run(&cluster, "restore vault");
+    bindings::check(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,5 +1,6 @@
 //! Real Kafka clients and tools against a cluster. `scripts/kafka-clients.sh` installs them.
 
+mod access_tools;
 mod codecs;
 mod compaction;
 mod configs;

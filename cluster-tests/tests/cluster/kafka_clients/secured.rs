@@ -29,7 +29,7 @@ pub fn admin_properties(cluster: &Cluster) -> &'static str {
     "admin.properties"
 }
 
-async fn assert_fails(command: &mut std::process::Command, input: &str, text: &str) {
+pub async fn assert_fails(command: &mut std::process::Command, input: &str, text: &str) {
     let mut process = Process::spawn(command, input);
     assert!(!process.wait().await.success());
     assert!(process.stderr().contains(text), "expected {text:?}");

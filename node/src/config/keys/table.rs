@@ -192,7 +192,7 @@ keys! {
         "Overrides tls.mode between nodes.";
 
     AUTH_REQUIRED: bool = "auth.required", BOOLEAN, "false",
-        "Whether clients must authenticate. Rights, quotas and the audit log apply only then.";
+        "Whether clients must authenticate. Rights, quotas and the audit log apply only then, except for Kafka ACLs that deny.";
     AUTH_ADMINS: Option<String> = "auth.admins", TEXT, "admin",
         "Comma-separated users who have every right and need no user record. Use the same list on every node.";
     AUTH_ADMIN_PASSWORD_FILE: Option<String> = "auth.admin_password_file", TEXT, "",

@@ -10,7 +10,7 @@ use crate::{
         rate::FailedLogins,
         scram::{Challenge, ClientFirst},
         token::Token,
-        users::Users,
+        users::{UserRecord, Users},
     },
     config::keys,
     core::Core,
@@ -95,13 +95,28 @@ impl Access {
         self.passwords.from_file.get().filter(|_| first == user)
     }
 
-    pub(super) fn password_of<'a>(
+    /// The latest first.
+    pub(super) fn passwords_of<'a>(
         &'a self,
         user: &str,
         users: &'a Users,
-    ) -> Option<&'a PasswordRecord> {
-        self.password_from_file(user)
-            .or_else(|| users.by_name.get(user)?.password.as_ref())
+    ) -> impl Iterator<Item = &'a PasswordRecord> + use<'a> {
+        let from_file = self.password_from_file(user);
+        let stored = users.by_name.get(user).filter(|_| from_file.is_none());
+        from_file
+            .into_iter()
+            .chain(stored.into_iter().flat_map(UserRecord::passwords))
+    }
+
+    /// Refuses a new password that would have no effect.
+    pub fn check_settable(&self, user: &str) -> Result<(), Failure> {
+        match self.password_from_file(user) {
+            Some(_) => Err(Failure::invalid(
+                "password",
+                format!("that of {user:?} is set by auth.admin_password_file"),
+            )),
+            None => Ok(()),
+        }
     }
 
     /// Logs a failed login and returns its failure.
@@ -216,10 +231,23 @@ impl Core {
                            and must not be a node's";
             return Err(access.refuse_login(client, message));
         }
-        if access.is_superuser(name) || self.current_users().await?.by_name.contains_key(name) {
-            return Ok(Login::new(name, AuthMethod::Certificate));
+        let subject = client.certificate_subject();
+        let login = |name| Ok(Login::new(name, AuthMethod::Certificate).with_subject(subject));
+        if access.is_superuser(name) {
+            return login(name);
         }
-        let message = format!("the client certificate names {name:?}, who is not a user");
+        let users = self.current_users().await?;
+        if users.by_name.contains_key(name) {
+            return login(name);
+        }
+        if let Some(subject) = subject.filter(|subject| users.bindings.subjects.contains(*subject))
+        {
+            return login(subject);
+        }
+        let subject = subject.unwrap_or_default();
+        let message = format!(
+            "the client certificate names {name:?}, who is not a user, and no ACL allows {subject:?}"
+        );
         Err(access.refuse_login(client, &message))
     }
 
@@ -254,9 +282,9 @@ impl Core {
             return self.login_with_token(client, Some(user), password).await;
         }
         let access = &self.node.access;
-        let record = self.password_or_decoy(user).await?;
-        let salt = record.salt.clone();
-        let login = Login::new(user, AuthMethod::Password { salt });
+        let record = self.password_or_decoy(user, None).await?;
+        let id = record.id(record.plain_hash());
+        let login = Login::new(user, AuthMethod::Password { id });
         let fingerprint = record.fingerprint(password);
         let origin = client.origin.as_ref();
         let verified = || origin.is_some_and(|origin| origin.has_verified(&fingerprint));
@@ -297,7 +325,7 @@ impl Core {
                 .access
                 .refuse_login(client, "malformed SCRAM message"));
         };
-        let record = self.password_or_decoy(first.user).await?;
+        let record = self.password_or_decoy(first.user, Some(hash)).await?;
         Ok(first.challenge(hash, record, &hex::encode(self.random())))
     }
 
@@ -313,14 +341,19 @@ impl Core {
         let Some(reply) = challenge.verify(message) else {
             return Err(access.wrong_password(client, &challenge.user));
         };
-        let salt = challenge.password.salt;
+        let id = challenge.password.id(challenge.hash);
         Ok((
-            Login::new(&challenge.user, AuthMethod::Password { salt }),
+            Login::new(&challenge.user, AuthMethod::Password { id }),
             reply,
         ))
     }
 
-    async fn password_or_decoy(&self, user: &str) -> Result<PasswordRecord, Failure> {
+    /// The password for a SCRAM mechanism, or else the latest.
+    async fn password_or_decoy(
+        &self,
+        user: &str,
+        hash: Option<Hash>,
+    ) -> Result<PasswordRecord, Failure> {
         let access = &self.node.access;
         if let Some(record) = access.password_from_file(user) {
             return Ok(record.clone());
@@ -330,7 +363,8 @@ impl Core {
         let decoy =
             || PasswordRecord::decoy(&self.node.cluster.cluster_id().unwrap_or_default(), user);
         Ok(access
-            .password_of(user, &users)
+            .passwords_of(user, &users)
+            .find(|record| hash.is_none_or(|hash| record.serves(hash)))
             .cloned()
             .unwrap_or_else(decoy))
     }

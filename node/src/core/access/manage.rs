@@ -2,6 +2,7 @@
 
 use crate::{
     access::{
+        bindings::Binding,
         password::{self, PasswordRecord},
         rights::AclRecord,
         token::{self, Token},
@@ -35,7 +36,7 @@ const ASK_AGAIN_AFTER: Duration = Duration::from_millis(5);
 
 /// Serves `imprint.v1.AccessService`.
 pub(crate) struct UserAdmin {
-    node: Arc<LocalNode>,
+    pub(super) node: Arc<LocalNode>,
     router: Arc<Router>,
     control: Arc<Control>,
     entropy: Arc<dyn Entropy>,
@@ -136,11 +137,24 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::WhoAmIResponse, Failure> {
         let access = &self.node.access;
-        let user = access.client(context).and_then(|client| client.user());
+        let (user, users) = (
+            access.client(context).and_then(|client| client.user()),
+            access.users(),
+        );
+        let policy = context
+            .principal()
+            .and_then(|client| access.policy(client, &users));
+        let bindings = policy
+            .into_iter()
+            .flat_map(|policy| users.bindings.of(policy.who));
         Ok(v1::WhoAmIResponse {
             user: user.unwrap_or_default().to_owned(),
             superuser: user.is_none_or(|user| access.is_superuser(user)),
-            acls: access.users().acls_of(user.unwrap_or_default()),
+            acls: users.acls_of(Some(user.unwrap_or_default())),
+            bindings: bindings
+                .filter(|one| one.deny || user.is_some())
+                .map(Binding::to_wire)
+                .collect(),
         })
     }
 
@@ -216,10 +230,27 @@ impl UserAdmin {
     ) -> Result<v1::DeleteAclsResponse, Failure> {
         let (grant, mut revoke) = (Vec::new(), records(&request.acls)?);
         let users = self.current(context).await?;
-        revoke.retain(|(name, acl)| users.user(name).is_ok_and(|user| user.acls.contains(acl)));
-        let deleted = revoke.iter().map(|(user, acl)| acl.to_wire(user)).collect();
+        let is_granted = |(name, acl): &(String, AclRecord)| {
+            users.user(name).is_ok_and(|user| user.acls.contains(acl))
+        };
+        // `list_acls` shows such a binding as this ACL.
+        let binding = |acl: &v1::Acl| {
+            Some(Binding::like_grant(acl))
+                .filter(|one| one.as_grant().as_ref() == Some(acl) && users.bindings.contains(one))
+        };
+        let existing = request
+            .acls
+            .iter()
+            .zip(&revoke)
+            .filter(|(acl, record)| is_granted(record) || binding(acl).is_some());
+        let deleted = Vec::from_iter(existing.map(|(acl, _)| acl.clone()));
+        let bindings = Vec::from_iter(deleted.iter().filter_map(binding));
+        revoke.retain(is_granted);
         if !revoke.is_empty() {
             self.change(ChangeAcls { grant, revoke }, context).await?;
+        }
+        if !bindings.is_empty() {
+            self.remove_bindings(bindings, context).await?;
         }
         Ok(v1::DeleteAclsResponse { deleted })
     }
@@ -231,15 +262,11 @@ impl UserAdmin {
     ) -> Result<v1::ListAclsResponse, Failure> {
         let users = self.current(context).await?;
         let acls = match request.user.as_str() {
-            "" => users
-                .by_name
-                .keys()
-                .flat_map(|name| users.acls_of(name))
-                .collect(),
+            "" => users.acls_of(None),
             name => {
                 check_name("user", name)?;
                 users.user(name)?;
-                users.acls_of(name)
+                users.acls_of(Some(name))
             }
         };
         Ok(v1::ListAclsResponse { acls })
@@ -255,10 +282,7 @@ impl UserAdmin {
         };
         password::check(&password)?;
         let access = &self.node.access;
-        if access.password_from_file(user).is_some() {
-            let problem = format!("that of {user:?} is set by auth.admin_password_file");
-            return Err(Failure::invalid("password", problem));
-        }
+        access.check_settable(user)?;
         let mut salt = [0; 32];
         self.entropy.fill(&mut salt);
         let turn = access.passwords.turn().await?;
@@ -266,13 +290,17 @@ impl UserAdmin {
         access.passwords.hash(turn, derive).await
     }
 
-    async fn current(&self, context: &CallContext) -> Result<Arc<Users>, Failure> {
+    pub(super) async fn current(&self, context: &CallContext) -> Result<Arc<Users>, Failure> {
         self.node.check_formed()?;
         Box::pin(self.router.catch_up_with_controller(context)).await?;
         Ok(self.node.access.users())
     }
 
-    async fn change(&self, mutation: impl Mutation, context: &CallContext) -> Result<(), Failure> {
+    pub(super) async fn change(
+        &self,
+        mutation: impl Mutation,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
         self.node.check_not_stopping()?;
         self.control.mutate(mutation, context).await?;
         Box::pin(self.wait_applied_everywhere(context)).await;
@@ -304,14 +332,18 @@ impl UserAdmin {
     }
 }
 
-fn records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
-    if acls.len() > MAX_ACLS_PER_USER {
-        let problem = format!(
-            "{} in one call, the limit is {MAX_ACLS_PER_USER}",
-            acls.len()
-        );
-        return Err(Failure::invalid("acls", problem));
+pub(super) fn check_count(field: &str, count: usize) -> Result<(), Failure> {
+    match count <= MAX_ACLS_PER_USER {
+        true => Ok(()),
+        false => Err(Failure::invalid(
+            field,
+            format!("{count} in one call, the limit is {MAX_ACLS_PER_USER}"),
+        )),
     }
+}
+
+fn records(acls: &[v1::Acl]) -> Result<Vec<(String, AclRecord)>, Failure> {
+    check_count("acls", acls.len())?;
     let record = |acl: &v1::Acl| {
         check_name("user", &acl.user)?;
         Ok((acl.user.clone(), AclRecord::try_from(acl)?))

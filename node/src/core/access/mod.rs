@@ -6,6 +6,7 @@
 //! also confirms that the login still holds, so there is nothing to invalidate after a revocation.
 
 mod audit;
+mod bindings;
 mod login;
 mod manage;
 mod producers;
@@ -22,11 +23,7 @@ pub(crate) use rules::{Need, Rule};
 
 use super::{Core, CoreParts};
 use crate::{
-    access::{
-        AuthMethod, Login, Principal, Resource, Right,
-        rights::{kind_name, right_name},
-        users::Users,
-    },
+    access::{AuthMethod, Login, Principal, Resource, Right, policy::Policy, users::Users},
     config::{Settings, keys},
     controller::ControllerState,
     failure::{Failure, Subreason},
@@ -77,17 +74,20 @@ impl Access {
 
     /// Admits a request: checks its rule and its user's write quota. The caller reports the result to the [`Action`].
     pub fn admit(&self, request: &dyn Rule, context: &CallContext) -> Result<Action, Failure> {
-        let Some(principal) = self.client(context) else {
+        let Some(principal) = context.principal() else {
             return Ok(Action::default());
         };
         self.check(context, &request.needs(principal))?;
+        if !self.required {
+            return Ok(Action::default());
+        }
         self.take_write_quota(context, request.written_bytes())?;
         Ok(self.audit.begin(principal, request.actions()))
     }
 
     /// Refuses a caller whose login has ended or who lacks one of the rights, and logs that.
     pub fn check(&self, context: &CallContext, needs: &[Need<'_>]) -> Result<(), Failure> {
-        let Some(principal) = self.client(context) else {
+        let Some(principal) = context.principal() else {
             return Ok(());
         };
         self.decide(principal, needs)
@@ -96,7 +96,8 @@ impl Access {
 
     /// Whether the caller has a right. For filtering lists: nothing is logged.
     pub fn may(&self, context: &CallContext, right: Right, resource: Resource<'_>) -> bool {
-        self.client(context)
+        context
+            .principal()
             .is_none_or(|principal| self.decide(principal, &[(right, resource)]).is_ok())
     }
 
@@ -110,7 +111,7 @@ impl Access {
         all.filter(move |right| self.may(context, *right, resource))
     }
 
-    /// Completes once [`Access::check`] fails. Safe to cancel.
+    /// Completes once [`Access::check`] fails, on a node that requires authentication. Safe to cancel.
     pub async fn revoked(&self, context: &CallContext, needs: &[Need<'_>]) -> Failure {
         while self.client(context).is_some() {
             if let Err(failure) = self.check(context, needs) {
@@ -121,7 +122,7 @@ impl Access {
         std::future::pending().await
     }
 
-    /// The client behind a request, if it has to be checked.
+    /// The client behind a request, on a node that requires authentication.
     fn client<'a>(&self, context: &'a CallContext) -> Option<&'a Principal> {
         context.principal().filter(|_| self.required)
     }
@@ -134,32 +135,42 @@ impl Access {
         self.superusers.iter().any(|name| name == user)
     }
 
+    /// `None` for a superuser, whom no ACL binds.
+    fn policy<'a>(&self, principal: &'a Principal, users: &'a Users) -> Option<Policy<'a>> {
+        let is_bound = principal.user().is_none_or(|user| !self.is_superuser(user));
+        is_bound.then(|| Policy {
+            users,
+            who: principal.requester(),
+            open: !self.required,
+        })
+    }
+
     fn decide(&self, principal: &Principal, needs: &[Need<'_>]) -> Result<(), Failure> {
+        let users = self.users();
+        if self.required {
+            self.check_login(principal, &users)?;
+        }
+        let Some(policy) = self.policy(principal, &users) else {
+            return Ok(());
+        };
+        needs
+            .iter()
+            .try_for_each(|&(right, resource)| policy.check(right, resource))
+    }
+
+    fn check_login(&self, principal: &Principal, users: &Users) -> Result<(), Failure> {
         let login = principal.login.as_ref().ok_or_else(login::anonymous)?;
-        let (users, name) = (self.users(), &*login.user);
         if !self.is_configured(login) {
             self.check_fresh()?;
         }
-        if !self.holds(login, &users) {
-            let message = format!("the credentials of user {name:?} were revoked or have expired");
-            return Err(Subreason::Unauthenticated.failure(message));
-        }
-        if self.is_superuser(name) {
+        if self.holds(login, users) {
             return Ok(());
         }
-        let acls = &users.user(name)?.acls;
-        for &(right, resource) in needs {
-            if !acls.iter().any(|acl| acl.allows(right, resource)) {
-                let right = right_name(right.into());
-                return Err(Subreason::PermissionDenied
-                    .failure(format!(
-                        "user {name:?} lacks the {right} right on {resource}"
-                    ))
-                    .with_fact("right", right)
-                    .with_fact("resource", kind_name(resource.kind())));
-            }
-        }
-        Ok(())
+        let message = format!(
+            "the credentials of user {:?} were revoked or have expired",
+            login.user
+        );
+        Err(Subreason::Unauthenticated.failure(message))
     }
 
     /// Whether the login and its rights rest on this node's settings alone.
@@ -175,22 +186,24 @@ impl Access {
     fn holds(&self, login: &Login, users: &Users) -> bool {
         let name = &*login.user;
         match &login.method {
-            AuthMethod::Password { salt } => self
-                .password_of(name, users)
-                .is_some_and(|password| password.salt == *salt),
+            AuthMethod::Password { id } => self
+                .passwords_of(name, users)
+                .any(|password| password.has_id(id)),
             AuthMethod::Token { id } => users
                 .tokens
                 .get(id)
                 .is_some_and(|token| token.is_live(self.clock.now_micros())),
             AuthMethod::Certificate | AuthMethod::Forwarded => {
-                self.is_superuser(name) || users.by_name.contains_key(name)
+                self.is_superuser(name)
+                    || users.by_name.contains_key(name)
+                    || users.bindings.subjects.contains(name)
             }
         }
     }
 }
 
 impl Core {
-    /// Refuses a caller who lacks the right. Without authentication every caller has every right.
+    /// Refuses a caller who lacks the right. Without authentication a caller has every right that no ACL denies.
     pub(crate) fn authorize(
         &self,
         context: &CallContext,

@@ -3,12 +3,12 @@
 use super::Access;
 use crate::request_context::CallContext;
 use parking_lot::Mutex;
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc, time::Duration};
 use tokio::time::Instant;
 
 /// A change of rights outdates every entry at once. This covers a coordinator that applied the change later than this node.
 const VALID_FOR: Duration = Duration::from_secs(30);
-/// Under 4 MiB with the longest user names. A forgotten entry costs one question to the coordinator.
+/// Under 20 MiB with the longest distinguished names. A forgotten entry costs one question to the coordinator.
 const MAX_ENTRIES: usize = 16_384;
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -16,6 +16,8 @@ pub(crate) struct ProducerUse {
     users_revision: u64,
     producer_id: u64,
     user: Arc<str>,
+    subject: Option<Arc<str>>,
+    host: Option<IpAddr>,
 }
 
 #[derive(Default)]
@@ -29,8 +31,12 @@ impl AuthorizedProducers {
         context: &CallContext,
         producer_id: u64,
     ) -> Option<ProducerUse> {
+        let client = access.client(context)?;
+        let login = client.login.as_ref()?;
         let key = ProducerUse {
-            user: Arc::clone(&access.client(context)?.login.as_ref()?.user),
+            user: Arc::clone(&login.user),
+            subject: login.subject.clone(),
+            host: client.host,
             users_revision: access.users().revision,
             producer_id,
         };

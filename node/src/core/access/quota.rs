@@ -4,7 +4,7 @@ use super::{Access, RECHECK_EVERY};
 use crate::{
     access::{
         rate::{Bucket, Rate},
-        users::MAX_USERS,
+        users::{DEFAULT_USER, MAX_USERS},
     },
     failure::{Failure, Subreason},
     request_context::CallContext,
@@ -29,14 +29,16 @@ pub(super) struct Quotas(Mutex<BTreeMap<Arc<str>, Buckets>>);
 impl Access {
     /// The caller's quota in bytes per second, if there is one.
     pub fn quota(&self, context: &CallContext, direction: Direction) -> Option<u64> {
-        let name = self.client(context)?.user()?;
-        let users = self.users();
-        let user = users.by_name.get(name)?;
-        let quota = match direction {
-            Direction::Write => user.write_quota,
-            Direction::Read => user.read_quota,
-        };
-        (quota > 0).then_some(quota)
+        let (who, users) = (self.client(context)?.requester(), self.users());
+        let names = [who.user]
+            .into_iter()
+            .chain(who.subject)
+            .chain([DEFAULT_USER]);
+        let mut quotas = names.map(|name| match direction {
+            Direction::Write => users.quota(name).0,
+            Direction::Read => users.quota(name).1,
+        });
+        quotas.find(|quota| *quota > 0)
     }
 
     /// How long the caller stays over the quota; `None` if it is within it.
@@ -93,7 +95,8 @@ impl Access {
         let per_second = self.quota(context, direction)?;
         let user = &self.client(context)?.login.as_ref()?.user;
         let mut buckets = self.quotas.0.lock();
-        if buckets.len() > MAX_USERS {
+        // The default quota also applies to certificates without a user record, whose buckets then start anew.
+        if buckets.len() > 4 * MAX_USERS {
             let users = self.users();
             buckets.retain(|name, _| users.by_name.contains_key(&**name));
         }

@@ -2,8 +2,9 @@
 
 use crate::access::{
     AuthMethod, Principal,
-    Resource::{self, Cluster, Everything, Group, Topic, TransactionalId},
-    Right::{self, Admin, Describe, Read, Write},
+    Resource::{self, Cluster, Everything, Group, Topic, TransactionalId, Users},
+    Right::{self, Admin, Alter, Describe, DescribeConfigs, Read, Write},
+    bindings,
     rights::describe,
     users::MAX_ACLS_PER_USER,
 };
@@ -29,7 +30,15 @@ pub(crate) trait Rule: Sync {
 
 pub(crate) const ANY_USER: [Need<'static>; 0] = [];
 pub(crate) const OBSERVER: [Need<'static>; 1] = [(Describe, Cluster)];
-pub(crate) const OPERATOR: [Need<'static>; 1] = [(Admin, Cluster)];
+pub(crate) const OPERATOR: [Need<'static>; 1] = [(Alter, Cluster)];
+pub(crate) const AUDITOR: [Need<'static>; 1] = [(Describe, Users)];
+/// A backup has every message, offset and setting, and the password verifiers.
+pub(crate) const BACKUP: [Need<'static>; 4] = [
+    (Read, Everything),
+    (Describe, Everything),
+    (DescribeConfigs, Everything),
+    (Alter, Cluster),
+];
 pub(crate) const OWNER: [Need<'static>; 1] = [(Admin, Everything)];
 
 /// Users may replace the password that they logged in with. A token must not yield a credential that outlives it.
@@ -98,5 +107,11 @@ pub(crate) fn hidden(password: Option<&str>) -> Option<String> {
 pub(crate) fn each_acl(action: &str, acls: &[v1::Acl]) -> Vec<String> {
     let acls = acls.iter().take(MAX_ACLS_PER_USER);
     acls.map(|acl| format!("{action} {}", describe(acl)))
+        .collect()
+}
+
+pub(crate) fn each_binding(action: &str, all: &[v1::Binding]) -> Vec<String> {
+    let all = all.iter().take(MAX_ACLS_PER_USER);
+    all.map(|one| format!("{action} {}", bindings::describe(one)))
         .collect()
 }

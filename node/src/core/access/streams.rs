@@ -26,9 +26,6 @@ impl Core {
         requests: Items<v1::SendStreamRequest>,
         caller: Caller,
     ) -> Result<Items<v1::SendStreamResponse>, Failure> {
-        if !self.node.access.required {
-            return self.produce.send_stream(requests, caller);
-        }
         let (report, reports) = mpsc::channel(1);
         let writes = Writes {
             node: Arc::clone(&self.node),

@@ -17,7 +17,7 @@ use super::{
     },
 };
 use crate::{
-    access::users::Users,
+    access::{Resource, Right, users::Users},
     compaction::Board,
     controller::{
         batch_for,
@@ -29,7 +29,7 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     forward::internal::Op,
     request_context::CallContext,
-    version::{KAFKA_CONFIGS, PACKED_BATCHES, RESTORE},
+    version::{KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{envelope, v1};
@@ -108,7 +108,7 @@ impl Backups<'_> {
             cluster_id: hex::encode(self.node.cluster.cluster_id().unwrap_or_default()),
             timestamp_us,
             topics: topics.collect(),
-            users: envelope::encode_checked(&*state.sections.users),
+            users: state.sections.users.export(),
             group_configs: state
                 .sections
                 .configs
@@ -165,6 +165,7 @@ impl Backups<'_> {
         for feature in features_of(&begin)
             .into_iter()
             .chain(packed.then_some(PACKED_BATCHES))
+            .chain(begin.users.needs_kafka_access().then_some(KAFKA_ACCESS))
             .chain(configs.as_ref().map(|_| KAFKA_CONFIGS))
         {
             Box::pin(self.control.need_feature(feature, context)).await?;
@@ -172,6 +173,14 @@ impl Backups<'_> {
         self.router.catch_up_with_controller(context).await?;
         let mut trial = self.node.controller().as_ref().clone();
         let mut reply = begin.clone().apply(&mut trial)?;
+        if self.node.access.denies(
+            context,
+            &trial.sections.users,
+            (Right::Admin, Resource::Everything),
+        ) {
+            let problem = "their ACLs would deny you the rest of the restore; run it as a user of auth.admins, or with --no-users";
+            return Err(Failure::invalid("users", problem));
+        }
         Box::pin(self.check_no_members(context)).await?;
         if !dry_run {
             reply = self.control.mutate(begin, context).await?;

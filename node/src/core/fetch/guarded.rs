@@ -26,9 +26,6 @@ impl Fetch {
         context: &CallContext,
     ) -> Result<Polled, Failure> {
         let access = &self.node.access;
-        if !access.is_required() {
-            return self.poll_in_pieces(request, context).await;
-        }
         let topic = request.topic.clone();
         let needs = [(Right::Read, Resource::Topic(&topic))];
         access.check(context, &needs)?;

@@ -195,7 +195,7 @@ impl Health {
         )
     }
 
-    fn controller_capacities(&self) -> [Option<Capacity>; 4] {
+    fn controller_capacities(&self) -> [Option<Capacity>; 5] {
         let state = self.node.controller();
         let users = &state.sections.users;
         let acls = users.by_name.values().map(|user| user.acls.len()).sum();
@@ -211,6 +211,12 @@ impl Health {
             one("users", users.by_name.len(), MAX_USERS, "delete users"),
             one("tokens", users.tokens.len(), MAX_TOKENS, "revoke tokens"),
             one("acls", acls, MAX_ACLS, "replace ACLs by prefix ACLs"),
+            one(
+                "binding_bytes",
+                users.bindings.bytes(),
+                crate::access::bindings::MAX_BINDING_BYTES,
+                "replace ACL bindings by prefixed ones",
+            ),
         ]
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn describe(
     Ok(json!({
         "replication": topic.replication,
         "settings": topic.settings,
-        "may_verify": core.may(context, Right::Admin, Resource::Topic(&name)),
+        "may_verify": core.may(context, Right::Alter, Resource::Topic(&name)),
         "partitions": Value::from_iter(partitions.iter().map(|one| partition(one, &leaders))),
         "moves": Value::from_iter(moves),
     }))
@@ -106,7 +106,7 @@ pub(super) async fn verify(
     if name.is_empty() {
         return Err(invalid("the topic name is empty".to_owned()));
     }
-    core.authorize(context, Right::Admin, Resource::Topic(&name))?;
+    core.authorize(context, Right::Alter, Resource::Topic(&name))?;
     let turn = turn.try_acquire_owned().map_err(|_| {
         let message =
             "this node's console is already verifying a topic, and runs one verification at a time";

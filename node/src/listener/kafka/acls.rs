@@ -1,16 +1,19 @@
-//! DescribeAcls, CreateAcls and DeleteAcls, on the same ACLs as `imprint acl`.
+//! DescribeAcls, CreateAcls and DeleteAcls.
 //!
-//! A binding that has no equivalent is refused, never widened: DENY, a host, and the operations that only `admin` includes.
-//! A cluster binding is stored as `ClusterOnly`. Native rights on the cluster and everything in it are listed, and deleted, as
-//! cluster bindings too, since Kafka has no other way to show them.
+//! They create bindings. Native grants are listed and deleted too, each as the binding that is most like it.
 
 use super::{Call, errors};
 use crate::{
-    access::{Resource, Right, rights::is_cluster, users::MAX_ACLS_PER_USER},
-    failure::{Failure, Reason},
+    access::{
+        Resource, Right,
+        bindings::{Binding, pattern_covers},
+        users::MAX_ACLS_PER_USER,
+    },
+    failure::Failure,
     request_context::CallContext,
+    version::KAFKA_ACCESS,
 };
-use imprint_proto::v1::{self, AclResource, AclRight};
+use imprint_proto::v1::{self, BindingOperation, BindingResource};
 use kafka_protocol::{
     messages::{
         CreateAclsRequest, CreateAclsResponse, DeleteAclsRequest, DeleteAclsResponse,
@@ -23,6 +26,7 @@ use kafka_protocol::{
     },
     protocol::StrBytes,
 };
+use std::collections::{BTreeMap, BTreeSet};
 
 /// In a filter, for every field that is a code.
 const ANY: i8 = 1;
@@ -30,32 +34,21 @@ const ANY: i8 = 1;
 const MATCH: i8 = 2;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
-/// The permission type.
+// Permission types.
+const DENY: i8 = 2;
 const ALLOW: i8 = 3;
-/// An operation that every user may do.
-const IDEMPOTENT_WRITE: i8 = 12;
-const WILDCARD: &str = "*";
-const CLUSTER_NAME: &str = "kafka-cluster";
-const USER: &str = "User:";
 
-/// A new binding gets the first resource with its code.
-const RESOURCES: [(i8, AclResource); 5] = [
-    (2, AclResource::Topic),
-    (3, AclResource::Group),
-    (4, AclResource::ClusterOnly),
-    (4, AclResource::Cluster),
-    (5, AclResource::TransactionalId),
-];
+/// Each filter is compared with every ACL.
+const MAX_FILTERS: usize = 1_000;
+/// Of all filters of a request. It bounds the response, and is above the number of ACLs that can exist.
+const MAX_MATCHES: usize = 100_000;
 
-/// ALL, READ, WRITE, CREATE, DESCRIBE and DESCRIBE_CONFIGS.
-const OPERATIONS: [(i8, AclRight); 6] = [
-    (2, AclRight::Admin),
-    (3, AclRight::Read),
-    (4, AclRight::Write),
-    (5, AclRight::Create),
-    (8, AclRight::Describe),
-    (10, AclRight::Describe),
-];
+/// An ACL as Kafka shows it, and what is stored for it.
+struct Listed {
+    shown: v1::Binding,
+    binding: Option<Binding>,
+    grants: Vec<v1::Acl>,
+}
 
 pub(super) async fn describe(call: &Call, request: DescribeAclsRequest) -> DescribeAclsResponse {
     let filter = DeleteAclsFilter::default()
@@ -66,173 +59,255 @@ pub(super) async fn describe(call: &Call, request: DescribeAclsRequest) -> Descr
         .with_host_filter(request.host_filter)
         .with_operation(request.operation)
         .with_permission_type(request.permission_type);
-    let found = find(call, &filter, &call.context()).await;
-    let resources = found.iter().flatten().map(binding).map(|binding| {
+    let all = list(call, Right::Describe, &call.context()).await;
+    let all = all.and_then(|all| check_filter(&filter).map(|()| all));
+    let mut by_pattern: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for one in all
+        .iter()
+        .flatten()
+        .filter(|one| matches(&filter, &one.shown))
+    {
+        let acl = to_kafka(&one.shown);
         let entry = AclDescription::default()
-            .with_principal(binding.principal)
-            .with_host(binding.host)
-            .with_operation(binding.operation)
-            .with_permission_type(ALLOW);
+            .with_principal(acl.principal)
+            .with_host(acl.host)
+            .with_operation(acl.operation)
+            .with_permission_type(acl.permission_type);
+        let pattern = (acl.resource_type, acl.resource_name, acl.pattern_type);
+        by_pattern.entry(pattern).or_default().push(entry);
+    }
+    let resources = by_pattern.into_iter().map(|((kind, name, pattern), acls)| {
         DescribeAclsResource::default()
-            .with_resource_type(binding.resource_type)
-            .with_resource_name(binding.resource_name)
-            .with_pattern_type(binding.pattern_type)
-            .with_acls(vec![entry])
+            .with_resource_type(kind)
+            .with_resource_name(name)
+            .with_pattern_type(pattern)
+            .with_acls(acls)
     });
     let mut response = DescribeAclsResponse::default().with_resources(resources.collect());
-    (response.error_code, response.error_message) = outcome(&found);
+    (response.error_code, response.error_message) = outcome(&all);
     response
 }
 
 pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAclsResponse {
     let context = call.context_for(call.core.limits().max_deadline);
+    let allowed = call.require(Right::Alter, Resource::Cluster);
+    let is_on = call.core.controller().versions.is_on(KAFKA_ACCESS);
     let mut response = CreateAclsResponse::default();
-    for creation in &request.creations {
-        let mut result = AclCreationResult::default();
-        (result.error_code, result.error_message) = outcome(&grant(call, creation, &context).await);
-        response.results.push(result);
+    for creations in request
+        .creations
+        .chunks(if is_on { MAX_ACLS_PER_USER } else { 1 })
+    {
+        let parsed = creations
+            .iter()
+            .map(|one| allowed.clone().and_then(|()| from_kafka(one)));
+        let parsed = Vec::from_iter(parsed);
+        let valid = Vec::from_iter(parsed.iter().flatten());
+        let stored = match valid[..] {
+            [] => Ok(()),
+            [one] if !is_on => store_as_grant(call, one, &context).await,
+            _ => store(call, &valid, &context).await,
+        };
+        for one in &parsed {
+            let mut result = AclCreationResult::default();
+            (result.error_code, result.error_message) = if one.is_ok() {
+                outcome(&stored)
+            } else {
+                outcome(one)
+            };
+            response.results.push(result);
+        }
     }
     response
 }
 
-pub(super) async fn delete(call: &Call, request: DeleteAclsRequest) -> DeleteAclsResponse {
-    let context = call.context_for(call.core.limits().max_deadline);
-    let mut response = DeleteAclsResponse::default();
-    for filter in &request.filters {
-        let deleted = revoke(call, filter, &context).await;
-        let matching = deleted.iter().flatten().map(binding).collect();
-        let mut result = DeleteAclsFilterResult::default().with_matching_acls(matching);
-        (result.error_code, result.error_message) = outcome(&deleted);
-        response.filter_results.push(result);
-    }
-    response
+async fn store(call: &Call, bindings: &[&Binding], context: &CallContext) -> Result<(), Failure> {
+    let bindings = bindings.iter().map(|one| one.to_wire()).collect();
+    let request = v1::CreateBindingsRequest { bindings };
+    call.core.call(request, context).await.map(drop)
 }
 
-async fn find(
+/// Until the cluster can store bindings, it accepts those that a grant can stand for.
+async fn store_as_grant(
     call: &Call,
-    filter: &DeleteAclsFilter,
+    binding: &Binding,
     context: &CallContext,
-) -> Result<Vec<v1::Acl>, Failure> {
-    let mut acls = call
-        .core
-        .call(v1::ListAclsRequest::default(), context)
-        .await?
-        .acls;
-    acls.retain(|acl| matches(filter, acl));
-    Ok(acls)
-}
-
-async fn grant(call: &Call, creation: &AclCreation, context: &CallContext) -> Result<(), Failure> {
-    call.require(Right::Admin, Resource::Cluster)?;
-    if creation.operation == IDEMPOTENT_WRITE && creation.permission_type == ALLOW {
-        return Ok(());
+) -> Result<(), Failure> {
+    let mut nearest = binding.clone();
+    match binding.to_wire().operation() {
+        // Every user has it.
+        BindingOperation::IdempotentWrite if !binding.deny => return Ok(()),
+        BindingOperation::DescribeConfigs => nearest.operation = BindingOperation::Describe.into(),
+        _ => {}
     }
-    let acl = native(creation).map_err(|problem| Failure::new(Reason::InvalidArgument, problem))?;
+    let Some(acl) = nearest.as_grant() else {
+        // Its error names the feature.
+        return store(call, &[binding], context).await;
+    };
     let request = v1::CreateAclsRequest { acls: vec![acl] };
     call.core.call(request, context).await.map(drop)
 }
 
-async fn revoke(
-    call: &Call,
-    filter: &DeleteAclsFilter,
-    context: &CallContext,
-) -> Result<Vec<v1::Acl>, Failure> {
-    let found = find(call, filter, context).await?;
-    for some in found.chunks(MAX_ACLS_PER_USER) {
-        let request = v1::DeleteAclsRequest { acls: some.into() };
-        call.core.call(request, context).await?;
-    }
-    Ok(found)
+pub(super) async fn delete(call: &Call, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let results = delete_matching(call, &request.filters)
+        .await
+        .unwrap_or_else(|failure| {
+            let mut result = DeleteAclsFilterResult::default();
+            (result.error_code, result.error_message) = outcome::<()>(&Err(failure));
+            vec![result; request.filters.len()]
+        });
+    DeleteAclsResponse::default().with_filter_results(results)
 }
 
-fn native(creation: &AclCreation) -> Result<v1::Acl, &'static str> {
-    if creation.permission_type != ALLOW {
-        return Err("only ALLOW is supported: whatever is not allowed is denied");
+/// As in Kafka, every filter sees the ACLs as they were before the request.
+async fn delete_matching(
+    call: &Call,
+    filters: &[DeleteAclsFilter],
+) -> Result<Vec<DeleteAclsFilterResult>, Failure> {
+    let context = call.context_for(call.core.limits().max_deadline);
+    let all = list(call, Right::Alter, &context).await?;
+    check_entries("filters", filters.len(), MAX_FILTERS)?;
+    let (mut results, mut doomed, mut count) = (Vec::new(), BTreeSet::new(), 0);
+    for filter in filters {
+        let (mut result, checked) = (DeleteAclsFilterResult::default(), check_filter(filter));
+        (result.error_code, result.error_message) = outcome(&checked);
+        for (at, one) in all.iter().enumerate() {
+            if checked.is_ok() && matches(filter, &one.shown) {
+                result.matching_acls.push(to_kafka(&one.shown));
+                doomed.insert(at);
+            }
+        }
+        count += result.matching_acls.len();
+        check_entries("matching ACLs", count, MAX_MATCHES)?;
+        results.push(result);
+        tokio::task::yield_now().await;
     }
-    if creation.host.as_str() != WILDCARD {
-        return Err("the host must be *");
+    let doomed = Vec::from_iter(doomed.into_iter().map(|at| &all[at]));
+    let bindings = doomed
+        .iter()
+        .filter_map(|one| one.binding.clone())
+        .collect();
+    let grants = doomed.iter().flat_map(|one| one.grants.clone()).collect();
+    call.core.remove_acls(grants, bindings, &context).await?;
+    Ok(results)
+}
+
+async fn list(call: &Call, right: Right, context: &CallContext) -> Result<Vec<Listed>, Failure> {
+    let users = call.core.read_users(right, context).await?;
+    let mut all = BTreeMap::from_iter(
+        users
+            .bindings
+            .sorted
+            .iter()
+            .map(|one| (one.clone(), Vec::new())),
+    );
+    for (name, user) in &users.by_name {
+        for acl in user.acls.iter().map(|acl| acl.to_wire(name)) {
+            all.entry(Binding::like_grant(&acl)).or_default().push(acl);
+        }
     }
-    let user = creation
-        .principal
-        .strip_prefix(USER)
-        .ok_or("the principal must be User:NAME")?;
-    let resource = value(&RESOURCES, creation.resource_type)
-        .ok_or("the resource type must be TOPIC, GROUP, CLUSTER or TRANSACTIONAL_ID")?;
-    let right = value(&OPERATIONS, creation.operation)
-        .ok_or("the operation must be READ, WRITE, CREATE, DESCRIBE or ALL, which includes altering and deleting")?;
-    let (name, prefix) = match (
-        creation.resource_pattern_type,
-        creation.resource_name.as_str(),
-    ) {
-        (LITERAL, CLUSTER_NAME) if is_cluster(resource) => ("", false),
-        (_, "") => return Err("the resource name is empty"),
-        (LITERAL, WILDCARD) => ("", true),
-        (LITERAL, name) => (name, false),
-        (PREFIXED, name) => (name, true),
-        _ => return Err("the pattern type must be LITERAL or PREFIXED"),
+    let listed = all.into_iter().map(|(binding, grants)| Listed {
+        shown: binding.to_wire(),
+        binding: users.bindings.contains(&binding).then_some(binding),
+        grants,
+    });
+    Ok(listed.collect())
+}
+
+fn from_kafka(creation: &AclCreation) -> Result<Binding, Failure> {
+    let one_of = |field, code: i8, yes: i8, no: i8| match code == yes || code == no {
+        true => Ok(code == yes),
+        false => Err(unknown(field, code)),
     };
-    Ok(v1::Acl {
-        user: user.to_owned(),
-        right: right.into(),
-        resource: resource.into(),
-        name: name.to_owned(),
-        prefix,
+    Binding::try_from(&v1::Binding {
+        principal: creation.principal.to_string(),
+        host: creation.host.to_string(),
+        deny: one_of("permission_type", creation.permission_type, DENY, ALLOW)?,
+        operation: creation.operation.into(),
+        resource: creation.resource_type.into(),
+        name: creation.resource_name.to_string(),
+        prefix: one_of(
+            "pattern_type",
+            creation.resource_pattern_type,
+            PREFIXED,
+            LITERAL,
+        )?,
     })
 }
 
-/// Kafka's pattern type and resource name.
-fn pattern(acl: &v1::Acl) -> (i8, &str) {
-    match (acl.name.as_str(), acl.prefix) {
-        ("", false) => (LITERAL, CLUSTER_NAME),
-        ("", true) => (LITERAL, WILDCARD),
-        (name, false) => (LITERAL, name),
-        (name, true) => (PREFIXED, name),
+fn to_kafka(binding: &v1::Binding) -> DeleteAclsMatchingAcl {
+    DeleteAclsMatchingAcl::default()
+        .with_error_message(None)
+        .with_resource_type(binding.resource as i8)
+        .with_resource_name(binding.name.clone().into())
+        .with_pattern_type(pattern_type(binding))
+        .with_principal(binding.principal.clone().into())
+        .with_host(binding.host.clone().into())
+        .with_operation(binding.operation as i8)
+        .with_permission_type(permission_type(binding))
+}
+
+fn pattern_type(binding: &v1::Binding) -> i8 {
+    if binding.prefix { PREFIXED } else { LITERAL }
+}
+
+fn permission_type(binding: &v1::Binding) -> i8 {
+    if binding.deny { DENY } else { ALLOW }
+}
+
+fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Failure> {
+    for (field, code, last) in [
+        (
+            "resource_type",
+            filter.resource_type_filter,
+            BindingResource::User as i8,
+        ),
+        ("pattern_type", filter.pattern_type_filter, PREFIXED),
+        (
+            "operation",
+            filter.operation,
+            BindingOperation::TwoPhaseCommit as i8,
+        ),
+        ("permission_type", filter.permission_type, ALLOW),
+    ] {
+        if !(ANY..=last).contains(&code) {
+            return Err(unknown(field, code));
+        }
+    }
+    Ok(())
+}
+
+fn matches(filter: &DeleteAclsFilter, binding: &v1::Binding) -> bool {
+    let is_named = |wanted: &str| match filter.pattern_type_filter {
+        MATCH => pattern_covers(&binding.name, binding.prefix, wanted),
+        _ => wanted == binding.name,
+    };
+    let is = |wanted: &Option<StrBytes>, text: &str| {
+        wanted.as_deref().is_none_or(|wanted| wanted == text)
+    };
+    [ANY, binding.resource as i8].contains(&filter.resource_type_filter)
+        && [ANY, MATCH, pattern_type(binding)].contains(&filter.pattern_type_filter)
+        && [ANY, permission_type(binding)].contains(&filter.permission_type)
+        && [ANY, binding.operation as i8].contains(&filter.operation)
+        && filter.resource_name_filter.as_deref().is_none_or(is_named)
+        && is(&filter.principal_filter, &binding.principal)
+        && is(&filter.host_filter, &binding.host)
+}
+
+fn unknown(field: &str, code: i8) -> Failure {
+    Failure::invalid(field, format!("{code} is not valid here"))
+}
+
+pub(super) fn check_entries(field: &str, count: usize, limit: usize) -> Result<(), Failure> {
+    match count <= limit {
+        true => Ok(()),
+        false => Err(Failure::invalid(
+            field,
+            format!("{count} entries; allowed: {limit}"),
+        )),
     }
 }
 
-fn binding(acl: &v1::Acl) -> DeleteAclsMatchingAcl {
-    let (pattern_type, name) = pattern(acl);
-    DeleteAclsMatchingAcl::default()
-        .with_error_message(None)
-        .with_resource_type(code(&RESOURCES, acl.resource()))
-        .with_resource_name(name.to_owned().into())
-        .with_pattern_type(pattern_type)
-        .with_principal(format!("{USER}{}", acl.user).into())
-        .with_host(StrBytes::from_static_str(WILDCARD))
-        .with_operation(code(&OPERATIONS, acl.right()))
-        .with_permission_type(ALLOW)
-}
-
-fn matches(filter: &DeleteAclsFilter, acl: &v1::Acl) -> bool {
-    let (pattern_type, name) = pattern(acl);
-    let by_prefix = filter.pattern_type_filter == MATCH && acl.prefix;
-    let is_named = |wanted: &str| wanted == name || (by_prefix && wanted.starts_with(&acl.name));
-    let is_user = |wanted: &str| wanted.strip_prefix(USER) == Some(acl.user.as_str());
-    [ANY, code(&RESOURCES, acl.resource())].contains(&filter.resource_type_filter)
-        && [ANY, MATCH, pattern_type].contains(&filter.pattern_type_filter)
-        && [ANY, ALLOW].contains(&filter.permission_type)
-        && (filter.operation == ANY || value(&OPERATIONS, filter.operation) == Some(acl.right()))
-        && filter.resource_name_filter.as_deref().is_none_or(is_named)
-        && filter.principal_filter.as_deref().is_none_or(is_user)
-        && filter
-            .host_filter
-            .as_deref()
-            .is_none_or(|host| host == WILDCARD)
-}
-
-fn value<T: Copy>(table: &[(i8, T)], code: i8) -> Option<T> {
-    table.iter().find(|row| row.0 == code).map(|row| row.1)
-}
-
-/// 0 is UNKNOWN.
-fn code<T: PartialEq>(table: &[(i8, T)], value: T) -> i8 {
-    table
-        .iter()
-        .find(|row| row.1 == value)
-        .map_or(0, |row| row.0)
-}
-
-fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
+pub(super) fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
     match result {
         Ok(_) => (0, None),
         Err(failure) => (errors::code(failure), errors::message(failure)),

@@ -1,5 +1,5 @@
 //! Every advertised Kafka API, in its oldest and newest version and at every node: anonymously, without each right that it needs,
-//! and with exactly those.
+//! and with exactly those, both as grants and as Kafka's operations.
 
 use super::{Need, Secured, X};
 use crate::kafka::{Wire, batch, fetch_request, produce_request, record};
@@ -51,6 +51,7 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
             for case in cases(key, version, id) {
                 let short = secured.users_short_of(case.needs).await.into_iter();
                 let mut tries: Vec<_> = short.map(|((_, kind), user)| (user, vec![kind])).collect();
+                tries.extend(secured.bound_users(key, case.needs).await);
                 tries.push((secured.user_with(case.needs).await, Vec::new()));
                 for node in 1..=3 {
                     let anonymous = case.call(secured.broker.connect_to(node).await).await;
@@ -182,6 +183,10 @@ fn cases(key: ApiKey, version: i16, id: uuid::Uuid) -> Vec<Case> {
         ApiKey::DescribeAcls => case!(DescribeAclsRequest, [(Admin, Cluster)]),
         ApiKey::CreateAcls => case!(CreateAclsRequest, [(Admin, Cluster)], |r| _ = one(&mut r.creations)),
         ApiKey::DeleteAcls => case!(DeleteAclsRequest, [(Admin, Cluster)], |r| _ = one(&mut r.filters)),
+        ApiKey::DescribeUserScramCredentials => case!(DescribeUserScramCredentialsRequest, [(Admin, Cluster)]),
+        ApiKey::AlterUserScramCredentials => case!(AlterUserScramCredentialsRequest, [(Admin, Cluster)], |r| _ = one(&mut r.deletions)),
+        ApiKey::DescribeClientQuotas => case!(DescribeClientQuotasRequest, [(Admin, Cluster)]),
+        ApiKey::AlterClientQuotas => case!(AlterClientQuotasRequest, [(Admin, Cluster)], |r| _ = one(&mut r.entries)),
 
         ApiKey::InitProducerId => [
             case!(InitProducerIdRequest, [], |r| r.transactional_id = None),

@@ -1,12 +1,15 @@
 //! Users, rights and quotas, on nodes that require authentication.
 
+mod bindings;
 mod cluster_acls;
 mod console;
 mod every_api;
 mod every_method;
 mod exposure;
 mod kafka;
+mod kafka_users;
 mod logins;
+mod operations;
 mod patterns;
 mod quotas;
 mod topic_ids;
@@ -15,7 +18,7 @@ mod users;
 
 use crate::kafka::{Broker, Wire};
 use imprint_client::{Client, ClientOptions, Credentials, NewTopic, Security};
-use imprint_proto::v1::{self, AclResource, AclRight};
+use imprint_proto::v1::{self, AclResource, AclRight, BindingOperation, BindingResource};
 use kafka_protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 use std::collections::BTreeMap;
 use tonic::{Request, transport::Channel};
@@ -115,8 +118,12 @@ impl Secured {
         users
     }
 
-    async fn user(&mut self, mut acls: Vec<v1::Acl>) -> User {
-        let key = format!("{acls:?}");
+    async fn user(&mut self, acls: Vec<v1::Acl>) -> User {
+        self.bound_user(acls, Vec::new()).await
+    }
+
+    async fn bound_user(&mut self, mut acls: Vec<v1::Acl>, mut bindings: Vec<v1::Binding>) -> User {
+        let key = format!("{acls:?} {bindings:?}");
         if let Some(user) = self.users.get(&key) {
             return user.clone();
         }
@@ -128,6 +135,12 @@ impl Secured {
         access.create_user(create).await.unwrap();
         acls.iter_mut().for_each(|acl| acl.user.clone_from(&name));
         access.grant(acls).await.unwrap();
+        if !bindings.is_empty() {
+            bindings
+                .iter_mut()
+                .for_each(|one| one.principal = format!("User:{name}"));
+            access.create_bindings(bindings).await.unwrap();
+        }
         let token = v1::CreateTokenRequest {
             user: name.clone(),
             ..Default::default()
@@ -196,6 +209,24 @@ fn acl(user: &str, (right, resource): Need, name: &str) -> v1::Acl {
             name
         }
         .into(),
+        prefix: false,
+    }
+}
+
+/// It allows, from any host.
+fn binding(
+    user: &str,
+    operation: BindingOperation,
+    resource: BindingResource,
+    name: &str,
+) -> v1::Binding {
+    v1::Binding {
+        principal: format!("User:{user}"),
+        host: "*".into(),
+        deny: false,
+        operation: operation.into(),
+        resource: resource.into(),
+        name: name.into(),
         prefix: false,
     }
 }

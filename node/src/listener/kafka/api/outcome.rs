@@ -43,9 +43,11 @@ macro_rules! outcomes {
 outcomes! {
     AddOffsetsToTxnResponse: error_code;
     AddPartitionsToTxnResponse: results_by_topic_v3_and_below/results_by_partition/partition_error_code;
+    AlterClientQuotasResponse: entries/error_code;
     AlterConfigsResponse: responses/error_code;
     AlterPartitionReassignmentsResponse: error_code, responses/partitions/error_code;
     AlterReplicaLogDirsResponse: results/partitions/error_code;
+    AlterUserScramCredentialsResponse: results/error_code;
     ApiVersionsResponse: error_code;
     ConsumerGroupDescribeResponse: groups/error_code;
     ConsumerGroupHeartbeatResponse: error_code;
@@ -57,6 +59,7 @@ outcomes! {
     DeleteRecordsResponse: topics/partitions/error_code;
     DeleteTopicsResponse: responses/error_code;
     DescribeAclsResponse: error_code;
+    DescribeClientQuotasResponse: error_code;
     DescribeClusterResponse: error_code;
     DescribeConfigsResponse: results/error_code;
     DescribeGroupsResponse: groups/error_code;
@@ -66,6 +69,7 @@ outcomes! {
     DescribeTopicPartitionsResponse: topics/error_code;
     DescribeTransactionsResponse: transaction_states/error_code;
     ElectLeadersResponse: error_code, replica_election_results/partition_result/error_code;
+    DescribeUserScramCredentialsResponse: error_code, results/error_code;
     EndTxnResponse: error_code;
     FetchResponse: error_code, responses/partitions/error_code;
     FindCoordinatorResponse: error_code, coordinators/error_code;

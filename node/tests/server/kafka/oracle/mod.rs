@@ -22,6 +22,7 @@ mod side;
 mod system;
 mod transactions;
 mod tree;
+mod users;
 
 use differences::{Table, Verdicts};
 use futures_util::{FutureExt, future::join_all};

@@ -1,6 +1,6 @@
 //! A user with random ACLs tries every kind of request. No request changes what a later one sees.
 //!
-//! A case is named after the operations that the user was granted on the resources concerned.
+//! A case is named after the operations that the user was allowed, or denied (`-READ`), on the resources concerned.
 
 use super::{
     requests::{self, SET, some_records, text},
@@ -21,6 +21,8 @@ const GROUP: i8 = 3;
 const CLUSTER: i8 = 4;
 const TRANSACTIONAL_ID: i8 = 5;
 
+const ELSEWHERE: &str = "192.0.2.1";
+
 const ANY: i8 = 1;
 const LITERAL: i8 = 3;
 const PREFIXED: i8 = 4;
@@ -32,22 +34,22 @@ const ALL: Operation = ("ALL", 2);
 const READ: Operation = ("READ", 3);
 const WRITE: Operation = ("WRITE", 4);
 const CREATE: Operation = ("CREATE", 5);
+const DELETE: Operation = ("DELETE", 6);
+const ALTER: Operation = ("ALTER", 7);
 const DESCRIBE: Operation = ("DESCRIBE", 8);
 const DESCRIBE_CONFIGS: Operation = ("DESCRIBE_CONFIGS", 10);
+const ALTER_CONFIGS: Operation = ("ALTER_CONFIGS", 11);
 
 struct Rights {
     principal: String,
     /// By resource type. Each covers all the seed's resources of its type.
-    held: BTreeSet<(i8, &'static str)>,
-    /// On any resource.
-    has_describe_configs: bool,
+    held: BTreeSet<(i8, String)>,
 }
 
 pub async fn run(side: &mut Side<'_>) {
     let mut rights = Rights {
         principal: format!("User:{}", user_name(side.worker)),
         held: BTreeSet::new(),
-        has_describe_configs: false,
     };
     let topic = side.create_topic("t", 1, 1, &[]).await;
     side.ask(3, &requests::find_coordinator(0, &side.name("g")))
@@ -69,6 +71,7 @@ pub async fn run(side: &mut Side<'_>) {
         rights.try_others(side).await;
         side.user = ROOT.into();
     }
+    super::users::run(side).await;
     rights.grant_unusual(side).await;
     rights.revoke(side).await;
 }
@@ -95,12 +98,23 @@ impl Rights {
                 WRITE,
                 WRITE,
                 CREATE,
+                DELETE,
+                ALTER,
                 DESCRIBE,
                 DESCRIBE_CONFIGS,
+                ALTER_CONFIGS,
             ][..],
-            GROUP => &[ALL, READ, READ, DESCRIBE],
+            GROUP => &[ALL, READ, READ, DELETE, DESCRIBE],
             TRANSACTIONAL_ID => &[ALL, WRITE, DESCRIBE],
-            _ => &[ALL, READ, CREATE, DESCRIBE],
+            _ => &[
+                ALL,
+                READ,
+                CREATE,
+                ALTER,
+                DESCRIBE,
+                DESCRIBE_CONFIGS,
+                ALTER_CONFIGS,
+            ],
         });
         let (case, pattern, resource_name) = match side.within(0..6) {
             _ if resource == CLUSTER => ("cluster", LITERAL, "kafka-cluster".to_owned()),
@@ -109,31 +123,40 @@ impl Rights {
             2 => ("elsewhere", PREFIXED, side.name("other")),
             _ => ("prefix", PREFIXED, side.name("")),
         };
-        let binding = self.binding(resource, pattern, &resource_name, operation);
+        let denies = side.one_in(4);
+        let host = side.pick(&["*", "*", "*", "127.0.0.1", "127.0.0.0/8", ELSEWHERE]);
+        let mut binding = self
+            .binding(resource, pattern, &resource_name, operation)
+            .with_permission_type(if denies { DENY } else { ALLOW })
+            .with_host(host.into());
+        // Only on this seed's names, since other seeds run meanwhile. A denial for everybody would bind Imprint's root too.
+        if case == "prefix" && !denies && side.one_in(4) {
+            binding.principal = "User:*".into();
+        }
         side.step(
             case,
             1..=3,
             &CreateAclsRequest::default().with_creations(vec![binding]),
         )
         .await;
-        self.has_describe_configs |= name == DESCRIBE_CONFIGS.0;
-        if case != "elsewhere" {
-            self.held.insert((resource, name));
+        if case != "elsewhere" && host != ELSEWHERE {
+            let sign = if denies { "-" } else { "" };
+            self.held.insert((resource, format!("{sign}{name}")));
         }
     }
 
     /// On a topic that nobody uses.
     async fn grant_unusual(&self, side: &mut Side<'_>) {
         let binding = self.binding(TOPIC, LITERAL, &side.name("unusual"), READ.1);
-        let (case, binding) = match side.within(0..6) {
-            0 => ("deny", binding.with_permission_type(DENY)),
-            1 => ("host", binding.with_host("192.0.2.1".into())),
-            2 => (
-                "delete-or-alter",
-                binding.with_operation(side.pick(&[6, 7, 11])),
-            ),
-            3 => ("everybody", binding.with_principal("User:*".into())),
-            4 => ("unknown-user", binding.with_principal("User:nobody".into())),
+        let (case, binding) = match side.within(0..9) {
+            0 => ("host-name", binding.with_host("host.invalid".into())),
+            1 => ("no-host", binding.with_host("".into())),
+            2 => ("bad-range", binding.with_host("10.0.0.0/33".into())),
+            3 => ("any-operation", binding.with_operation(ANY)),
+            4 => ("no-type", binding.with_principal("nobody".into())),
+            5 => ("subject", binding.with_principal("User:CN=a,O=b".into())),
+            6 => ("group", binding.with_principal("Group:a".into())),
+            7 => ("misnamed-cluster", binding.with_resource_type(CLUSTER)),
             _ => ("no-name", binding.with_resource_name("".into())),
         };
         side.step(
@@ -153,27 +176,29 @@ impl Rights {
             .with_host_filter(None)
             .with_operation(ANY)
             .with_permission_type(ANY);
-        let request = DeleteAclsRequest::default().with_filters(vec![filter]);
-        let deleted = side
-            .ask(3, &request)
-            .await
-            .filter_results
-            .remove(0)
-            .matching_acls;
-        let usual = deleted
-            .iter()
-            .filter(|acl| !acl.resource_name.ends_with("unusual"));
-        let usual = usual.map(|acl| {
-            let (resource, name) = (acl.resource_type, acl.resource_name.as_str());
-            format!("{resource} {} {name} {}", acl.pattern_type, acl.operation)
+        let everybody = filter
+            .clone()
+            .with_principal_filter(Some("User:*".into()))
+            .with_resource_name_filter(Some(text(&side.name(""))));
+        // Matches no wildcard, which another seed might have made.
+        let unusual = filter
+            .clone()
+            .with_principal_filter(None)
+            .with_resource_name_filter(Some(text(&side.name("unusual"))));
+        let request = DeleteAclsRequest::default().with_filters(vec![filter, everybody, unusual]);
+        let results = side.ask(3, &request).await.filter_results;
+        let deleted = results.iter().map(|result| {
+            let acls = result.matching_acls.iter().map(|acl| {
+                let (resource, name) = (acl.resource_type, acl.resource_name.as_str());
+                let (principal, host) = (acl.principal.as_str(), acl.host.as_str());
+                format!(
+                    "{resource} {} {name} {principal} {host} {} {}",
+                    acl.pattern_type, acl.operation, acl.permission_type
+                )
+            });
+            Vec::from_iter(acls.collect::<BTreeSet<_>>())
         });
-        let deleted = Vec::from_iter(usual.collect::<BTreeSet<_>>());
-        let case = if self.has_describe_configs {
-            "with-describe-configs"
-        } else {
-            ""
-        };
-        side.record(case, 3, &request, &deleted);
+        side.record("", 3, &request, &Vec::from_iter(deleted));
         side.barrier().await;
         side.barrier().await;
         side.user = user_name(side.worker);
@@ -189,7 +214,7 @@ impl Rights {
     fn case(&self, resources: &[i8]) -> String {
         let on = |resource: &i8| {
             let held = self.held.iter().filter(|(kind, _)| kind == resource);
-            let names: Vec<&str> = held.map(|(_, name)| *name).collect();
+            let names: Vec<&str> = held.map(|(_, name)| name.as_str()).collect();
             let kind = ["topic", "group", "cluster", "id"][(resource - TOPIC) as usize];
             format!("{kind}={}", names.join("+"))
         };
@@ -201,6 +226,9 @@ impl Rights {
         let (case, absent) = (self.case(&[TOPIC]), side.name("absent"));
         side.step(&case, 0..=12, &requests::metadata(Some(&[topic, &absent])))
             .await;
+        let operations =
+            requests::metadata(Some(&[topic])).with_include_topic_authorized_operations(true);
+        side.step(&case, 8..=12, &operations).await;
         let all = requests::metadata(None);
         let mut listed = side.ask(12, &all).await;
         listed.topics.retain(|one| one.name == Some(text(topic)));
@@ -247,6 +275,13 @@ impl Rights {
         let (case, group) = (self.case(&[GROUP]), side.name("g"));
         side.step(&case, 0..=3, &requests::find_coordinator(0, &group))
             .await;
+        let describe = DescribeGroupsRequest::default().with_groups(vec![text(&group)]);
+        side.step(
+            &case,
+            3..=5,
+            &describe.with_include_authorized_operations(true),
+        )
+        .await;
         let heartbeat = HeartbeatRequest::default()
             .with_group_id(text(&group))
             .with_member_id("nobody".into());
@@ -290,8 +325,10 @@ impl Rights {
         side.record("idempotent-as-user", 4, &request, &code);
 
         let case = self.case(&[]);
-        side.step(&case, 0..=0, &DescribeClusterRequest::default())
-            .await;
+        let cluster =
+            DescribeClusterRequest::default().with_include_cluster_authorized_operations(true);
+        side.step(&case, 0..=0, &cluster).await;
+        super::users::try_as_user(side, &case).await;
         let acls = DescribeAclsRequest::default()
             .with_resource_type_filter(TOPIC)
             .with_resource_name_filter(Some("absent".into()))

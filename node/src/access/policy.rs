@@ -1,0 +1,73 @@
+//! The decision whether a client may do something, from its user's grants and from Kafka's bindings.
+
+use super::{
+    Resource, Right,
+    bindings::{Requester, Verdict, operation_name},
+    rights::{AclRecord, is_cluster, kind_name, right_name},
+    users::Users,
+};
+use crate::failure::{Failure, Subreason};
+use imprint_proto::v1::AclResource;
+
+/// The rights of a client who is no superuser.
+#[derive(Clone, Copy)]
+pub(crate) struct Policy<'a> {
+    pub users: &'a Users,
+    pub who: Requester<'a>,
+    /// The node does not require authentication, so whatever is not denied is allowed.
+    pub open: bool,
+}
+
+impl<'a> Policy<'a> {
+    pub fn check(self, right: Right, resource: Resource<'_>) -> Result<(), Failure> {
+        let verdict = self.verdict(right, resource);
+        if verdict == Verdict::Allowed {
+            return Ok(());
+        }
+        let (user, grant) = (self.who.user, right_name(resource.least_grant(right)));
+        let operation = operation_name(right as i32);
+        let message = match (verdict, right) {
+            (Verdict::Denied, Right::Admin) => {
+                format!("an ACL denies user {user:?} a right on {resource}")
+            }
+            (Verdict::Denied, _) => {
+                format!("an ACL denies user {user:?} {operation} on {resource}")
+            }
+            _ => format!("user {user:?} lacks the {grant} right on {resource}"),
+        };
+        Err(Subreason::PermissionDenied
+            .failure(message)
+            .with_fact("right", grant)
+            .with_fact("resource", kind_name(resource.kind())))
+    }
+
+    pub fn verdict(self, right: Right, resource: Resource<'_>) -> Verdict {
+        let bound = |resource| self.users.bindings.verdict(self.who, right, resource);
+        let on_cluster = match resource {
+            Resource::WholeTopic(name) if !name.starts_with('@') => bound(Resource::Cluster),
+            _ => Verdict::Silent,
+        };
+        let is_granted = || match on_cluster {
+            // What is allowed on the topic itself still counts.
+            Verdict::Denied => self.grants(right, resource).any(|acl| !is_on_cluster(acl)),
+            _ => self.open || self.grants(right, resource).next().is_some(),
+        };
+        match (on_cluster, bound(resource)) {
+            // As in Kafka, the topic's bindings are then not asked.
+            (Verdict::Allowed, _) => Verdict::Allowed,
+            (_, Verdict::Silent) if is_granted() => Verdict::Allowed,
+            (_, Verdict::Silent) => on_cluster,
+            (_, verdict) => verdict,
+        }
+    }
+
+    fn grants(self, right: Right, resource: Resource<'_>) -> impl Iterator<Item = &'a AclRecord> {
+        let user = self.users.by_name.get(self.who.user);
+        let acls = user.into_iter().flat_map(|user| &user.acls);
+        acls.filter(move |acl| acl.allows(right, resource))
+    }
+}
+
+fn is_on_cluster(acl: &AclRecord) -> bool {
+    AclResource::try_from(acl.resource).is_ok_and(is_cluster)
+}

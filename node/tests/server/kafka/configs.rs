@@ -150,9 +150,9 @@ async fn a_value_reads_back_as_set_until_a_native_call_changes_its_setting() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refusal_has_kafkas_name_and_changes_nothing() {
-    let (_broker, mut wire) = with_topic().await;
+    let (broker, mut wire) = with_topic().await;
     set(&mut wire, T, "max.compaction.lag.ms", "10").await;
-    let (list, long) = ("leader.replication.throttled.replicas", "0:1,".repeat(9000));
+    let list = "leader.replication.throttled.replicas";
     for (name, value, text) in [
         ("retention.ms", "soon", "\"soon\""),
         ("segment.bytes", "100", "1048576 to"),
@@ -160,7 +160,6 @@ async fn a_refusal_has_kafkas_name_and_changes_nothing() {
         ("min.compaction.lag.ms", "11", "above max.compaction.lag.ms"),
         ("remote.storage.enable", "TRUE", "tiered storage"),
         (list, "0-1", "PARTITION:BROKER"),
-        (list, &long, "32767"),
         ("colour", "red", "not a topic config"),
     ] {
         let configs = [("flush.ms", Some("1")), (name, Some(value))];
@@ -173,6 +172,14 @@ async fn a_refusal_has_kafkas_name_and_changes_nothing() {
     }
     assert_eq!(describe(&mut wire, T, "flush.ms").await.config_source, 5);
     assert_eq!(alter(&mut wire, T, &[("colour", None)]).await.0, 0);
+    // No Kafka request can carry so long a string.
+    let long = [(format!("kafka.{list}"), "0:1,".repeat(9000))].into();
+    let refused = broker
+        .client
+        .admin()
+        .update_topic("t", long, Vec::new())
+        .await;
+    assert!(refused.expect_err("too long").to_string().contains("32767"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,6 +2,7 @@
 
 use super::{Config, Source};
 use crate::{
+    config::keys,
     controller::{
         ControllerState,
         configs::{Definition, GROUP, HEARTBEAT_INTERVAL, SESSION_TIMEOUT},
@@ -25,8 +26,12 @@ pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
 }
 
 /// The node's session timeout and heartbeat interval.
-pub(super) fn defaults(_core: &Core) -> (Duration, Duration) {
-    (Duration::from_secs(45), Duration::from_secs(5))
+pub(super) fn defaults(core: &Core) -> (Duration, Duration) {
+    let settings = &core.node.settings;
+    (
+        settings.get(keys::KAFKA_CONSUMER_SESSION_TIMEOUT),
+        settings.get(keys::KAFKA_CONSUMER_HEARTBEAT_INTERVAL),
+    )
 }
 
 /// Checks the configs that a group has in `state` against each other.

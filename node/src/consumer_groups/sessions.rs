@@ -58,7 +58,7 @@ struct Heard {
     at_ms: u64,
     /// False: its session only began anew with this coordinator.
     really: bool,
-    /// In the consumer protocol: the controller's state at its last heartbeat, unless that failed.
+    /// In the consumer protocol: the controller's state at its last heartbeat, unless the outcome of that is unknown.
     answered: Option<Weak<ControllerState>>,
 }
 
@@ -143,24 +143,24 @@ impl Sessions {
         }
     }
 
-    /// Notes that a heartbeat succeeded, and for which state of the controller.
-    pub(crate) fn answer(&mut self, group: &str, member: &str, state: &Arc<ControllerState>) {
+    /// Notes the state of the controller for which a heartbeat succeeded, or with `None` that one's outcome is open.
+    pub(crate) fn answer(
+        &mut self,
+        group: &str,
+        member: &str,
+        state: Option<&Arc<ControllerState>>,
+    ) {
         if let Some(heard) = self
             .heard
             .get_mut(group)
             .and_then(|all| all.get_mut(member))
         {
-            heard.answered = Some(Arc::downgrade(state));
+            heard.answered = state.map(Arc::downgrade);
         }
     }
 
-    /// Returns and forgets what [`Self::answer`] noted.
-    pub(crate) fn take_answered(
-        &mut self,
-        group: &str,
-        member: &str,
-    ) -> Option<Weak<ControllerState>> {
-        self.heard.get_mut(group)?.get_mut(member)?.answered.take()
+    pub(crate) fn answered(&self, group: &str, member: &str) -> Option<Weak<ControllerState>> {
+        self.heard.get(group)?.get(member)?.answered.clone()
     }
 
     /// Milliseconds since the member was heard by this coordinator.

@@ -1,15 +1,19 @@
 //! Converts a live group from the classic protocol and back. Every member keeps its partitions.
 
-use super::{ConsumerGroup, ConsumerMember, Partition, Subscription};
+use super::{ConsumerGroup, ConsumerMember, Partition, Subscription, heartbeat::SUBSCRIPTIONS};
 use crate::{
     consumer_groups::{
         Group, Refusal, TopicSlots,
         classic::{ClassicGroup, ClassicMember, consumer_protocol},
+        state::too_many,
     },
     failure::Reason,
 };
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// Their members need no user data in an assignment, though librdkafka puts some there.
+const STANDARD_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
 impl Subscription {
     /// What a classic member asks for with its preferred protocol.
@@ -24,7 +28,7 @@ impl Subscription {
 
 impl Group {
     /// The classic members, each with its latest assignment as its target.
-    pub(super) fn upgraded(&self) -> Result<ConsumerGroup, Refusal> {
+    pub(super) fn upgraded(&self, most_subscriptions: usize) -> Result<ConsumerGroup, Refusal> {
         let refuse = |why: &str| {
             let text = format!("the classic group cannot change to the consumer protocol: {why}");
             Refusal::new(Reason::GroupNotFound, text)
@@ -38,13 +42,18 @@ impl Group {
             partitions.retain(|partition| taken.insert(*partition));
             partitions.into_iter().map(|one| (one, epoch)).collect()
         };
-        let mut members = BTreeMap::new();
+        let is_standard = STANDARD_ASSIGNORS.contains(&self.classic.protocol.as_str());
+        let (mut members, mut subscriptions) = (BTreeMap::new(), 0);
         for (id, client) in &self.classic.members {
-            if consumer_protocol::has_user_data(&client.assignment) {
+            if !is_standard && consumer_protocol::has_user_data(&client.assignment) {
                 return Err(refuse("its assignor sends data of its own"));
             }
             let subscription = Subscription::of_classic(client);
             let subscription = subscription.ok_or_else(|| refuse("a subscription is malformed"))?;
+            subscriptions += subscription.topics.len();
+            if subscriptions > most_subscriptions {
+                return Err(too_many(SUBSCRIPTIONS, most_subscriptions));
+            }
             let assigned = take(self.by_id(consumer_protocol::assignment(&client.assignment)));
             let member = ConsumerMember {
                 client: ClassicMember {

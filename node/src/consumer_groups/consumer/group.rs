@@ -73,7 +73,7 @@ impl ConsumerMember {
     }
 
     /// The partitions that it may be reading.
-    pub(super) fn owned(&self) -> impl Iterator<Item = &Partition> {
+    pub fn owned(&self) -> impl Iterator<Item = &Partition> {
         self.assigned.keys().chain(self.revoking.keys())
     }
 
@@ -109,6 +109,18 @@ impl ConsumerGroup {
         votes.remove("");
         let winner = votes.into_iter().max_by_key(|(_, votes)| *votes);
         winner.map_or(DEFAULT_ASSIGNOR, |(name, _)| name)
+    }
+
+    /// The member that each partition is on its way to.
+    pub fn next_owners(&self) -> BTreeMap<Partition, &String> {
+        let incoming = self.members.iter().flat_map(|(id, member)| {
+            let lacking = member
+                .target
+                .iter()
+                .filter(|one| !member.assigned.contains_key(one));
+            lacking.map(move |partition| (*partition, id))
+        });
+        incoming.collect()
     }
 
     /// Whether some member may be reading the topic.
@@ -197,6 +209,18 @@ impl Group {
         }
         if let Some(mut member) = self.consumer.members.remove(id) {
             self.consumer.reconcile(id, &mut member, owned);
+            if !is_same && !member.revoking.is_empty() {
+                // It stops reading what it has unsubscribed from, even while an earlier revocation is open.
+                let topics = member
+                    .subscription
+                    .names()
+                    .filter_map(|name| self.topics.get(name));
+                let ids: BTreeSet<u64> = topics.map(|topic| topic.topic_id).collect();
+                let dropped = member
+                    .assigned
+                    .extract_if(.., |(id, _), _| !ids.contains(id));
+                member.revoking.extend(dropped);
+            }
             self.consumer.members.insert(id.to_owned(), member);
         }
         self.downgrade();
@@ -230,7 +254,8 @@ impl Group {
         let topics = self.subscribed();
         let targets = assignors::assign(&self.consumer, &topics);
         self.consumer.topics = topics.into_values().collect();
-        self.consumer.epoch = self.consumer.epoch.saturating_add(1);
+        // As in Kafka, the first targets have epoch 2.
+        self.consumer.epoch = self.consumer.epoch.max(1).saturating_add(1);
         for (member, target) in self.consumer.members.values_mut().zip(targets) {
             if member.epoch == STATIC_LEAVE {
                 // It reads nothing, so nobody needs to wait for it.

@@ -8,6 +8,7 @@ use crate::{
     consumer_groups::{
         Group, GroupsState, Protocol, Refusal, TopicFacts,
         classic::{ClassicMember, static_member},
+        membership::Membership,
         state::too_many,
         unknown_member,
     },
@@ -17,6 +18,8 @@ use std::{borrow::Cow, collections::BTreeSet};
 
 /// A pattern subscribes every member to many topics, so these groups may have this many times the subscriptions of native ones.
 const SUBSCRIPTIONS_FACTOR: usize = 10;
+pub(super) const SUBSCRIPTIONS: &str =
+    "subscribed topics per consumer group, summed over its members";
 
 /// A heartbeat that has passed the checks.
 struct Accepted {
@@ -79,6 +82,7 @@ impl GroupsState {
                     member.epoch = STATIC_LEAVE;
                     member.revoking.clear();
                     member.assigned.retain(|one, _| member.target.contains(one));
+                    member.assigned.values_mut().for_each(|since| *since = JOIN);
                     group.consumer.members.insert(previous_id, member);
                 }
                 _ => {
@@ -108,7 +112,14 @@ impl GroupsState {
             _ if beat.epoch != JOIN || !group.excludes(Protocol::Consumer) => {
                 Cow::Borrowed(&group.consumer)
             }
-            Protocol::Classic => Cow::Owned(group.upgraded()?),
+            Protocol::Classic => {
+                let upgraded = group.upgraded(self.most_subscriptions())?;
+                let added = upgraded
+                    .member_bytes()
+                    .saturating_sub(group.classic.member_bytes());
+                self.check_growth(&beat.group, &[], added)?;
+                Cow::Owned(upgraded)
+            }
             _ => {
                 let text = "the consumer group has native members, so Kafka clients cannot join it";
                 return Err(Refusal::new(Reason::GroupNotFound, text));
@@ -129,6 +140,12 @@ impl GroupsState {
             previous_id,
             member,
         })
+    }
+
+    fn most_subscriptions(&self) -> usize {
+        self.bounds
+            .subscriptions
+            .saturating_mul(SUBSCRIPTIONS_FACTOR)
     }
 
     /// Whether `member` fits in the place of `previous`. One that asks for nothing new always does.
@@ -153,10 +170,9 @@ impl GroupsState {
         let count = |member: &ConsumerMember| member.subscription.names().count();
         let (before, after) = (previous.map_or(0, count), count(member));
         let others = group.members.values().map(count).sum::<usize>() - before;
-        let most = bounds.subscriptions.saturating_mul(SUBSCRIPTIONS_FACTOR);
+        let most = self.most_subscriptions();
         if after > before && others + after > most {
-            let what = "subscribed topics per consumer group, summed over its members";
-            return Err(too_many(what, most));
+            return Err(too_many(SUBSCRIPTIONS, most));
         }
         let covered: BTreeSet<u64> = group.topics.iter().map(|(id, _)| *id).collect();
         let new = facts.iter().filter(|one| !covered.contains(&one.topic_id));

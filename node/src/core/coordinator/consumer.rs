@@ -55,7 +55,7 @@ impl Coordinator {
         }
         let (group, id) = (beat.group.clone(), beat.member_id.clone());
         let topics = self.node.controller();
-        let answered = coordinator.with_sessions(|sessions| sessions.take_answered(&group, &id));
+        let answered = coordinator.with_sessions(|sessions| sessions.answered(&group, &id));
         let answered = answered.flatten();
         let stored = coordinator.shard.read(|state| {
             let member = state.consumer_member(&group, &id).ok();
@@ -96,7 +96,7 @@ impl Coordinator {
         let after = coordinator.shard.read(|state| assignment(state, &beat));
         let (epoch, assigned) = after?;
         coordinator.hear(&group, &id, self.shards.clock.now_ms());
-        coordinator.with_sessions(|sessions| sessions.answer(&group, &id, &topics));
+        coordinator.with_sessions(|sessions| sessions.answer(&group, &id, Some(&topics)));
         let is_known = before.is_ok_and(|(_, before)| before == assigned);
         Ok(Reconciled {
             epoch,
@@ -139,6 +139,7 @@ async fn write_if_changed(
         changes = check();
     }
     if changes.map_err(refused)? {
+        coordinator.with_sessions(|sessions| sessions.answer(&beat.group, &beat.member_id, None));
         let proposed = coordinator.propose_encoded(beat.encode(), context.deadline);
         proposed.await?;
     }

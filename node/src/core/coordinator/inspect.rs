@@ -124,8 +124,13 @@ impl Coordinator {
                 partitions,
                 ..v1::GroupDescription::default()
             };
-            for (one, (topic, _, at, _)) in description.partitions.iter_mut().zip(group.slots()) {
+            let next_owners = group.consumer.next_owners();
+            for (one, (topic, known, at, _)) in description.partitions.iter_mut().zip(group.slots())
+            {
                 one.owner = owners.remove(&(topic, at)).unwrap_or_default().to_owned();
+                if let Some(next) = next_owners.get(&(known.topic_id, at)) {
+                    one.next_owner.clone_from(next);
+                }
             }
             if membership.protocol() != Protocol::Native {
                 let summary = membership.summary();

@@ -215,7 +215,7 @@ fn described(call: &Call, group: &Group) -> DescribedGroup {
             .with_client_host(text(&client.client_host))
             .with_subscribed_topic_names(topics.collect())
             .with_subscribed_topic_regex(Some(text(&subscription.pattern)))
-            .with_assignment(named(call, &names, member.assigned.keys()))
+            .with_assignment(named(call, &names, member.owned()))
             .with_target_assignment(named(call, &names, member.target.iter()))
             .with_member_type(match member.is_classic() {
                 true => CLASSIC_MEMBER,
@@ -234,9 +234,10 @@ fn described(call: &Call, group: &Group) -> DescribedGroup {
 fn named<'a>(
     call: &Call,
     names: &BTreeMap<u64, &str>,
-    sorted: impl Iterator<Item = &'a Partition>,
+    partitions: impl Iterator<Item = &'a Partition>,
 ) -> described::Assignment {
-    let sorted: Vec<_> = sorted.copied().collect();
+    let mut sorted: Vec<_> = partitions.copied().collect();
+    sorted.sort_unstable();
     let topics = by_topic(&sorted).filter_map(|(topic_id, partitions)| {
         let topic = described::TopicPartitions::default()
             .with_topic_name(TopicName(text(names.get(&topic_id)?)))

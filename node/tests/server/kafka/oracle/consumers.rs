@@ -160,8 +160,10 @@ impl Group {
         self.send(side, "leave", at, request.clone()).await;
         side.step("left", 0..=1, &request).await;
         self.members.remove(at);
-        if self.members.is_empty() {
-            self.inspect(side, "consumers").await;
+        match self.members.first() {
+            // Only now does Kafka compute the new targets.
+            Some(other) => self.send(side, "after-leave", 0, self.request(other)).await,
+            None => self.inspect(side, "emptied").await,
         }
     }
 
@@ -183,7 +185,8 @@ impl Group {
         match case {
             "ack" => member.owned = member.assigned.clone(),
             "topics" => member.topics = 3 - member.topics,
-            "rejoin" => return self.join(side, case, at).await,
+            "rejoin" if member.instance.is_none() => return self.join(side, case, at).await,
+            "rejoin" if side.one_in(8) => return self.join(side, "static-rejoin", at).await,
             _ => {}
         }
         let member = &self.members[at];
@@ -230,7 +233,9 @@ impl Group {
             ),
             (
                 "pattern",
-                join.with_subscribed_topic_regex(Some("[".into())),
+                join.with_instance_id(None)
+                    .with_member_id("nobody".into())
+                    .with_subscribed_topic_regex(Some("[".into())),
             ),
         ]);
         side.step(case, 1..=1, &request).await;

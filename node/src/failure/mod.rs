@@ -81,6 +81,8 @@ impl Failure {
     }
 
     pub fn topic_not_found(topic: &str) -> Self {
+        // No topic's name is that long, and a request may repeat this failure for each of its partitions.
+        let topic = &topic[..topic.floor_char_boundary(256)];
         Self::new(
             Reason::TopicNotFound,
             format!("there is no topic {topic:?}"),

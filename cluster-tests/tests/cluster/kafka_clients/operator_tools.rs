@@ -86,11 +86,11 @@ impl Drop for Tools {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Java"]
 async fn kafkas_tools_place_replicas_elect_leaders_and_describe_the_cluster() {
-    let (cluster, _) = secured().await;
+    let (mut cluster, _) = secured().await;
     let options = format!("--command-config {}", admin_properties(&cluster));
     let mut tools = Tools::start(&cluster, &options);
-    let write =
-        |name: &str, json: &str| std::fs::write(cluster.tls_dir().join(name), json).unwrap();
+    let dir = cluster.tls_dir();
+    let write = |name: &str, json: &str| std::fs::write(dir.join(name), json).unwrap();
     let plan = |name: &str, replicas: &str| {
         let partition = format!(r#"{{"topic":"t","partition":0,"replicas":{replicas}}}"#);
         write(
@@ -102,22 +102,24 @@ async fn kafkas_tools_place_replicas_elect_leaders_and_describe_the_cluster() {
     let describe = "TopicCommand --describe --topic t";
 
     tools.expect(
-        "TopicCommand --create --topic t --replica-assignment 2,3",
+        "TopicCommand --create --topic t --replica-assignment 2",
         "Created",
     );
+    let load =
+        "ProducerPerformance --topic t --num-records 12000 --record-size 1000 --throughput -1";
+    tools.expect(load, "12000 records sent");
+    // The throttle does not apply to what is in the tail cache.
+    cluster.stop(2);
+    cluster.start_node(2);
+    tools.until(describe, "Leader: 2").await;
     tools.expect(
         "TopicCommand --alter --topic t --partitions 3 --replica-assignment 2,3,1",
         "",
     );
     let paged = format!("{describe} --partition-size-limit-per-response 2");
-    let described = tools.expect(&paged, "Partition: 0 Leader: 2 Replicas: 2 ");
-    assert!(
-        described.contains("Partition: 2 Leader: 1 Replicas: 1 "),
-        "{described}"
-    );
-    let load =
-        "ProducerPerformance --topic t --num-records 12000 --record-size 1000 --throughput -1";
-    tools.expect(load, "12000 records sent");
+    tools
+        .until(&paged, "Partition: 2 Leader: 1 Replicas: 1 ")
+        .await;
     tools.expect(
         "LogDirsCommand --describe --broker-list 2",
         r#""partition":"t-0""#,
@@ -201,7 +203,7 @@ async fn kafkas_tools_place_replicas_elect_leaders_and_describe_the_cluster() {
 
     let logs = [1, 2, 3].map(|node| cluster.log_of(node)).concat();
     for action in [
-        "on nodes [[2], [3]]",
+        "on nodes [[3], [1]]",
         "AlterPartitionReassignments t/0 to nodes [3, 1, 2]",
         "AlterPartitionReassignments t/0 cancel",
         "ElectLeaders preferred t/0",

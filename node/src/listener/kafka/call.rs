@@ -97,6 +97,14 @@ impl Call {
         Ok(&self.core.transactions)
     }
 
+    /// The coordinators, for an operator's requests about any producer.
+    pub fn any_transactions(&self) -> Result<&Transactions, Failure> {
+        if !self.may(Right::Alter, Resource::Cluster) {
+            self.require(Right::ClusterAction, Resource::Cluster)?;
+        }
+        Ok(&self.core.transactions)
+    }
+
     pub fn require(&self, right: Right, resource: Resource<'_>) -> Result<(), Failure> {
         self.core.authorize(&self.context(), right, resource)
     }

@@ -1,7 +1,7 @@
 //! Kafka's APIs for operators: assignments, reassignments, elections, log directories and aborts.
 
 use super::{transactions::Producer, *};
-use crate::transactions::{read, with_topics};
+use crate::transactions::with_topics;
 use kafka_protocol::{
     ResponseError::*,
     messages::{
@@ -40,7 +40,9 @@ pub fn add_assigned(topic: &str, total: i32, assignments: &[&[i32]]) -> CreatePa
         .with_name(topic_name(topic))
         .with_count(total)
         .with_assignments(Some(assignments.iter().map(one).collect()));
-    CreatePartitionsRequest::default().with_topics(vec![topic])
+    CreatePartitionsRequest::default()
+        .with_topics(vec![topic])
+        .with_timeout_ms(30_000)
 }
 
 pub fn reassign(
@@ -331,13 +333,17 @@ async fn a_marker_from_a_client_aborts_the_whole_transaction_and_never_commits()
     let mut late = abort("t", sent.producer_id, sent.producer_epoch);
     late.markers[0].coordinator_epoch = i32::MAX;
     assert!([0, InvalidTxnState.code()].contains(&code(late).await));
-    eventually("only the commit is visible", async || {
-        (read(&broker.client, "t").await == ["committed"]).then_some(())
-    })
-    .await;
-    let other = next
-        .wire
-        .fetch(12, &fetch_request("t", &[1], 0).with_isolation_level(1))
+    // Each partition has the aborted record and its marker. The first also has the committed one and its marker.
+    for (partition, end) in [(0, 4), (1, 2)] {
+        let request = fetch_request("t", &[partition], 0).with_isolation_level(1);
+        let fetched = eventually("the markers are written", async || {
+            Some(next.wire.fetch(12, &request).await).filter(|one| one.last_stable_offset == end)
+        })
         .await;
-    assert_eq!(other.aborted_transactions.map(|all| all.len()), Some(1));
+        let aborted = fetched.aborted_transactions.expect("a list");
+        assert_eq!(
+            Vec::from_iter(aborted.iter().map(|one| one.first_offset)),
+            [0]
+        );
+    }
 }

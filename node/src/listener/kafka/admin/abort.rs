@@ -2,7 +2,6 @@
 
 use super::{audit, invalid};
 use crate::{
-    access::{Resource, Right},
     core::Hosted,
     failure::{Failure, Reason},
     listener::kafka::{Call, errors, partitions::epoch},
@@ -23,11 +22,7 @@ pub(crate) async fn write_txn_markers(
     call: &Call,
     request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
-    let right = match call.may(Right::Alter, Resource::Cluster) {
-        true => Right::Alter,
-        false => Right::ClusterAction,
-    };
-    let allowed = call.require(right, Resource::Cluster);
+    let allowed = call.any_transactions();
     let (context, mut response) = (call.context(), WriteTxnMarkersResponse::default());
     for marker in &request.markers {
         let mut result = WritableTxnMarkerResult::default().with_producer_id(marker.producer_id);
@@ -35,7 +30,7 @@ pub(crate) async fn write_txn_markers(
             let mut partitions = Vec::new();
             for &index in &topic.partition_indexes {
                 let aborted = match &allowed {
-                    Ok(()) => abort(call, marker, &topic.name, index, &context).await,
+                    Ok(_) => abort(call, marker, &topic.name, index, &context).await,
                     Err(failure) => Err(failure.clone()),
                 };
                 let partition = WritableTxnMarkerPartitionResult::default()
@@ -110,6 +105,7 @@ async fn abort_hosted(
     if seen.transaction_start.is_none() {
         return Ok(());
     }
-    let transactions = &call.core.transactions;
-    transactions.abort_in_partition(hosted, seen, context).await
+    call.any_transactions()?
+        .abort_in_partition(hosted, seen, context)
+        .await
 }

@@ -1,5 +1,7 @@
 //! Consumers that know a leader epoch of a log that was replaced by an empty one.
 
+use std::process::Command;
+
 use imprint_client::NewTopic;
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 
@@ -45,10 +47,20 @@ async fn produce(bootstrap: &str, value: &str, count: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Kafka clients"]
 async fn a_running_librdkafka_consumer_reads_a_recreated_topic() {
+    read_a_recreated_topic(&mut python("with_confluent_kafka.py")).await;
+}
+
+/// Its fetch session holds the old topic's id.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs Kafka clients"]
+async fn a_running_java_consumer_reads_a_recreated_topic() {
+    read_a_recreated_topic(java().arg("Client")).await;
+}
+
+async fn read_a_recreated_topic(client: &mut Command) {
     let (cluster, _) = topic_in_a_later_epoch().await;
     let bootstrap = cluster.kafka_bootstrap();
-    let mut python = python("with_confluent_kafka.py");
-    let mut consumer = Process::spawn(python.args(["consume", &bootstrap, "t", "g", "8"]), "");
+    let mut consumer = Process::spawn(client.args(["consume", &bootstrap, "t", "g", "8"]), "");
     eventually("the old records are consumed", async || {
         committed(&cluster, "g").await == 3
     })

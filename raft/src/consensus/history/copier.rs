@@ -20,8 +20,10 @@ use crate::journal::quarantine::QuarantineReason;
 /// The pause after a pass that left work undone; doubles up to the maximum.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(4);
-/// The pause when a file is damaged on every replica, since an attempt may read all copies.
-const CORRUPT_RETRY_AFTER: Duration = Duration::from_secs(30);
+/// The pause when a file is damaged on every replica. It is longer, since an attempt may read all copies. The first is short: a
+/// copy can't be read while its replica replaces it with a repaired one.
+const CORRUPT_RETRY_AFTER: Duration = Duration::from_secs(2);
+const CORRUPT_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 /// A pass ends after obtaining this many rows, so that the files that they replace are deleted during a long catch-up. It also
 /// ends after this many failures that would probably repeat for the next row.
 const ROWS_PER_PASS: usize = 64;
@@ -92,12 +94,15 @@ pub(super) async fn run(group: Weak<Group>) {
         };
         let next = Box::pin(pass.run()).await;
         drop(group);
+        pause = match next {
+            Next::RetryCorrupt => pause.max(CORRUPT_RETRY_AFTER),
+            _ => pause.min(RETRY_AFTER_MAX),
+        };
         // A failed pass wakes the copier itself, by dropping its scratch files. So only a new manifest cuts a pause short.
         let wait = async {
             match next {
                 Next::WaitForChange => directory.copier_wake.notified().await,
-                Next::RetryCorrupt => tokio::time::sleep(CORRUPT_RETRY_AFTER).await,
-                Next::Retry => tokio::time::sleep(pause).await,
+                Next::RetryCorrupt | Next::Retry => tokio::time::sleep(pause).await,
                 Next::Continue => tokio::task::yield_now().await,
             }
         };
@@ -105,7 +110,7 @@ pub(super) async fn run(group: Weak<Group>) {
             biased;
             Ok(()) = manifests.changed() => RETRY_AFTER,
             () = wait => match next {
-                Next::Retry => (pause * 2).min(RETRY_AFTER_MAX),
+                Next::RetryCorrupt | Next::Retry => (pause * 2).min(CORRUPT_RETRY_AFTER_MAX),
                 _ => RETRY_AFTER,
             },
         };

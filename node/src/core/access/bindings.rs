@@ -25,12 +25,14 @@ impl UserAdmin {
         let add = parse(&request.bindings)?;
         let mut trial = Users::default();
         trial.bindings.change(add.clone(), |_| false);
-        if self
-            .node
-            .access
-            .denies(context, &trial, (Right::Alter, Resource::Cluster))
-        {
-            let problem = "they would deny you ALTER on the cluster, which you need to remove them; only a user of auth.admins may add these";
+        let is_denied = |right| {
+            self.node
+                .access
+                .denies(context, &trial, (right, Resource::Cluster))
+        };
+        if is_denied(Right::Alter) || is_denied(Right::Describe) {
+            let problem = "they would deny you ALTER or DESCRIBE on the cluster, which you need to remove them; only a user of \
+                           auth.admins may add these";
             return Err(Failure::invalid("bindings", problem));
         }
         let remove = BTreeSet::new();

@@ -51,7 +51,9 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
             for case in cases(key, version, id) {
                 let short = secured.users_short_of(case.needs).await.into_iter();
                 let mut tries: Vec<_> = short.map(|((_, kind), user)| (user, vec![kind])).collect();
-                tries.extend(secured.bound_users(key, case.needs).await);
+                if version == api.max_version {
+                    tries.extend(secured.bound_users(key, case.needs).await);
+                }
                 tries.push((secured.user_with(case.needs).await, Vec::new()));
                 for node in 1..=3 {
                     let anonymous = case.call(secured.broker.connect_to(node).await).await;

@@ -20,6 +20,10 @@ func main() {
 		produce(seeds, topic)
 		return
 	}
+	if os.Args[1] == "member" {
+		member(seeds, topic, os.Args[4], os.Args[5], os.Args[6])
+		return
+	}
 	count, err := strconv.Atoi(os.Args[len(os.Args)-1])
 	check(err)
 	if os.Args[1] == "purge" {

@@ -5,6 +5,7 @@ mod codecs;
 mod compaction;
 mod configs;
 mod consumer_protocol;
+mod coordinator_kills;
 mod cut_off;
 mod epochs;
 mod failover;

@@ -19,7 +19,10 @@ use crate::{
 };
 use bytes::Bytes;
 use imprint_proto::{ids::NodeId, v1};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+/// Kafka does not wait for leaders, and its clients may give up long before the timeout in their request.
+const LEADERS_WITHIN: Duration = Duration::from_secs(5);
 
 impl Core {
     /// As the call `CreateTopic`, but returns when the topic is committed. Assignments override the request's two counts.
@@ -54,9 +57,9 @@ impl Core {
         result.map(|(topic, _)| Arc::new(topic))
     }
 
-    /// Waits until the partitions have leaders, for at most half of the time that is left. One without a live majority holds up nothing.
+    /// Waits briefly until the partitions have leaders. One without a live majority holds up nothing.
     pub(crate) async fn await_leaders(&self, topics: &[Arc<TopicRecord>], context: &CallContext) {
-        let (context, state) = (context.within(context.left() / 2), self.controller());
+        let (context, state) = (context.within(LEADERS_WITHIN), self.controller());
         for topic in topics {
             let mut electing = TopicRecord::clone(topic);
             electing

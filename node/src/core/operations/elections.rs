@@ -6,7 +6,7 @@ use crate::{
         CONTROLLER, Found,
         routing::query::{ask_each, replica_query, state_of},
     },
-    failure::{Failure, Subreason},
+    failure::{Failure, Reason, Subreason},
     forward::{internal::Op, ops::ReplicaState},
     request_context::CallContext,
 };
@@ -37,6 +37,21 @@ impl Operations {
     ) -> Result<Vec<Elected>, Failure> {
         let ids = partitions.iter().map(|found| found.group().0).collect();
         self.control.pin_leaders(ids, true, context).await?;
+        let mut results = self.transfer_to_first(partitions, context).await;
+        // Leader balance may have begun the same transfer, or the leader has changed since the survey.
+        let is_unconfirmed = |result: &Elected| matches!(result, Err(failure) if failure.reason == Reason::NotConfirmed);
+        let both = partitions.iter().cloned().zip(&mut results);
+        let (again, slots): (Vec<_>, Vec<_>) = both.filter(|(_, one)| is_unconfirmed(one)).unzip();
+        if !again.is_empty() {
+            let second = self.transfer_to_first(&again, context).await;
+            for (slot, result) in slots.into_iter().zip(second) {
+                *slot = result.map(|_| true);
+            }
+        }
+        Ok(results)
+    }
+
+    async fn transfer_to_first(&self, partitions: &[Found], context: &CallContext) -> Vec<Elected> {
         let plan = |survey: &Survey, found: &Found| {
             let partition = found.current(&survey.state).unwrap_or(found.partition());
             let first = survey.state.target_nodes(partition).first().copied();
@@ -53,7 +68,7 @@ impl Operations {
             }
             Ok(is_needed)
         });
-        Ok(ask_each(elections).await)
+        ask_each(elections).await
     }
 
     /// Never changes a leader: Raft elects one wherever that loses no data.

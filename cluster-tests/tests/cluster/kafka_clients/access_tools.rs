@@ -134,10 +134,11 @@ async fn a_distinguished_name_as_java_writes_it_needs_no_user() {
     in_tls_dir("openssl", &issue).await;
     let script = r#"public class Subject { public static void main(String[] none) throws Exception {
         var certificate = java.security.cert.CertificateFactory.getInstance("X.509").generateCertificate(new java.io.FileInputStream("far.crt"));
-        System.out.print(((java.security.cert.X509Certificate) certificate).getSubjectX500Principal().getName());
+        System.out.println(((java.security.cert.X509Certificate) certificate).getSubjectX500Principal().getName());
     } }"#;
     std::fs::write(cluster.tls_dir().join("Subject.java"), script).unwrap();
     let name = in_tls_dir("java", "Subject.java").await;
+    let name = name.trim_end();
 
     let login = || {
         producer(

@@ -16,6 +16,8 @@ async fn the_first_pass_covers_more_segments_than_one_step_adopts() {
     let settings = [
         ("cleanup_policy", "compact"),
         ("min_compaction_lag_ms", "0"),
+        // The files are merged, so the pass takes two steps instead of one for each.
+        ("segment_bytes", "16777216"),
     ];
     let settings = settings.map(|(k, v)| (k.into(), v.into())).into();
     let admin = cluster.client.admin();

@@ -46,12 +46,13 @@ envelope! {
 }
 
 envelope! {
-    /// Removes a member that holds up a rebalance. Void if it has caught up or reached another epoch.
+    /// Removes a member that holds up a rebalance. Void if it has caught up or made progress.
     #[derive(Debug, Clone, PartialEq)]
     pub(crate) struct RevocationTimeout: version 0, compat 0 {
         group: String,
         member_id: String,
-        epoch: i32,
+        /// Its epoch and how many partitions it is assigned. One of them differs in each revocation.
+        step: (i32, u32),
     }
 }
 

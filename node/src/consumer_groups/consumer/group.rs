@@ -169,21 +169,20 @@ impl ConsumerGroup {
         if self.is_reconciled(member) || reads_any(&member.revoking) {
             return;
         }
-        let has_revoked = !std::mem::take(&mut member.revoking).is_empty();
+        member.revoking.clear();
         let assigned = std::mem::take(&mut member.assigned).into_iter();
         let (kept, lost) = assigned.partition(|(partition, _)| member.target.contains(partition));
         member.assigned = kept;
-        let epoch = if reads_any(&lost) {
+        if reads_any(&lost) {
+            // A late heartbeat from the epoch before must not pass for the acknowledgement.
+            member.previous_epoch = member.epoch;
             member.revoking = lost;
-            // Each revocation has an epoch of its own, and with that its own timeout.
-            member.epoch.saturating_add(has_revoked.into())
-        } else {
-            let free = self.free_for(id, member).into_iter();
-            member.assigned.extend(free.map(|one| (one, self.epoch)));
-            self.epoch
-        };
-        if epoch != member.epoch {
-            member.previous_epoch = std::mem::replace(&mut member.epoch, epoch);
+            return;
+        }
+        let free = self.free_for(id, member).into_iter();
+        member.assigned.extend(free.map(|one| (one, self.epoch)));
+        if member.epoch != self.epoch {
+            member.previous_epoch = std::mem::replace(&mut member.epoch, self.epoch);
         }
     }
 }

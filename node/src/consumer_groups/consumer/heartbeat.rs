@@ -98,7 +98,7 @@ impl GroupsState {
         self.change(&timeout.group, |group| {
             let (members, id) = (&group.consumer, &timeout.member_id);
             let member = members.members.get(id);
-            if member.is_some_and(|one| one.epoch == timeout.epoch && members.waits_for(id, one)) {
+            if member.is_some_and(|one| one.step() == timeout.step && members.waits_for(id, one)) {
                 group.consumer.members.remove(id);
                 group.members_left(stamp_us);
             }

@@ -55,7 +55,7 @@ impl Membership for ConsumerGroup {
             let command = RevocationTimeout {
                 group: group.to_owned(),
                 member_id: id.clone(),
-                epoch: member.epoch,
+                step: member.step(),
             };
             (member.client.rebalance_timeout_ms, command.encode())
         });
@@ -115,6 +115,10 @@ impl Membership for ConsumerGroup {
 }
 
 impl ConsumerMember {
+    pub(super) fn step(&self) -> (i32, u32) {
+        (self.epoch, self.assigned.len() as u32)
+    }
+
     /// Fails unless an offset request has the member's epoch.
     pub fn check_epoch(&self, sender: &Identity) -> Result<(), Refusal> {
         if self.is_classic() || sender.generation == self.epoch {

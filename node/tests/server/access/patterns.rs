@@ -60,5 +60,7 @@ async fn a_pattern_covers_the_topics_that_the_member_may_describe_now() {
 
     secured.admin.access().revoke(grant).await.unwrap();
     await_topics(&mut wire, 1).await;
+    let acknowledgement = beat.with_topic_partitions(Some(Vec::new()));
+    assert_eq!(wire.call(1, &acknowledgement).await.error_code, 0);
     assert_eq!(other.call(1, &describe).await.groups[0].members.len(), 1);
 }

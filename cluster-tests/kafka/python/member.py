@@ -6,9 +6,12 @@ import sys
 import threading
 from collections.abc import Callable
 
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from with_confluent_kafka import check
+
+# librdkafka does not retry an OffsetFetch after these, and leaves its partitions unread until they are assigned again.
+NO_OFFSETS = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE)
 
 
 def main(bootstrap: str, topic: str, group: str, name: str, path: str) -> None:
@@ -34,10 +37,21 @@ def main(bootstrap: str, topic: str, group: str, name: str, path: str) -> None:
             "auto.offset.reset": "earliest",
         }
     )
-    consumer.subscribe([topic], on_assign=on("assigned"), on_revoke=on("revoked"), on_lost=on("lost"))
+
+    def subscribe() -> None:
+        consumer.subscribe([topic], on_assign=on("assigned"), on_revoke=on("revoked"), on_lost=on("lost"))
+
+    subscribe()
     while not stopping.is_set():
-        if (message := consumer.poll(0.2)) is not None:
-            check(message.error(), message)
+        if (message := consumer.poll(0.2)) is None:
+            continue
+        error = message.error()
+        if error is not None and error.code() in NO_OFFSETS:
+            print(error, file=sys.stderr)
+            consumer.unsubscribe()
+            subscribe()
+        else:
+            check(error, message)
             report(f"read {message.partition()} {message.offset()}")
     consumer.close()
 

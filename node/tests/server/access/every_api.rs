@@ -70,6 +70,9 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
                         responses
                             .push(response.unwrap_or_else(|| panic!("{key:?} {version}: closed")));
                     }
+                    if key == ApiKey::DeleteTopics && refused.is_empty() {
+                        secured.create_topic(X).await;
+                    }
                     // A node that is not the coordinator may say so first.
                     responses.retain(|text| {
                         !text.contains(NOT_COORDINATOR) || refusals_in(text) == *refused

@@ -93,7 +93,18 @@ async fn by_name(
     if let (Ok(_), Some(topic_id)) = (&deleted, known) {
         result.topic_id = topic_ids::uuid(&call.core, topic_id);
     }
-    outcome(&deleted)
+    let (code, message) = outcome(&deleted);
+    // One who may describe the topic learns that it is gone, even without the right to delete it.
+    let is_denied = code == ResponseError::TopicAuthorizationFailed.code();
+    if is_denied
+        && known.is_none()
+        && call.sees(Resource::Topic(name))
+        && call.core.refresh_topics(context).await.is_ok()
+        && !call.core.controller().topics.contains_key(name)
+    {
+        return (ResponseError::UnknownTopicOrPartition.code(), None);
+    }
+    (code, message)
 }
 
 async fn by_id(

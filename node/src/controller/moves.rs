@@ -93,6 +93,7 @@ impl Mutation for SetThrottle {
 
     fn apply(self, state: &mut ControllerState) -> Result<Bytes, Failure> {
         Arc::make_mut(&mut state.sections.moves).throttle = Some(self.bytes_per_second);
+        state.clear_kafka_throttle();
         Ok(Bytes::new())
     }
 }

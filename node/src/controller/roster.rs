@@ -80,7 +80,7 @@ impl ControllerState {
         self.sections.moves.active.get(&partition_id)
     }
 
-    /// A throttle that Kafka's tools have set counts until they clear it.
+    /// A throttle that Kafka's tools have set counts until they clear it, or a native call sets another.
     pub(crate) fn move_throttle(&self) -> u64 {
         let kafka = self.kafka_throttle().map(|rate| rate.max(MIN_THROTTLE));
         kafka

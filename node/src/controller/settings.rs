@@ -104,6 +104,13 @@ fn config(name: &str) -> Option<&'static Definition> {
     Definition::find(configs::TOPIC, name.strip_prefix(configs::PREFIX)?)
 }
 
+/// The settings that a backup holds. A list of throttled replicas names this cluster's nodes, and may be too long for a restore.
+pub(crate) fn for_backup(settings: &Settings) -> impl Iterator<Item = (String, String)> {
+    let lists_replicas = |config: &Definition| matches!(config.values, configs::Values::Replicas);
+    let all = settings.clone().into_iter();
+    all.filter(move |(name, _)| !config(name).is_some_and(lists_replicas))
+}
+
 /// The feature that must be active before a command has this canonical name, since older replicas would reject it.
 pub(crate) fn feature_of(name: &str) -> Option<&'static str> {
     match ROWS.iter().find(|row| row.name == name) {

@@ -143,7 +143,7 @@ impl Mutation for ChangeAcls {
 }
 
 /// Adds a backup's users, tokens, bindings and quotas. Returns the names that exist here: those users stay as they are, so that whoever
-/// restores is not locked out.
+/// restores is not locked out. Their denials are added, since those limit what `User:*` and distinguished names are allowed.
 pub(super) fn merge(
     state: &mut ControllerState,
     mut restored: Users,
@@ -154,7 +154,7 @@ pub(super) fn merge(
         .bindings
         .sorted
         .iter()
-        .filter(|one| one.user().is_none_or(is_new));
+        .filter(|one| one.deny || one.user().is_none_or(is_new));
     let bindings = bindings
         .map(|one| Binding::try_from(&one.to_wire()))
         .collect::<Result<_, _>>()?;

@@ -114,6 +114,15 @@ impl ControllerState {
             brokers.flat_map(|(_, own)| [own.get(LEADER_RATE.name), own.get(FOLLOWER_RATE.name)]);
         rates.filter_map(|rate| rate?.parse().ok()).min()
     }
+
+    pub(super) fn clear_kafka_throttle(&mut self) {
+        let brokers = &mut Arc::make_mut(&mut self.sections.configs).brokers;
+        brokers.retain(|_, own| {
+            own.remove(LEADER_RATE.name);
+            own.remove(FOLLOWER_RATE.name);
+            !own.is_empty()
+        });
+    }
 }
 
 /// What a topic's configs demand of the records of Kafka producers.

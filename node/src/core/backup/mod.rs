@@ -100,7 +100,7 @@ impl Backups<'_> {
                 name: topic.name.clone(),
                 topic_id: topic.topic_id,
                 replication: topic.replication,
-                settings: topic.settings.clone().into_iter().collect(),
+                settings: settings::for_backup(&topic.settings).collect(),
                 partitions: partitions.into_iter().collect::<Option<_>>()?,
             })
         });

@@ -429,3 +429,34 @@ async fn before_version_4_a_binding_becomes_a_grant_or_is_refused() {
     assert_eq!(access.list_acls(None).await.unwrap(), [granted]);
     assert_eq!(access.list_bindings().await.unwrap(), []);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_the_denials_of_a_user_who_exists_already() {
+    let with_user = async || {
+        let broker = Broker::start().await;
+        let user = v1::CreateUserRequest {
+            name: "app".into(),
+            ..Default::default()
+        };
+        broker.client.access().create_user(user).await.unwrap();
+        let channel = Channel::from_shared(format!("http://{}", broker.cluster.servers()));
+        let backups = BackupServiceClient::new(channel.unwrap().connect_lazy());
+        (broker, backups)
+    };
+    let (old, mut backups) = with_user().await;
+    let bindings = vec![allow("*", Read), deny("app", Read), allow("app", Write)];
+    let access = old.client.access();
+    access.create_bindings(bindings.clone()).await.unwrap();
+    let checkpoint = backups.get_checkpoint(v1::GetCheckpointRequest::default());
+    let begin = v1::BeginRestoreRequest {
+        backup_id: "backup".into(),
+        users: checkpoint.await.unwrap().into_inner().users,
+        ..Default::default()
+    };
+
+    let (new, mut backups) = with_user().await;
+    let begun = backups.begin_restore(begin).await.unwrap().into_inner();
+    assert_eq!(begun.existing_users, ["app"]);
+    let restored = new.client.access().list_bindings().await.unwrap();
+    assert_eq!(restored, bindings[..2]);
+}

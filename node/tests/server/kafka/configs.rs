@@ -310,3 +310,41 @@ async fn logical_version_3_drops_what_it_always_has_and_refuses_new_promises() {
     );
     assert_eq!(settings["retention_ms"], "none");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_forgotten_throttle_yields_to_a_native_one_and_is_not_backed_up() {
+    use imprint_proto::v1::{GetCheckpointRequest, backup_service_client::BackupServiceClient};
+    let (broker, mut wire) = with_topic().await;
+    let rate = "follower.replication.throttled.rate";
+    set(&mut wire, BROKER, rate, "100000").await;
+    set(&mut wire, BROKER, "num.io.threads", "4").await;
+    set(&mut wire, T, "leader.replication.throttled.replicas", "0:1").await;
+    set(&mut wire, T, "flush.ms", "5").await;
+
+    let status = broker.client.admin().set_move_throttle(1 << 20).await;
+    assert_eq!(status.unwrap().throttle_bytes_per_second, 1 << 20);
+    assert_eq!(synonyms(&mut wire, BROKER, rate).await, "");
+    let threads = synonyms(&mut wire, BROKER, "num.io.threads").await;
+    assert_eq!(threads, "2:num.io.threads=4");
+
+    let address = format!("http://{}", broker.cluster.servers());
+    let channel = tonic::transport::Channel::from_shared(address).unwrap();
+    let mut backups = BackupServiceClient::new(channel.connect_lazy());
+    let checkpoint = backups.get_checkpoint(GetCheckpointRequest::default());
+    let topic = checkpoint.await.unwrap().into_inner().topics.remove(0);
+    let mut kept = Vec::from_iter(topic.settings.into_keys());
+    kept.retain(|name| name.starts_with("kafka."));
+    assert_eq!(kept, ["kafka.flush.ms"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn mirroring_a_compacted_topic_of_imprint_leaves_compaction_on() {
+    let (_broker, mut wire) = with_topic().await;
+    let name = "imprint.compaction";
+    for _ in 0..2 {
+        let synced = [("cleanup.policy", Some("compact")), (name, None)];
+        assert_eq!(alter(&mut wire, T, &synced).await, (0, String::new()));
+        let config = describe(&mut wire, T, name).await;
+        assert_eq!(config.value.as_deref(), Some("true"));
+    }
+}

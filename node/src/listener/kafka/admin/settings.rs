@@ -90,6 +90,8 @@ impl<'a> Translation<'a> {
                     .set(&mut change.set, config, value)
                     .map_err(|problem| invalid(&format!("configs.{name}"), problem))?,
                 (None, None) => change.unset.push(config.key()),
+                // MirrorMaker deletes what reads as a default, which must not stop compaction.
+                (None, Some(row)) if row.name == COMPACTION.name => {}
                 // Kafka's default is what a new topic gets.
                 (None, Some(row)) => match row.initial {
                     Some(initial) => _ = change.set.insert(row.name.to_owned(), initial.to_owned()),

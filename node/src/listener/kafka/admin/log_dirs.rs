@@ -73,14 +73,14 @@ pub(crate) async fn alter(
 ) -> AlterReplicaLogDirsResponse {
     let allowed = call.require(Right::Alter, Resource::Cluster);
     let (state, own) = (call.core.controller(), call.core.node_id().0);
-    let code = |path: &str, topic: &str, index| {
-        let found = user_partition(&state, topic, index);
-        match &allowed {
-            Err(failure) => errors::code(failure),
-            Ok(()) if path != call.server().log_dir => ResponseError::LogDirNotFound.code(),
-            Ok(()) if found.is_ok_and(|found| found.partition().replica_on(own).is_some()) => 0,
-            Ok(()) => ResponseError::ReplicaNotAvailable.code(),
-        }
+    let code = |path: &str, topic: &str, index| match &allowed {
+        Err(failure) => errors::code(failure),
+        Ok(()) if path != call.server().log_dir => ResponseError::LogDirNotFound.code(),
+        Ok(()) => match user_partition(&state, topic, index) {
+            Ok(found) if found.partition().replica_on(own).is_some() => 0,
+            Ok(_) => ResponseError::ReplicaNotAvailable.code(),
+            Err(failure) => errors::code(&failure),
+        },
     };
     let mut results = Vec::new();
     for dir in &request.dirs {

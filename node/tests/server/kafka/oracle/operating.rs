@@ -15,6 +15,7 @@ use kafka_protocol::messages::{
     update_features_request::FeatureUpdateKey,
 };
 
+const METADATA: &str = "__cluster_metadata";
 const ELECTION_NOT_NEEDED: i16 = 84;
 const WRONG: [&[&[i32]]; 5] = [
     &[&[]],
@@ -34,7 +35,19 @@ pub async fn run(side: &mut Side<'_>) {
         side.step("", 1..=1, &abort(name, 1 << 40, 0)).await;
     }
     change_replicas(side, &topic, &missing).await;
-    quorum_and_features(side).await;
+    for (name, partition) in [(METADATA, 0), side.pick(&[(METADATA, 1), ("other", 0)])] {
+        quorum(side, name, partition).await;
+    }
+    let refused = [
+        ("group.version", 0),
+        ("transaction.version", 9),
+        ("no.such", 1),
+    ];
+    for (name, level) in [("group.version", 1), side.pick(&refused)] {
+        update_feature(side, name, level).await;
+    }
+    let unknown = UnregisterBrokerRequest::default().with_broker_id(99.into());
+    side.step("", 0..=0, &unknown).await;
 }
 
 async fn assign(side: &mut Side<'_>, topic: &str) {
@@ -149,11 +162,11 @@ async fn change_replicas(side: &mut Side<'_>, topic: &str, missing: &str) {
     }
 }
 
-async fn quorum_and_features(side: &mut Side<'_>) {
+async fn quorum(side: &mut Side<'_>, name: &str, partition: i32) {
     let named = TopicData::default()
-        .with_topic_name(text(side.pick(&["__cluster_metadata", "other"])))
+        .with_topic_name(text(name))
         .with_partitions(vec![
-            PartitionData::default().with_partition_index(side.within(0..2)),
+            PartitionData::default().with_partition_index(partition),
         ]);
     let request = DescribeQuorumRequest::default().with_topics(vec![named]);
     let version = side.within(0..=2);
@@ -166,13 +179,9 @@ async fn quorum_and_features(side: &mut Side<'_>) {
     (log.observers, log.leader_epoch) = (Vec::new(), 0);
     log.high_watermark = log.high_watermark.signum();
     side.record("", version, &request, &response);
+}
 
-    let (name, level) = side.pick(&[
-        ("group.version", 1),
-        ("group.version", 0),
-        ("transaction.version", 9),
-        ("no.such", 1),
-    ]);
+async fn update_feature(side: &mut Side<'_>, name: &str, level: i16) {
     let update = FeatureUpdateKey::default()
         .with_feature(text(name))
         .with_max_version_level(level);
@@ -180,6 +189,4 @@ async fn quorum_and_features(side: &mut Side<'_>) {
         .with_feature_updates(vec![update])
         .with_validate_only(true);
     side.step(&format!("{name}={level}"), 1..=2, &request).await;
-    let unknown = UnregisterBrokerRequest::default().with_broker_id(99.into());
-    side.step("", 0..=0, &unknown).await;
 }

@@ -24,6 +24,8 @@ if [[ ! -e $suite/built ]]; then
   rm -rf "$suite"
   mv vendor/rdkafka-sys/librdkafka "$suite"
   cd "$suite"
+  # TESTS names one test instead of numbers: a test that fails can crash the next one of its number.
+  sed -i 's/!strstr(tests_to_run, testnum)/strcmp(tests_to_run, test->name)/' tests/test.c
   # Some tests name their topics after __FILE__, which must not be a path.
   flags="-O0 -DWITH_RAPIDJSON=1 -fmacro-prefix-map=$suite/tests/="
   quietly cmake -B build -DRDKAFKA_BUILD_EXAMPLES=OFF -DCMAKE_C_FLAGS="$flags" -DCMAKE_CXX_FLAGS="$flags"

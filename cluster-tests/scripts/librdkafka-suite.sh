@@ -1,17 +1,17 @@
 #!/usr/bin/env bash
-# Runs librdkafka's C test suite against new clusters of three nodes, and prints each test's result. See docs/librdkafka.md.
+# Runs librdkafka's C test suite, and prints each test's result. See docs/librdkafka.md.
 #
 # usage: librdkafka-suite.sh [-p classic|consumer] [-j JOBS] [-o DIR] IMPRINT|kafka [NUMBER...]
 #   -p  the group protocol; default: classic
-#   -j  processes at a time for each cluster, one for each test number; default: 12
+#   -j  tests at a time, each with a new cluster of three nodes; default: 8
 #   -o  for the logs; default: target/scripts/librdkafka
 # `kafka` runs Apache Kafka instead. The default is every test that uses a cluster, except those of share groups.
-# The nodes use ports PORT+10 to PORT+83.
+# Each job uses 12 ports, from PORT up.
 set -euo pipefail
 # shellcheck source-path=SCRIPTDIR
 source "$(dirname "${BASH_SOURCE[0]}")/lib.sh"
 
-protocol=classic jobs=12 out=$WORK/librdkafka
+protocol=classic jobs=8 out=$WORK/librdkafka
 while getopts p:j:o: option; do
   case $option in
     p) protocol=$OPTARG ;;
@@ -46,34 +46,34 @@ launcher ../bin/kafka-acls.sh org.apache.kafka.tools.AclCommand
 launcher java/run-class.sh
 echo 'java:' >Makefile
 
-# tests_of SCENARIO: the names of the chosen tests, from the runner's table.
-tests_of() {
-  sed -n '/^struct test tests\[\]/,/^ *{NULL}};/p' "$suite/tests/test.c" | tr -d '\n' | sed 's/_TEST(/\n/g' |
-    awk -F , -v scenario="$1" -v numbers="^($numbers)" '
-      !/^0/ || $1 !~ numbers || $1 ~ /share|mock/ || /TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE[^_])/ { next }
-      /noautocreate/ == (scenario == "noautocreate") { print $1 }'
-}
+# The chosen tests in the runner's table, each as SCENARIO-NAME.
+tests=$(sed -n '/^struct test tests\[\]/,/^ *{NULL}};/p' "$suite/tests/test.c" | tr -d '\n' | sed 's/_TEST(/\n/g' |
+  awk -F , -v numbers="^($numbers)" '
+    !/^0/ || $1 !~ numbers || $1 ~ /share|mock/ || /TEST_F_(LOCAL|MANUAL|KNOWN_ISSUE[^_])/ { next }
+    { print (/noautocreate/ ? "noautocreate-" : "default-") $1 }')
+[[ -n $tests ]] || die "no such test: $*"
 
 # address NODE PURPOSE, addresses PURPOSE: 0 is gRPC, 1 between nodes, 2 HTTP and 3 Kafka.
-address() { echo "127.0.0.1:$((port + 10 * $1 + $2))"; }
+address() { echo "127.0.0.1:$((${PORT:-31400} + 12 * ${slot:?} + 4 * ($1 - 1) + $2))"; }
 addresses() { echo "$(address 1 "$1"),$(address 2 "$1"),$(address 3 "$1")"; }
 
 # serve_imprint NODE, serve_kafka NODE: both as the suite's own launcher configures Kafka.
 serve_imprint() {
-  exec "$server" serve --set "node_id=$1" --set "data_dir=$work/$scenario-$1" --set "seeds=$(addresses 1)" --set "rack=RACK$1" \
+  exec "$server" serve --set "node_id=$1" --set "data_dir=$work/$run/$1" --set "seeds=$(addresses 1)" --set "rack=RACK$1" \
     --set "listen.client=$(address "$1" 0)" --set "listen.peer=$(address "$1" 1)" --set "listen.http=$(address "$1" 2)" \
     --set "kafka.listeners=$(address "$1" 3)" --set "kafka.auto_create_topics=$auto_create" --set kafka.default_partitions=4 \
     --set kafka.initial_rebalance_delay=3s
 }
 
 serve_kafka() {
-  local file=$work/$scenario-$1.properties
+  local file=$work/$run/$1.properties
+  local login='org.apache.kafka.common.security.plain.PlainLoginModule required username="node" password="node" user_node="node";'
   cat >"$file" <<EOF
 node.id=$1
 process.roles=broker,controller
-log.dirs=$work/$scenario-$1
+log.dirs=$work/$run/$1
 listeners=PLAINTEXT://$(address "$1" 3),PEER://$(address "$1" 0),CONTROLLER://$(address "$1" 1)
-listener.security.protocol.map=PLAINTEXT:PLAINTEXT,PEER:PLAINTEXT,CONTROLLER:PLAINTEXT
+listener.security.protocol.map=PLAINTEXT:PLAINTEXT,PEER:SASL_PLAINTEXT,CONTROLLER:SASL_PLAINTEXT
 inter.broker.listener.name=PEER
 controller.listener.names=CONTROLLER
 controller.quorum.voters=1@$(address 1 1),2@$(address 2 1),3@$(address 3 1)
@@ -84,23 +84,27 @@ num.partitions=4
 default.replication.factor=3
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 allow.everyone.if.no.acl.found=true
-early.start.listeners=CONTROLLER,PEER
+super.users=User:node
+sasl.enabled.mechanisms=PLAIN
+sasl.mechanism.controller.protocol=PLAIN
+sasl.mechanism.inter.broker.protocol=PLAIN
+listener.name.controller.plain.sasl.jaas.config=$login
+listener.name.peer.plain.sasl.jaas.config=$login
 log.cleaner.dedupe.buffer.size=8388608
 EOF
-  "${java[@]}" kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg -c "$file"
-  exec "${java[@]}" kafka.Kafka "$file"
+  java/run-class.sh kafka.tools.StorageTool format -t aW1wcmludC1iZW5jaG1hcg -c "$file"
+  exec java/run-class.sh kafka.Kafka "$file"
 }
 
-# run_scenario SCENARIO PORT: prints a line for each test.
-run_scenario() {
-  scenario=$1 port=$2 auto_create=true nodes=()
-  local names name node log result
-  names=$(tests_of "$scenario")
-  [[ -n $names ]] || return 0
-  [[ $scenario == default ]] || auto_create=false
-  trap 'kill -KILL "${nodes[@]}"; wait 2>/dev/null' EXIT
+# run_test SCENARIO-NAME: runs in a process of its own, which has a `slot`.
+run_test() {
+  run=$1 auto_create=false nodes=()
+  local node
+  [[ $run == noautocreate-* ]] || auto_create=true
+  trap 'kill -KILL "${nodes[@]}"; wait 2>/dev/null; rm -rf "${work:?}/$run"' EXIT
+  mkdir "$work/$run"
   for node in 1 2 3; do
-    if [[ $server == kafka ]]; then serve_kafka "$node"; else serve_imprint "$node"; fi >"$out/$scenario-node-$node.log" 2>&1 &
+    if [[ $server == kafka ]]; then serve_kafka "$node"; else serve_imprint "$node"; fi >"$out/$run.node-$node" 2>&1 &
     nodes+=($!)
   done
   if [[ $server == kafka ]]; then
@@ -108,29 +112,25 @@ run_scenario() {
       until_true 300 ../bin/kafka-topics.sh --bootstrap-server "$(address "$node" 3)" --list || die "Kafka did not start"
     done
   else
-    "$server" --server "$(addresses 0)" cluster wait-ready >/dev/null
+    "$server" --server "$(addresses 0)" cluster wait-ready
   fi
-
-  BROKERS=$(addresses 3)
-  printf 'bootstrap.servers=%s\ntest.timeout.multiplier=2\n' "$BROKERS" >"$scenario.conf"
-  export BROKERS KAFKA_PATH=$work RDKAFKA_TEST_CONF=$scenario.conf TEST_KAFKA_VERSION=4.0.0 TEST_CONSUMER_GROUP_PROTOCOL=$protocol
-  # The longest tests have high numbers, so those start first. The logs decide, since a runner may crash.
-  # `nice` keeps busy clients from starving the nodes.
-  # shellcheck disable=SC2016
-  cut -c 1-4 <<<"$names" | sort -ru | xargs -P "$jobs" -I {} \
-    bash -c 'TESTS={} nice timeout 1500 "$0" -L -p1 -s "$1" >"$2/$1-{}.log" 2>&1 || true' "$suite/build/tests/test-runner" "$scenario" "$out" 2>/dev/null
-  for name in $names; do
-    log=$out/$scenario-${name:0:4}.log
-    result=$(grep -m 1 -aoP "(Test $name | $name +\| +)\K(PASSED|FAILED|SKIPPED)" "$log") || result=FAILED
-    echo "$name $result"
-  done
+  printf 'bootstrap.servers=%s\ntest.timeout.multiplier=2\n' "$(addresses 3)" >"$run.conf"
+  BROKERS=$(addresses 3) KAFKA_PATH=$work RDKAFKA_TEST_CONF=$run.conf TEST_KAFKA_VERSION=4.0.0 TESTS=${run#*-} \
+    TEST_CONSUMER_GROUP_PROTOCOL=$protocol timeout 1500 "$suite/build/tests/test-runner" -L -p1 -s "${run%-*}"
 }
 
-run_scenario default "${PORT:-31400}" >default.results &
-first=$!
-run_scenario noautocreate $((${PORT:-31400} + 50)) >noautocreate.results &
-wait $!
-wait "$first"
-sort ./*.results | tee "$out/results"
+export -f address addresses serve_imprint serve_kafka run_test until_true die say
+export server suite work out protocol
+# The longest tests have high numbers, so those start first. 0055 measures latency, so it starts last.
+# shellcheck disable=SC2016
+sort -r <<<"$tests" | awk '/-0055/ { last = $0; next } { print } END { if (last) print last }' |
+  xargs -P "$jobs" --process-slot-var slot -I {} bash -c '(set -e; run_test {}) >"$out/{}.log" 2>&1 || true'
+
+# The logs decide, since a runner may crash.
+for test in $tests; do
+  name=${test#*-}
+  result=$(grep -m 1 -aoP "(Test $name | $name +\| +)\K(PASSED|FAILED|SKIPPED)" "$out/$test.log") || result=FAILED
+  echo "$name $result"
+done | tee "$out/results"
 cut -d ' ' -f 2 "$out/results" | sort | uniq -c
-[[ -s $out/results ]] && ! grep -q FAILED "$out/results"
+! grep -q FAILED "$out/results"

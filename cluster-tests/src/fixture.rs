@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use crate::ledger::Ledger;
 
+pub mod assigned;
 pub mod bindings;
 pub mod clients;
 pub mod compacted;

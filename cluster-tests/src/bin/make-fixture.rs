@@ -17,8 +17,9 @@ use imprint_client::{Position, TrimTopic};
 use imprint_cluster_tests::cluster::{Cluster, eventually};
 use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
-    Expected, TOPIC, clients, compacted, expired, kafka_group, kafka_records, moved, packed,
-    placement, producers, recreated, restored, transactions,
+    Expected, TOPIC, assigned, bindings, clients, compacted, configs, consumer_protocol, expired,
+    kafka_group, kafka_records, moved, packed, placement, producers, recreated, restored,
+    transactions, users,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -55,12 +56,13 @@ async fn make(target: &Path) {
     expired::write(&cluster).await;
     kafka_records::write(&cluster).await;
     packed::write(&cluster).await;
-    imprint_cluster_tests::fixture::configs::write(&cluster).await;
-    imprint_cluster_tests::fixture::consumer_protocol::write(&cluster).await;
+    configs::write(&cluster).await;
+    consumer_protocol::write(&cluster).await;
+    assigned::write(&cluster).await;
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
-    imprint_cluster_tests::fixture::users::write(&cluster).await;
-    imprint_cluster_tests::fixture::bindings::write(&cluster).await;
+    users::write(&cluster).await;
+    bindings::write(&cluster).await;
     moved::write(&cluster).await;
     let pace = Pace {
         payload_bytes: 100,
@@ -136,8 +138,9 @@ async fn make(target: &Path) {
     expired::check(&cluster).await;
     kafka_records::check(&cluster).await;
     packed::check(&cluster).await;
-    imprint_cluster_tests::fixture::configs::check(&cluster).await;
-    imprint_cluster_tests::fixture::consumer_protocol::check(&cluster).await;
+    configs::check(&cluster).await;
+    consumer_protocol::check(&cluster).await;
+    assigned::check(&cluster).await;
     compacted::check(&cluster);
     transactions::check(&cluster).await;
     moved::check(&cluster).await;

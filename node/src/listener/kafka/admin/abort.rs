@@ -1,6 +1,6 @@
 //! WriteTxnMarkers, by which `kafka-transactions abort` ends a hanging transaction. Imprint's own coordinators do not use it.
 
-use super::{audit, invalid};
+use super::audit;
 use crate::{
     core::Hosted,
     failure::{Failure, Reason},
@@ -86,7 +86,10 @@ async fn abort_hosted(
     context: &CallContext,
 ) -> Result<(), Failure> {
     if marker.transaction_result {
-        return Err(invalid("transaction_result", "only a coordinator commits"));
+        return Err(Failure::invalid(
+            "transaction_result",
+            "only a coordinator commits",
+        ));
     }
     let producer_id = marker.producer_id.0.cast_unsigned();
     let Some(seen) = hosted.producer_state(producer_id, context).await? else {

@@ -1,6 +1,6 @@
 //! CreateTopics and CreatePartitions. A request's topics are committed concurrently, and then wait for their leaders together.
 
-use super::{context_for, invalid, node_ids, outcome, settings};
+use super::{context_for, node_ids, outcome, settings};
 use crate::{
     access::{Resource, Right},
     config::keys,
@@ -40,7 +40,7 @@ pub(crate) async fn create_topics(
     let commits = topics.iter().map(|(topic, once)| async move {
         if count > MAX_NEW_TOPICS {
             let problem = format!("{count} entries; allowed: {MAX_NEW_TOPICS}");
-            return Err(invalid("topics", problem));
+            return Err(Failure::invalid("topics", problem));
         }
         once.clone()?;
         let assignments = first_assignments(topic)?;
@@ -105,7 +105,10 @@ fn once_each<T>(entries: &[T], name: fn(&T) -> &TopicName) -> Vec<(&T, Result<()
     let firsts = entries.iter().filter_map(|entry| {
         Some(match counts.remove(name(entry))? {
             1 => (entry, Ok(())),
-            _ => (entry, Err(invalid("topics", "the topic is named twice"))),
+            _ => (
+                entry,
+                Err(Failure::invalid("topics", "the topic is named twice")),
+            ),
         })
     });
     firsts.collect()
@@ -119,7 +122,7 @@ async fn await_leaders(call: &Call, committed: &[Committed], context: &CallConte
 fn positive(field: &str, number: i32) -> Result<u32, Failure> {
     match number {
         1.. => Ok(number.unsigned_abs()),
-        _ => Err(invalid(field, format!("{number} is below 1"))),
+        _ => Err(Failure::invalid(field, format!("{number} is below 1"))),
     }
 }
 
@@ -127,7 +130,7 @@ fn first_assignments(topic: &CreatableTopic) -> Result<Assignments, Failure> {
     if !topic.assignments.is_empty() && (topic.num_partitions, topic.replication_factor) != (-1, -1)
     {
         let problem = "with assignments, the partition count and replication factor must be -1";
-        return Err(invalid("topics", problem));
+        return Err(Failure::invalid("topics", problem));
     }
     let mut sorted = Vec::from_iter(&topic.assignments);
     sorted.sort_by_key(|one| one.partition_index);

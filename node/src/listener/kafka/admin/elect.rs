@@ -1,6 +1,6 @@
 //! ElectLeaders.
 
-use super::{audit, context_for, invalid, outcome, user_partition};
+use super::{audit, context_for, outcome, user_partition};
 use crate::{
     access::{Resource, Right},
     core::all_partitions,
@@ -63,7 +63,12 @@ async fn elect(call: &Call, request: &ElectLeadersRequest) -> Result<Results, Fa
     let (kind, unavailable) = match request.election_type {
         PREFERRED => ("preferred", ResponseError::PreferredLeaderNotAvailable),
         UNCLEAN => ("unclean", ResponseError::EligibleLeadersNotAvailable),
-        other => return Err(invalid("election_type", format!("{other} is not 0 or 1"))),
+        other => {
+            return Err(Failure::invalid(
+                "election_type",
+                format!("{other} is not 0 or 1"),
+            ));
+        }
     };
     let context = context_for(call, request.timeout_ms);
     let state = call.core.membership.current_state(&context).await?;

@@ -1,6 +1,6 @@
 //! Kafka's features, in ApiVersions and UpdateFeatures. Their levels follow the logical version, which is also their epoch.
 
-use super::{audit, invalid};
+use super::audit;
 use crate::{
     access::{Resource, Right},
     failure::Failure,
@@ -87,7 +87,7 @@ fn check(call: &Call, update: &FeatureUpdateKey) -> Result<(), Failure> {
     let is_on = |(known, feature): &(&str, &str)| *known == name && state.versions.is_on(feature);
     match i16::from(FEATURES.iter().any(is_on)) {
         level if level == wanted => Ok(()),
-        level => Err(invalid(
+        level => Err(Failure::invalid(
             "feature_updates",
             format!(
                 "{name:?} cannot change from level {level} to {wanted}: levels follow the logical version, see `imprint cluster features`"

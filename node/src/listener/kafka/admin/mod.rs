@@ -49,10 +49,6 @@ fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
     }
 }
 
-fn invalid(field: &str, problem: impl Into<String>) -> Failure {
-    Failure::field(Reason::InvalidArgument, field, problem)
-}
-
 fn node_ids(brokers: &[BrokerId]) -> Result<Vec<u64>, Failure> {
     let unknown = |id| assignment::invalid(format!("node {id} is not registered"));
     let ids = brokers.iter().map(|broker| broker.0);

@@ -1,6 +1,6 @@
 //! AlterPartitionReassignments, ListPartitionReassignments and UnregisterBroker, on Imprint's replica moves.
 
-use super::{audit, context_for, invalid, node_ids, outcome, user_partition};
+use super::{audit, context_for, node_ids, outcome, user_partition};
 use crate::{
     access::{Resource, Right},
     controller::{ControllerState, placement::nodes_of},
@@ -117,7 +117,7 @@ fn entry(
         let (given, has) = (nodes.len(), state.target_nodes(found.partition()).len());
         if given != has {
             let problem = format!("the request may not change it from {has} to {given}");
-            return Err(invalid("replication", problem));
+            return Err(Failure::invalid("replication", problem));
         }
     }
     Ok((found, nodes))
@@ -196,7 +196,7 @@ pub(crate) async fn unregister(
         let node_id = request.broker_id.0.try_into().unwrap_or(0);
         if call.core.node.is_alive(NodeId(node_id)) {
             let problem = format!("node {node_id} is up: stop it, or use `imprint member remove`");
-            return Err(invalid("broker_id", problem));
+            return Err(Failure::invalid("broker_id", problem));
         }
         let remove = v1::RemoveMemberRequest {
             node_id,

@@ -1,9 +1,6 @@
 //! Kafka's topic configs as topic settings, in both directions.
 
-use super::{
-    configs::{Config, Edits, Source},
-    invalid,
-};
+use super::configs::{Config, Edits, Source};
 use crate::{
     controller::{
         TopicRecord,
@@ -36,7 +33,8 @@ pub(super) fn of_new_topic(
     for config in configs {
         let name = config.name.as_str();
         let value = config.value.as_ref();
-        let value = value.ok_or_else(|| invalid("configs", format!("{name} has no value")))?;
+        let value =
+            value.ok_or_else(|| Failure::invalid("configs", format!("{name} has no value")))?;
         edits.insert(known(name)?.name, Some(value.to_string()));
     }
     let change = Translation::new(core).change(&Settings::new(), &edits)?;
@@ -57,7 +55,7 @@ pub(super) fn of_created(core: &Core, topic: &TopicRecord) -> Vec<CreatableTopic
 }
 
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
-    let unknown = || invalid("configs", format!("{name:?} is not a topic config"));
+    let unknown = || Failure::invalid("configs", format!("{name:?} is not a topic config"));
     Definition::find(TOPIC, name).ok_or_else(unknown)
 }
 
@@ -88,7 +86,7 @@ impl<'a> Translation<'a> {
             match (value, config.row) {
                 (Some(value), _) => self
                     .set(&mut change.set, config, value)
-                    .map_err(|problem| invalid(&format!("configs.{name}"), problem))?,
+                    .map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))?,
                 (None, None) => change.unset.push(config.key()),
                 // MirrorMaker deletes what reads as a default, which must not stop compaction.
                 (None, Some(row)) if row.name == COMPACTION.name => {}
@@ -157,7 +155,7 @@ impl<'a> Translation<'a> {
         let (min_ms, max_ms) = (lag(min), lag(max));
         match min_ms <= max_ms {
             true => Ok(()),
-            false => Err(invalid(
+            false => Err(Failure::invalid(
                 "configs",
                 format!("{min} is {min_ms}, which is above {max}, {max_ms}"),
             )),

@@ -12,7 +12,7 @@ use crate::{
     listener::kafka::{
         Call,
         admin::{
-            invalid, outcome,
+            outcome,
             settings::{self, Translation},
         },
     },
@@ -116,7 +116,10 @@ fn increment(
     for config in configs {
         let (name, operation) = (config.name.as_str(), config.config_operation);
         if !seen.insert(name) {
-            return Err(invalid("resources", format!("{name:?} is listed twice")));
+            return Err(Failure::invalid(
+                "resources",
+                format!("{name:?} is listed twice"),
+            ));
         }
         if operation == DELETE {
             // MirrorMaker deletes every name that its source does not override, including those of later Kafka releases.
@@ -124,15 +127,20 @@ fn increment(
             continue;
         }
         let Some(value) = config.value.as_deref() else {
-            return Err(invalid("resources", format!("{name:?} has no value")));
+            return Err(Failure::invalid(
+                "resources",
+                format!("{name:?} has no value"),
+            ));
         };
         let known = (table.known)(name)?;
         let value = match operation {
             SET => value.to_owned(),
             APPEND | SUBTRACT if known.values.is_list() => combine(&list(name), operation, value),
-            APPEND | SUBTRACT => return Err(invalid("configs", format!("{name} is not a list"))),
+            APPEND | SUBTRACT => {
+                return Err(Failure::invalid("configs", format!("{name} is not a list")));
+            }
             _ => {
-                return Err(invalid(
+                return Err(Failure::invalid(
                     "resources",
                     format!("operation {operation} is unknown"),
                 ));
@@ -252,7 +260,8 @@ fn checked(
     let changes = edits.into_iter().map(|(name, value)| {
         let config = known(name)?;
         let value = value.map(|value| config.check(&value)).transpose();
-        let value = value.map_err(|problem| invalid(&format!("configs.{name}"), problem))?;
+        let value =
+            value.map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))?;
         Ok((name.to_owned(), value))
     });
     let changes = changes.collect::<Result<_, Failure>>()?;

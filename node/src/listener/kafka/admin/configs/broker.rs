@@ -10,14 +10,14 @@ use crate::{
         coordinator::{MAX_METADATA_BYTES, SESSION_MS},
     },
     failure::Failure,
-    listener::kafka::admin::{invalid, settings::Translation},
+    listener::kafka::admin::settings::Translation,
     transactions,
 };
 
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
     Definition::find(BROKER, name).ok_or_else(|| {
         let allowed = Vec::from_iter(BROKER.iter().map(|config| config.name)).join(", ");
-        invalid(
+        Failure::invalid(
             "resources",
             format!("{name:?} cannot be set on a broker; allowed: {allowed}"),
         )
@@ -27,7 +27,7 @@ pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
 pub(super) fn check_name(name: &str) -> Result<(), Failure> {
     match name.is_empty() || name.parse::<u64>().is_ok() {
         true => Ok(()),
-        false => Err(invalid(
+        false => Err(Failure::invalid(
             "resource_name",
             format!("{name:?} is not a broker id"),
         )),
@@ -38,7 +38,7 @@ pub(super) fn check_name(name: &str) -> Result<(), Failure> {
 pub(super) fn check(core: &Core, changes: &Changes) -> Result<(), Failure> {
     for (name, configs) in changes {
         if configs.values().any(Option::is_some) && !core.controller().has_broker(name) {
-            return Err(invalid(
+            return Err(Failure::invalid(
                 "resource_name",
                 format!("there is no broker {name}"),
             ));
@@ -54,7 +54,7 @@ pub(super) fn describe(core: &Core, name: &str) -> Result<Vec<Config>, Failure> 
     }
     if name != own {
         let problem = format!("this is broker {own}, not {name:?}");
-        return Err(invalid("resource_name", problem));
+        return Err(Failure::invalid("resource_name", problem));
     }
     let mut all = dynamic(core, &[(name, Source::Broker), ("", Source::AllBrokers)]);
     let replication = core.controller().nodes.len().min(3) as u32;

@@ -9,7 +9,6 @@ use crate::{
     },
     core::Core,
     failure::Failure,
-    listener::kafka::admin::invalid,
 };
 use std::time::Duration;
 
@@ -18,7 +17,7 @@ pub(super) use crate::core::coordinator::any_group as check_name;
 pub(super) fn known(name: &str) -> Result<&'static Definition, Failure> {
     Definition::find(GROUP, name).ok_or_else(|| {
         let allowed = Vec::from_iter(GROUP.iter().map(|config| config.name)).join(", ");
-        invalid(
+        Failure::invalid(
             "configs",
             format!("{name:?} cannot be set on a group; allowed: {allowed}"),
         )
@@ -48,7 +47,7 @@ pub(super) fn check(core: &Core, state: &ControllerState, name: &str) -> Result<
         SESSION_TIMEOUT.name,
         session.as_millis()
     );
-    Err(invalid("configs", problem))
+    Err(Failure::invalid("configs", problem))
 }
 
 pub(super) fn describe(core: &Core, name: &str) -> Vec<Config> {

@@ -8,7 +8,6 @@ mod group;
 pub(crate) use alter::{alter_configs, incremental_alter_configs};
 pub(crate) use describe::{describe_configs, list_config_resources};
 
-use super::invalid;
 use crate::{
     access::{Resource, Right},
     controller::{
@@ -52,7 +51,7 @@ impl<'a> Target<'a> {
                 let problem = format!(
                     "{kind} is not supported; allowed: topic ({TOPIC}), broker ({BROKER}) or group ({GROUP})"
                 );
-                return Err(invalid("resource_type", problem));
+                return Err(Failure::invalid("resource_type", problem));
             }
         };
         call.require(right, resource)?;

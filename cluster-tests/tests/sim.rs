@@ -15,8 +15,8 @@ fn text(bytes: &[u8]) -> String {
 
 #[test]
 fn a_killed_leader_loses_nothing_and_the_same_seed_gives_the_same_history() {
-    // The last has Kafka clients.
-    for seed in ["1", "2", "8"] {
+    // The last two have Kafka clients.
+    for seed in ["1", "2", "8", "16"] {
         let first = sim(&["--seed", seed]);
         assert!(
             first.status.success(),
@@ -91,6 +91,7 @@ planted_bugs! {
     an_evicted_producer_that_skips_a_batch_is_caught: "forgotten-producer-starts-anywhere" by "I1" from seed 8 with "--kafka",
     a_false_truncation_is_caught: "epoch-ends-early" by "I9" from seed 4 with "--kafka",
     a_commit_from_an_old_generation_is_caught: "unfenced-commit" by "I13" from seed 10 with "--kafka",
+    a_second_owner_is_caught: "unfenced-commit" by "I13" from seed 0 with "--consumer-protocol",
     an_unlisted_aborted_transaction_is_caught: "fetch-omits-earlier-aborts" by "I16" from seed 1 with "--kafka",
     a_superseding_aborted_record_is_caught: "aborted-supersedes" by "I17" from seed 2 with "--compaction",
     an_adoption_above_the_stable_offset_is_caught: "adopt-above-stable" by "I17" from seed 3 with "--compaction",
@@ -103,7 +104,7 @@ planted_bugs! {
     a_snapshot_without_its_manifest_is_caught: "snapshot-without-manifest" by "I19" from seed 0 with "--compaction",
     a_commit_before_the_copy_is_caught: "commit-before-copy" by "I20" from seed 0 with "--compaction",
     a_promotion_without_the_files_is_caught: "promote-without-files" by "I20" from seed 1 with "--compaction",
-    a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 2 with "--compaction",
+    a_removed_last_marker_is_caught: "drop-last-marker" by "I21" from seed 5 with "--compaction",
     a_clean_end_that_stays_is_caught: "clean-end-stays" by "I21" from seed 1 with "--compaction",
 }
 

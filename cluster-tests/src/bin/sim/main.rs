@@ -99,6 +99,9 @@ struct Variant {
     /// Run Kafka clients in every seed, not only in those that end in 3 or 8
     #[arg(long)]
     kafka: bool,
+    /// Run a group in Kafka's consumer protocol in every seed, not only in every twentieth
+    #[arg(long, conflicts_with = "compaction")]
+    consumer_protocol: bool,
     /// Compact the topic in every seed, not only in every seventh
     #[arg(long)]
     compaction: bool,
@@ -113,6 +116,10 @@ impl Variant {
         arguments.extend(self.flip_bit.then(|| "--flip-bit".to_owned()));
         arguments.extend(self.transactions.then(|| "--transactions".to_owned()));
         arguments.extend(self.kafka.then(|| "--kafka".to_owned()));
+        arguments.extend(
+            self.consumer_protocol
+                .then(|| "--consumer-protocol".to_owned()),
+        );
         arguments.extend(self.compaction.then(|| "--compaction".to_owned()));
         arguments
     }

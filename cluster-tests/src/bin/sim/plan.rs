@@ -7,6 +7,7 @@ use std::ops::Range;
 use imprint_raft::disk::sim::Loss;
 
 use crate::faults::{Cut, Fault, Target};
+use crate::workload::kafka::group::{Protocol, SESSION_TIMEOUT_MS};
 use crate::workload::kafka::producer::MAX_BATCH_BYTES;
 use crate::workload::{Role, operator::Operator, transactions};
 use crate::world::{Host, Millis, Rng, Stop};
@@ -144,7 +145,9 @@ impl Plan {
         self.roles.push(Role::KafkaConsumer);
         // Each adds the eight Raft groups of an internal topic, which cost more than all the rest.
         match rng.within(0..4) {
-            0 => self.roles.extend([Role::KafkaGroupMember; 3]),
+            0 => self
+                .roles
+                .extend([Role::KafkaGroupMember(Protocol::Classic); 3]),
             1 => self.roles.push(Role::KafkaTransactor),
             _ => {}
         }
@@ -154,6 +157,15 @@ impl Plan {
         for topic in &mut self.topics {
             topic.max_batch_bytes = Some(MAX_BATCH_BYTES);
         }
+    }
+
+    /// A group in the consumer protocol takes the place of the classic one, and of the Kafka transactor.
+    pub fn use_consumer_protocol(&mut self, rng: &Rng) {
+        let member = Role::KafkaGroupMember(rng.pick(&[Protocol::Consumer, Protocol::Mixed]));
+        self.roles
+            .retain(|role| !role.is_group_member() && !role.is_transactor());
+        self.roles.extend([member; 3]);
+        self.topics[0].partitions = 3;
     }
 
     /// One compacted topic takes the place of the others. Transactions write to it too, and table readers take the place of the
@@ -210,14 +222,22 @@ impl Plan {
         }
     }
 
-    /// The settings in which plans differ.
+    /// The settings that the workload needs.
     pub fn node_settings(&self) -> Vec<(&'static str, String)> {
         let settings = [
             ("limits.max_producers", self.max_producers),
             ("compaction.map_bytes", self.map_bytes),
         ];
         let set = |(name, value): (_, Option<usize>)| Some((name, value?.to_string()));
-        settings.into_iter().filter_map(set).collect()
+        let session = (
+            "kafka.consumer_session_timeout",
+            format!("{SESSION_TIMEOUT_MS}ms"),
+        );
+        settings
+            .into_iter()
+            .filter_map(set)
+            .chain([session])
+            .collect()
     }
 
     /// Half of the topics compress nothing or everything, native batches included.

@@ -42,13 +42,18 @@ pub fn run(seed: u64, variant: &Variant) {
     if variant.flip_bit {
         plan.add(Fault::BitFlip, &rng);
     }
-    if variant.kafka || matches!(seed % 10, 3 | 8) {
+    let compacts = variant.compaction || seed % 7 == 6 && !variant.consumer_protocol;
+    let has_consumer_protocol = variant.consumer_protocol || seed % 20 == 16 && !compacts;
+    if variant.kafka || matches!(seed % 10, 3 | 8) || has_consumer_protocol {
         plan.add_kafka_clients(&Rng::new(seed.rotate_left(32)));
+    }
+    if has_consumer_protocol {
+        plan.use_consumer_protocol(&Rng::new(seed.rotate_left(24)));
     }
     if variant.transactions || seed % 10 == 7 {
         plan.roles.push(Role::Transactor);
     }
-    if variant.compaction || seed % 7 == 6 {
+    if compacts {
         plan.add_compaction(&Rng::new(seed.rotate_left(48)));
     }
     plan.choose_compression(&Rng::new(seed.rotate_left(16)));

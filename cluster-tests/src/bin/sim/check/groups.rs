@@ -1,7 +1,9 @@
-//! The model of the classic consumer group (I13).
+//! The model of the Kafka consumer group (I13).
 //!
-//! Kafka lets a member commit any offset. What it promises is that members get the leader's assignment, that an old
-//! generation commits nothing, and that a partition's next owner gets the last commit.
+//! Kafka lets a member commit any offset. What it promises is that a partition has one owner, and that its next owner gets
+//! the last commit. In a classic group, members also get the leader's assignment, and an old generation commits nothing.
+//!
+//! A member that was removed reads on until it hears so. Only an accepted commit proves that it still was an owner.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,17 +23,38 @@ pub struct CommitOutcome {
     pub is_repeated: bool,
 }
 
+/// One partition's part of a commit. A tenure is an index into the partition's owners.
+struct Offset {
+    offset: u64,
+    tenure: usize,
+    /// The partition's last tenure when the commit began.
+    last_tenure: usize,
+}
+
+impl Offset {
+    /// Whether it was sent after a later owner, the sender of `other`, had taken the partition.
+    fn overlaps(&self, other: &Self) -> bool {
+        self.tenure < other.tenure && other.tenure <= self.last_tenure
+    }
+}
+
 struct Commit {
+    member: String,
     generation: i32,
     /// The group's generation when it began.
     current_generation: Option<i32>,
     /// By partition id.
-    offsets: BTreeMap<u64, u64>,
+    offsets: BTreeMap<u64, Offset>,
     outcome: Option<CommitOutcome>,
 }
 
 #[derive(Default)]
-pub struct ClassicGroup {
+pub struct KafkaGroup {
+    /// No member ever uses the consumer protocol. Otherwise the coordinator assigns too, each member has its own epoch, and
+    /// epochs start again when an empty group changes its protocol.
+    pub is_classic: bool,
+    /// By partition id, the member id of each that took it.
+    owners: BTreeMap<u64, Vec<String>>,
     /// The highest that a member has joined. It counts from the first accepted commit: until then the group is deleted
     /// whenever it is empty, and its generations start again.
     generation: Option<i32>,
@@ -40,7 +63,7 @@ pub struct ClassicGroup {
     commits: Vec<Commit>,
 }
 
-impl ClassicGroup {
+impl KafkaGroup {
     pub fn joined(&mut self, generation: i32) {
         self.generation = self.generation.map(|known| known.max(generation));
     }
@@ -53,13 +76,35 @@ impl ClassicGroup {
         let received = (generation, member, assignment);
         require!(
             ConsumerGroups,
-            self.assignments.contains(&received),
+            !self.is_classic || self.assignments.contains(&received),
             "no leader sent the assignment {received:?}"
         );
     }
 
-    pub fn begin_commit(&mut self, generation: i32, offsets: BTreeMap<u64, u64>) -> CommitId {
+    pub fn took(&mut self, partition: &Partition, member: &str) {
+        let owners = self.owners.entry(partition.id).or_default();
+        owners.push(member.into());
+    }
+
+    pub fn begin_commit(
+        &mut self,
+        member: &str,
+        generation: i32,
+        offsets: BTreeMap<u64, u64>,
+    ) -> CommitId {
+        let offsets = offsets.into_iter().map(|(partition, offset)| {
+            let owners = &self.owners[&partition];
+            let tenure = owners.iter().rposition(|owner| owner == member);
+            let offset = Offset {
+                offset,
+                tenure: tenure.expect("members commit only what they took"),
+                last_tenure: owners.len() - 1,
+            };
+            (partition, offset)
+        });
+        let offsets = offsets.collect();
         self.commits.push(Commit {
+            member: member.into(),
             generation,
             current_generation: self.generation,
             offsets,
@@ -75,22 +120,45 @@ impl ClassicGroup {
             let generation = Some(commit.generation);
             require!(
                 ConsumerGroups,
-                generation >= commit.current_generation,
+                !self.is_classic || generation >= commit.current_generation,
                 "a commit of generation {generation:?} was accepted in generation {:?}",
                 commit.current_generation
             );
             self.generation = self.generation.max(generation);
+            self.require_one_owner(&self.commits[id]);
         }
+    }
+
+    fn require_one_owner(&self, commit: &Commit) {
+        for (partition, own) in &commit.offsets {
+            for (id, other) in self.accepted(*partition) {
+                require!(
+                    ConsumerGroups,
+                    !own.overlaps(other) && !other.overlaps(own),
+                    "partition {partition} had two owners, {} and {}",
+                    commit.member,
+                    self.commits[id].member
+                );
+            }
+        }
+    }
+
+    fn accepted(&self, partition: u64) -> impl Iterator<Item = (CommitId, &Offset)> {
+        let commits = self.commits.iter().enumerate();
+        let accepted =
+            commits.filter(|(_, commit)| commit.outcome.is_some_and(|one| one.is_accepted));
+        accepted.filter_map(move |(id, commit)| Some((id, commit.offsets.get(&partition)?)))
+    }
+
+    /// The order in which the partition's commits are stored, unless one is late.
+    fn position(&self, partition: &Partition, id: CommitId) -> (usize, CommitId) {
+        (self.commits[id].offsets[&partition.id].tenure, id)
     }
 
     /// The last accepted commit with an offset for the partition.
     pub fn last_commit(&self, partition: &Partition) -> Option<CommitId> {
-        let accepted = self.commits.iter().enumerate().filter(|(_, commit)| {
-            commit.offsets.contains_key(&partition.id)
-                && commit.outcome.is_some_and(|outcome| outcome.is_accepted)
-        });
-        let last = accepted.max_by_key(|(id, commit)| (commit.generation, *id));
-        last.map(|(id, _)| id)
+        let accepted = self.accepted(partition.id).map(|(id, _)| id);
+        accepted.max_by_key(|id| self.position(partition, *id))
     }
 
     /// A fetch of the committed offset, which began after the commit `due`, returned `offset` from the commit `found`.
@@ -101,21 +169,24 @@ impl ClassicGroup {
         found: Option<CommitId>,
         offset: u64,
     ) {
-        let position = |id: CommitId| (self.commits[id].generation, id);
         let is_right = match found.map(|id| (id, &self.commits[id])) {
             None => due.is_none() && offset == 0,
             Some((id, commit)) => {
-                // An attempt that got no response may arrive after later commits of its generation.
+                // An attempt that got no response may arrive after later commits of its member, in a classic group of its generation.
                 let may_be_late = commit.outcome.is_none_or(|outcome| outcome.is_repeated);
                 let may_be_stored =
                     may_be_late || commit.outcome.is_some_and(|one| one.is_accepted);
-                let order = (
-                    commit.generation,
-                    if may_be_late { CommitId::MAX } else { id },
-                );
-                commit.offsets.get(&partition.id) == Some(&offset)
+                let may_follow = |due: CommitId| {
+                    let later = &self.commits[due];
+                    self.position(partition, id) >= self.position(partition, due)
+                        || may_be_late
+                            && commit.member == later.member
+                            && (!self.is_classic || commit.generation == later.generation)
+                };
+                let stored = commit.offsets.get(&partition.id);
+                stored.is_some_and(|stored| stored.offset == offset)
                     && may_be_stored
-                    && Some(order) >= due.map(position)
+                    && due.is_none_or(may_follow)
             }
         };
         require!(

@@ -87,7 +87,7 @@ pub struct Model {
     /// Of the compacted partitions, by id.
     pub histories: BTreeMap<u64, manifests::History>,
     pub transactions: transactions::Ledger,
-    pub group: groups::ClassicGroup,
+    pub group: groups::KafkaGroup,
     /// The machines that an operator has seen as members, and those whose removal was requested.
     pub admitted: BTreeSet<Host>,
     pub asked_to_leave: BTreeSet<Host>,

@@ -57,7 +57,7 @@ pub enum Role {
     /// Producers that write one record each.
     KafkaVisitors,
     KafkaConsumer,
-    KafkaGroupMember,
+    KafkaGroupMember(kafka::group::Protocol),
     KafkaTransactor,
 }
 
@@ -79,7 +79,9 @@ impl Role {
             Self::KafkaProducer => Box::pin(kafka::producer::produce(&actor)).await,
             Self::KafkaVisitors => Box::pin(kafka::producer::visit(&actor)).await,
             Self::KafkaConsumer => Box::pin(kafka::consumer::consume(&actor)).await,
-            Self::KafkaGroupMember => Box::pin(kafka::group::member(&actor)).await,
+            Self::KafkaGroupMember(protocol) => {
+                Box::pin(kafka::group::member(&actor, protocol)).await
+            }
             Self::KafkaTransactor => Box::pin(kafka::transactions::run(&actor)).await,
         }
     }
@@ -90,7 +92,7 @@ impl Role {
     }
 
     pub fn is_group_member(self) -> bool {
-        matches!(self, Self::GroupMember | Self::KafkaGroupMember)
+        matches!(self, Self::GroupMember | Self::KafkaGroupMember(_))
     }
 
     pub fn is_transactor(self) -> bool {

@@ -21,6 +21,7 @@ use crate::world::Host;
 
 #[derive(Clone)]
 pub struct Route {
+    pub topic_id: u128,
     pub leader: Host,
     pub epoch: i32,
     pub replicas: Vec<Host>,
@@ -114,6 +115,7 @@ impl<'a> Client<'a> {
         let is_current = found.leader_epoch == *highest;
         self.check_retriable("Metadata", found.error_code)?;
         is_current.then(|| Route {
+            topic_id: topic.topic_id.as_u128(),
             leader: host(&found.leader_id),
             epoch: found.leader_epoch,
             replicas: found.replica_nodes.iter().map(host).collect(),
@@ -164,7 +166,18 @@ impl<'a> Client<'a> {
         request: &R,
         code: impl Fn(&R::Response) -> i16,
     ) -> Answer<R::Response> {
-        let mut is_repeated = false;
+        self.ask_coordinator_then(key, request, request, code).await
+    }
+
+    /// As [`Self::ask_coordinator`], with `retry` in every attempt but the first.
+    pub async fn ask_coordinator_then<R: Api>(
+        &mut self,
+        key: Key,
+        first: &R,
+        retry: &R,
+        code: impl Fn(&R::Response) -> i16,
+    ) -> Answer<R::Response> {
+        let (mut request, mut is_repeated) = (first, false);
         loop {
             if let Some(node) = self.take_coordinator(key).await
                 && self.connections.connect(node).await.is_some()
@@ -197,6 +210,7 @@ impl<'a> Client<'a> {
                     }
                 }
             }
+            request = retry;
             self.back_off().await;
         }
     }

@@ -1,4 +1,6 @@
-//! Members of a classic consumer group that reads all topics (I13).
+//! Members of a consumer group that reads all topics (I13): the classic protocol, and what both protocols share.
+
+mod consumer_protocol;
 
 use std::collections::BTreeMap;
 
@@ -28,34 +30,68 @@ use crate::world::Millis;
 
 const GROUP: &str = "classic";
 const COORDINATOR: Key = Key::Group(GROUP);
-const SESSION_TIMEOUT_MS: i32 = 1500;
+pub const SESSION_TIMEOUT_MS: i32 = 1500;
 const REBALANCE_TIMEOUT_MS: i32 = 1000;
 /// Long enough to lose the membership.
 const STALL: Millis = 3500;
 
+/// What the members of the group speak.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Classic,
+    Consumer,
+    /// Either, chosen at each restart, so that the group is converted back and forth.
+    Mixed,
+}
+
 struct Member<'a> {
     actor: &'a Actor,
     client: Client<'a>,
-    /// Empty until the coordinator has given one.
+    /// It restarts, and it stalls, in one of this many turns.
+    restart_odds: u64,
+    stall_odds: u64,
+    /// Empty after a restart.
     id: StrBytes,
     instance_id: Option<StrBytes>,
+    /// In the consumer protocol, the member epoch.
     generation: i32,
 }
 
 /// Joins, reads and commits. Now and then it stalls, leaves, or restarts without leaving.
-pub async fn member(actor: &Actor) {
+pub async fn member(actor: &Actor, protocol: Protocol) {
+    actor.model().group.is_classic = protocol == Protocol::Classic;
+    // A restart moves fewer partitions in the consumer protocol.
+    let (restart_odds, stall_odds) = match protocol {
+        Protocol::Classic => (30, 12),
+        Protocol::Consumer | Protocol::Mixed => (12, 25),
+    };
     let mut member = Member {
         actor,
         client: Client::new(actor),
+        restart_odds,
+        stall_odds,
         id: StrBytes::default(),
         instance_id: actor.rng.one_in(3).then(|| actor.to_string().into()),
         generation: -1,
     };
+    let mut is_classic = protocol == Protocol::Classic;
     loop {
         sleep(actor.rng.within(1..200)).await;
-        match member.session().await {
+        if protocol == Protocol::Mixed && member.id.is_empty() {
+            is_classic = actor.rng.one_in(2);
+        }
+        let ended = match is_classic {
+            true => member.session().await,
+            false => member.consumer_session().await,
+        };
+        match ended {
+            Err(RebalanceInProgress | IllegalGeneration | MemberIdRequired) if is_classic => {}
+            Err(FencedMemberEpoch | UnknownMemberId) if !is_classic => {}
             Ok(()) | Err(UnknownMemberId | FencedInstanceId) => member.id = StrBytes::default(),
-            Err(RebalanceInProgress | IllegalGeneration | MemberIdRequired) => {}
+            // A crashed predecessor's session has not ended.
+            Err(UnreleasedInstanceId) if member.instance_id.is_some() => {
+                member.id = StrBytes::default();
+            }
             Err(error) => unexpected(actor, "a request of a group member", error),
         }
     }
@@ -82,16 +118,8 @@ impl Member<'_> {
         for partition in self.sync(&joined).await? {
             cursors.push(self.resume(partition).await);
         }
-        while actor.is_over() || !rng.one_in(30) {
-            self.poll(&mut cursors).await;
-            let stalls = !actor.is_over() && rng.one_in(12);
-            if stalls {
-                note!("{actor} stalls");
-                sleep(STALL).await;
-            }
-            if stalls || rng.one_in(3) {
-                self.commit(&cursors).await?;
-            }
+        while self.stays() {
+            self.work(&mut cursors).await?;
             if let Err(error) = self.heartbeat().await {
                 if error == RebalanceInProgress {
                     self.commit(&cursors).await?;
@@ -104,6 +132,25 @@ impl Member<'_> {
             self.leave().await?;
         }
         note!("{actor} ends its membership");
+        Ok(())
+    }
+
+    fn stays(&self) -> bool {
+        self.actor.is_over() || !self.actor.rng.one_in(self.restart_odds)
+    }
+
+    /// What it does between two heartbeats.
+    async fn work(&mut self, cursors: &mut [Cursor]) -> Result<(), ResponseError> {
+        let (actor, rng) = (self.actor, &self.actor.rng);
+        self.poll(cursors).await;
+        let stalls = !actor.is_over() && rng.one_in(self.stall_odds);
+        if stalls {
+            note!("{actor} stalls");
+            sleep(STALL).await;
+        }
+        if stalls || rng.one_in(3) {
+            self.commit(cursors).await?;
+        }
         Ok(())
     }
 
@@ -178,20 +225,28 @@ impl Member<'_> {
             .ask_coordinator(COORDINATOR, &request, |response| response.error_code)
             .await;
         answer.error.map_or(Ok(()), Err)?;
-        let (mut model, mut bytes) = (self.actor.model(), answer.response.assignment);
+        let (actor, mut bytes) = (self.actor, answer.response.assignment);
         let name = name(&self.id, self.instance_id.as_ref());
-        model.group.synced(self.generation, name, bytes.clone());
+        actor
+            .model()
+            .group
+            .synced(self.generation, name, bytes.clone());
         let version = bytes.get_i16();
         let assignment =
-            ConsumerProtocolAssignment::decode(&mut bytes, version).expect("a leader encoded it");
-        let partitions = assignment.assigned_partitions.iter().map(|one| {
-            let log = model.log_named(&one.topic, one.partitions[0] as u32);
-            log.partition.clone()
-        });
+            ConsumerProtocolAssignment::decode(&mut bytes, version).expect("an assignment");
+        let topics = assignment.assigned_partitions.iter();
+        let partitions = topics.flat_map(|one| self.partitions(&one.topic, &one.partitions));
         Ok(partitions.collect())
     }
 
+    fn partitions(&self, topic: &str, indexes: &[i32]) -> Vec<Partition> {
+        let mut model = self.actor.model();
+        let named = |index: &i32| model.log_named(topic, *index as u32).partition.clone();
+        indexes.iter().map(named).collect()
+    }
+
     async fn resume(&mut self, partition: Partition) -> Cursor {
+        self.actor.model().group.took(&partition, &self.id);
         let due = self.actor.model().group.last_commit(&partition);
         let committed = self.client.committed_offset(GROUP, &partition).await;
         let (offset, epoch) = committed.as_ref().map_or((0, -1), |found| {
@@ -233,7 +288,10 @@ impl Member<'_> {
         let offsets: BTreeMap<_, _> = offsets.collect();
         let (actor, generation) = (self.actor, self.generation);
         note!("{actor} commits {offsets:?} in generation {generation}");
-        let commit = actor.model().group.begin_commit(generation, offsets);
+        let commit = actor
+            .model()
+            .group
+            .begin_commit(&self.id, generation, offsets);
         let topics = cursors.iter().map(|cursor| {
             let offset = OffsetCommitRequestPartition::default()
                 .with_partition_index(cursor.partition.index as i32)

@@ -37,6 +37,7 @@ macro_rules! versions {
 versions! {
     AddOffsetsToTxnRequest: 3,
     AddPartitionsToTxnRequest: 3,
+    ConsumerGroupHeartbeatRequest: 1,
     EndTxnRequest: 3,
     FetchRequest: 12,
     FindCoordinatorRequest: 3,
@@ -46,7 +47,7 @@ versions! {
     LeaveGroupRequest: 5,
     ListOffsetsRequest: 7,
     MetadataRequest: 12,
-    OffsetCommitRequest: 8,
+    OffsetCommitRequest: 9,
     OffsetFetchRequest: 7,
     OffsetForLeaderEpochRequest: 4,
     ProduceRequest: 9,

@@ -46,7 +46,9 @@ pub(super) fn find(call: &Call, id: Uuid) -> Option<Arc<TopicRecord>> {
 
 /// The topics by id, for one version of the controller's state.
 #[derive(Default)]
-pub(super) struct Index(Mutex<(Weak<ControllerState>, BTreeMap<u64, Arc<TopicRecord>>)>);
+pub(super) struct Index(Mutex<(Weak<ControllerState>, TopicsById)>);
+
+type TopicsById = BTreeMap<u64, Arc<TopicRecord>>;
 
 /// A topic as Produce and Fetch name it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

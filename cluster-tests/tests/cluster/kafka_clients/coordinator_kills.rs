@@ -110,7 +110,8 @@ async fn produce(producer: Producer, mut stop: oneshot::Receiver<()>) -> u64 {
 async fn consume_across(kills: usize) {
     let session = format!("{SESSION_MS}ms");
     let mut cluster = Cluster::start_kafka(&[
-        ("IMPRINT_KAFKA_CONSUMER_HEARTBEAT_INTERVAL", "500ms"),
+        // librdkafka gives up on a heartbeat after one interval.
+        ("IMPRINT_KAFKA_CONSUMER_HEARTBEAT_INTERVAL", "1s"),
         ("IMPRINT_KAFKA_CONSUMER_SESSION_TIMEOUT", &session),
     ])
     .await;

@@ -5,7 +5,7 @@
 //! when the command is applied, which is the authority. Only canonical names and plain numbers are
 //! proposed, so replicas of older versions never see a spelling that they would reject.
 //!
-//! Names that begin with `kafka.` hold Kafka's configs: see [`super::configs`].
+//! Names that begin with `kafka.` hold Kafka's configs: see the `configs` module.
 //!
 //! The settings that decide where segments end are always written out in a topic's record
 //! ([`write_out_roll`]): a node's own default must not, since all replicas have to cut alike.

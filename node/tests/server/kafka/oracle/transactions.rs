@@ -315,12 +315,10 @@ impl Producer {
                 side.step(case, 0..=2, &request).await;
                 let pattern = format!("{}{}", side.name(""), side.pick(&["x", "[xy]", "", "("]));
                 let request = request.with_transactional_id_pattern(Some(text(&pattern)));
-                side.step(
-                    "pattern",
-                    2..=2,
-                    &request.with_duration_filter(side.pick(&[-1, 3_600_000])),
-                )
-                .await;
+                let duration = side.pick(&[-1, 3_600_000]);
+                let case = format!("{case}{}", if duration < 0 { "" } else { "-for-long" });
+                side.step(&case, 2..=2, &request.with_duration_filter(duration))
+                    .await;
             }
             1 => {
                 let topic = TopicRequest::default()

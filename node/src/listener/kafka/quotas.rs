@@ -29,8 +29,6 @@ const IP: &str = "ip";
 
 const WRITE: &str = "producer_byte_rate";
 const READ: &str = "consumer_byte_rate";
-/// Kafka's other quotas of a user. They are never set, so removing one succeeds.
-const NOT_ENFORCED: [&str; 2] = ["request_percentage", "controller_mutation_rate"];
 
 // Match types.
 const EXACT: i8 = 0;
@@ -193,7 +191,7 @@ fn check(entry: &alter_request::EntryData) -> Result<QuotaChange, Failure> {
         let quota = match key {
             WRITE => &mut change.write,
             READ => &mut change.read,
-            _ if op.remove && NOT_ENFORCED.contains(&key) => continue,
+            _ if op.remove => continue,
             _ => {
                 let problem = format!(
                     "{:?} is not enforced here; only {WRITE} and {READ} are",

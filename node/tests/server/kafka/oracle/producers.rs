@@ -153,20 +153,22 @@ impl Producer {
         }
         let later = [next + 2, next + 3].map(|sequence| self.batch(side, epoch, sequence, 1));
         let all = [first, later[0].clone(), later[1].clone()];
-        let requests = all
+        let mut requests = all
             .each_ref()
             .map(|sent| log.request(self.partition, sent.bytes.clone()));
-        for request in &requests {
-            side.wire().await.send(9, request).await;
+        let version = if side.produces_by_id { 13 } else { 9 };
+        for request in &mut requests {
+            request.topic_data[0].topic_id = side.topic_id(&request.topic_data[0].name);
+            side.wire().await.send(version, request).await;
         }
         for (at, (sent, request)) in all.into_iter().zip(&requests).enumerate() {
-            let response = side.wire().await.receive::<ProduceRequest>(9).await;
+            let response = side.wire().await.receive::<ProduceRequest>(version).await;
             let case = match (fault, at) {
                 ("none", _) => "in-flight".to_owned(),
                 (_, 0) => fault.to_owned(),
                 _ => format!("after-{prefix}refused"),
             };
-            side.record(&case, 9, request, &response);
+            side.record(&case, version, request, &response);
             self.note(log, &response, sent);
         }
         if fault != "none" {

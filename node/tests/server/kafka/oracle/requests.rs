@@ -315,12 +315,12 @@ fn whole_batches(mut bytes: Bytes) -> Vec<Batch> {
 pub async fn produce(side: &mut Side<'_>, case: &str, request: &ProduceRequest) -> ProduceResponse {
     let mut request = request.clone();
     request.topic_data[0].topic_id = side.topic_id(&request.topic_data[0].name);
-    let newest = if request.transactional_id.is_some() {
-        11
-    } else {
-        13
+    let versions = match request.transactional_id {
+        Some(_) => 3..=11,
+        None if side.produces_by_id => 13..=13,
+        None => 3..=12,
     };
-    side.step(case, 3..=newest, &request).await
+    side.step(case, versions, &request).await
 }
 
 /// A recorded Fetch of one topic, with its records decoded. It does not wait.

@@ -58,6 +58,8 @@ pub struct Side<'a> {
     topic_ids: BTreeMap<String, Uuid>,
     /// Only some seeds do, since zstd rules out the older versions of Produce and Fetch.
     pub sends_zstd: bool,
+    /// Like a client, a seed names its topics in one way. A connection tells retries apart by that name or id.
+    pub produces_by_id: bool,
     wires: BTreeMap<(i32, String), Wire>,
     random: RefCell<StdRng>,
 }
@@ -75,6 +77,7 @@ impl<'a> Side<'a> {
             topic_ids: BTreeMap::new(),
             // The divisor has no factor in common with the number of scenarios.
             sends_zstd: seed % 5 < 2,
+            produces_by_id: seed.is_multiple_of(3),
             wires: BTreeMap::new(),
             random: RefCell::new(StdRng::seed_from_u64(seed)),
         }

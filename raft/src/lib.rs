@@ -1,7 +1,9 @@
 //! Storage and replication: the journal, the state log, Raft groups and the RPC between nodes.
 //!
-//! Each module uses only those before it: `seams`, `disk`, `datadir`, `meta`, `statelog`, `journal`, `rpc`, `consensus`, `offline`.
+//! Each module uses only those before it: `seams`, `bucket`, `disk`, `datadir`, `meta`, `statelog`, `journal`, `rpc`, `consensus`, `offline`.
 
+#[doc(hidden)]
+pub mod bucket;
 pub mod causes;
 pub mod consensus;
 pub mod datadir;

@@ -63,6 +63,10 @@ pub enum Bug {
     DropLastMarker,
     /// A compaction pass that changes no file does not raise the clean end.
     CleanEndStays,
+    /// A replica drops its copy of a history file that is not in the bucket.
+    EvictBeforeUpload,
+    /// The sweep deletes the objects of the pending upload.
+    SweepPendingObject,
 }
 
 #[cfg(debug_assertions)]

@@ -24,7 +24,8 @@
 //!
 //! A member may read for one session timeout after it *sent* its last acknowledged heartbeat. A coordinator responds
 //! only if a quorum confirmed its leadership within [`CONFIRM_EVERY`], and a member expires that much later than its
-//! session timeout. So the next coordinator never expires a member that may still be reading.
+//! session timeout. So the next coordinator never expires a member that may still be reading. A Kafka client talks to one
+//! coordinator at a time, so it needs that delay only until the next one has heard it.
 //!
 //! Invariants:
 //! * A partition has one owner. Commits from a generation before its assignment are rejected.

@@ -21,9 +21,6 @@ use tokio::time::Instant;
 pub const TICK: Duration = Duration::from_millis(250);
 /// The most that one step counts for.
 const LONGEST_STEP: Duration = Duration::from_millis(500);
-/// A member has fallen silent this long after its session: a majority's word on who leads may be that old, and so may the time
-/// at which it was heard.
-const GRACE_MS: u64 = (CONFIRM_EVERY.as_millis() + TICK.as_millis()) as u64;
 
 /// Member ids that were issued and not yet used. A client whose id is evicted asks for another.
 const ISSUED_IDS: usize = 4096;
@@ -211,12 +208,19 @@ fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec
         really: false,
         answered: None,
     };
+    let is_native = group.membership().protocol() == Protocol::Native;
     let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {
         let Some(heard) = known.get(id) else {
             known.insert(id.clone(), begins.clone());
             return false;
         };
-        let patience = u64::from(session_timeout_ms) + GRACE_MS;
+        // The time at which it was heard may be a tick old. A deposed coordinator may also have answered since then, except
+        // to a Kafka client that has found this one.
+        let grace = match is_native || !heard.really {
+            true => TICK + CONFIRM_EVERY,
+            false => TICK,
+        };
+        let patience = u64::from(session_timeout_ms) + grace.as_millis() as u64;
         now_ms.saturating_sub(heard.at_ms) > patience
     });
     silent.map(|(id, _)| id.clone()).collect()

@@ -17,7 +17,7 @@ envelope! {
         topics: BTreeSet<String>,
         /// Empty: none.
         pattern: String,
-        /// The topics that matched the pattern.
+        /// The topics that matched the pattern. Until its next heartbeat, a member also has those that another has discovered.
         matched: BTreeSet<String>,
         /// Empty: no preference.
         assignor: String,
@@ -85,9 +85,14 @@ impl ConsumerMember {
             matched,
             ..
         } = &self.subscription;
-        let names = topics.iter().chain(matched).map(|name| 48 + name.len());
-        self.client.bytes() + (self.rack_id.len() + pattern.len() + names.sum::<usize>()) as u64
+        let names = name_bytes(topics) + name_bytes(matched);
+        self.client.bytes() + (self.rack_id.len() + pattern.len()) as u64 + names
     }
+}
+
+/// What a member's subscription to these topics takes in memory.
+pub(super) fn name_bytes(names: &BTreeSet<String>) -> u64 {
+    names.iter().map(|name| 48 + name.len() as u64).sum()
 }
 
 impl ConsumerGroup {
@@ -98,6 +103,12 @@ impl ConsumerGroup {
     /// The member with that id, unless another has taken over its instance id.
     pub fn member(&self, id: &str, instance_id: &str) -> Result<&ConsumerMember, Refusal> {
         member_of(&self.members, id, instance_id)
+    }
+
+    /// The members that subscribe to this pattern, by id.
+    pub fn with_pattern(&self, pattern: &str) -> impl Iterator<Item = (&String, &ConsumerMember)> {
+        let members = self.members.iter();
+        members.filter(move |(_, member)| member.subscription.pattern == pattern)
     }
 
     /// The one that most members prefer.

@@ -2,7 +2,7 @@
 
 use super::{
     ConsumerGroup, ConsumerHeartbeat, ConsumerMember, JOIN, LEAVE, RevocationTimeout, STATIC_LEAVE,
-    Subscription, protocol::PARTITION_BYTES,
+    Subscription, group::name_bytes, protocol::PARTITION_BYTES,
 };
 use crate::{
     consumer_groups::{
@@ -29,6 +29,16 @@ struct Accepted {
     previous_id: String,
     /// Not yet reconciled.
     member: ConsumerMember,
+    discovered: Discovered,
+}
+
+/// Topics that the sender is the first to match. The other members with its pattern subscribe to them in the same rebalance.
+/// None of them is assigned such a topic before its own heartbeat has checked its rights.
+#[derive(Default)]
+pub(super) struct Discovered {
+    topics: BTreeSet<String>,
+    /// The ids of those other members.
+    members: Vec<String>,
 }
 
 impl GroupsState {
@@ -66,6 +76,7 @@ impl GroupsState {
             upgraded,
             previous_id,
             mut member,
+            discovered,
         } = self.accept(beat)?;
         self.change_or_make(&beat.group, |group| {
             group.classic = Default::default();
@@ -86,6 +97,12 @@ impl GroupsState {
                     group.consumer.members.insert(previous_id, member);
                 }
                 _ => {
+                    for id in &discovered.members {
+                        if let Some(other) = group.consumer.members.get_mut(id) {
+                            let topics = discovered.topics.iter().cloned();
+                            other.subscription.matched.extend(topics);
+                        }
+                    }
                     let member = (beat.member_id.as_str(), member);
                     group.admit(&previous_id, member, &beat.facts, beat.owned.as_ref());
                 }
@@ -128,9 +145,14 @@ impl GroupsState {
         let previous_id = members.sender(beat)?.clone();
         let previous = members.members.get(&previous_id);
         let mut member = previous.cloned().unwrap_or_default();
+        let mut discovered = Discovered::default();
         if !beat.leaves() {
             member.update(beat);
-            self.check_room(&beat.group, &members, previous, &member, &beat.facts)?;
+            if previous.is_none_or(|old| old.subscription != member.subscription) {
+                discovered = members.discovered_by(&previous_id, &member.subscription);
+            }
+            let new = (&member, &discovered);
+            self.check_room(&beat.group, &members, previous, new, &beat.facts)?;
         }
         Ok(Accepted {
             upgraded: match members {
@@ -139,6 +161,7 @@ impl GroupsState {
             },
             previous_id,
             member,
+            discovered,
         })
     }
 
@@ -154,7 +177,7 @@ impl GroupsState {
         name: &str,
         group: &ConsumerGroup,
         previous: Option<&ConsumerMember>,
-        member: &ConsumerMember,
+        (member, discovered): (&ConsumerMember, &Discovered),
         facts: &[TopicFacts],
     ) -> Result<(), Refusal> {
         let bounds = self.bounds;
@@ -168,7 +191,10 @@ impl GroupsState {
             return self.check_growth(name, &[], added);
         }
         let count = |member: &ConsumerMember| member.subscription.names().count();
-        let (before, after) = (previous.map_or(0, count), count(member));
+        let sharers = discovered.members.len();
+        let before = previous.map_or(0, count);
+        let after = count(member) + sharers * discovered.topics.len();
+        let added = added + sharers as u64 * name_bytes(&discovered.topics);
         let others = group.members.values().map(count).sum::<usize>() - before;
         let most = self.most_subscriptions();
         if after > before && others + after > most {
@@ -182,6 +208,18 @@ impl GroupsState {
 }
 
 impl ConsumerGroup {
+    fn discovered_by(&self, id: &str, subscription: &Subscription) -> Discovered {
+        let (mut topics, mut members) = (subscription.matched.clone(), Vec::new());
+        for (other_id, other) in self.with_pattern(&subscription.pattern) {
+            topics.retain(|name| !other.subscription.matched.contains(name));
+            if topics.is_empty() {
+                return Discovered::default();
+            }
+            members.extend((other_id != id).then(|| other_id.clone()));
+        }
+        Discovered { topics, members }
+    }
+
     /// The id of the member that a heartbeat updates or replaces, or its own if it adds one.
     fn sender<'a>(&'a self, beat: &'a ConsumerHeartbeat) -> Result<&'a String, Refusal> {
         let (id, instance_id) = (&beat.member_id, &beat.instance_id);

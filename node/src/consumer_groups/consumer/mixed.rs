@@ -51,7 +51,8 @@ impl GroupsState {
             subscription,
             ..previous.cloned().unwrap_or_default()
         };
-        self.check_room(&join.group, &group.consumer, previous, &member, &[])?;
+        let new = (&member, &Default::default());
+        self.check_room(&join.group, &group.consumer, previous, new, &[])?;
         let owned = group.reported_by(&join.member);
         self.change(&join.group, |group| {
             group.admit(&previous_id, (id, member), &[], Some(&owned));

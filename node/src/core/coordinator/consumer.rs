@@ -57,46 +57,23 @@ impl Coordinator {
         let topics = self.node.controller();
         let answered = coordinator.with_sessions(|sessions| sessions.answered(&group, &id));
         let answered = answered.flatten();
-        let stored = coordinator.shard.read(|state| {
-            let member = state.consumer_member(&group, &id).ok();
-            let member = member.filter(|_| beat.epoch != JOIN);
-            member.map(|member| member.subscription.pattern.clone())
-        });
-        let keeps_pattern = beat.pattern.is_none() || beat.pattern == stored;
+        let before = coordinator.shard.read(|state| assignment(state, &beat));
         // Topics and rights are both in the controller's state.
         let is_matched = answered
             .as_ref()
             .is_some_and(|seen| seen.as_ptr() == Arc::as_ptr(&topics));
-        if let Some(pattern) = beat.pattern.as_ref().or(stored.as_ref())
-            && !(keeps_pattern && is_matched)
-        {
-            beat.matched = Some(matching(pattern, &topics, may_describe).await?);
+        let changes = |state: &GroupsState| state.is_changed_by(&beat);
+        let mut is_complete = true;
+        if !is_matched || coordinator.shard.read(changes) != Ok(false) {
+            let update =
+                self.update_member(&coordinator, &mut beat, &topics, may_describe, context);
+            is_complete = update.await?;
         }
-        let names = beat.topics.iter().chain(&beat.matched).flatten();
-        let known = BTreeSet::from_iter(names).into_iter();
-        let known = known.filter_map(|name| topics.topics.get(name));
-        let known = known.filter(|topic| !topic.is_internal());
-        beat.facts = known.map(|topic| facts(topic)).collect();
-
-        let before = coordinator.shard.read(|state| assignment(state, &beat));
-        let mut written = write_if_changed(&coordinator, &beat, context).await;
-        if let Err(failure) = &written
-            && failure.reason == Reason::GroupLimit
-            && keeps_pattern
-            && stored.is_some()
-            && beat.matched.take().is_some()
-        {
-            tracing::warn!(?group, %failure, "a consumer group cannot take on further topics that match its pattern");
-            self.node.metrics().error(Reason::GroupLimit.name());
-            let named = beat.topics.clone().unwrap_or_default();
-            beat.facts.retain(|topic| named.contains(&topic.name));
-            written = write_if_changed(&coordinator, &beat, context).await;
-        }
-        written?;
         let after = coordinator.shard.read(|state| assignment(state, &beat));
         let (epoch, assigned) = after?;
         coordinator.hear(&group, &id, self.shards.clock.now_ms());
-        coordinator.with_sessions(|sessions| sessions.answer(&group, &id, Some(&topics)));
+        let seen = is_complete.then_some(&topics);
+        coordinator.with_sessions(|sessions| sessions.answer(&group, &id, seen));
         let is_known = before.is_ok_and(|(_, before)| before == assigned);
         Ok(Reconciled {
             epoch,
@@ -104,6 +81,55 @@ impl Coordinator {
             assigned,
             is_news: !is_known || answered.is_none(),
         })
+    }
+
+    /// Matches the member's pattern, and writes the heartbeat if it changes the group. False: the matches are left to the next one.
+    async fn update_member(
+        &self,
+        coordinator: &GroupCoordinator,
+        beat: &mut ConsumerHeartbeat,
+        topics: &ControllerState,
+        may_describe: impl Fn(&str) -> Result<bool, Failure>,
+        context: &CallContext,
+    ) -> Result<bool, Failure> {
+        let (stored, is_in_use) = coordinator.shard.read(|state| {
+            let member = state.consumer_member(&beat.group, &beat.member_id).ok();
+            let member = member.filter(|_| beat.epoch != JOIN);
+            let group = state.consumer_group(&beat.group).zip(beat.pattern.as_ref());
+            (
+                member.map(|member| member.subscription.pattern.clone()),
+                group.is_some_and(|(group, new)| group.consumer.with_pattern(new).next().is_some()),
+            )
+        });
+        let keeps_pattern = beat.pattern.is_none() || beat.pattern == stored;
+        if let Some(pattern) = beat.pattern.as_ref().or(stored.as_ref()) {
+            beat.matched = Some(matching(pattern, topics, may_describe).await?);
+        }
+        // As in Kafka, a member that brings a new pattern first gets the topics that it names.
+        let is_deferred = beat.epoch == JOIN
+            && !is_in_use
+            && beat.topics.as_ref().is_some_and(|named| !named.is_empty())
+            && beat.matched.take_if(|found| !found.is_empty()).is_some();
+        let names = beat.topics.iter().chain(&beat.matched).flatten();
+        let known = BTreeSet::from_iter(names).into_iter();
+        let known = known.filter_map(|name| topics.topics.get(name));
+        let known = known.filter(|topic| !topic.is_internal());
+        beat.facts = known.map(|topic| facts(topic)).collect();
+
+        let mut written = write_if_changed(coordinator, beat, context).await;
+        if let Err(failure) = &written
+            && failure.reason == Reason::GroupLimit
+            && keeps_pattern
+            && stored.is_some()
+            && beat.matched.take().is_some()
+        {
+            tracing::warn!(group = ?beat.group, %failure, "a consumer group cannot take on further topics that match its pattern");
+            self.node.metrics().error(Reason::GroupLimit.name());
+            let named = beat.topics.clone().unwrap_or_default();
+            beat.facts.retain(|topic| named.contains(&topic.name));
+            written = write_if_changed(coordinator, beat, context).await;
+        }
+        written.map(|()| !is_deferred)
     }
 
     /// The session timeout and the heartbeat interval of a group's members.

@@ -239,6 +239,7 @@ async fn subscriptions_follow_topics_that_come_grow_and_go() {
     a.join.subscribed_topic_regex = Some("[".into());
     assert_eq!(a.send(None).await, InvalidRegularExpression.code());
     a.join.subscribed_topic_regex = Some("t.?|@.*".into());
+    assert!(a.heartbeat().await.is_empty(), "named topics come first");
     assert_eq!(a.heartbeat().await, [0, 1]);
     for (name, partitions) in [("two", 8), ("t2", 1), ("late", 4)] {
         broker.create_topic(name, partitions).await;
@@ -251,6 +252,23 @@ async fn subscriptions_follow_topics_that_come_grow_and_go() {
     a.await_count(7).await;
     broker.create_topic("t", 1).await;
     a.await_count(8).await;
+}
+
+#[tokio::test]
+async fn the_members_of_a_pattern_share_a_new_topic_from_the_start() {
+    let broker = broker().await;
+    let (mut a, mut b) = (
+        Consumer::new(&broker, "a").await,
+        Consumer::new(&broker, "b").await,
+    );
+    for consumer in [&mut a, &mut b] {
+        consumer.join.subscribed_topic_names = None;
+        consumer.join.subscribed_topic_regex = Some("new.*".into());
+        assert!(consumer.heartbeat().await.is_empty());
+    }
+    broker.create_topic("new", 2).await;
+    assert_eq!(a.heartbeat().await, [0]);
+    assert_eq!(b.heartbeat().await, [1]);
 }
 
 #[tokio::test]

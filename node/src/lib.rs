@@ -31,6 +31,7 @@ pub mod listener;
 mod logging;
 pub mod metrics;
 pub mod node;
+mod object_stores;
 mod panic_exit;
 mod pattern;
 pub mod permits;

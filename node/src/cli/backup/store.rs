@@ -2,16 +2,14 @@
 
 use super::format::{BackupId, Chunk, DATA, Damage, MANIFESTS, Manifest};
 use crate::cli::{exit::CliError, output};
+use crate::object_stores::{self, S3Access, SetupError};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::TryStreamExt;
 use imprint_proto::batch::StampedBatch;
+use imprint_raft::causes::with_causes;
 use object_store::{
-    ClientConfigKey, ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload,
-    aws::{AmazonS3Builder, AmazonS3ConfigKey as Key},
-    local::LocalFileSystem,
-    path::Path,
-    prefix::PrefixStore,
+    ObjectMeta, ObjectStore, ObjectStoreExt, PutPayload, aws::AmazonS3Builder, path::Path,
 };
 use std::{collections::BTreeSet, fs, io, sync::Arc, time::Duration};
 
@@ -62,15 +60,7 @@ impl Store {
     }
 
     fn failed(&self, error: &object_store::Error) -> CliError {
-        // Its text has all causes but the innermost, such as a refused connection.
-        let first: &dyn std::error::Error = error;
-        let causes = std::iter::successors(Some(first), |&cause| cause.source());
-        let root = causes.last().map(ToString::to_string).unwrap_or_default();
-        let mut message = format!("{}: {error}", self.location);
-        if !message.contains(&root) {
-            message = format!("{message}: {root}");
-        }
-        CliError::Unusable(message)
+        CliError::Unusable(format!("{}: {}", self.location, with_causes(error)))
     }
 
     /// Reserves an empty store for a cluster, or finds it reserved for that cluster or for the one that it was recovered from.
@@ -240,10 +230,7 @@ fn directory(path: &str, mode: Mode) -> Result<Arc<dyn ObjectStore>, CliError> {
             }
             create_durably(&std::path::absolute(path)?)?;
         }
-        fs::read_dir(path)?;
-        Ok(Arc::new(
-            LocalFileSystem::new_with_prefix(path)?.with_fsync(true),
-        ))
+        Ok(Arc::new(object_stores::directory(path)?))
     };
     open().map_err(|error| {
         let path = path.to_owned();
@@ -261,57 +248,19 @@ fn create_durably(dir: &std::path::Path) -> io::Result<()> {
     parents.try_for_each(|parent| fs::File::open(parent)?.sync_all())
 }
 
-fn bucket(rest: &str, args: &StoreArgs) -> Result<Arc<dyn ObjectStore>, CliError> {
-    let usage =
-        |problem: &dyn std::fmt::Display| CliError::Usage(format!("s3://{rest}: {problem}"));
-    let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    if name.is_empty() || !name.bytes().all(is_plain) {
-        return Err(usage(
-            &"a bucket's name has letters, digits, '.', '_' and '-'",
-        ));
-    }
-    let prefix = Path::parse(prefix).map_err(|error| usage(&error))?;
-    let mut builder = AmazonS3Builder::from_env().with_bucket_name(name);
-    // `object_store` panics on a value that cannot be part of a header or URL.
-    for key in [Key::AccessKeyId, Key::Token, Key::Region] {
-        let value = builder.get_config_value(&key).unwrap_or_default();
-        if !value.bytes().all(|byte| byte.is_ascii_graphic()) {
-            let name = key.as_ref().to_uppercase();
-            return Err(usage(&format!(
-                "{name} contains a space, a newline or a character outside ASCII"
-            )));
-        }
-    }
-    // Otherwise it would ask the instance metadata service, and retry for a long time where there is none.
-    if builder.get_config_value(&Key::AccessKeyId).is_none() && !args.s3_role {
-        return Err(usage(
-            &"no credentials: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-role",
-        ));
-    }
-    let endpoint = args
-        .s3_endpoint
-        .clone()
-        .or_else(|| builder.get_config_value(&Key::S3Endpoint))
-        .or_else(|| builder.get_config_value(&Key::Endpoint));
-    if let Some(endpoint) = endpoint {
-        let url = reqwest::Url::parse(&endpoint).ok();
-        let Some(url) = url.filter(|url| matches!(url.scheme(), "http" | "https")) else {
-            return Err(usage(&format!(
-                "the endpoint {endpoint:?} is not an http:// or https:// URL"
-            )));
+fn bucket(location: &str, args: &StoreArgs) -> Result<Arc<dyn ObjectStore>, CliError> {
+    let access = S3Access {
+        builder: AmazonS3Builder::from_env(),
+        endpoint: args.s3_endpoint.clone(),
+        may_use_role: args.s3_role,
+    };
+    object_stores::bucket(location, access).map_err(|error| {
+        let remedy = match error {
+            SetupError::NoCredentials => {
+                ": set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-role"
+            }
+            _ => "",
         };
-        builder = builder
-            .with_allow_http(url.scheme() == "http")
-            .with_config(Key::S3Endpoint, url.as_str().trim_end_matches('/'));
-    }
-    // The default of 30 s is too short for several chunks at once on a slow link.
-    if std::env::var_os("AWS_TIMEOUT").is_none() {
-        builder = builder.with_config(Key::Client(ClientConfigKey::Timeout), "120s");
-    }
-    // It fails only if there is one already.
-    #[allow(deprecated, reason = "ring has no post-quantum key exchange")]
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    let bucket = builder.build().map_err(|error| usage(&error))?;
-    Ok(Arc::new(PrefixStore::new(bucket, prefix)))
+        CliError::Usage(format!("s3://{location}: {error}{remedy}"))
+    })
 }

@@ -7,14 +7,14 @@ use crate::unary::{Policy, call};
 use imprint_proto::v1::{self, backup_service_client::BackupServiceClient as Service};
 use std::time::Duration;
 
-/// Exports a cluster's metadata, and fills an empty cluster.
+/// Exports a cluster's metadata, and fills an empty cluster or one topic.
 #[derive(Debug, Clone)]
 pub struct Backups {
     client: Client,
 }
 
 impl Client {
-    /// Returns a handle for backups and restores. Its calls need `admin` on the cluster.
+    /// Returns a handle for backups and restores. A backup needs the right `backup`, and a restore `admin` on the cluster.
     pub fn backups(&self) -> Backups {
         Backups {
             client: self.clone(),
@@ -29,6 +29,13 @@ impl Backups {
             wait: self.client.options().deadline,
             ..Policy::idempotent().large_replies(&self.client)
         }
+    }
+
+    /// A handle whose polls read uncommitted, and need the right to take a backup instead of the right to read their topic.
+    pub fn reader(&self) -> Client {
+        let mut reader = self.client.with_isolation(crate::Isolation::Uncommitted);
+        reader.is_backup = true;
+        reader
     }
 
     /// Pauses compaction for this long from now, and lists the offsets that it has rewritten, for each partition with the
@@ -148,5 +155,43 @@ impl Backups {
         call!(self.client, Service.finish_restore(request), self.policy())
             .await
             .map(drop)
+    }
+
+    /// Creates one topic of a backup, closed to clients, in a cluster that may be in use.
+    ///
+    /// # Errors
+    /// `TOPIC_EXISTS`, `FEATURE_INACTIVE`, or one of the [common errors](ClientError#common-errors). If the outcome is unknown,
+    /// the restore may have begun; repeating the call is safe.
+    pub async fn begin_topic_restore(
+        &self,
+        request: v1::BeginTopicRestoreRequest,
+    ) -> Result<v1::BeginTopicRestoreResponse, ClientError> {
+        call!(
+            self.client,
+            Service.begin_topic_restore(request),
+            self.policy()
+        )
+        .await
+    }
+
+    /// Opens a restored topic to clients.
+    ///
+    /// # Errors
+    /// `NOT_RESTORING`, `INVALID_ARGUMENT` if a partition is not full, or one of the [common errors](ClientError#common-errors).
+    /// If the outcome is unknown, the restore may have finished; repeating the call is safe.
+    pub async fn finish_topic_restore(
+        &self,
+        topic: &str,
+        topic_id: u64,
+    ) -> Result<(), ClientError> {
+        let topic = topic.to_owned();
+        let request = v1::FinishTopicRestoreRequest { topic, topic_id };
+        call!(
+            self.client,
+            Service.finish_topic_restore(request),
+            self.policy()
+        )
+        .await
+        .map(drop)
     }
 }

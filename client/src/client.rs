@@ -29,6 +29,8 @@ pub struct Client {
     shared: Arc<Shared>,
     /// Unspecified until it is chosen.
     pub(crate) isolation: v1::Isolation,
+    /// Its polls are part of a backup.
+    pub(crate) is_backup: bool,
 }
 
 #[derive(Debug)]
@@ -178,6 +180,7 @@ impl Client {
         Ok(Client {
             shared: Arc::new(shared),
             isolation: v1::Isolation::Unspecified,
+            is_backup: false,
         })
     }
 
@@ -313,6 +316,7 @@ impl Client {
             isolation: self.isolation.into(),
             packed: form == BatchForm::Stored,
             gaps: false,
+            backup: self.is_backup,
         };
         let want = match options.at_node {
             Some(node) => Want::Node(node),

@@ -21,6 +21,7 @@ pub mod placement;
 pub mod producers;
 pub mod recreated;
 pub mod restored;
+pub mod restored_topic;
 pub mod transactions;
 pub mod users;
 

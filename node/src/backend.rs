@@ -324,6 +324,11 @@ pub trait Replica: Send + Sync {
     ) -> Result<(), ProposeError> {
         Ok(())
     }
+    /// Forgets the producers of a restored log that ends at offset `end`, through an entry in it.
+    #[doc(hidden)]
+    async fn forget_producers(&self, _end: u64, _deadline: Instant) -> Result<(), ProposeError> {
+        Ok(())
+    }
     /// Whether the log remembers a producer.
     fn knows_producer(&self, producer_id: u64) -> bool {
         let states = self.producer_states();

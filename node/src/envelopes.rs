@@ -140,6 +140,8 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::restore::RestoredTopic>(),
         Kind::of::<crate::controller::restore::BeginRestore>(),
         Kind::of::<crate::controller::restore::FinishRestore>(),
+        Kind::of::<crate::controller::restore::topic::BeginTopicRestore>(),
+        Kind::of::<crate::controller::restore::topic::FinishTopicRestore>(),
     ];
     all.extend(crate::core::transactions::calls::envelopes());
     all

@@ -19,7 +19,7 @@ use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
     Expected, TOPIC, assigned, bindings, clients, compacted, configs, consumer_protocol, expired,
     kafka_group, kafka_records, moved, packed, placement, producers, recreated, restored,
-    transactions, users,
+    restored_topic, transactions, users,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -61,6 +61,7 @@ async fn make(target: &Path) {
     assigned::write(&cluster).await;
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
+    restored_topic::write(&cluster);
     users::write(&cluster).await;
     bindings::write(&cluster).await;
     moved::write(&cluster).await;
@@ -146,6 +147,7 @@ async fn make(target: &Path) {
     moved::check(&cluster).await;
     placement::check(&cluster).await;
     restored::check(&cluster).await;
+    restored_topic::check(&cluster);
 }
 
 /// Takes out what is made anew.

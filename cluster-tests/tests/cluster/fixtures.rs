@@ -50,6 +50,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::bindings::check(&cluster).await;
             fixture::assigned::check(&cluster).await;
             fixture::compacted::check(&cluster);
+            fixture::restored_topic::check(&cluster);
         }
         if version >= 2 {
             clients::check(&cluster).await;

@@ -35,12 +35,14 @@ const RESOURCES: [(BindingResource, AclResource); 5] = [
     ),
 ];
 
-const RIGHTS: [(BindingOperation, AclRight); 5] = [
+/// A binding gets the first right of its operation.
+const RIGHTS: [(BindingOperation, AclRight); 6] = [
     (BindingOperation::All, AclRight::Admin),
     (BindingOperation::Read, AclRight::Read),
     (BindingOperation::Write, AclRight::Write),
     (BindingOperation::Create, AclRight::Create),
     (BindingOperation::Describe, AclRight::Describe),
+    (BindingOperation::Read, AclRight::Backup),
 ];
 
 /// What bindings can tell about a client.
@@ -120,7 +122,7 @@ impl Bindings {
         })
     }
 
-    /// What the bindings say about one operation. It takes logarithmic time, except for [`Resource::Everything`].
+    /// What the bindings say about one operation. It takes logarithmic time, except for [`Resource::Everything`] and [`Resource::Backup`].
     pub fn verdict(&self, who: Requester<'_>, right: Right, resource: Resource<'_>) -> Verdict {
         let (kind, name) = match resource {
             Resource::Cluster | Resource::Users => (BindingResource::Cluster, CLUSTER_NAME),
@@ -128,7 +130,7 @@ impl Bindings {
             Resource::Group(name) => (BindingResource::Group, name),
             Resource::TransactionalId(name) => (BindingResource::TransactionalId, name),
             // No binding allows it, and a denial of any part denies the whole.
-            Resource::Everything => {
+            Resource::Everything | Resource::Backup => {
                 let denies = |one: &Binding| one.deny && one.concerns(right);
                 return if self.of(who).any(denies) {
                     Verdict::Denied

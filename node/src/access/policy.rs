@@ -42,6 +42,23 @@ impl<'a> Policy<'a> {
     }
 
     pub fn verdict(self, right: Right, resource: Resource<'_>) -> Verdict {
+        match (right, resource) {
+            // An administrator's backup counts as managing users, since it has their password verifiers.
+            (Right::Alter, Resource::Backup) => {
+                match self.grants(right, resource).any(AclRecord::is_backup) {
+                    true => Verdict::Allowed,
+                    false => self.verdict(right, Resource::Cluster),
+                }
+            }
+            // Without logins no caller can be exempted from a denial, and one who may alter the cluster could remove it.
+            (Right::Read | Right::DescribeConfigs, Resource::Backup) if self.open => {
+                Verdict::Allowed
+            }
+            _ => self.usual_verdict(right, resource),
+        }
+    }
+
+    fn usual_verdict(self, right: Right, resource: Resource<'_>) -> Verdict {
         let bound = |resource| self.users.bindings.verdict(self.who, right, resource);
         let on_cluster = match resource {
             Resource::WholeTopic(name) if !name.starts_with('@') => bound(Resource::Cluster),

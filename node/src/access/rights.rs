@@ -50,6 +50,7 @@ pub(crate) fn right_name(right: AclRight) -> &'static str {
         AclRight::Write => "write",
         AclRight::Create => "create",
         AclRight::Admin => "admin",
+        AclRight::Backup => "backup",
     }
 }
 
@@ -75,8 +76,10 @@ pub(crate) fn describe(acl: &v1::Acl) -> String {
 pub(crate) enum Resource<'a> {
     /// The nodes, the users and the placement of replicas.
     Cluster,
-    /// The cluster with all of its data, as a backup reads it. Only an `admin` grant reaches it.
+    /// The cluster with all of its data. Only an `admin` grant reaches it.
     Everything,
+    /// The same, as a backup reads it. A `backup` grant reaches it too.
+    Backup,
     /// The list of users with their rights and quotas. It is the cluster to a binding, and a grant must be `admin`.
     Users,
     Topic(&'a str),
@@ -89,7 +92,7 @@ pub(crate) enum Resource<'a> {
 impl<'a> Resource<'a> {
     pub fn kind(self) -> AclResource {
         match self {
-            Self::Cluster | Self::Everything | Self::Users => AclResource::Cluster,
+            Self::Cluster | Self::Everything | Self::Backup | Self::Users => AclResource::Cluster,
             Self::Topic(_) | Self::WholeTopic(_) => AclResource::Topic,
             Self::Group(_) => AclResource::Group,
             Self::TransactionalId(_) => AclResource::TransactionalId,
@@ -100,7 +103,7 @@ impl<'a> Resource<'a> {
     pub fn operations(self) -> &'static [Right] {
         use Right::*;
         match self {
-            Self::Cluster | Self::Everything | Self::Users => &[
+            Self::Cluster | Self::Everything | Self::Backup | Self::Users => &[
                 Create,
                 Alter,
                 Describe,
@@ -128,13 +131,14 @@ impl<'a> Resource<'a> {
     pub fn least_grant(self, right: Right) -> AclRight {
         match self {
             Self::Everything | Self::Users => AclRight::Admin,
+            Self::Backup => AclRight::Backup,
             _ => right.into(),
         }
     }
 
     fn name(self) -> &'a str {
         match self {
-            Self::Cluster | Self::Everything | Self::Users => "",
+            Self::Cluster | Self::Everything | Self::Backup | Self::Users => "",
             Self::Topic(name)
             | Self::WholeTopic(name)
             | Self::Group(name)
@@ -147,7 +151,7 @@ impl fmt::Display for Resource<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Cluster | Self::Users => f.write_str("the cluster"),
-            Self::Everything => f.write_str("the cluster and everything in it"),
+            Self::Everything | Self::Backup => f.write_str("the cluster and everything in it"),
             _ => {
                 // The name has not been validated yet.
                 let name: String = self.name().chars().take(MAX_NAME_BYTES).collect();
@@ -171,6 +175,10 @@ envelope! {
 }
 
 impl AclRecord {
+    pub fn is_backup(&self) -> bool {
+        self.right == AclRight::Backup as i32
+    }
+
     pub fn allows(&self, right: Right, resource: Resource<'_>) -> bool {
         let least = resource.least_grant(right);
         let implied = least == AclRight::Describe || self.right == AclRight::Admin as i32;
@@ -217,6 +225,10 @@ impl TryFrom<&v1::Acl> for AclRecord {
         match acl.resource() {
             _ if acl.right() == AclRight::Unspecified => invalid("right", "is missing or unknown"),
             AclResource::Unspecified => invalid("resource", "is missing or unknown"),
+            kind if acl.right() == AclRight::Backup && kind != AclResource::Cluster => invalid(
+                "resource",
+                "the backup right is granted on the whole cluster (--cluster)",
+            ),
             _ if name.len() > MAX_NAME_BYTES => invalid(
                 "name",
                 &format!("{} bytes, the limit is {MAX_NAME_BYTES}", name.len()),

@@ -174,6 +174,11 @@ impl Users {
             || passwords.any(|record| !record.serves(Hash::Sha256) || !record.serves(Hash::Sha512))
     }
 
+    pub fn has_backup_grant(&self) -> bool {
+        let mut acls = self.by_name.values().flat_map(|user| &user.acls);
+        acls.any(AclRecord::is_backup)
+    }
+
     /// For a backup. A release that would restore the grants and skip the denials refuses these bytes.
     pub fn export(&self) -> Bytes {
         let mut bytes = envelope::encode_checked(self).to_vec();

@@ -41,7 +41,7 @@ pub struct Rights {
     /// User
     #[arg(value_name = "USER")]
     name: String,
-    /// One or more of describe, read, write, create and admin
+    /// One or more of describe, read, write, create, admin and backup
     #[arg(value_name = "RIGHT", required = true, value_delimiter = ',', value_parser = right)]
     rights: Vec<AclRight>,
     /// A topic, or a prefix followed by *; may be repeated
@@ -64,7 +64,7 @@ pub struct Rights {
 fn right(text: &str) -> Result<AclRight, String> {
     AclRight::from_str_name(&format!("ACL_RIGHT_{}", text.trim().to_ascii_uppercase()))
         .filter(|right| *right != AclRight::Unspecified)
-        .ok_or_else(|| "expected describe, read, write, create or admin".to_owned())
+        .ok_or_else(|| "expected describe, read, write, create, admin or backup".to_owned())
 }
 
 impl Rights {

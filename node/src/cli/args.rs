@@ -112,7 +112,7 @@ pub enum Command {
     Acl(super::acl::AclCommand),
     /// Copy a running cluster to a directory or S3; a repeated run copies only what is missing
     Backup(super::backup::BackupArgs),
-    /// Fill an empty cluster from a backup, or verify one; exit status 5 if it is damaged or incomplete
+    /// Fill an empty cluster or one topic from a backup, or verify one; exit status 5 if it is damaged or incomplete
     Restore(super::backup::restore::RestoreArgs),
     /// Compare replicas byte for byte; exit status 5 if any differ
     Verify(VerifyArgs),

@@ -38,6 +38,8 @@ pub(super) const MUTATIONS: &[Handler] = &[
     // 120 to 139: restores.
     Handler::of::<super::restore::BeginRestore>(),
     Handler::of::<super::restore::FinishRestore>(),
+    Handler::of::<super::restore::topic::BeginTopicRestore>(),
+    Handler::of::<super::restore::topic::FinishTopicRestore>(),
 ];
 
 macro_rules! sections {

@@ -1,7 +1,9 @@
-//! The commands that begin and finish a restore.
+//! The commands that begin and finish the restore of a whole backup. [`topic`] has those for one topic.
 //!
 //! Batches carry their partition id, so a restore keeps the backup's ids where it can. One command creates all topics: their ids
 //! interleave, and an id that is below the counter and in no topic counts as deleted for ever.
+
+pub(crate) mod topic;
 
 use super::{
     ControllerState, CreateTopic, TRANSACTIONS_TOPIC, TopicRecord, mutation::Mutation, settings,
@@ -26,7 +28,7 @@ const MAX_BACKUP_ID_BYTES: usize = 128;
 envelope! {
     /// A section of the controller's state.
     #[derive(Debug, Clone, Default, PartialEq)]
-    pub(crate) struct RestoreRecord: version 0, compat 0 {
+    pub(crate) struct RestoreRecord: version 1, compat 0 {
         /// Of the latest restore.
         backup_id: String,
         /// The ids of the topics that are being filled.
@@ -35,6 +37,12 @@ envelope! {
         first_offsets: BTreeMap<u64, u64>,
         /// Lower ids may belong to other producers in the restored logs, and are fenced.
         first_producer_id: u64,
+        /// By id, the topics that are being filled on their own, each with its source. None before the feature `topic-restore`.
+        #[since(1)]
+        sources: BTreeMap<u64, String> = BTreeMap::new(),
+        /// By partition id, the offset up to which a topic restore fills the log, or has filled it.
+        #[since(1)]
+        ends: BTreeMap<u64, u64> = BTreeMap::new(),
     }
 }
 
@@ -71,10 +79,27 @@ envelope! {
 
 impl RestoreRecord {
     pub fn is_filling(&self, topic: &TopicRecord) -> bool {
-        self.filling.contains(&topic.topic_id)
+        self.filling.contains(&topic.topic_id) || self.sources.contains_key(&topic.topic_id)
     }
 
-    /// Fails while a restore is in progress.
+    /// Fails while the topic is being filled.
+    pub fn check_filled(&self, topic: &TopicRecord) -> Result<(), Failure> {
+        match self.sources.get(&topic.topic_id) {
+            Some(source) => {
+                Err(Subreason::RestoreInProgress.failure(topic::unfinished(&topic.name, source)))
+            }
+            None if self.is_filling(topic) => self.check_finished(),
+            None => Ok(()),
+        }
+    }
+
+    fn begin_at(&mut self, partition_id: u64, first_offset: u64) {
+        if first_offset > 0 {
+            self.first_offsets.insert(partition_id, first_offset);
+        }
+    }
+
+    /// Fails while the restore of a whole backup is in progress.
     pub fn check_finished(&self) -> Result<(), Failure> {
         if self.filling.is_empty() {
             return Ok(());
@@ -94,16 +119,38 @@ impl RestoreRecord {
 }
 
 impl ControllerState {
-    /// A topic that the restore of this backup is filling.
+    /// One sentence for each restore that is in progress.
+    pub(crate) fn unfinished_restores(&self) -> Vec<String> {
+        let restore = &self.sections.restore;
+        let topics = self.topics.values().filter_map(|topic| {
+            Some(topic::unfinished(
+                &topic.name,
+                restore.sources.get(&topic.topic_id)?,
+            ))
+        });
+        let whole = restore
+            .check_finished()
+            .err()
+            .map(|failure| failure.message);
+        whole.into_iter().chain(topics).collect()
+    }
+
+    /// A topic that is being filled: by the topic restore that gave it `topic_id`, or if that is 0, by the restore of this backup.
     pub(crate) fn filling_topic(
         &self,
-        backup_id: &str,
+        (backup_id, topic_id): (&str, u64),
         name: &str,
         partition: u32,
     ) -> Result<Arc<TopicRecord>, Failure> {
         let restore = &self.sections.restore;
-        restore.check_backup(backup_id)?;
-        let Some(topic) = self.topics.get(name).filter(|t| restore.is_filling(t)) else {
+        if topic_id == 0 {
+            restore.check_backup(backup_id)?;
+        }
+        let is_filling = |topic: &&Arc<TopicRecord>| match topic_id {
+            0 => restore.filling.contains(&topic.topic_id),
+            id => id == topic.topic_id && restore.sources.contains_key(&id),
+        };
+        let Some(topic) = self.topics.get(name).filter(is_filling) else {
             return Err(Subreason::NotRestoring.failure(format!(
                 "topic {name:?} is not being restored: it was deleted, or the restore has finished"
             )));
@@ -119,7 +166,9 @@ impl ControllerState {
     pub(super) fn forget_restored(&mut self, topic: &TopicRecord) {
         let restore = Arc::make_mut(&mut self.sections.restore);
         restore.filling.remove(&topic.topic_id);
+        restore.sources.remove(&topic.topic_id);
         for partition in &topic.partitions {
+            restore.ends.remove(&partition.partition_id);
             restore.first_offsets.remove(&partition.partition_id);
         }
     }
@@ -142,26 +191,36 @@ impl ControllerState {
         Err(not_empty(&found))
     }
 
-    fn create_restored(&mut self, restored: RestoredTopic, shift: u64) -> Result<(), Failure> {
+    fn create_for_restore(
+        &mut self,
+        name: &str,
+        partitions: usize,
+        replication: u32,
+        settings: BTreeMap<String, String>,
+    ) -> Result<TopicRecord, Failure> {
         let answer = self.create_named(CreateTopic {
-            name: restored.name.clone(),
-            partitions: u32::try_from(restored.partitions.len()).unwrap_or(u32::MAX),
-            replication: restored.replication,
-            settings: restored.settings,
+            name: name.to_owned(),
+            partitions: u32::try_from(partitions).unwrap_or(u32::MAX),
+            replication,
+            settings,
             token: [0; 16],
         });
-        let Some(mut topic) = answer.topic else {
-            let (name, field, problem) = (restored.name, answer.field, answer.reason);
-            return Err(invalid(format!("topic {name:?}: {field}: {problem}")));
-        };
+        let (field, problem) = (answer.field, answer.reason);
+        answer
+            .topic
+            .ok_or_else(|| invalid(format!("topic {name:?}: {field}: {problem}")))
+    }
+
+    fn create_restored(&mut self, restored: RestoredTopic, shift: u64) -> Result<(), Failure> {
+        let (name, count) = (&restored.name, restored.partitions.len());
+        let mut topic =
+            self.create_for_restore(name, count, restored.replication, restored.settings)?;
         let restore = Arc::make_mut(&mut self.sections.restore);
         restore.filling.insert(topic.topic_id);
         for (partition, (id, first_offset)) in topic.partitions.iter_mut().zip(restored.partitions)
         {
             partition.partition_id = id + shift;
-            if first_offset > 0 {
-                restore.first_offsets.insert(id + shift, first_offset);
-            }
+            restore.begin_at(id + shift, first_offset);
         }
         self.topics.insert(restored.name, Arc::new(topic));
         Ok(())

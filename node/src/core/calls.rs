@@ -36,7 +36,7 @@ macro_rules! with_calls {
 
             log_service_server::LogService {
                 send(SendRequest) -> SendResponse { produce.send, needs [(Write, Topic(&r.topic))], writes r.batch.len() }
-                poll(PollRequest) -> PollResponse { poll_whole, needs [(Read, Topic(&r.topic))], waits millis(r.max_wait_ms) }
+                poll(PollRequest) -> PollResponse { poll_whole, needs to_poll(&r.topic, r.backup), waits millis(r.max_wait_ms) }
                 get_offsets(GetOffsetsRequest) -> GetOffsetsResponse { fetch.get_offsets, needs [(Describe, Topic(&r.topic))] }
                 send_text(SendTextRequest) -> SendResponse { produce.send_text, needs [(Write, Topic(&r.topic))], writes r.encoded_len() }
                 poll_text(PollTextRequest) -> PollTextResponse
@@ -146,9 +146,18 @@ macro_rules! with_calls {
                 begin_restore(BeginRestoreRequest) -> BeginRestoreResponse
                     { backups().begin_restore, needs OWNER,
                       audit [format!("BeginRestore {{ backup_id: {:?}, dry_run: {} }}", r.backup_id, r.dry_run)] }
-                restore_batches(RestoreBatchesRequest) -> RestoreBatchesResponse { backups().restore_batches, needs OWNER }
-                restore_offsets(RestoreOffsetsRequest) -> RestoreOffsetsResponse { backups().restore_offsets, needs OWNER }
+                restore_batches(RestoreBatchesRequest) -> RestoreBatchesResponse { backups().restore_batches, needs to_restore_batches(r) }
+                restore_offsets(RestoreOffsetsRequest) -> RestoreOffsetsResponse
+                    { backups().restore_offsets, needs to_restore_offsets(r),
+                      audit r.topic.iter().filter(|_| r.topic_id != 0)
+                          .map(|of| format!("RestoreOffsets {{ group: {:?}, topic: {:?} }}", r.group, of.topic)) }
                 finish_restore(FinishRestoreRequest) -> FinishRestoreResponse { backups().finish_restore, needs OWNER, audit whole(r) }
+                begin_topic_restore(BeginTopicRestoreRequest) -> BeginTopicRestoreResponse
+                    { backups().begin_topic_restore, needs to_restore_topic(name_of(r.topic.as_ref())),
+                      audit [format!("BeginTopicRestore {{ topic: {:?}, source: {:?}, dry_run: {} }}",
+                          name_of(r.topic.as_ref()), r.source, r.dry_run)] }
+                finish_topic_restore(FinishTopicRestoreRequest) -> FinishTopicRestoreResponse
+                    { backups().finish_topic_restore, needs to_restore_topic(&r.topic), audit whole(r), waits LONG }
             }
 
             access_service_server::AccessService {

@@ -194,8 +194,7 @@ impl Health {
             .collect();
         let state = self.node.controller();
         problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
-        let unfinished = state.sections.restore.check_finished().err();
-        problems.extend(unfinished.map(|failure| failure.message));
+        problems.extend(state.unfinished_restores());
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {

@@ -227,6 +227,11 @@ impl Replica for RaftReplica {
         limited.map_err(|error| propose_error(error, deadline))
     }
 
+    async fn forget_producers(&self, end: u64, deadline: Instant) -> Result<(), ProposeError> {
+        let forgotten = self.group.forget_producers(end, deadline).await;
+        forgotten.map_err(|error| propose_error(error, deadline))
+    }
+
     fn knows_producer(&self, producer_id: u64) -> bool {
         self.journal().knows_producer(producer_id)
     }

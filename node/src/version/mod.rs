@@ -89,6 +89,10 @@ pub(crate) const KAFKA_ACCESS: &str = "kafka-access";
 pub(crate) const EPOCH_BASES: &str = "epoch-bases";
 /// The controller's restore commands, and Raft logs that begin above offset 0.
 pub(crate) const RESTORE: &str = "restore";
+/// One topic can be restored into a cluster that is in use, and a log can forget its producers.
+pub(crate) const TOPIC_RESTORE: &str = "topic-restore";
+/// Users may be granted the right `backup`.
+pub(crate) const BACKUP_RIGHT: &str = "backup-right";
 /// Sealed segments have an index of record times beside them.
 pub(crate) const RECORD_TIME_INDEX: &str = "record-time-index";
 /// Larger limits on producers, transactional ids and consumer groups, each set by an entry in the log that it applies to.
@@ -185,6 +189,18 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka leader epochs keep rising when a topic is re-created",
+    },
+    Feature {
+        name: TOPIC_RESTORE,
+        since: 4,
+        always: true,
+        about: "one topic can be restored from a backup into a cluster that is in use",
+    },
+    Feature {
+        name: BACKUP_RIGHT,
+        since: 4,
+        always: true,
+        about: "a user can be allowed to take backups and nothing else",
     },
     Feature {
         name: KAFKA_ADMIN,

@@ -386,6 +386,14 @@ impl Group {
         Ok(())
     }
 
+    /// Makes all replicas forget the producers of a restored log that ends at offset `end`. Has no effect once a producer has
+    /// written after it. Every node must support logical version 4.
+    #[doc(hidden)]
+    pub async fn forget_producers(&self, end: u64, deadline: Instant) -> Result<(), ProposeError> {
+        let entry = || AppRecord::Void(crate::journal::producers::forget_entry(end));
+        self.propose_and_wait(entry, deadline).await.map(drop)
+    }
+
     /// The segment roll settings that apply to this replica's next batch.
     pub fn roll_settings(&self) -> RollSettings {
         self.journal.roll_settings()

@@ -7,7 +7,9 @@ mod configs;
 mod contents;
 mod faults;
 mod incremental;
+mod one_topic;
 mod refusals;
+mod rights;
 mod seaweed;
 mod under_load;
 

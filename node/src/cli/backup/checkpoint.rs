@@ -9,7 +9,7 @@
 //! other markers in the first checkpoint, and every message that superseded another is in the backup.
 
 use super::format::{GroupOffset, Manifest, PLAIN_FORMAT, Partition, Topic};
-use crate::cli::exit::CliError;
+use crate::cli::{exit::CliError, output};
 use base64::{Engine, engine::general_purpose::STANDARD};
 use imprint_client::{Client, v1};
 use std::{collections::BTreeMap, time::Duration};
@@ -29,6 +29,11 @@ pub async fn take(client: &Client) -> Result<(Manifest, u64), CliError> {
     let decided = BTreeMap::from_iter(partitions.map(|one| (one.partition_id, one.commit_offset)));
     if wait_for_markers(client).await? {
         checkpoint = backups.checkpoint_with_compaction().await?;
+    }
+    for name in &checkpoint.restoring_topics {
+        output::say(&format!(
+            "warning: topic {name:?} is being restored, and is not in this backup"
+        ));
     }
     let topics = checkpoint.topics.into_iter();
     let mut topics = BTreeMap::from_iter(topics.map(|one| (one.topic_id, topic(one, &decided))));
@@ -67,7 +72,8 @@ fn topic(topic: v1::BackupTopic, decided: &BTreeMap<u64, u64>) -> Topic {
         start_offset: one.start_offset,
         decided_offset: decided.get(&one.partition_id).copied().unwrap_or(0),
         end_offset: one.commit_offset,
-        chunks: Vec::new(),
+        restored_offset: one.restored_offset,
+        ..Partition::default()
     });
     Topic {
         name: topic.name,

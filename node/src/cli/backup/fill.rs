@@ -10,7 +10,10 @@ use super::{
     store::Store,
     transactions::Outcomes,
 };
-use crate::{cli::exit::CliError, failure::Subreason};
+use crate::{
+    cli::exit::CliError,
+    failure::{Reason, Subreason},
+};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_client::{Backups, v1};
 use imprint_proto::batch::StampedBatch;
@@ -29,6 +32,8 @@ const AGAIN_AFTER: Duration = Duration::from_millis(50);
 pub struct Fill<'a> {
     pub backups: &'a Backups,
     pub backup_id: &'a str,
+    /// Of a topic restore's topic; 0 in the restore of a whole backup.
+    pub topic_id: u64,
     pub store: &'a Store,
     pub outcomes: &'a Outcomes,
     pub meter: &'a Meter,
@@ -53,10 +58,7 @@ impl Fill<'_> {
             }
         }
         stream::iter(calls)
-            .map(|(topic, request)| {
-                let call = async move { Ok(self.backups.restore_offsets(request).await?) };
-                self.unless_deleted(topic, call)
-            })
+            .map(|(topic, request)| self.unless_deleted(topic, self.send_offsets(request)))
             .buffer_unordered(REQUESTS_AT_A_TIME)
             .try_collect::<()>()
             .await?;
@@ -64,6 +66,18 @@ impl Fill<'_> {
             .map(|topic| async move { self.was_deleted(topic).await.then_some(&*topic.name) })
             .buffer_unordered(REQUESTS_AT_A_TIME);
         Ok(deleted.filter_map(std::future::ready).collect().await)
+    }
+
+    async fn send_offsets(&self, request: v1::RestoreOffsetsRequest) -> Result<(), CliError> {
+        let group = request.group.clone();
+        match self.backups.restore_offsets(request).await {
+            Err(error) if error.reason() == Some(Reason::PartitionOwned.name()) => {
+                Err(CliError::Unusable(format!(
+                    "consumer group {group:?} has members, so its offsets cannot be set: stop them, or leave the group out"
+                )))
+            }
+            result => Ok(result?),
+        }
     }
 
     async fn unless_deleted(
@@ -92,6 +106,7 @@ impl Fill<'_> {
             backup_id: self.backup_id.to_owned(),
             topic: topic.to_owned(),
             partition,
+            topic_id: self.topic_id,
             ..v1::RestoreBatchesRequest::default()
         }
     }
@@ -113,7 +128,11 @@ impl Fill<'_> {
             .map(|chunk| self.store.batches(*chunk))
             .buffered(CHUNKS_IN_MEMORY);
         while let Some(batches) = chunks.try_next().await? {
-            self.send(&request, batches).await?;
+            let batches = batches
+                .into_iter()
+                .take_while(|batch| batch.base_offset() < partition.end_offset);
+            let batches = batches.map(|batch| self.outcomes.resolve(partition, batch));
+            self.send(&request, batches.collect()).await?;
         }
         self.send(&request, self.outcomes.closing_markers(partition))
             .await?;
@@ -129,10 +148,7 @@ impl Fill<'_> {
         to: &v1::RestoreBatchesRequest,
         batches: Vec<StampedBatch>,
     ) -> Result<(), CliError> {
-        let mut batches = batches
-            .into_iter()
-            .map(|batch| self.outcomes.resolve(batch))
-            .peekable();
+        let mut batches = batches.into_iter().peekable();
         while batches.peek().is_some() {
             let (mut pieces, mut bytes, mut end) = (Vec::<bytes::Bytes>::new(), 0_u64, 0);
             while pieces.len() < REQUEST_BATCHES
@@ -172,6 +188,7 @@ impl Fill<'_> {
         v1::RestoreOffsetsRequest {
             backup_id: self.backup_id.to_owned(),
             group: group.to_owned(),
+            topic_id: self.topic_id,
             topic: Some(v1::BackupOffsets {
                 topic: topic.name.clone(),
                 topic_id: topic.topic_id,

@@ -85,11 +85,28 @@ pub struct Partition {
     /// The commit point at the first checkpoint: see [`super::transactions`].
     pub decided_offset: u64,
     pub end_offset: u64,
+    /// The server time of its last compaction; 0 if there was none, or the release that made the backup did not tell.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub compacted_us: u64,
+    /// Batches below this offset came from a topic restore, so their producer ids may be another cluster's.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub restored_offset: u64,
     /// In order and without gaps. The first may begin before the start offset.
     pub chunks: Vec<Chunk>,
 }
 
+fn is_zero(number: &u64) -> bool {
+    *number == 0
+}
+
 impl Partition {
+    /// Leaves out the batches from `end` on. If none is left after the start offset, the log is empty there.
+    pub fn cut_at(&mut self, end: u64) {
+        let start = self.start_offset;
+        self.end_offset = end.max(start);
+        self.chunks.retain(|chunk| chunk.from < end && start < end);
+    }
+
     /// Where its restored log begins, before it is trimmed to the start offset.
     pub fn first_offset(&self) -> u64 {
         self.chunks

@@ -12,9 +12,14 @@ use std::{collections::BTreeMap, convert::Infallible, ops::Range, time::Duration
 const PAUSE: Duration = Duration::from_secs(30);
 const RENEW_EVERY: Duration = Duration::from_secs(5);
 
-/// The compacted files of each partition with the setting `compaction`, by partition id.
-#[derive(Debug, Default, PartialEq)]
-pub struct Generations(BTreeMap<u64, Vec<CompactedRange>>);
+/// What compaction has done to each partition with the setting `compaction`.
+#[derive(Debug, Default)]
+pub struct Generations {
+    /// By partition id.
+    pub files: BTreeMap<u64, Vec<CompactedRange>>,
+    /// By partition id, the time of the last compaction.
+    pub compacted_us: BTreeMap<u64, u64>,
+}
 
 impl Generations {
     /// Pauses compaction, and lists its files.
@@ -24,8 +29,14 @@ impl Generations {
             Err(error) if error.code() == Code::Unimplemented => Vec::new(),
             partitions => partitions?,
         };
-        let ranges = partitions.into_iter().map(|p| (p.partition_id, p.ranges));
-        Ok(Self(ranges.collect()))
+        let (files, compacted_us) = partitions
+            .into_iter()
+            .map(|p| ((p.partition_id, p.ranges), (p.partition_id, p.compacted_us)))
+            .unzip();
+        Ok(Self {
+            files,
+            compacted_us,
+        })
     }
 
     /// Renews the pause until the future is dropped. Failures are ignored, since the reads show whether they mattered.
@@ -42,14 +53,14 @@ impl Generations {
     }
 
     async fn set_pause(&self, backups: &Backups, pause: Duration) {
-        if !self.0.is_empty() {
+        if !self.files.is_empty() {
             let _ = tokio::time::timeout(PAUSE / 3, backups.pause_compaction(pause)).await;
         }
     }
 
     /// The highest generation among these offsets. Any compaction of one of them raises it.
     pub fn of(&self, partition_id: u64, offsets: Range<u64>) -> u64 {
-        let ranges = self.0.get(&partition_id).map_or(&[][..], Vec::as_slice);
+        let ranges = self.files.get(&partition_id).map_or(&[][..], Vec::as_slice);
         let before = ranges.partition_point(|range| range.end_offset <= offsets.start);
         let within = ranges[before..]
             .iter()
@@ -70,7 +81,10 @@ mod tests {
             end_offset,
             generation,
         });
-        let generations = Generations([(1, ranges.into())].into());
+        let generations = Generations {
+            files: [(1, ranges.into())].into(),
+            ..Generations::default()
+        };
         let of = [0..10, 9..11, 20..30, 20..31, 39..99, 40..99].map(|o| generations.of(1, o));
         assert_eq!(of, [7, 9, 0, 4, 4, 0]);
         assert_eq!(generations.of(2, 0..10), 0);

@@ -1,7 +1,8 @@
 //! `imprint backup` and `imprint restore`.
 //!
 //! A backup takes a `checkpoint`, has `copy` store the chunks that are missing, and writes its manifest last. Until then the
-//! earlier manifests are all that a restore sees. A `restore` has `verify` read everything before it changes the cluster.
+//! earlier manifests are all that a restore sees. A `restore` has `verify` read everything before it changes the cluster;
+//! `restore_topic` does the same for one topic.
 
 mod checkpoint;
 mod copy;
@@ -10,6 +11,7 @@ mod format;
 mod generations;
 mod meter;
 pub mod restore;
+mod restore_topic;
 mod store;
 mod transactions;
 mod verify;
@@ -21,7 +23,7 @@ use copy::PartitionCopy;
 use format::{BackupId, Chunk, Manifest, Partition, Topic};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use generations::Generations;
-use imprint_client::{Client, Code, Isolation};
+use imprint_client::{Client, Code};
 use jiff::Timestamp;
 use meter::Meter;
 use serde_json::{Value, json};
@@ -128,7 +130,7 @@ impl Backup<'_> {
                 result => return result,
             };
             match Generations::pause(&backups).await {
-                Ok(now) if now != self.generations => self.generations = now,
+                Ok(now) if now.files != self.generations.files => self.generations = now,
                 _ => return Err(error),
             }
             output::say(&format!(
@@ -166,7 +168,7 @@ async fn copy_all(
     generations: &Generations,
     meter: &Meter,
 ) -> Result<(), CliError> {
-    let client = &client.with_isolation(Isolation::Uncommitted);
+    let client = &client.backups().reader();
     let stored = &store.chunks().await?;
     let uploads = &Arc::new(Semaphore::new(UPLOADS_AT_A_TIME));
     let copies = manifest.partitions().map(|(topic, index, partition)| {
@@ -178,7 +180,14 @@ async fn copy_all(
             uploads,
             topic: &topic.name,
             index,
-            partition: partition.clone(),
+            partition: Partition {
+                compacted_us: generations
+                    .compacted_us
+                    .get(&partition.partition_id)
+                    .copied()
+                    .unwrap_or(0),
+                ..partition.clone()
+            },
         };
         async move {
             match copy.run(stored).await {

@@ -2,8 +2,9 @@
 
 use super::{
     fill::Fill,
-    format::{BackupId, Manifest},
+    format::{BackupId, Manifest, Topic},
     meter::Meter,
+    restore_topic::{self, TopicArgs},
     store::{Mode, Store, StoreArgs},
     summary, too_old,
     verify::{Verified, verify},
@@ -37,9 +38,9 @@ pub struct RestoreArgs {
     #[arg(long)]
     verify: bool,
     /// Only list the complete backups; needs no cluster
-    #[arg(long, conflicts_with_all = ["verify", "backup"])]
+    #[arg(long, conflicts_with_all = ["verify", "backup", "topic"])]
     list: bool,
-    /// Use the newest backup whose id starts with this, such as a date like 20260131 [default: the newest]
+    /// Use the newest backup whose id starts with this, such as a date like 20260131 [default: the newest, or with --topic the newest that has it]
     #[arg(long, value_name = "ID")]
     backup: Option<String>,
     /// Replication factor of all topics [default: as in the backup, or the number of nodes if fewer]
@@ -55,6 +56,8 @@ pub struct RestoreArgs {
     #[arg(long, default_value = "0", value_name = "BYTES", value_parser = units::bytes)]
     max_rate: u64,
     #[command(flatten)]
+    one: TopicArgs,
+    #[command(flatten)]
     store: StoreArgs,
 }
 
@@ -64,15 +67,19 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     if args.list {
         return list(context, &store).await;
     }
-    let id = choose(&store, args.backup.as_deref().unwrap_or_default()).await?;
-    let mut manifest = store.manifest(id).await?;
+    let prefix = args.backup.as_deref().unwrap_or_default();
+    let (id, mut manifest) = choose(&store, prefix, args.one.topic.as_deref()).await?;
     let (mut value, text) = summary(id, &manifest);
     if args.verify {
-        verify(&store, &manifest).await?;
+        verify(&store, &manifest, u64::MAX).await?;
         return output::document(context.format, &value, || format!("verified {text}\n"));
     }
 
     adjust(&mut manifest, &args);
+    if args.one.topic.is_some() {
+        let restore = restore_topic::run(context, &store, (id, manifest), args.one, args.max_rate);
+        return Box::pin(restore).await;
+    }
     let (backups, backup_id) = (context.client.backups(), id.to_string());
     let mut begin = dry_run(&backup_id, &manifest)?;
     if begin.packed {
@@ -85,7 +92,7 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     if !plan.resumed {
         check_space(context, &manifest, plan.max_replication).await?;
     }
-    let verified = verify(&store, &manifest).await?;
+    let verified = verify(&store, &manifest, u64::MAX).await?;
     check_batch_limit(context, verified.largest_batch).await?;
     let mut warnings = warnings(&manifest, &plan, &verified);
     for warning in &warnings {
@@ -93,11 +100,14 @@ pub async fn run(context: &Context, args: RestoreArgs) -> Result<(), CliError> {
     }
 
     begin.dry_run = false;
+    // A topic that was restored on its own may have another cluster's ids.
+    begin.first_producer_id = begin.first_producer_id.max(verified.next_producer_id);
     backups.begin_restore(begin).await?;
     let meter = Meter::new("restored", manifest.bytes(), args.max_rate);
     let fill = Fill {
         backups: &backups,
         backup_id: &backup_id,
+        topic_id: 0,
         store: &store,
         outcomes: &verified.outcomes,
         meter: &meter,
@@ -153,21 +163,42 @@ async fn list(context: &Context, store: &Store) -> Result<(), CliError> {
     output::document(context.format, &Value::Array(values), || table.render())
 }
 
-async fn choose(store: &Store, prefix: &str) -> Result<BackupId, CliError> {
+/// The newest backup with that prefix. With a `topic`, the newest that has it, and without the other topics.
+async fn choose(
+    store: &Store,
+    prefix: &str,
+    topic: Option<&str>,
+) -> Result<(BackupId, Manifest), CliError> {
     let (all, location) = (store.backups().await?, &store.location);
     if all.is_empty() {
         return Err(CliError::Fault(format!(
             "{location} holds no complete backup; if `imprint backup` was interrupted, run it again"
         )));
     }
-    let chosen = all
+    let mut problem =
+        format!("no backup in {location} has an id that starts with {prefix:?}; --list shows them");
+    for id in all
         .into_iter()
-        .rfind(|id| id.to_string().starts_with(prefix));
-    chosen.ok_or_else(|| {
-        CliError::Usage(format!(
-            "no backup in {location} has an id that starts with {prefix:?}; --list shows them"
-        ))
-    })
+        .rev()
+        .filter(|id| id.to_string().starts_with(prefix))
+    {
+        let mut manifest = store.manifest(id).await?;
+        let Some(name) = topic else {
+            return Ok((id, manifest));
+        };
+        manifest.topics.retain(|topic| topic.name == name);
+        manifest.topics.truncate(1);
+        if !manifest.topics.is_empty() {
+            return Ok((id, manifest));
+        }
+        problem = match prefix {
+            "" => format!("no backup in {location} has topic {name:?}"),
+            _ => format!(
+                "no backup in {location} whose id starts with {prefix:?} has topic {name:?}"
+            ),
+        };
+    }
+    Err(CliError::Usage(problem))
 }
 
 fn adjust(manifest: &mut Manifest, args: &RestoreArgs) {
@@ -183,21 +214,24 @@ fn adjust(manifest: &mut Manifest, args: &RestoreArgs) {
     }
 }
 
-fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreRequest, CliError> {
-    let topics = manifest.topics.iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|one| v1::BackupPartition {
-            partition_id: one.partition_id,
-            start_offset: one.first_offset(),
-            commit_offset: one.end_offset,
-        });
-        v1::BackupTopic {
-            name: topic.name.clone(),
-            topic_id: topic.topic_id,
-            replication: topic.replication,
-            settings: topic.settings.clone().into_iter().collect(),
-            partitions: partitions.collect(),
-        }
+pub(super) fn to_wire(topic: &Topic) -> v1::BackupTopic {
+    let partitions = topic.partitions.iter().map(|one| v1::BackupPartition {
+        partition_id: one.partition_id,
+        start_offset: one.first_offset(),
+        commit_offset: one.end_offset,
+        restored_offset: 0,
     });
+    v1::BackupTopic {
+        name: topic.name.clone(),
+        topic_id: topic.topic_id,
+        replication: topic.replication,
+        settings: topic.settings.clone().into_iter().collect(),
+        partitions: partitions.collect(),
+    }
+}
+
+fn dry_run(backup_id: &str, manifest: &Manifest) -> Result<v1::BeginRestoreRequest, CliError> {
+    let topics = manifest.topics.iter().map(to_wire);
     let decode = |what: &str, text: &str| {
         let damaged = |error| CliError::Fault(format!("the backup's {what} are damaged: {error}"));
         STANDARD.decode(text).map_err(damaged)
@@ -235,7 +269,11 @@ async fn check_takes_packed(backups: &Backups, backup_id: &str) -> Result<(), Cl
 }
 
 /// Refuses what cannot fit however it is placed.
-async fn check_space(context: &Context, manifest: &Manifest, nodes: u32) -> Result<(), CliError> {
+pub(super) async fn check_space(
+    context: &Context,
+    manifest: &Manifest,
+    nodes: u32,
+) -> Result<(), CliError> {
     let replicas = manifest
         .partitions()
         .map(|(topic, _, one)| one.bytes() * u64::from(topic.replication.min(nodes)));
@@ -261,7 +299,7 @@ async fn check_space(context: &Context, manifest: &Manifest, nodes: u32) -> Resu
     }
 }
 
-async fn check_batch_limit(context: &Context, largest: u64) -> Result<(), CliError> {
+pub(super) async fn check_batch_limit(context: &Context, largest: u64) -> Result<(), CliError> {
     let limits = context.admin().limits().await?;
     let (limit, setting) = match limits.max_topic_batch_bytes > limits.max_batch_bytes {
         true => (limits.max_topic_batch_bytes, "limits.max_topic_batch_bytes"),
@@ -288,15 +326,7 @@ fn warnings(
                 .to_owned(),
         ];
     }
-    let (mut warnings, nodes) = (Vec::new(), plan.max_replication);
-    let lowered = manifest
-        .topics
-        .iter()
-        .filter(|topic| topic.replication > nodes)
-        .count();
-    if lowered > 0 {
-        warnings.push(format!("the replication factor of {lowered} topic(s) is lowered to {nodes}, the number of nodes"));
-    }
+    let mut warnings = topic_warnings(manifest, plan.max_replication, verified);
     if plan.partition_id_shift > 0 {
         warnings.push(
             "this cluster has had topics before, so batch headers get new partition ids".to_owned(),
@@ -306,6 +336,20 @@ fn warnings(
         warnings.push(format!(
             "user {user:?} exists, and keeps its credentials and rights"
         ));
+    }
+    warnings
+}
+
+/// How the restored topics will differ from the backup, in a cluster of that many nodes.
+pub(super) fn topic_warnings(manifest: &Manifest, nodes: u32, verified: &Verified) -> Vec<String> {
+    let mut warnings = Vec::new();
+    let lowered = manifest
+        .topics
+        .iter()
+        .filter(|topic| topic.replication > nodes)
+        .count();
+    if lowered > 0 {
+        warnings.push(format!("the replication factor of {lowered} topic(s) is lowered to {nodes}, the number of nodes"));
     }
     for topic in &manifest.topics {
         if let Some(age_us) = Retention::of(&topic.settings).age_us

@@ -3,10 +3,26 @@
 //! A transaction with a marker below any partition's `decided_offset` has all its markers in the backup, and keeps its outcome.
 //! Any other was unfinished when the backup began and may lack messages, so it is aborted everywhere: its commit markers become
 //! abort markers, and a partition that has none gets one at its end.
+//!
+//! A restore up to a time cuts each partition there. It also aborts every transaction that has a marker after a cut.
 
 use super::format::Partition;
 use imprint_proto::batch::{Marker, StampedBatch};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How far the clocks of two leaders may be apart.
+const CLOCK_SKEW_US: u64 = 60_000_000;
+
+/// A transaction's producer id and number, and whether it came from a topic restore.
+type TransactionKey = (u64, u64, bool);
+
+fn key_of(partition: &Partition, batch: &StampedBatch, marker: &Marker) -> TransactionKey {
+    (
+        marker.producer_id,
+        marker.number,
+        batch.base_offset() < partition.restored_offset,
+    )
+}
 
 /// Learns from every batch of a backup, and then tells what to restore.
 #[derive(Debug, Default)]
@@ -17,6 +33,10 @@ pub struct Outcomes {
     open: BTreeMap<(u64, u64), Marker>,
     /// By partition id, the time of its last batch.
     last_time: BTreeMap<u64, u64>,
+    /// The transactions with a marker after a cut that may have another before one.
+    cut_short: BTreeSet<TransactionKey>,
+    /// The partition ids and producer ids that have a marker after the cut.
+    ended_after_cut: BTreeSet<(u64, u64)>,
 }
 
 impl Outcomes {
@@ -35,16 +55,45 @@ impl Outcomes {
             return;
         };
         self.open.remove(&key);
-        if batch.base_offset() < partition.decided_offset {
+        self.note_decision(partition, batch, &marker);
+    }
+
+    /// Takes the batches that were stored after `until_us`, in order.
+    pub fn observe_after_cut(
+        &mut self,
+        partition: &Partition,
+        batch: &StampedBatch,
+        until_us: u64,
+    ) {
+        let Some(marker) = batch.marker() else {
+            return;
+        };
+        self.note_decision(partition, batch, &marker);
+        // A producer's later transactions began after the cut, by this partition's clock.
+        let is_first = self
+            .ended_after_cut
+            .insert((partition.partition_id, marker.producer_id));
+        if is_first || batch.base_timestamp() - until_us < CLOCK_SKEW_US {
+            self.cut_short.insert(key_of(partition, batch, &marker));
+        }
+    }
+
+    fn note_decision(&mut self, partition: &Partition, batch: &StampedBatch, marker: &Marker) {
+        // The numbers of a restored producer say nothing about a live one with its id.
+        if (partition.restored_offset..partition.decided_offset).contains(&batch.base_offset()) {
             let number = self.decided.entry(marker.producer_id).or_default();
             *number = marker.number.max(*number);
         }
     }
 
     /// The batch to restore in place of this one.
-    pub fn resolve(&self, batch: StampedBatch) -> StampedBatch {
+    pub fn resolve(&self, partition: &Partition, batch: StampedBatch) -> StampedBatch {
         let is_late = |marker: &Marker| {
-            marker.committed && self.decided.get(&marker.producer_id) < Some(&marker.number)
+            let is_undecided = batch.base_offset()
+                >= partition.decided_offset.max(partition.restored_offset)
+                && self.decided.get(&marker.producer_id) < Some(&marker.number);
+            marker.committed
+                && (is_undecided || self.cut_short.contains(&key_of(partition, &batch, marker)))
         };
         let aborted = batch.marker().filter(is_late).and_then(|mut marker| {
             marker.committed = false;
@@ -60,6 +109,9 @@ impl Outcomes {
 
     /// The markers to append to a partition, so that no transaction stays open.
     pub fn closing_markers(&self, partition: &Partition) -> Vec<StampedBatch> {
+        if partition.chunks.is_empty() {
+            return Vec::new();
+        }
         let id = partition.partition_id;
         let open = self.open.range((id, 0)..=(id, u64::MAX));
         let mut open = Vec::from_iter(open.map(|(_, marker)| *marker));
@@ -111,10 +163,58 @@ mod tests {
             };
             outcomes.observe(&partition, &batch);
             marker.committed = stands;
-            (batch, stamp(&marker, partition_id, offset, 5).unwrap())
+            (
+                partition,
+                batch,
+                stamp(&marker, partition_id, offset, 5).unwrap(),
+            )
         });
-        for (batch, expected) in batches {
-            assert_eq!(outcomes.resolve(batch), expected);
+        for (partition, batch, expected) in batches {
+            assert_eq!(outcomes.resolve(&partition, batch), expected);
         }
+    }
+
+    fn commit(number: u64, partition: &Partition, offset: u64, time_us: u64) -> StampedBatch {
+        let mut marker = Marker::abort(7, 0, number);
+        marker.committed = true;
+        stamp(&marker, partition.partition_id, offset, time_us).unwrap()
+    }
+
+    fn stands(outcomes: &Outcomes, partition: &Partition, batch: &StampedBatch) -> bool {
+        outcomes
+            .resolve(partition, batch.clone())
+            .marker()
+            .unwrap()
+            .committed
+    }
+
+    fn partition(partition_id: u64, restored_offset: u64) -> Partition {
+        Partition {
+            partition_id,
+            restored_offset,
+            decided_offset: 10,
+            ..Partition::default()
+        }
+    }
+
+    #[test]
+    fn a_restored_producer_decides_nothing_for_a_live_one_with_its_id() {
+        let (restored, live) = (partition(1, 5), partition(2, 0));
+        let (old, late) = (commit(100, &restored, 4, 5), commit(3, &live, 10, 6));
+        let mut outcomes = Outcomes::default();
+        outcomes.observe(&restored, &old);
+        outcomes.observe(&live, &late);
+        assert!(stands(&outcomes, &restored, &old) && !stands(&outcomes, &live, &late));
+    }
+
+    #[test]
+    fn a_commit_with_a_marker_after_a_cut_stands_nowhere() {
+        let (first, second) = (partition(1, 0), partition(2, 0));
+        let (whole, half) = (commit(1, &first, 1, 5), commit(2, &first, 3, 6));
+        let mut outcomes = Outcomes::default();
+        outcomes.observe(&first, &whole);
+        outcomes.observe(&first, &half);
+        outcomes.observe_after_cut(&second, &commit(2, &second, 3, 7), 6);
+        assert!(stands(&outcomes, &first, &whole) && !stands(&outcomes, &first, &half));
     }
 }

@@ -5,7 +5,10 @@ use super::{
 };
 use crate::cli::exit::CliError;
 use futures_util::{StreamExt, stream};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A higher producer id was made up by its client: no cluster assigns one.
+const MAX_ASSIGNED_ID: u64 = 1 << 61;
 
 #[derive(Debug, Default)]
 pub struct Verified {
@@ -13,10 +16,21 @@ pub struct Verified {
     pub largest_batch: u64,
     /// By topic id, the time of its oldest message.
     pub oldest_us: BTreeMap<u64, u64>,
+    /// Above every producer id that a topic restore brought into the cluster that was backed up.
+    pub next_producer_id: u64,
+    /// By partition id, the offset of its first batch after `until_us`, if it has one.
+    pub cuts: BTreeMap<u64, u64>,
+    /// The ids of the partitions from which compaction has removed records.
+    pub with_gaps: BTreeSet<u64>,
 }
 
-/// Names every damaged or missing chunk on stderr, and fails if there is one.
-pub async fn verify(store: &Store, manifest: &Manifest) -> Result<Verified, CliError> {
+/// Names every damaged or missing chunk on stderr, and fails if there is one. Batches after the server time `until_us` will not be
+/// restored.
+pub async fn verify(
+    store: &Store,
+    manifest: &Manifest,
+    until_us: u64,
+) -> Result<Verified, CliError> {
     let meter = Meter::new("verified", manifest.bytes(), 0);
     let reads = manifest.partitions().flat_map(|(topic, index, partition)| {
         partition.chunks.iter().map(move |chunk| async move {
@@ -39,6 +53,25 @@ pub async fn verify(store: &Store, manifest: &Manifest) -> Result<Verified, CliE
             continue;
         }
         for batch in batches? {
+            if batch.record_count() < batch.span() {
+                verified.with_gaps.insert(partition.partition_id);
+            }
+            if batch.base_timestamp() > until_us {
+                verified
+                    .cuts
+                    .entry(partition.partition_id)
+                    .or_insert(batch.base_offset());
+                verified
+                    .outcomes
+                    .observe_after_cut(partition, &batch, until_us);
+                continue;
+            }
+            if let Some(producer) = batch.producer()
+                && batch.base_offset() < partition.restored_offset
+                && producer.producer_id < MAX_ASSIGNED_ID
+            {
+                verified.next_producer_id = verified.next_producer_id.max(producer.producer_id + 1);
+            }
             verified.outcomes.observe(partition, &batch);
             verified.largest_batch = verified.largest_batch.max(batch.len());
             if batch.next_offset() > partition.start_offset {

@@ -24,6 +24,7 @@ use crate::{
     failure::{Failure, Subreason},
     forward::internal::Op,
     request_context::CallContext,
+    version::BACKUP_RIGHT,
 };
 use futures_util::future::join_all;
 use imprint_proto::{ids::NodeId, v1};
@@ -219,6 +220,10 @@ impl UserAdmin {
         context: &CallContext,
     ) -> Result<v1::CreateAclsResponse, Failure> {
         let (grant, revoke) = (records(&request.acls)?, Vec::new());
+        if grant.iter().any(|(_, acl)| acl.is_backup()) {
+            self.node.check_formed()?;
+            Box::pin(self.control.need_feature(BACKUP_RIGHT, context)).await?;
+        }
         self.change(ChangeAcls { grant, revoke }, context).await?;
         Ok(v1::CreateAclsResponse {})
     }

@@ -2,8 +2,10 @@
 
 use crate::access::{
     AuthMethod, Principal,
-    Resource::{self, Cluster, Everything, Group, Topic, TransactionalId, Users},
-    Right::{self, Admin, Alter, Describe, DescribeConfigs, Read, Write},
+    Resource::{
+        self, Backup, Cluster, Everything, Group, Topic, TransactionalId, Users, WholeTopic,
+    },
+    Right::{self, Admin, Alter, Create, Describe, DescribeConfigs, Read, Write},
     bindings,
     rights::describe,
     users::MAX_ACLS_PER_USER,
@@ -34,12 +36,50 @@ pub(crate) const OPERATOR: [Need<'static>; 1] = [(Alter, Cluster)];
 pub(crate) const AUDITOR: [Need<'static>; 1] = [(Describe, Users)];
 /// A backup has every message, offset and setting, and the password verifiers.
 pub(crate) const BACKUP: [Need<'static>; 4] = [
-    (Read, Everything),
-    (Describe, Everything),
-    (DescribeConfigs, Everything),
-    (Alter, Cluster),
+    (Read, Backup),
+    (Describe, Backup),
+    (DescribeConfigs, Backup),
+    (Alter, Backup),
 ];
 pub(crate) const OWNER: [Need<'static>; 1] = [(Admin, Everything)];
+
+pub(crate) fn to_poll(topic: &str, is_backup: bool) -> Vec<Need<'_>> {
+    match is_backup {
+        true => BACKUP.into(),
+        false => vec![(Read, Topic(topic))],
+    }
+}
+
+/// A restore writes batches that no producer could, so it is for operators. Denials on other topics don't matter.
+pub(crate) fn to_restore_topic(topic: &str) -> Vec<Need<'_>> {
+    vec![
+        (Alter, Cluster),
+        (Create, WholeTopic(topic)),
+        (Write, Topic(topic)),
+    ]
+}
+
+pub(crate) fn to_restore_batches(request: &v1::RestoreBatchesRequest) -> Vec<Need<'_>> {
+    match request.topic_id {
+        0 => OWNER.into(),
+        _ => to_restore_topic(&request.topic),
+    }
+}
+
+pub(crate) fn to_restore_offsets(request: &v1::RestoreOffsetsRequest) -> Vec<Need<'_>> {
+    match request.topic.as_ref().filter(|_| request.topic_id != 0) {
+        None => OWNER.into(),
+        Some(offsets) => [
+            to_restore_topic(&offsets.topic),
+            vec![(Read, Group(&request.group))],
+        ]
+        .concat(),
+    }
+}
+
+pub(crate) fn name_of(topic: Option<&v1::BackupTopic>) -> &str {
+    topic.map_or("", |topic| &topic.name)
+}
 
 /// Users may replace the password that they logged in with. A token must not yield a credential that outlives it.
 pub(crate) fn to_update_user(

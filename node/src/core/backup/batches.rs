@@ -2,6 +2,8 @@
 //!
 //! Each batch is proposed with its own offset as the expected one, and nothing else writes to the partition. So a retry, a new
 //! leader or a second restore of the same backup can store nothing twice or out of place.
+//!
+//! In a topic restore, a request without batches to a full partition appends the entry that forgets its producers.
 
 use super::Backups;
 use crate::{
@@ -38,7 +40,11 @@ impl Backups<'_> {
         self.node.check_not_stopping()?;
         let index = request.partition;
         let look = |state: &ControllerState| {
-            state.filling_topic(&request.backup_id, &request.topic, index)
+            state.filling_topic(
+                (&request.backup_id, request.topic_id),
+                &request.topic,
+                index,
+            )
         };
         let topic = self.router.look_up(&questions(context), look).await?;
         let found = Found { topic, index };
@@ -78,10 +84,24 @@ impl Backups<'_> {
         if batches.iter().any(AdmittedBatch::is_packed) {
             Box::pin(self.control.need_feature(PACKED_BATCHES, context)).await?;
         }
+        let end_of =
+            |batch: &AdmittedBatch| batch.header().base_offset.checked_add(batch.span().into());
+        let full_at = self
+            .node
+            .controller()
+            .sections
+            .restore
+            .ends
+            .get(&found.group().0)
+            .copied();
+        if let Some(full_at) = full_at
+            && let Some(end) = batches.iter().filter_map(end_of).find(|end| *end > full_at)
+        {
+            let problem = format!("one ends at offset {end}, and the restored log at {full_at}");
+            return Err(Failure::invalid("batches", problem));
+        }
         let end = replica.offsets().end;
-        batches.retain(|batch| {
-            batch.header().base_offset.checked_add(batch.span().into()) > Some(end)
-        });
+        batches.retain(|batch| end_of(batch) > Some(end));
         if batches.is_empty() {
             replica
                 .linearize(deadline)
@@ -100,8 +120,12 @@ impl Backups<'_> {
             let trimmed = replica.trim(request.start_offset, deadline).await;
             trimmed.map_err(propose_failure)?;
         }
+        let commit_offset = replica.offsets().commit;
+        if request.batches.is_empty() && full_at == Some(commit_offset) {
+            forget_producers(replica.as_ref(), commit_offset, deadline).await?;
+        }
         Ok(v1::RestoreBatchesResponse {
-            commit_offset: replica.offsets().commit,
+            commit_offset,
             served_by: Some(self.node.node_ref(self.node.node_id(), &context.listener)),
         })
     }
@@ -123,6 +147,21 @@ impl Backups<'_> {
         });
         admitted.collect()
     }
+}
+
+async fn forget_producers(
+    replica: &dyn Replica,
+    end: u64,
+    deadline: Instant,
+) -> Result<(), Failure> {
+    if let Some((open @ 1.., _)) = replica.open_transactions() {
+        let problem = format!("they leave {open} transaction(s) open, which nobody could end");
+        return Err(Failure::invalid("batches", problem));
+    }
+    replica
+        .forget_producers(end, deadline)
+        .await
+        .map_err(propose_failure)
 }
 
 fn malformed(error: impl std::fmt::Display) -> Failure {

@@ -2,6 +2,7 @@
 
 mod batches;
 mod pause;
+mod topic;
 
 use super::{
     Core,
@@ -29,7 +30,7 @@ use crate::{
     failure::{Failure, Reason, Subreason},
     forward::internal::Op,
     request_context::CallContext,
-    version::{KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE},
+    version::{BACKUP_RIGHT, KAFKA_ACCESS, KAFKA_CONFIGS, PACKED_BATCHES, RESTORE},
 };
 use futures_util::{StreamExt, TryStreamExt, stream};
 use imprint_proto::{envelope, v1};
@@ -85,8 +86,10 @@ impl Backups<'_> {
                 topic.name
             )));
         }
-        let mut records = Vec::from_iter(state.topics.values());
-        records.retain(|topic| !topic.is_internal());
+        let restore = &state.sections.restore;
+        let records = state.topics.values().filter(|topic| !topic.is_internal());
+        let (restoring, records): (Vec<_>, Vec<_>) =
+            records.partition(|topic| restore.is_filling(topic));
         let asks: Vec<_> = records
             .iter()
             .flat_map(|topic| all_partitions(topic))
@@ -117,6 +120,7 @@ impl Backups<'_> {
                 .unwrap_or_default(),
             next_partition_id: state.next_partition_id(),
             next_producer_id: state.producers.next_id(),
+            restoring_topics: restoring.iter().map(|topic| topic.name.clone()).collect(),
         })
     }
 
@@ -136,10 +140,18 @@ impl Backups<'_> {
             () = self.router.deleted(&found) => return Ok(None),
             leader = ask => leader?,
         };
+        let state = self.node.controller();
         Ok(Some(v1::BackupPartition {
             partition_id: group.0,
             start_offset: leader.start.min(leader.commit),
             commit_offset: leader.commit,
+            restored_offset: state
+                .sections
+                .restore
+                .ends
+                .get(&group.0)
+                .copied()
+                .unwrap_or(0),
         }))
     }
 
@@ -166,6 +178,7 @@ impl Backups<'_> {
             .into_iter()
             .chain(packed.then_some(PACKED_BATCHES))
             .chain(begin.users.needs_kafka_access().then_some(KAFKA_ACCESS))
+            .chain(begin.users.has_backup_grant().then_some(BACKUP_RIGHT))
             .chain(configs.as_ref().map(|_| KAFKA_CONFIGS))
         {
             Box::pin(self.control.need_feature(feature, context)).await?;

@@ -24,12 +24,13 @@ use std::{sync::Arc, time::Duration};
 
 const MAX_PAUSE_MS: u32 = 600_000;
 
-/// The topics that may have gaps. The setting stays when compaction is turned off.
+/// The topics of a backup that may have gaps. The setting stays when compaction is turned off.
 pub(super) fn topics_with_compaction(
     state: &ControllerState,
 ) -> impl Iterator<Item = &Arc<TopicRecord>> {
     let topics = state.topics.values();
-    topics.filter(|topic| topic.settings.contains_key(COMPACTION.name))
+    let complete = topics.filter(|topic| !state.sections.restore.is_filling(topic));
+    complete.filter(|topic| topic.settings.contains_key(COMPACTION.name))
 }
 
 impl Backups<'_> {
@@ -120,9 +121,19 @@ impl Backups<'_> {
                 generation: row.generation?.index,
             })
         });
+        let ranges = Vec::from_iter(ranges);
+        // An interrupted pass is not in `cleaned`, but no pass reads beyond the last row.
+        let compacted_us = manifest
+            .iter()
+            .filter(|_| !ranges.is_empty())
+            .flat_map(|manifest| {
+                let pass = manifest.cleaned.last().map(|(_, time_us)| *time_us);
+                pass.max(manifest.rows.last().map(|row| row.last_stamp_us))
+            });
         let partitions = vec![v1::CompactedRanges {
             partition_id,
-            ranges: ranges.collect(),
+            compacted_us: compacted_us.max().unwrap_or(0),
+            ranges,
         }];
         Ok(v1::PauseCompactionResponse { partitions })
     }

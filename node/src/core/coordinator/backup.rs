@@ -105,11 +105,19 @@ impl Coordinator {
         let v1::BackupOffsets { topic, offsets, .. } = request.topic.unwrap_or_default();
         check::restored(&request.group, &offsets)?;
         let last = offsets.iter().map(|one| one.partition).max().unwrap_or(0);
-        let look = |state: &ControllerState| state.filling_topic(&request.backup_id, &topic, last);
+        let restore = (request.backup_id.as_str(), request.topic_id);
+        let look = |state: &ControllerState| state.filling_topic(restore, &topic, last);
         let topic = self.router.look_up(context, look).await?;
+        let state = self.node.controller();
+        let end_of = |index: u32| {
+            let id = topic.partitions.get(index as usize)?.partition_id;
+            state.sections.restore.ends.get(&id).copied()
+        };
         let offsets = offsets.into_iter().map(|one| NewOffset {
             partition: one.partition,
-            next_offset: one.next_offset,
+            next_offset: one
+                .next_offset
+                .min(end_of(one.partition).unwrap_or(u64::MAX)),
             metadata: one.metadata,
         });
         Ok(Command::Commit(CommitOffsets {

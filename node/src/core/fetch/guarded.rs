@@ -4,8 +4,7 @@
 
 use super::{Fetch, poll::Polled};
 use crate::{
-    access::{Resource, Right},
-    core::access::Direction,
+    core::access::{Direction, rules::to_poll},
     failure::Failure,
     request_context::CallContext,
 };
@@ -27,7 +26,7 @@ impl Fetch {
     ) -> Result<Polled, Failure> {
         let access = &self.node.access;
         let topic = request.topic.clone();
-        let needs = [(Right::Read, Resource::Topic(&topic))];
+        let needs = to_poll(&topic, request.backup);
         access.check(context, &needs)?;
         let polled = tokio::select! {
             biased;

@@ -58,6 +58,7 @@ impl Fetch {
             isolation: request.isolation,
             packed: request.packed,
             gaps: request.gaps,
+            backup: false,
         };
         loop {
             let slot = answers.slot().await?;

@@ -98,9 +98,7 @@ pub(crate) fn partition_in(
     partition: u32,
 ) -> Result<Found, Failure> {
     let topic = topic_in(state, topic)?;
-    if state.sections.restore.is_filling(&topic) {
-        state.sections.restore.check_finished()?;
-    }
+    state.sections.restore.check_filled(&topic)?;
     let partitions = topic.partitions.len();
     if partition as usize >= partitions {
         let name = &topic.name;

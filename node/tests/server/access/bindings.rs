@@ -460,3 +460,31 @@ async fn a_restore_keeps_the_denials_of_a_user_who_exists_already() {
     let restored = new.client.access().list_bindings().await.unwrap();
     assert_eq!(restored, bindings[..2]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_poll_for_a_backup_needs_the_backup_right_and_no_denial_of_reading() {
+    let mut secured = Secured::start(1).await;
+    let nightly = secured
+        .user_with(&[(AclRight::Backup, AclResource::Cluster)])
+        .await;
+    let reader = secured
+        .user_with(&[(AclRight::Read, AclResource::Cluster)])
+        .await;
+    let mut log = LogServiceClient::new(secured.channels().remove(0));
+    let mut refusal = async |user: &User| {
+        let poll = v1::PollRequest {
+            topic: X.into(),
+            backup: true,
+            ..Default::default()
+        };
+        log.poll(user.request(poll))
+            .await
+            .err()
+            .map(|status| status.code())
+    };
+    assert_eq!(refusal(&nightly).await, None);
+    assert_eq!(refusal(&reader).await, Some(Code::PermissionDenied));
+    let access = secured.admin.access();
+    access.create_bindings(vec![deny("*", Read)]).await.unwrap();
+    assert_eq!(refusal(&nightly).await, Some(Code::PermissionDenied));
+}

@@ -5,7 +5,7 @@ use bytes::{Buf, BufMut};
 use imprint_proto::v1::{
     self,
     AclResource::{Cluster, Group, Topic, TransactionalId},
-    AclRight::{Admin, Create, Describe, Read, Write},
+    AclRight::{Admin, Backup, Create, Describe, Read, Write},
 };
 use prost::{Message, encoding};
 use prost_types::{FileDescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
@@ -39,6 +39,7 @@ fn rule(service: &str, method: &str) -> Option<&'static [Need]> {
         ("Transaction", "Describe") => &[(Describe, TransactionalId)],
         ("Admin", "GetFeatures") | ("Member", "ListMembers" | "ListMoves")
         | ("Operations", "PlanRebalance" | "CanStop" | "GetReplicationStatus") => &[(Describe, Cluster)],
+        ("Backup", "PauseCompaction" | "GetCheckpoint" | "ExportOffsets") => &[(Backup, Cluster)],
         ("Admin", "SetFeature" | "ReplaceVolume") | ("Access" | "Backup" | "Member" | "Operations", _) => &[(Admin, Cluster)],
         _ => panic!("{service}/{method} has no rule"),
     })
@@ -81,6 +82,14 @@ async fn every_grpc_method_follows_its_rule_directly_and_forwarded() {
             tries.push((Some(user), Some(Code::PermissionDenied)));
         }
         tries.push((Some(secured.user_with(needs).await), None));
+        // Like every right, it includes `describe`.
+        let backs_up = secured.user_with(&[(Backup, Cluster)]).await;
+        if needs
+            .iter()
+            .any(|(right, _)| ![Describe, Backup].contains(right))
+        {
+            tries.push((Some(backs_up), Some(Code::PermissionDenied)));
+        }
         for (user, refusal) in tries {
             for channel in &channels {
                 let status = call(channel, &path, &request, user.as_ref()).await.err();

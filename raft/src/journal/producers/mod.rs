@@ -33,10 +33,11 @@
 //! and above the `limit` those that have been idle longest are evicted early. Time is measured by batch timestamps, and
 //! advances by at most an hour from one batch to the next, so a clock that jumps by years expires no producer.
 //!
-//! A producer with an open transaction is never forgotten; `transactions` has the further rules.
+//! A producer with an open transaction is never forgotten; `transactions` has the further rules. `forget` ends a restore.
 //!
 //! The table does no I/O; `persist` saves and restores it. It must not know openraft.
 
+mod forget;
 mod limit;
 mod persist;
 pub(crate) mod record;
@@ -52,6 +53,7 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use imprint_proto::batch::{AdmittedBatch, ProducerStamp, StampedBatch};
 
+pub(crate) use forget::forget_entry;
 pub(crate) use persist::FILE_NAME;
 pub(super) use persist::PersistState;
 pub use persist::SpareTables;
@@ -83,6 +85,8 @@ pub struct ProducerTable {
     uncommitted_producers: BTreeMap<u64, UncommittedProducer>,
     /// The limit entries that are not committed, with their indexes.
     uncommitted_limits: VecDeque<(u64, ProducerLimit)>,
+    /// The indexes of the forget entries that are not committed.
+    uncommitted_forgets: VecDeque<u64>,
     /// Producers evicted before they expired, since the journal was opened.
     eviction_count: u64,
 }
@@ -98,6 +102,11 @@ impl ProducerTable {
     /// Whether no producer is known.
     pub fn is_empty(&self) -> bool {
         self.committed.is_empty() && self.uncommitted_batches.is_empty()
+    }
+
+    /// Whether there is anything to save. The offsets of markers can outlast all producers.
+    fn has_state(&self) -> bool {
+        !self.is_empty() || self.committed.last_marker_end_offset > 0
     }
 
     /// The number of producers with a committed batch.
@@ -117,8 +126,9 @@ impl ProducerTable {
         }
     }
 
-    /// Notes a control entry that was appended, if it is a limit entry.
+    /// Notes a control entry that was appended, if it is a limit or forget entry.
     pub fn record_control(&mut self, index: u64, kind: &ControlKind) {
+        self.record_forget(index, kind);
         if let Some(limit) = ProducerLimit::of_entry(kind).filter(|_| !self.committed.covers(index))
         {
             self.uncommitted_limits.push_back((index, limit));
@@ -142,36 +152,51 @@ impl ProducerTable {
     }
 
     fn apply_uncommitted(&mut self, sent: &ProducedBatch) {
-        let committed = self.committed.get(sent.producer_id);
+        let committed = match self.uncommitted_producers.contains_key(&sent.producer_id) {
+            true => None,
+            false => self.remembered().get(sent.producer_id).cloned(),
+        };
         let ahead = self.uncommitted_producers.entry(sent.producer_id);
         let ahead = ahead.or_insert_with(|| UncommittedProducer {
-            producer: committed.cloned().unwrap_or_default(),
+            producer: committed.unwrap_or_default(),
             uncommitted_batch_count: 0,
         });
         ahead.producer.apply_batch(sent);
         ahead.uncommitted_batch_count += 1;
     }
 
-    /// Applies the batches and limit entries up to `upto` to the committed state.
+    /// Applies the entries up to `upto` to the committed state.
     pub fn commit(&mut self, upto: LogPos) {
-        while let Some((at, limit)) = self
-            .uncommitted_limits
-            .pop_front_if(|(at, _)| *at <= upto.index)
+        while let Some(&at) = self
+            .uncommitted_forgets
+            .front()
+            .filter(|at| **at <= upto.index)
         {
-            self.commit_batches(at);
-            self.eviction_count += self.committed.set_limit(limit);
+            self.commit_limits_and_batches(at);
+            self.uncommitted_forgets.pop_front();
+            self.committed.forget_producers();
         }
-        self.commit_batches(upto.index);
+        self.commit_limits_and_batches(upto.index);
         self.committed.advance_to(upto);
     }
 
+    fn commit_limits_and_batches(&mut self, upto: u64) {
+        while let Some((at, limit)) = self.uncommitted_limits.pop_front_if(|(at, _)| *at <= upto) {
+            self.commit_batches(at);
+            self.eviction_count += self.committed.set_limit(limit);
+        }
+        self.commit_batches(upto);
+    }
+
     fn commit_batches(&mut self, upto: u64) {
-        while let Some((_, sent)) = self
+        while let Some((index, sent)) = self
             .uncommitted_batches
             .pop_front_if(|(index, _)| *index <= upto)
         {
             self.eviction_count += self.committed.apply(&sent);
-            if let Some(ahead) = self.uncommitted_producers.get_mut(&sent.producer_id) {
+            if !self.is_forgotten(index)
+                && let Some(ahead) = self.uncommitted_producers.get_mut(&sent.producer_id)
+            {
                 ahead.uncommitted_batch_count -= 1;
                 if ahead.uncommitted_batch_count == 0 {
                     self.uncommitted_producers.remove(&sent.producer_id);
@@ -180,14 +205,16 @@ impl ProducerTable {
         }
     }
 
-    /// Drops the uncommitted batches and limit entries at and after `from_index`.
+    /// Drops the uncommitted entries at and after `from_index`.
     pub fn truncate(&mut self, from_index: u64) {
         self.uncommitted_limits
             .retain(|(index, _)| *index < from_index);
         let kept = self
             .uncommitted_batches
             .partition_point(|(index, _)| *index < from_index);
-        if kept < self.uncommitted_batches.len() {
+        let undoes_forget = self.uncommitted_forgets.back() >= Some(&from_index);
+        if kept < self.uncommitted_batches.len() || undoes_forget {
+            self.uncommitted_forgets.retain(|index| *index < from_index);
             self.uncommitted_batches.truncate(kept);
             self.rebuild_uncommitted();
         }
@@ -204,14 +231,19 @@ impl ProducerTable {
         self.uncommitted_batches.drain(..known);
         self.uncommitted_limits
             .retain(|(index, _)| !self.committed.covers(*index));
+        self.uncommitted_forgets
+            .retain(|index| !self.committed.covers(*index));
         self.rebuild_uncommitted();
     }
 
     fn rebuild_uncommitted(&mut self) {
         self.uncommitted_producers.clear();
         let rest = std::mem::take(&mut self.uncommitted_batches);
-        rest.iter()
-            .for_each(|(_, sent)| self.apply_uncommitted(sent));
+        for (index, sent) in &rest {
+            if !self.is_forgotten(*index) {
+                self.apply_uncommitted(sent);
+            }
+        }
         self.uncommitted_batches = rest;
     }
 
@@ -270,7 +302,7 @@ impl ProducerTable {
     }
 
     fn may_have_removed_producer(&self, producer_id: u64) -> bool {
-        producer_id < self.committed.removed_id_upper_bound
+        producer_id < self.remembered().removed_id_upper_bound
     }
 
     /// Whether the producer is known at the log's end.
@@ -290,7 +322,7 @@ impl ProducerTable {
         stamp: ProducerStamp,
         batch: &AdmittedBatch,
     ) -> Option<Judgement> {
-        let known = self.committed.get(stamp.producer_id)?;
+        let known = self.remembered().get(stamp.producer_id)?;
         let ahead = self.uncommitted_producers.get(&stamp.producer_id);
         match self.check_known_producer_sequence(
             known,

@@ -52,7 +52,7 @@ impl PersistState {
     /// The state log record that says that idempotent producers wrote here; `None` if none did, or if it was already returned.
     /// Recovery ignores the table's file and sealed segments without it, so it must be durable before a segment is sealed.
     pub fn has_producers_record(&mut self, table: &ProducerTable, group: u64) -> Option<Record> {
-        if self.producers_recorded_in_state_log || table.is_empty() {
+        if self.producers_recorded_in_state_log || !table.has_state() {
             return None;
         }
         self.producers_recorded_in_state_log = true;
@@ -139,7 +139,7 @@ impl Journal {
         let mut inner = self.inner.lock();
         inner.producers.commit(applied);
         match inner.producer_persistence.producers_recorded_in_state_log
-            || !inner.producers.is_empty()
+            || inner.producers.has_state()
         {
             true => encode(self.group, self.io.cluster(), inner.producers.committed()),
             false => Bytes::new(),

@@ -396,6 +396,14 @@ impl CommittedProducers {
         }
     }
 
+    /// Applies a forget entry.
+    pub fn forget_producers(&mut self) {
+        self.producers.clear();
+        self.eviction_order.clear();
+        self.open_transactions.clear();
+        (self.estimated_bytes, self.removed_id_upper_bound) = (0, 0);
+    }
+
     /// Whether a producer that is unknown now may have appended at or after `offset`.
     pub fn may_have_evicted(&self, id: u64, offset: u64) -> bool {
         id < self.removed_id_upper_bound

@@ -17,7 +17,7 @@ use super::*;
 const GROUP: u64 = 7;
 const TOO_OLD: Judgement = Judgement::Refused(ProducerRefusal::Forgotten);
 
-fn batch(stamp: ProducerStamp, messages: u32, tag: u8) -> AdmittedBatch {
+pub(super) fn batch(stamp: ProducerStamp, messages: u32, tag: u8) -> AdmittedBatch {
     let mut builder = BatchBuilder::for_producer(BatchLimits::default());
     for _ in 0..messages {
         let payload = &[tag];
@@ -31,7 +31,7 @@ fn batch(stamp: ProducerStamp, messages: u32, tag: u8) -> AdmittedBatch {
     AdmittedBatch::admit(built.into_bytes(), GROUP, &BatchLimits::default()).expect("admitted")
 }
 
-fn stamp(producer_id: u64, epoch: u16, first_sequence: u32) -> ProducerStamp {
+pub(super) fn stamp(producer_id: u64, epoch: u16, first_sequence: u32) -> ProducerStamp {
     ProducerStamp {
         producer_id,
         epoch,
@@ -39,7 +39,7 @@ fn stamp(producer_id: u64, epoch: u16, first_sequence: u32) -> ProducerStamp {
     }
 }
 
-fn at(index: u64) -> LogPos {
+pub(super) fn at(index: u64) -> LogPos {
     LogPos { term: 1, index }
 }
 

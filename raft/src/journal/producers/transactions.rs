@@ -100,7 +100,7 @@ impl ProducerTable {
             .uncommitted_producers
             .get(&producer_id)
             .map(|ahead| &ahead.producer);
-        ahead.or_else(|| self.committed.get(producer_id))
+        ahead.or_else(|| self.remembered().get(producer_id))
     }
 
     fn transactions_of(&self, producer_id: u64) -> TransactionRow {
@@ -118,8 +118,8 @@ impl ProducerTable {
     /// How many transactions are open at the log's end.
     pub(in crate::journal) fn open_transaction_count(&self) -> usize {
         let ahead = self.uncommitted_producers.keys();
-        let superseded = ahead.filter_map(|id| self.committed.get(*id)?.transactions.open);
-        self.committed.open_transactions.len() - superseded.count()
+        let superseded = ahead.filter_map(|id| self.remembered().get(*id)?.transactions.open);
+        self.remembered().open_transactions.len() - superseded.count()
             + self.uncommitted_open_transaction_offsets().count()
     }
 
@@ -134,7 +134,7 @@ impl ProducerTable {
     /// The first offset of the oldest transaction that is open at the log's end, other than the one that began at `own`.
     fn oldest_open_transaction_except(&self, own: Option<u64>) -> Option<u64> {
         let is_other = |first: &u64| Some(*first) != own;
-        let committed = self.committed.open_transactions.iter();
+        let committed = self.remembered().open_transactions.iter();
         let unchanged = committed.filter(|(_, id)| !self.uncommitted_producers.contains_key(*id));
         let oldest = unchanged.map(|(first, _)| *first).find(is_other);
         self.uncommitted_open_transaction_offsets()
@@ -165,7 +165,7 @@ impl ProducerTable {
             let appended_since = match self.latest_state_of(producer_id) {
                 Some(known) => known.last_offset() >= ticket.end_offset,
                 None => self
-                    .committed
+                    .remembered()
                     .may_have_evicted(producer_id, ticket.end_offset),
             };
             ticket.term == term && !appended_since
@@ -257,6 +257,7 @@ impl ProducerTable {
         let used = |producer: &Producer| producer.transactions != TransactionRow::default();
         self.committed.last_marker_end_offset > 0
             || !self.committed.open_transactions.is_empty()
+            || !self.uncommitted_forgets.is_empty()
             || self
                 .uncommitted_producers
                 .values()

@@ -1,0 +1,221 @@
+//! `imprint restore --topic`: one topic of a backup, into a cluster that may be in use.
+
+use super::{
+    fill::Fill,
+    format::{BackupId, Manifest, Topic},
+    meter::Meter,
+    restore::{check_batch_limit, check_space, to_wire, topic_warnings},
+    store::Store,
+    summary,
+    verify::{Verified, verify},
+};
+use crate::cli::{
+    context::Context,
+    exit::CliError,
+    output,
+    time::{self, TimeSpec},
+};
+use clap::Args;
+use imprint_client::{Backups, Code, v1};
+use std::collections::BTreeSet;
+
+#[derive(Debug, Args)]
+pub struct TopicArgs {
+    /// Restore only this topic, into a cluster that may be in use
+    #[arg(long, value_name = "TOPIC")]
+    pub topic: Option<String>,
+    /// With --topic: give it this name
+    #[arg(
+        long = "as",
+        value_name = "NAME",
+        requires = "topic",
+        conflicts_with = "verify"
+    )]
+    new_name: Option<String>,
+    /// With --topic: leave out what was stored after this time, such as 2026-01-31T12:00:00Z or -1h
+    #[arg(long, value_name = "TIME", requires = "topic", conflicts_with = "verify", allow_hyphen_values = true, value_parser = parse_time)]
+    until: Option<TimeSpec>,
+    /// With --topic: also restore the offsets that consumer groups had committed in it
+    #[arg(long, requires = "topic", conflicts_with = "verify")]
+    offsets: bool,
+    /// As --offsets, but only those of this consumer group; may be repeated
+    #[arg(long, value_name = "GROUP", requires = "topic", conflicts_with_all = ["verify", "offsets"])]
+    group: Vec<String>,
+}
+
+/// Other commands write a time with `@`, to tell it from an offset.
+fn parse_time(text: &str) -> Result<TimeSpec, String> {
+    TimeSpec::parse(text.strip_prefix('@').unwrap_or(text))
+}
+
+/// Restores the only topic of `manifest`.
+pub async fn run(
+    context: &Context,
+    store: &Store,
+    (id, mut manifest): (BackupId, Manifest),
+    args: TopicArgs,
+    max_rate: u64,
+) -> Result<(), CliError> {
+    let backups = context.client.backups();
+    let until_us = args.until.map(|time| time.resolve(time::now_micros()));
+    let topic = &mut manifest.topics[0];
+    let mut source = format!("--backup {id} --topic {}", topic.name);
+    if let Some(name) = &args.new_name {
+        source += &format!(" --as {name}");
+        topic.name.clone_from(name);
+    }
+    source.extend(until_us.map(|until_us| format!(" --until {until_us}us")));
+    choose_groups(topic, &args)?;
+    let name = topic.name.clone();
+    check_compaction(topic, id, until_us, &BTreeSet::new())?;
+    let mut request = v1::BeginTopicRestoreRequest {
+        source: source.clone(),
+        topic: Some(to_wire(topic)),
+        dry_run: true,
+    };
+    let plan = begin(&backups, request.clone()).await?;
+
+    let verified = verify(store, &manifest, until_us.unwrap_or(u64::MAX)).await?;
+    let topic = &mut manifest.topics[0];
+    check_compaction(topic, id, until_us, &verified.with_gaps)?;
+    let mut warnings = cut(topic, &verified);
+    request.topic = Some(with_closing_markers(topic, &verified));
+    check_batch_limit(context, verified.largest_batch).await?;
+    if plan.resumed {
+        warnings.push(
+            "continuing an interrupted restore, with the settings that it began with".to_owned(),
+        );
+    } else {
+        check_space(context, &manifest, plan.max_replication).await?;
+    }
+    if until_us > Some(time_of(id)) {
+        warnings.push(format!(
+            "backup {id} is older than --until, and lacks what was stored after it"
+        ));
+    }
+    warnings.extend(topic_warnings(&manifest, plan.max_replication, &verified));
+    for warning in &warnings {
+        output::say(&format!("warning: {warning}"));
+    }
+
+    request.dry_run = false;
+    let meter = Meter::new("restored", manifest.bytes(), max_rate);
+    let topic_id = begin(&backups, request).await?.topic_id;
+    let fill = Fill {
+        backups: &backups,
+        backup_id: "",
+        topic_id,
+        store,
+        outcomes: &verified.outcomes,
+        meter: &meter,
+    };
+    let is_filled = async {
+        let is_filled = fill.run(&manifest).await?.is_empty();
+        if is_filled {
+            backups.finish_topic_restore(&name, topic_id).await?;
+        }
+        Ok::<_, CliError>(is_filled)
+    };
+    let is_filled = is_filled.await.inspect_err(|_| {
+        meter.note(&format!(
+            "topic {name:?} stays closed to clients. To continue, run the command again with {source:?}; to give up, delete the topic"
+        ));
+    })?;
+    if !is_filled {
+        return Err(CliError::Unusable(format!(
+            "the restore has ended: topic {name:?} was deleted, or another run finished it"
+        )));
+    }
+
+    let (mut value, text) = summary(id, &manifest);
+    value["topic"] = name.as_str().into();
+    value["copied_bytes"] = meter.finish().into();
+    value["resumed"] = plan.resumed.into();
+    value["warnings"] = warnings.into();
+    output::document(context.format, &value, || {
+        format!("restored topic {name:?} from {text}\n")
+    })
+}
+
+async fn begin(
+    backups: &Backups,
+    request: v1::BeginTopicRestoreRequest,
+) -> Result<v1::BeginTopicRestoreResponse, CliError> {
+    match backups.begin_topic_restore(request).await {
+        Err(error) if error.code() == Code::Unimplemented => Err(CliError::Unusable(format!(
+            "restoring one topic needs logical version 4, and {} runs an older release: upgrade every node first",
+            error.server()
+        ))),
+        result => Ok(result?),
+    }
+}
+
+fn time_of(id: BackupId) -> u64 {
+    id.time.as_microsecond().max(0).cast_unsigned()
+}
+
+/// Keeps the offsets that were asked for.
+fn choose_groups(topic: &mut Topic, args: &TopicArgs) -> Result<(), CliError> {
+    if let Some(group) = args
+        .group
+        .iter()
+        .find(|group| !topic.groups.contains_key(*group))
+    {
+        return Err(CliError::Usage(format!(
+            "the backup has no offsets of consumer group {group:?} in that topic"
+        )));
+    }
+    topic
+        .groups
+        .retain(|group, _| args.offsets || args.group.contains(group));
+    Ok(())
+}
+
+/// Compaction removes a record in favour of a later one, so an earlier cut could lose both. If a partition has gaps of unknown age,
+/// they count as made at the backup's time.
+fn check_compaction(
+    topic: &Topic,
+    id: BackupId,
+    until_us: Option<u64>,
+    with_gaps: &BTreeSet<u64>,
+) -> Result<(), CliError> {
+    let times = topic.partitions.iter().map(|one| match one.compacted_us {
+        0 if with_gaps.contains(&one.partition_id) => time_of(id),
+        known => known,
+    });
+    match until_us.zip(times.zip(0_u32..).max()) {
+        Some((until_us, (compacted_us, index))) if until_us < compacted_us => {
+            Err(CliError::Unusable(format!(
+                "--until {} is too early: partition {index} was compacted as late as {}, so backup {id} may lack the values of that time. \
+             Choose a later time, or an earlier backup with --backup; nothing was changed",
+                time::format_micros(until_us),
+                time::format_micros(compacted_us)
+            )))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Ends the partitions at `--until`, and returns warnings.
+fn cut(topic: &mut Topic, verified: &Verified) -> Vec<String> {
+    let mut trimmed = 0;
+    for partition in &mut topic.partitions {
+        if let Some(&end) = verified.cuts.get(&partition.partition_id) {
+            trimmed += u32::from(end <= partition.start_offset && partition.start_offset > 0);
+            partition.cut_at(end);
+        }
+    }
+    let warning = format!(
+        "{trimmed} partition(s) will be empty: they were trimmed past --until before this backup, and an earlier one may have more"
+    );
+    Vec::from_iter((trimmed > 0).then_some(warning))
+}
+
+/// The topic with the offsets at which its restored logs end.
+fn with_closing_markers(topic: &Topic, verified: &Verified) -> v1::BackupTopic {
+    let mut wire = to_wire(topic);
+    for (wire, partition) in wire.partitions.iter_mut().zip(&topic.partitions) {
+        wire.commit_offset += verified.outcomes.closing_markers(partition).len() as u64;
+    }
+    wire
+}

@@ -1,0 +1,107 @@
+//! `BeginTopicRestore` and `FinishTopicRestore`.
+
+use super::Backups;
+use crate::{
+    controller::{
+        ControllerState,
+        mutation::Mutation,
+        restore::topic::{BeginTopicRestore, FinishTopicRestore},
+        settings,
+    },
+    core::routing::query::QUESTIONS_AT_A_TIME,
+    failure::{Failure, Subreason},
+    request_context::CallContext,
+    version::TOPIC_RESTORE,
+};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use imprint_proto::v1;
+use prost::Message;
+
+impl Backups<'_> {
+    pub async fn begin_topic_restore(
+        &self,
+        request: v1::BeginTopicRestoreRequest,
+        context: &CallContext,
+    ) -> Result<v1::BeginTopicRestoreResponse, Failure> {
+        let topic = request.topic.unwrap_or_default();
+        let mut given = topic.settings.into_iter().collect();
+        settings::write_out_roll(&mut given, self.segment_bytes);
+        let partitions = topic.partitions.iter();
+        let begin = BeginTopicRestore {
+            source: request.source,
+            name: topic.name,
+            replication: topic.replication,
+            settings: given,
+            partitions: partitions
+                .map(|p| (p.start_offset, p.commit_offset))
+                .collect(),
+        };
+        self.node.check_formed()?;
+        self.control.wait_all_registered(context).await?;
+        Box::pin(self.control.need_feature(TOPIC_RESTORE, context)).await?;
+        for feature in settings::features(&begin.settings, &[]) {
+            Box::pin(self.control.need_feature(feature, context)).await?;
+        }
+        self.router.catch_up_with_controller(context).await?;
+        let mut reply = begin
+            .clone()
+            .apply(&mut self.node.controller().as_ref().clone())?;
+        if !request.dry_run {
+            Box::pin(self.control.prepare_placement(context)).await?;
+            reply = self.control.mutate(begin, context).await?;
+        }
+        v1::BeginTopicRestoreResponse::decode(reply).map_err(Failure::internal)
+    }
+
+    pub async fn finish_topic_restore(
+        &self,
+        request: v1::FinishTopicRestoreRequest,
+        context: &CallContext,
+    ) -> Result<v1::FinishTopicRestoreResponse, Failure> {
+        let (name, topic_id) = (request.topic, request.topic_id);
+        let look = |state: &ControllerState| state.restored_topic(&name, topic_id);
+        let topic = self.router.look_up(context, look).await?;
+        let state = self.node.controller();
+        let ends = (0..).zip(&topic.partitions).filter_map(|(index, one)| {
+            Some((index, *state.sections.restore.ends.get(&one.partition_id)?))
+        });
+        let checks: Vec<_> = ends
+            .map(|(index, end)| self.check_full(&name, topic_id, index, end, context))
+            .collect();
+        let checks = stream::iter(checks).buffer_unordered(QUESTIONS_AT_A_TIME);
+        checks.try_collect::<()>().await?;
+        self.control
+            .mutate(FinishTopicRestore { name, topic_id }, context)
+            .await?;
+        Ok(v1::FinishTopicRestoreResponse {})
+    }
+
+    /// A request without batches also makes a full partition forget its producers.
+    async fn check_full(
+        &self,
+        topic: &str,
+        topic_id: u64,
+        partition: u32,
+        end: u64,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        let request = v1::RestoreBatchesRequest {
+            topic: topic.to_owned(),
+            topic_id,
+            partition,
+            ..v1::RestoreBatchesRequest::default()
+        };
+        match Box::pin(self.restore_batches(request, context)).await {
+            Ok(reply) if reply.commit_offset < end => Err(Failure::invalid(
+                "topic",
+                format!(
+                    "{topic}/{partition} is filled up to offset {}, not {end}",
+                    reply.commit_offset
+                ),
+            )),
+            // An earlier attempt has finished, or the topic is deleted. The controller knows which.
+            Err(failure) if failure.subreason() == Some(Subreason::NotRestoring) => Ok(()),
+            result => result.map(drop),
+        }
+    }
+}

@@ -16,6 +16,8 @@ mod failure;
 mod offload;
 mod read_ahead;
 mod real;
+#[cfg(target_os = "linux")]
+mod shrink;
 pub mod sim;
 mod space;
 mod tail_budget;
@@ -125,6 +127,8 @@ pub trait DiskFile: Send + Sync + fmt::Debug {
     }
     /// Writes `parts` consecutively, starting at `pos`.
     fn write_all_at(&self, parts: &[&[u8]], pos: u64) -> io::Result<()>;
+    /// Asks the system to start writing the file's dirty pages, so that the next sync has less to wait for. Promises nothing.
+    fn start_writeback(&self) {}
     /// Makes the contents durable, with the metadata that is needed to read them back.
     fn sync_data(&self) -> io::Result<()>;
     /// Makes the contents and all metadata durable.

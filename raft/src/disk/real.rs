@@ -1,6 +1,6 @@
 //! The machine's file system.
 //!
-//! `fadvise`, `fallocate` and `preadv2` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
+//! `fadvise`, `fallocate`, `preadv2` and `sync_file_range` are used on Linux only. Elsewhere the defaults of [`DiskFile`] apply: checks may read from the page
 //! cache, the state log preallocates nothing, and the reserve is written as zeros.
 
 use std::fs::{self, File, OpenOptions};
@@ -9,6 +9,11 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
 
+#[cfg(not(target_os = "linux"))]
+use fs::remove_file;
+
+#[cfg(target_os = "linux")]
+use super::shrink::remove_file;
 use super::{DirLock, Disk, DiskFile, FileId, OpenMode, Space};
 
 /// The most attempts to remove a directory while files are being added to it.
@@ -133,7 +138,7 @@ impl Disk for RealDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        with_path(path, fs::remove_file(path))
+        with_path(path, remove_file(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
@@ -284,6 +289,16 @@ impl DiskFile for RealFile {
             pos = write_vectored_all(&self.0, some, pos)?;
         }
         Ok(())
+    }
+
+    #[cfg(target_os = "linux")]
+    fn start_writeback(&self) {
+        let file = std::os::fd::AsRawFd::as_raw_fd(&self.0);
+        #[allow(unsafe_code, reason = "sync_file_range has no safe wrapper")]
+        // SAFETY: it takes only integers. Since it does not wait, an error is left for the next sync to report.
+        unsafe {
+            libc::sync_file_range(file, 0, 0, libc::SYNC_FILE_RANGE_WRITE);
+        }
     }
 
     fn sync_data(&self) -> io::Result<()> {

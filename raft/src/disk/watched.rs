@@ -387,6 +387,10 @@ impl DiskFile for WatchedFile {
         Ok(())
     }
 
+    fn start_writeback(&self) {
+        self.inner.start_writeback();
+    }
+
     fn sync_data(&self) -> io::Result<()> {
         self.track_sync(|| self.inner.sync_data())
     }

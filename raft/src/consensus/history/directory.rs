@@ -19,7 +19,7 @@ use crate::journal::{Journal, LogPos, Pace};
 
 const TEMPORARY_SUFFIX: &str = ".tmp";
 /// A file is synced in parts of this size, since the syncs of the node's appends wait for each part.
-const SYNC_EVERY_BYTES: u64 = 1 << 20;
+const SYNC_EVERY_BYTES: u64 = 2 << 20;
 
 pub(in crate::consensus) struct Directory {
     journal: Arc<Journal>,
@@ -494,12 +494,14 @@ impl Directory {
     /// Writes to a temporary file, leaving the disk space that Raft needs.
     pub(super) fn write(&self, file: &dyn DiskFile, bytes: &[u8], at: u64) -> io::Result<()> {
         let (space, dir) = (&self.journal.io().space, self.journal.dir());
+        // The earlier bytes went to the device while the caller prepared these.
+        if at > 0 && (at + bytes.len() as u64) / SYNC_EVERY_BYTES > at / SYNC_EVERY_BYTES {
+            file.sync_data()?;
+        }
         let write = || file.write_all_at(&[bytes], at);
         space.with_room(self.disk(), dir, bytes.len() as u64, write)?;
-        match (at + bytes.len() as u64) / SYNC_EVERY_BYTES > at / SYNC_EVERY_BYTES {
-            true => file.sync_data(),
-            false => Ok(()),
-        }
+        file.start_writeback();
+        Ok(())
     }
 
     /// Gives a hashed and synced temporary file its final name, durably. A damaged file of that name is quarantined.

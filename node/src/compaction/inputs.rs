@@ -4,7 +4,7 @@ use super::PassError;
 use imprint_proto::batch::{PackedError, StampedBatch};
 use imprint_raft::journal::{
     AbortedRange, Journal,
-    history::{HashedFiles, Row, RowReader},
+    history::{Row, RowReader},
 };
 use std::{collections::VecDeque, io, ops::ControlFlow, sync::Arc};
 
@@ -29,72 +29,85 @@ pub(crate) trait Job: Send + 'static {
     /// Whether the rest of a file is read after `Break`, since only its end shows that it is the right file.
     const NEEDS_WHOLE_FILES: bool = true;
 
+    /// Takes the aborted transactions of the next file.
+    fn take_aborted(&mut self, _aborted: &[AbortedRange]) {}
+
     /// Takes the next batch. `Break` if it needs no more.
     fn take(&mut self, input: &Input) -> Result<ControlFlow<()>, PassError>;
 }
 
-/// The batches of consecutive files.
+/// Consecutive batches of one file.
+#[derive(Default)]
+pub(crate) struct Slice {
+    /// The file's aborted transactions, in its first slice.
+    aborted: Vec<AbortedRange>,
+    batches: Vec<Input>,
+    pub bytes: u64,
+    /// The file was read to its end, and was the right one.
+    pub ends_file: bool,
+}
+
+impl Slice {
+    /// Blocks.
+    pub fn feed(self, job: &mut impl Job) -> Result<ControlFlow<()>, PassError> {
+        job.take_aborted(&self.aborted);
+        for input in &self.batches {
+            if job.take(input)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+        }
+        Ok(ControlFlow::Continue(()))
+    }
+}
+
+/// Yields the slices of consecutive files. Blocks.
 pub(crate) struct Inputs {
     journal: Arc<Journal>,
     /// The file that is being read, and the later ones.
     rows: VecDeque<Row>,
     reader: Option<RowReader>,
-    hashed: HashedFiles,
-    /// The aborted transactions of the files that were opened.
-    pub aborted: Vec<AbortedRange>,
 }
 
 impl Inputs {
-    pub fn new(journal: Arc<Journal>, rows: &[Row], hashed: HashedFiles) -> Self {
+    pub fn new(journal: Arc<Journal>, rows: &[Row]) -> Self {
         Self {
             journal,
             rows: rows.iter().cloned().collect(),
             reader: None,
-            hashed,
-            aborted: Vec::new(),
         }
     }
 
-    pub fn is_done(&self) -> bool {
-        self.rows.is_empty()
-    }
-
-    /// Gives `job` the next slice, and returns its size. Blocks.
-    pub fn feed<J: Job>(&mut self, job: &mut J) -> Result<u64, PassError> {
-        let mut bytes = 0;
-        while bytes < SLICE_BYTES
-            && let Some(row) = self.rows.front().cloned()
-        {
-            let input = self.next_of(&row).map_err(|error| PassError::Input {
-                row: Box::new(row),
-                error,
-            })?;
-            let Some(input) = input else {
-                self.rows.pop_front();
-                continue;
-            };
-            bytes += input.batch.len();
-            if job.take(&input)?.is_break() {
-                self.rows.truncate(J::NEEDS_WHOLE_FILES.into());
-            }
-        }
-        Ok(bytes)
-    }
-
-    fn next_of(&mut self, row: &Row) -> io::Result<Option<Input>> {
+    fn next_of(&mut self, row: &Row) -> io::Result<Slice> {
+        let mut slice = Slice::default();
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let reader = self.journal.read_row(row)?.sharing(&self.hashed);
-                self.aborted.extend(reader.aborted());
+                let reader = self.journal.read_row(row)?;
+                slice.aborted = reader.aborted().to_vec();
                 reader
             }
         };
-        let Some(batch) = reader.next().transpose()? else {
-            return Ok(None);
-        };
-        let is_aborted = reader.is_aborted(&batch);
+        while slice.bytes < SLICE_BYTES {
+            let Some(batch) = reader.next().transpose()? else {
+                slice.ends_file = true;
+                return Ok(slice);
+            };
+            slice.bytes += batch.len();
+            let is_aborted = reader.is_aborted(&batch);
+            slice.batches.push(Input { batch, is_aborted });
+        }
         self.reader = Some(reader);
-        Ok(Some(Input { batch, is_aborted }))
+        self.rows.push_front(row.clone());
+        Ok(slice)
+    }
+}
+
+impl Iterator for Inputs {
+    type Item = Result<Slice, PassError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let row = Box::new(self.rows.pop_front()?);
+        let slice = self.next_of(&row);
+        Some(slice.map_err(|error| PassError::Input { row, error }))
     }
 }

@@ -26,6 +26,8 @@ pub(crate) struct Rewrite {
     fates: Arc<Fates>,
     rewriter: Rewriter,
     output: Output,
+    /// The aborted transactions of the inputs so far.
+    aborted: Vec<AbortedRange>,
 }
 
 struct Output {
@@ -55,16 +57,17 @@ impl Rewrite {
             fates,
             rewriter: Rewriter::new(group, from),
             output,
+            aborted: Vec::new(),
         })
     }
 
-    /// Completes the file and writes its index. `aborted` are the inputs' aborted transactions. Blocks.
-    pub fn finish(self, disk: &dyn Disk, aborted: &[AbortedRange]) -> io::Result<(Row, Scratch)> {
+    /// Completes the file and writes its index. Blocks.
+    pub fn finish(self, disk: &dyn Disk) -> io::Result<(Row, Scratch)> {
         let (mut output, mut batches) = (self.output, Vec::new());
         self.rewriter.finish(&mut batches);
         output.push(&batches)?;
         output.flush()?;
-        let built = output.builder.finish(aborted)?;
+        let built = output.builder.finish(&self.aborted)?;
         let index = disk.open(&output.scratch.index_path(), OpenMode::CreateNew)?;
         output.scratch.write(index.as_ref(), &built.index, 0)?;
         Ok((built.row, output.scratch))
@@ -72,6 +75,10 @@ impl Rewrite {
 }
 
 impl Job for Rewrite {
+    fn take_aborted(&mut self, aborted: &[AbortedRange]) {
+        self.aborted.extend(aborted);
+    }
+
     fn take(&mut self, input: &Input) -> Result<ControlFlow<()>, PassError> {
         let (batch, mut batches) = (&input.batch, Vec::new());
         match self.fates.of_batch(input) {

@@ -169,6 +169,7 @@ pub struct Journal {
     damage: DamageMap,
     unverified_segments: UnverifiedSegments,
     history_indexes: history::index::IndexCache,
+    hashed_files: history::HashedFiles,
     aborted_index_cache: transactions::AbortedIndexCache,
     unsynced_bytes_freed: Notify,
     manifest_store: history::ManifestStore,

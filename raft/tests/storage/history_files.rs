@@ -13,7 +13,7 @@ use imprint_proto::ids::NodeId;
 use imprint_raft::disk::sim::SimDisk;
 use imprint_raft::disk::{Disk, read_file};
 use imprint_raft::journal::history::{
-    Built, FileBuilder, FileCopies, FileHash, FileRef, HashedFiles, LogReader, Manifest, Row,
+    Built, FileBuilder, FileCopies, FileHash, FileRef, LogReader, Manifest, Row,
 };
 use imprint_raft::journal::{Journal, JournalConfig, ReadError, SegmentInfo};
 use parking_lot::Mutex;
@@ -175,16 +175,15 @@ fn every_read_and_lookup_has_the_same_answer_after_adoption() {
 }
 
 #[test]
-fn readers_that_share_their_hashes_read_the_same_also_after_one_stopped_early() {
+fn a_file_reads_the_same_again_also_after_a_reader_stopped_early() {
     let disk = SimDisk::new();
     let journal = several_blocks(&disk);
     adopt(&disk, &journal, vec![(1, 0)]);
-    let hashed = HashedFiles::default();
     for row in &journal.manifest().rows {
         let open = || journal.read_row(row).unwrap();
         let expected = Vec::from_iter(open().map(Result::unwrap));
         for count in [1, usize::MAX, 1, usize::MAX] {
-            let read = open().sharing(&hashed).take(count).map(Result::unwrap);
+            let read = open().take(count).map(Result::unwrap);
             assert!(read.eq(expected.iter().take(count).cloned()));
         }
     }

@@ -15,7 +15,7 @@ use crate::{
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::ids::GroupId;
-use imprint_raft::{consensus::history::StepError, journal::history::HashedFiles};
+use imprint_raft::consensus::history::StepError;
 use pass::Pass;
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -244,7 +244,6 @@ impl<'a> Visit<'a> {
             history,
             term: history.leader_term().ok_or(StepError::NotLeader)?,
             is_wanted: &|| self.is_wanted(),
-            hashed: HashedFiles::default(),
         };
         let topic = TopicSettings::of(&self.topic.settings);
         Ok(pass

@@ -14,7 +14,7 @@ use imprint_proto::ids::GroupId;
 use imprint_raft::{
     consensus::history::{Scratch, StepError},
     disk::{SpaceLevel, offloaded},
-    journal::history::{HashedFiles, MAX_STEP_ROWS, Row, Step},
+    journal::history::{MAX_STEP_ROWS, Row, Step},
     planted::Bug,
 };
 use std::{
@@ -31,8 +31,6 @@ pub(super) struct Pass<'a> {
     /// The term in which this replica leads. No step takes effect in another.
     pub term: u64,
     pub is_wanted: IsWanted<'a>,
-    /// The stages read the same files, and only the first hashes them.
-    pub hashed: HashedFiles,
 }
 
 /// Files that were rewritten before their turn.
@@ -63,7 +61,7 @@ impl Pass<'_> {
             backlog.cleanable.clone(),
             core.node.settings.get(keys::COMPACTION_MAP_BYTES),
         );
-        let (scan, _) = self
+        let scan = self
             .read(&backlog.rows, Scan::new(keys, backlog.cleanable))
             .await?;
         let fates =
@@ -153,7 +151,7 @@ impl Pass<'_> {
         let survey = || self.read(rows, Survey::new(Arc::clone(fates)));
         let from = match rows {
             [] => return Ok(None),
-            [_] if !survey().await?.0.would_change => return Ok(None),
+            [_] if !survey().await?.would_change => return Ok(None),
             [first, ..] => first.from,
         };
         let journal = self.history.local_journal();
@@ -166,9 +164,9 @@ impl Pass<'_> {
         let rewrite = offloaded(io, move || {
             Rewrite::new(fates, disk.as_ref(), scratch, group, from)
         });
-        let (rewrite, inputs) = self.read(rows, rewrite.await??).await?;
+        let rewrite = self.read(rows, rewrite.await??).await?;
         let disk = Arc::clone(&io.disk);
-        let finish = move || rewrite.finish(disk.as_ref(), &inputs.aborted);
+        let finish = move || rewrite.finish(disk.as_ref());
         Ok(Some(offloaded(io, finish).await??))
     }
 
@@ -186,26 +184,31 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Gives the batches of `rows` to `job`, within the node's rate limit.
-    async fn read<J: Job>(&self, rows: &[Row], mut job: J) -> Result<(J, Inputs), PassError> {
+    /// Gives the batches of `rows` to `job`, within the node's rate limit. The next slice is read while the job takes one.
+    async fn read<J: Job>(&self, rows: &[Row], mut job: J) -> Result<J, PassError> {
         let journal = self.history.local_journal();
-        let mut inputs = Inputs::new(Arc::clone(&journal), rows, self.hashed.clone());
+        let read_on = |mut inputs: Inputs| offloaded(journal.io(), move || (inputs.next(), inputs));
+        let (mut next, mut inputs) = read_on(Inputs::new(Arc::clone(&journal), rows)).await?;
+        let mut has_enough = false;
         let rate = self
             .core
             .node
             .settings
             .get(keys::COMPACTION_BYTES_PER_SECOND);
-        while !inputs.is_done() {
+        while let Some(slice) = next.transpose().map_err(|error| self.explain(error))? {
             if self.history.leader_term() != Some(self.term) {
                 return Err(StepError::NotLeader.into());
             }
             if !(self.is_wanted)() {
                 return Err(StepError::NotWanted.into());
             }
-            let (started, fed) = (Instant::now(), move || (inputs.feed(&mut job), job, inputs));
-            let result;
-            (result, job, inputs) = offloaded(journal.io(), fed).await?;
-            let bytes = result.map_err(|error| self.explain(error))?;
+            let (started, bytes, ends_file) = (Instant::now(), slice.bytes, slice.ends_file);
+            let feed = offloaded(journal.io(), move || (slice.feed(&mut job), job));
+            let (fed, read) = join(feed, read_on(inputs)).await;
+            let flow;
+            ((flow, job), (next, inputs)) = (fed?, read?);
+            has_enough |= flow?.is_break();
+            next = next.filter(|_| !has_enough || J::NEEDS_WHOLE_FILES && !ends_file);
             let board = &self.core.compaction;
             board.read_bytes.fetch_add(bytes, Relaxed);
             board.update(self.group, |status| {
@@ -220,7 +223,7 @@ impl Pass<'_> {
                 .await;
             }
         }
-        Ok((job, inputs))
+        Ok(job)
     }
 
     /// An unreadable input was either dropped by a trim, or needs a repair.

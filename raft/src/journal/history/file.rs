@@ -197,13 +197,18 @@ impl Journal {
         }
         let file = self.io.disk.open(&segment.path, OpenMode::Read)?;
         let mut reader = SegmentReader::resume(file.as_ref(), self.group, 0, offsets.clone(), 0)?;
-        let mut builder = FileBuilder::new(self.group, offsets.start);
+        let (mut builder, mut headers) = (FileBuilder::new(self.group, offsets.start), 0);
         while builder.next_offset() < offsets.end {
-            builder.push(&reader.next_batch()?.map_err(invalid)?)?;
+            let batch = reader.next_batch()?.map_err(invalid)?;
+            builder.push(&batch)?;
+            headers = with_header(headers, &batch);
         }
         let open = builder.open_producers.clone();
         let aborted = self.aborted_after(offsets.end, open)?;
-        Ok((builder.finish(&aborted)?, segment.path))
+        let built = builder.finish(&aborted)?;
+        self.hashed_files.forget_below(self.log_start());
+        self.hashed_files.add(&built.row, headers);
+        Ok((built, segment.path))
     }
 
     /// Finds the markers of the `open` producers' transactions, which began below `offset`, and returns the aborted ones.
@@ -243,9 +248,9 @@ impl Journal {
             group: self.group,
             next: BatchStart::first_of(row),
             row: row.clone(),
-            check: Some(FileCheck::Hash(Sha256::new())),
+            check: Some(self.hashed_files.check_for(row)),
             headers: 0,
-            hashed: HashedFiles::default(),
+            hashed: self.hashed_files.clone(),
             batches: VecDeque::new(),
         })
     }
@@ -332,8 +337,36 @@ impl BatchStart {
 
 /// The files that were read whole and had the right SHA-256, each with a digest of its batch headers. Those hold the batches'
 /// checksums, so the digest shows at far less cost that another read found the same bytes.
+///
+/// The key is the file's end offset, and files that overlap replace each other, so there is about one entry per row.
 #[derive(Debug, Clone, Default)]
-pub struct HashedFiles(Arc<Mutex<BTreeMap<FileHash, u64>>>);
+pub(in crate::journal) struct HashedFiles(Arc<Mutex<BTreeMap<u64, (FileHash, u64)>>>);
+
+impl HashedFiles {
+    fn add(&self, row: &Row, headers: u64) {
+        let mut files = self.0.lock();
+        let overlapped = files.extract_if(row.from + 1..row.to, |_, _| true);
+        overlapped.for_each(drop);
+        files.insert(row.to, (row.segment.hash, headers));
+    }
+
+    fn forget_below(&self, offset: u64) {
+        let mut files = self.0.lock();
+        files.extract_if(..=offset, |_, _| true).for_each(drop);
+    }
+
+    fn check_for(&self, row: &Row) -> FileCheck {
+        match self.0.lock().get(&row.to) {
+            Some((hash, headers)) if *hash == row.segment.hash => FileCheck::Headers(*headers),
+            _ => FileCheck::Hash(Sha256::new()),
+        }
+    }
+}
+
+/// Continues a digest of batch headers.
+fn with_header(digest: u64, batch: &StampedBatch) -> u64 {
+    xxh3_64_with_seed(batch.parts().0, digest)
+}
 
 /// How a [`RowReader`] finds out that it has read the right file.
 #[derive(Debug)]
@@ -360,15 +393,6 @@ pub struct RowReader {
 }
 
 impl RowReader {
-    /// Hashes the file only if `hashed` lacks it, and then adds it. For a reader that has not begun.
-    #[must_use]
-    pub fn sharing(mut self, hashed: &HashedFiles) -> Self {
-        let known = hashed.0.lock().get(&self.row.segment.hash).copied();
-        self.check = known.map(FileCheck::Headers).or(self.check);
-        self.hashed = hashed.clone();
-        self
-    }
-
     /// The aborted transactions that have a data batch in the file.
     pub fn aborted(&self) -> &[AbortedRange] {
         &self.index.aborted
@@ -389,18 +413,18 @@ impl RowReader {
             if !is_right {
                 return Err(invalid("the file does not have the hash in its name"));
             }
-            self.hashed.0.lock().insert(row.segment.hash, self.headers);
+            self.hashed.add(row, self.headers);
             return Ok(());
         }
         let first = next.prefix(&self.file.read_to_vec(PREFIX_LEN, next.pos)?)?;
         let wanted = next.bytes_for(&first, READ_CHUNK_BYTES, row);
         let bytes = read_range(self.file.as_ref(), wanted)?;
         self.batches = next.split(bytes, self.group, row)?.into();
-        for (header, blob) in self.batches.iter().map(StampedBatch::parts) {
-            self.headers = xxh3_64_with_seed(header, self.headers);
+        for batch in &self.batches {
+            self.headers = with_header(self.headers, batch);
             if let FileCheck::Hash(hash) = &mut check {
-                hash.update(header);
-                hash.update(blob);
+                hash.update(batch.parts().0);
+                hash.update(batch.parts().1);
             }
         }
         self.check = Some(check);

@@ -27,7 +27,8 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-pub use file::{Built, FileBuilder, HashedFiles, RowReader};
+pub(super) use file::HashedFiles;
+pub use file::{Built, FileBuilder, RowReader};
 pub use index::TransactionalBatches;
 pub use manifest::{FileHash, FileRef, MAX_ROWS, Manifest, ManifestError, Pending, Row};
 pub use read::{FileCopies, LogReader};

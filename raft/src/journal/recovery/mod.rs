@@ -238,6 +238,7 @@ impl Journal {
             damage,
             unverified_segments: UnverifiedSegments::new(unproved),
             history_indexes: Default::default(),
+            hashed_files: Default::default(),
             aborted_index_cache: Mutex::default(),
             unsynced_bytes_freed: Notify::new(),
             manifest_store,

@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"log"
 	"maps"
@@ -27,8 +28,9 @@ type keyedLog struct {
 	oneRecordBatches bool
 }
 
-// compaction writes the log to a topic that keeps everything, and closes its segments. The time runs from the request that sets
-// cleanup.policy=compact until all replicas have compacted them. So Imprint's includes adopting the segments as history.
+// compaction writes the log to a topic that keeps everything, closes its segments and sets cleanup.policy=compact, with a minimum lag
+// that holds the cleaner back. Imprint then adopts the segments as history, as a compacted topic does when each one closes. The
+// pass runs from the request that removes the lag until all replicas have compacted them. The probe runs during both.
 func (l keyedLog) compaction(c cluster, scale float64) figures {
 	l.records, l.keys = max(int(float64(l.records)*scale), 1), max(int(float64(l.keys)*scale), 1)
 	other, dropOther := c.topic(replicas)
@@ -43,6 +45,9 @@ func (l keyedLog) compaction(c cluster, scale float64) figures {
 
 	usual := c.probe(other, func() { time.Sleep(*length) })
 	during := c.probe(other, func() {
+		began := time.Now()
+		c.adopt(topic, ends)
+		f["adoption: s"] = time.Since(began).Seconds()
 		cpu, began := c.cpu(), time.Now()
 		f["pass: memory growth MB"] = megabytes(c.memoryGrowth(func() { c.compact(topic, ends, before) }))
 		f["pass: s"], f["pass: server CPU s"] = time.Since(began).Seconds(), (c.cpu() - cpu).Seconds()
@@ -120,21 +125,63 @@ func (c cluster) configure(topic string, configs map[string]string) {
 	must(replies[0].Err)
 }
 
+// adopt returns when the topic's policy is compact, and all of Imprint's replicas have history up to ends.
+func (c cluster) adopt(topic string, ends []int64) {
+	c.configure(topic, map[string]string{"cleanup.policy": "compact", "min.compaction.lag.ms": "86400000"})
+	if c.name == "Imprint" {
+		c.await("adopted", topic, 200*time.Millisecond, func() bool { return hasHistoryUpTo(topic, ends) })
+	}
+}
+
+func hasHistoryUpTo(topic string, ends []int64) bool {
+	var described struct {
+		Partitions []struct {
+			Replicas []struct {
+				History struct {
+					End int64 `json:"end_offset"`
+				}
+			}
+		}
+	}
+	must(json.Unmarshal(runImprint("topic", "describe", topic, "-o", "json"), &described))
+	done := 0
+	for p, partition := range described.Partitions {
+		for _, replica := range partition.Replicas {
+			if replica.History.End == ends[p] {
+				done++
+			}
+		}
+	}
+	return done == replicas*len(ends)
+}
+
+func runImprint(args ...string) []byte {
+	command, problems := exec.Command(*imprint, args...), new(strings.Builder)
+	command.Stderr = problems
+	output, err := command.Output()
+	if err != nil {
+		log.Fatalf("imprint %v: %v: %s", args, err, problems)
+	}
+	return output
+}
+
+func (c cluster) await(what, topic string, every time.Duration, isDone func() bool) {
+	for end := time.Now().Add(10 * time.Minute); !isDone(); time.Sleep(every) {
+		if time.Now().After(end) {
+			log.Fatalf("%s has not %s all replicas of %s", c.name, what, topic)
+		}
+	}
+}
+
 // compact returns when all replicas are compacted up to ends. The ratio makes Kafka continue if the keys need several passes.
 func (c cluster) compact(topic string, ends []int64, before allocation) {
-	c.configure(topic, map[string]string{"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0"})
+	c.configure(topic, map[string]string{"min.compaction.lag.ms": "0", "min.cleanable.dirty.ratio": "0"})
 	isDone := func() bool { return c.hasCleanerCheckpoints(topic, ends) }
 	if c.name == "Imprint" {
-		if output, err := exec.Command(*imprint, "topic", "compact", topic, "--wait").CombinedOutput(); err != nil {
-			log.Fatalf("imprint topic compact: %v: %s", err, output)
-		}
+		runImprint("topic", "compact", topic, "--wait")
 		isDone = func() bool { return hasEqualHistory(allocated(c.dir).inNewDirectories(before)) }
 	}
-	for end := time.Now().Add(10 * time.Minute); !isDone(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(end) {
-			log.Fatalf("%s has not compacted all replicas of %s", c.name, topic)
-		}
-	}
+	c.await("compacted", topic, 50*time.Millisecond, isDone)
 }
 
 // hasCleanerCheckpoints reads the file in which each Kafka broker records how far its cleaner has got.

@@ -96,6 +96,7 @@ fn at_rest() -> Vec<Kind> {
         Kind::of::<crate::journal::time_index::TimeBlock>(),
         Kind::of::<crate::journal::time_index::TimeBlocks>(),
         Kind::of::<history::FileRef>(),
+        Kind::of::<history::ObjectId>(),
         Kind::of::<history::Row>(),
         Kind::of::<history::Step>(),
         Kind::of::<history::Pending>(),

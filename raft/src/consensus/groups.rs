@@ -152,7 +152,7 @@ pub struct Groups {
     pub(super) volume_replacement: Arc<VolumeReplacement>,
     raft_config: Arc<Config>,
     pub(super) catch_up_limit: Arc<CatchUpLimit>,
-    history: Arc<NodeHistory>,
+    pub(super) history: Arc<NodeHistory>,
     bootstrap_limit: BootstrapLimit,
     pre_vote_permits: Arc<Semaphore>,
     pub(super) move_throttle: Arc<CatchUpLimit>,

@@ -119,7 +119,7 @@ fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
     let ManifestRecord {
         group, manifest, ..
     } = envelope::decode_checked(bytes)?;
-    let rows = |rows: &[Row]| Field::Many(rows.iter().map(row).collect());
+    let rows = |rows: &[Row]| Field::Many(rows.iter().map(|it| row(group, it)).collect());
     let pending = manifest.pending.as_ref();
     let outputs = pending.map(|pending| &pending.step.outputs[..]);
     Ok(vec![
@@ -134,7 +134,8 @@ fn manifest(bytes: Bytes) -> Result<Fields, EnvelopeError> {
     ])
 }
 
-fn row(row: &Row) -> Fields {
+fn row(group: u64, row: &Row) -> Fields {
+    let object = row.object_names(group).map(|[segment, _]| segment);
     vec![
         ("from_offset", row.from.into()),
         ("to_offset", row.to.into()),
@@ -143,6 +144,7 @@ fn row(row: &Row) -> Fields {
         ("generation", row.generation.into()),
         ("segment", row.segment_name().into()),
         ("index", row.index_name().into()),
+        ("object", object.into()),
     ]
 }
 

@@ -134,6 +134,7 @@ fn history_fields(payload: &Bytes) -> (&'static str, Fields) {
                 ("inputs", (step.inputs.len() as u64).into()),
                 ("outputs", (step.outputs.len() as u64).into()),
                 ("clean_end", step.clean_end.into()),
+                ("upload", step.upload.into()),
             ];
             ("history_prepare", fields)
         }

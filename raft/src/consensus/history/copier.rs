@@ -2,7 +2,7 @@
 //!
 //! A pass obtains the missing files, those of the pending step first. It takes each from the first of these that has it: this
 //! replica's own build, its own segment, another replica. Then it lets the journal drop the segments that history covers, and
-//! deletes the files that are no longer needed. With nothing missing, it waits for a change and uses no timer.
+//! deletes the files that are no longer needed. It leaves out uploaded rows, so it never waits for the bucket. With nothing missing, it waits for a change and uses no timer.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -158,6 +158,9 @@ impl Pass<'_> {
             self.group.history.node.stats.record_damage_found();
         }
         let has_manifests = self.directory.run(Directory::tidy).await?;
+        if self.directory.has_damage() {
+            self.group.history.tier.repair_wake.notify_one();
+        }
         if !has_manifests {
             self.group.journal.repair_manifest_copies().await?;
         }
@@ -189,7 +192,7 @@ impl Pass<'_> {
         let (mut next, mut reason, mut obtained) = (Next::WaitForChange, String::new(), 0);
         let mut failures = 0;
         for row in rows {
-            if self.directory.has_row(row) {
+            if self.directory.has_row(row) || row.is_uploaded() {
                 continue;
             }
             // Each pass obtains at least one row, so that a run of steps does not starve the catch-up.
@@ -302,6 +305,7 @@ impl Pass<'_> {
         );
         let is_awaited = |row: &&Row| {
             row.to > start
+                && !row.is_uploaded()
                 && (has_space || row.generation.is_none())
                 && !self.directory.has_row(row)
         };

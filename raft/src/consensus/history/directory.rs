@@ -1,4 +1,6 @@
-//! A replica's `history/` directory, and which of its files are intact. Only the copier gives or removes a final name.
+//! A replica's `history/` directory, and which of its files are intact.
+//!
+//! Only the copier gives or removes a final name, except for the eviction and repair of uploaded rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,6 +28,8 @@ pub(in crate::consensus) struct Directory {
     inventory: Mutex<Inventory>,
     /// Held while names change, so that none does after [`Directory::close`].
     is_closed: Mutex<bool>,
+    /// Held while a file and its entry in the inventory change or are compared. Taken before `is_closed`.
+    comparing: Mutex<()>,
     pub copier_wake: Notify,
 }
 
@@ -125,6 +129,7 @@ impl Directory {
             journal,
             inventory: Mutex::default(),
             is_closed: Mutex::new(false),
+            comparing: Mutex::default(),
             copier_wake: Notify::new(),
         }
     }
@@ -162,11 +167,30 @@ impl Directory {
         self.inventory.lock().damaged.contains(&file)
     }
 
-    /// The files of `rows` that are absent or damaged. Their manifest must be read first: see [`Directory::take_unneeded`].
+    pub(super) fn has_damage(&self) -> bool {
+        !self.inventory.lock().damaged.is_empty()
+    }
+
+    /// The length of the files of `row` that are on this disk, intact or not.
+    pub fn local_bytes(&self, row: &Row) -> u64 {
+        let inventory = self.inventory.lock();
+        let files = [row.segment, row.index].into_iter();
+        files
+            .filter(|file| inventory.exists(file.hash))
+            .map(|file| file.bytes)
+            .sum()
+    }
+
+    /// Whether `row` is uploaded, and neither of its files is here.
+    pub fn is_evicted(&self, row: &Row) -> bool {
+        row.is_uploaded() && self.local_bytes(row) == 0
+    }
+
+    /// The files of `rows` that are absent or damaged, and not uploaded. Their manifest must be read first: see [`Directory::take_unneeded`].
     pub(super) fn missing(&self, rows: &[Row]) -> Vec<FileRef> {
         let inventory = self.inventory.lock();
-        let files = rows.iter().flat_map(|row| [row.segment, row.index]);
-        files
+        let rows = rows.iter().filter(|row| !row.is_uploaded());
+        rows.flat_map(|row| [row.segment, row.index])
             .filter(|file| !inventory.intact.contains(&file.hash))
             .collect()
     }
@@ -207,6 +231,10 @@ impl Directory {
 
     pub(super) fn set_lost(&self, file: FileHash, row: &Row) {
         self.inventory.lock().lost.insert(file, row.clone());
+    }
+
+    pub(super) fn forget_lost(&self, file: FileHash) {
+        self.inventory.lock().lost.remove(&file);
     }
 
     /// Returns whether the text changed.
@@ -268,7 +296,8 @@ impl Directory {
                 }
                 // A replaced file stays until its replacement is here: after the loss of a majority it may be all that is left.
                 Some(from) => {
-                    let is_awaited = |row: &Row| has_space && !inventory.has_row(row);
+                    let is_awaited =
+                        |row: &Row| has_space && !row.is_uploaded() && !inventory.has_row(row);
                     !named.contains(name) && !manifest.row_at(from).is_some_and(is_awaited)
                 }
             }
@@ -285,6 +314,8 @@ impl Directory {
             .collect();
         lost.retain(|file, row| {
             let now = manifest.row_at(row.to - 1);
+            // An upload since then shows that a replica had the file.
+            let now = now.filter(|now| !now.is_uploaded() || now.object == row.object);
             !inventory.intact.contains(file) && now.is_some_and(|now| !inventory.has_row(now))
         });
         inventory.lost = lost;
@@ -298,6 +329,10 @@ fn leading_number(name: &str) -> Option<u64> {
 }
 
 impl Inventory {
+    fn exists(&self, file: FileHash) -> bool {
+        self.intact.contains(&file) || self.damaged.contains(&file)
+    }
+
     fn has_row(&self, row: &Row) -> bool {
         self.intact.contains(&row.segment.hash) && self.intact.contains(&row.index.hash)
     }
@@ -333,6 +368,7 @@ impl Directory {
 
     /// Updates the inventory from the directory, and returns the names in it.
     pub(super) fn list(&self) -> io::Result<Vec<String>> {
+        let _comparing = self.comparing.lock();
         let dir = self.journal.history_dir();
         let names = match self.disk().list(&dir) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -410,6 +446,7 @@ impl Directory {
             let Some((name, file)) = find_file(&manifest, hash) else {
                 continue;
             };
+            let _comparing = self.comparing.lock();
             let (path, was_intact) = (self.path_of(&name), self.has(hash));
             if !was_intact && !self.is_damaged(hash) {
                 continue;
@@ -430,7 +467,7 @@ impl Directory {
         !*self.is_closed.lock() && self.journal.manifest().row_at(row.from) == Some(row)
     }
 
-    /// Hashes the files of `row`, and returns those that are not known to be intact. The copier checks a finding again.
+    /// Hashes the files of `row`, and returns those that are not known to be intact, unless evicted. The copier checks a finding again.
     pub fn scrub(&self, row: &Row, pace: Pace<'_>) -> Vec<FileHash> {
         let mut bad = Vec::new();
         for (name, file) in row.files() {
@@ -441,7 +478,13 @@ impl Directory {
             {
                 self.request_check(file.hash);
             }
-            if !is_intact.unwrap_or(false) {
+            let is_evicted = self
+                .journal
+                .manifest()
+                .row_at(row.from)
+                .is_some_and(Row::is_uploaded)
+                && !self.inventory.lock().exists(file.hash);
+            if !is_intact.unwrap_or(false) && !is_evicted {
                 bad.push(file.hash);
             }
         }
@@ -506,7 +549,7 @@ impl Directory {
 
     /// Gives a hashed and synced temporary file its final name, durably. A damaged file of that name is quarantined.
     pub(super) fn install(&self, temporary: &Path, name: &str, file: FileHash) -> io::Result<()> {
-        let path = self.path_of(name);
+        let (path, _comparing) = (self.path_of(name), self.comparing.lock());
         self.change_names(|disk| {
             if self.is_damaged(file) && disk.exists(&path)? {
                 self.quarantine()?
@@ -517,6 +560,21 @@ impl Directory {
         self.sync_names()?;
         self.set_intact(file, true);
         Ok(())
+    }
+
+    /// Deletes the files of `row`, the index first. That needs no sync: an eviction that a crash undoes is repeated.
+    pub(super) fn evict(&self, row: &Row) -> io::Result<()> {
+        let _comparing = self.comparing.lock();
+        self.change_names(|disk| {
+            for (name, file) in row.files().into_iter().rev() {
+                let mut inventory = self.inventory.lock();
+                inventory.intact.remove(&file.hash);
+                inventory.damaged.remove(&file.hash);
+                drop(inventory);
+                remove_if_there(disk, &self.path_of(&name))?;
+            }
+            Ok(())
+        })
     }
 
     pub(super) fn quarantine(&self) -> io::Result<Quarantine<'_>> {

@@ -8,6 +8,7 @@
 //! | `download` | fetches a file from other replicas |
 //! | `give_up` | replaces a file that every replica has lost with an empty one |
 //! | `rpc` | the two requests between replicas |
+//! | `tier` | copies of the files in a bucket |
 //!
 //! Invariants:
 //! * A file gets its final name only after it was hashed and synced, and is reported only after its name is durable.
@@ -21,6 +22,7 @@ mod download;
 mod give_up;
 pub(crate) mod rpc;
 mod step;
+mod tier;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,6 +36,7 @@ use tokio::task::AbortHandle;
 pub use directory::Scratch;
 pub use rpc::HistoryState;
 pub use step::StepError;
+pub use tier::{LocalRetention, Swept, TierConfig, TierCounts, TierError, TierStatus};
 
 pub(super) use directory::Directory;
 
@@ -50,7 +53,7 @@ const MAX_CONCURRENT_COPIES: usize = 4;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HistoryStatus {
-    /// The files that are absent or damaged.
+    /// The files that are absent or damaged, and not uploaded.
     pub missing: Vec<FileHash>,
     pub missing_bytes: u64,
     /// The files that exist, and failed a check.
@@ -69,6 +72,7 @@ pub(super) struct NodeHistory {
     /// Not per replica: a reopened replica must not reuse a name that a writer of the old one still has.
     next_scratch_id: AtomicU64,
     stats: Arc<RepairStats>,
+    tier: tier::NodeTier,
 }
 
 impl NodeHistory {
@@ -78,6 +82,7 @@ impl NodeHistory {
             catch_up_permits: Semaphore::new(MAX_CONCURRENT_COPIES),
             next_scratch_id: AtomicU64::new(0),
             stats,
+            tier: tier::NodeTier::default(),
         }
     }
 }
@@ -94,6 +99,7 @@ pub(super) struct ReplicaHistory {
     pub voters_lock: tokio::sync::Mutex<Option<LogPos>>,
     /// By replica id, the bytes of history that each had at the last check before a change of voters.
     pub copied_bytes: Mutex<BTreeMap<u64, u64>>,
+    tier: tier::ReplicaTier,
 }
 
 enum CopierTask {
@@ -117,6 +123,7 @@ impl ReplicaHistory {
             step_lock: Arc::default(),
             voters_lock: tokio::sync::Mutex::default(),
             copied_bytes: Mutex::default(),
+            tier: tier::ReplicaTier::default(),
         }
     }
 
@@ -162,7 +169,11 @@ impl Group {
     pub(super) fn start_copier(self: &Arc<Self>) {
         let mut task = self.history.copier.lock();
         if matches!(*task, CopierTask::NotStarted) && self.journal.has_history() {
-            let running = tokio::spawn(copier::run(Arc::downgrade(self)));
+            let (copier, repair) = (
+                copier::run(Arc::downgrade(self)),
+                tier::repair(Arc::downgrade(self)),
+            );
+            let running = tokio::spawn(futures_util::future::join(copier, repair));
             *task = CopierTask::Running(running.abort_handle());
         }
     }
@@ -174,14 +185,21 @@ impl Group {
 
     #[doc(hidden)]
     pub fn history_status(&self) -> HistoryStatus {
-        self.history.directory.status()
+        let mut status = self.history.directory.status();
+        if status.error.is_empty() {
+            status
+                .error
+                .clone_from(&self.history.tier.repair_error.lock());
+        }
+        status
     }
 
-    /// The total length of the files of the manifest's rows.
+    /// The total length of the files that a new replica copies: those of the rows that are not uploaded.
     #[doc(hidden)]
     pub fn history_bytes(&self) -> u64 {
-        let length = |row: &Row| row.segment.bytes + row.index.bytes;
-        self.journal.manifest().rows.iter().map(length).sum()
+        let manifest = self.journal.manifest();
+        let rows = manifest.rows.iter().filter(|row| !row.is_uploaded());
+        rows.map(|row| row.segment.bytes + row.index.bytes).sum()
     }
 
     /// Has a history file hashed again, and replaced if it is damaged or gone. Never blocks.
@@ -192,11 +210,13 @@ impl Group {
         }
     }
 
-    /// Hashes the local files of all rows, and returns the absent and the damaged ones. Their repair follows.
+    /// Hashes the local files of all rows, and returns the damaged and the absent ones, unless evicted. Their repair follows.
     #[doc(hidden)]
     pub async fn check_history_files(&self) -> Vec<FileHash> {
         let mut bad = Vec::new();
-        for row in self.journal.manifest().rows.clone() {
+        let mut rows = self.journal.manifest().rows.clone();
+        rows.retain(|row| !self.history.directory.is_evicted(row));
+        for row in rows {
             let all: Vec<_> = row.files().map(|(_, file)| file.hash).into();
             let check = move |directory: &Directory| Ok(directory.scrub(&row, &mut |_| true));
             bad.extend(self.history.directory.run(check).await.unwrap_or(all));

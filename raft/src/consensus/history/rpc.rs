@@ -82,6 +82,8 @@ pub(super) enum Purpose {
     Client = 2,
     /// A copy had the wrong hash: the file should be checked.
     Check = 3,
+    /// The file's object in the bucket is missing or altered, and should be checked.
+    CheckObject = 4,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -292,6 +294,9 @@ pub(in crate::consensus) async fn serve_read_file(
     let (hash, directory) = (message.file, &group.history.directory);
     if is(Purpose::Check) {
         group.report_history_damage(hash);
+    }
+    if is(Purpose::CheckObject) {
+        group.suspect_object(hash);
     }
     let is_damaged = directory.is_damaged(hash);
     if is_damaged && !is(Purpose::Salvage) && !is(Purpose::Client) {

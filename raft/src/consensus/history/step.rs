@@ -20,7 +20,7 @@ use crate::journal::LogPos;
 use crate::journal::history::{MAX_ROWS, MAX_STEP_ROWS, Manifest, Step, StepFault};
 use crate::planted::Bug;
 
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two rounds of asking the voters: this share of the step's time so far, within the two bounds.
 const POLL_SHARE: u32 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -42,7 +42,7 @@ const ADOPTION_BYTES: u64 = 256 << 20;
 pub enum StepError {
     #[error("this replica no longer leads in that term")]
     NotLeader,
-    #[error("the topic is no longer compacted")]
+    #[error("the topic is no longer compacted or tiered")]
     NotWanted,
     #[error("the step's inputs were trimmed or replaced")]
     Void,
@@ -173,6 +173,11 @@ impl Group {
         };
         self.check_still_wanted(term, &is_wanted)?;
         let before = self.journal.manifest();
+        // Giving up a lost file is the only rewrite while rows are in the bucket.
+        let rewrites = !step.is_adoption() && step.outputs.iter().any(|row| row.records > 0);
+        if rewrites && before.has_uploads() {
+            return Err(StepError::NotWanted);
+        }
         before.check_step(&step).map_err(|fault| match fault {
             StepFault::TooManyRows => StepError::TooManyRows,
             _ => StepError::Void,
@@ -213,7 +218,7 @@ impl Group {
         Ok(built)
     }
 
-    fn check_still_wanted(
+    pub(super) fn check_still_wanted(
         &self,
         term: u64,
         is_wanted: &impl Fn() -> bool,
@@ -222,6 +227,18 @@ impl Group {
             return Err(StepError::NotLeader);
         }
         is_wanted().then_some(()).ok_or(StepError::NotWanted)
+    }
+
+    pub(super) fn check_still_pending(
+        &self,
+        prepare: LogPos,
+        is_wanted: &impl Fn() -> bool,
+    ) -> Result<(), StepError> {
+        self.check_still_wanted(prepare.term, is_wanted)?;
+        match &self.journal.manifest().pending {
+            Some(pending) if pending.id == prepare => Ok(()),
+            _ => Err(StepError::Void),
+        }
     }
 
     /// On the leader, cancels a pending step that nobody runs, so that the replicas delete its files.
@@ -305,7 +322,7 @@ impl Prepared<'_> {
     ) -> Result<(), StepError> {
         let (mut hopeful_at, mut majority_at) = (self.since, None);
         loop {
-            self.check_still_pending(is_wanted)?;
+            self.group.check_still_pending(self.id, is_wanted)?;
             let voters = self.ask_voters().await;
             let count = |is: fn(&Progress) -> bool| voters.values().filter(|(_, p)| is(p)).count();
             let complete = count(|p| *p == Progress::Complete);
@@ -334,14 +351,6 @@ impl Prepared<'_> {
             }
             let pause = self.since.elapsed() / POLL_SHARE;
             tokio::time::sleep(pause.clamp(POLL_INTERVAL, POLL_INTERVAL_MAX)).await;
-        }
-    }
-
-    fn check_still_pending(&self, is_wanted: &impl Fn() -> bool) -> Result<(), StepError> {
-        self.group.check_still_wanted(self.id.term, is_wanted)?;
-        match &self.group.journal.manifest().pending {
-            Some(pending) if pending.id == self.id => Ok(()),
-            _ => Err(StepError::Void),
         }
     }
 
@@ -397,7 +406,7 @@ impl Prepared<'_> {
         if !has_majority && !Bug::CommitBeforeCopy.is_planted() {
             return Ok(false);
         }
-        self.check_still_pending(is_wanted)?;
+        group.check_still_pending(self.id, is_wanted)?;
         *last_commit = Some(self.id);
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
         match group.commit_step(self.id, deadline).await? {

@@ -242,7 +242,15 @@ impl Groups {
                     0
                 };
                 let manifest = group.journal().manifest();
-                if let Some(row) = manifest.rows.iter().find(|row| row.to > from) {
+                // The first row also stands for the manifest.
+                let is_checked = |row: &Row| {
+                    row.from <= manifest.log_start || !group.history.directory.is_evicted(row)
+                };
+                if let Some(row) = manifest
+                    .rows
+                    .iter()
+                    .find(|row| row.to > from && is_checked(row))
+                {
                     return Some((group, ScrubTarget::Row(row.clone())));
                 }
                 let segments = group.journal().segments();
@@ -255,10 +263,7 @@ impl Groups {
 
     fn sealed_bytes(&self) -> u64 {
         let groups = self.all();
-        groups
-            .iter()
-            .map(|group| group.journal().total_bytes() + group.history_bytes())
-            .sum()
+        groups.iter().map(|group| group.local_bytes()).sum()
     }
 
     async fn scrub_segment(&self, group: &Arc<Group>, segment: &SegmentInfo, rate: u64) {
@@ -277,7 +282,10 @@ impl Groups {
         }
         let offload = Arc::clone(&self.io().offload);
         let wanted = CancelOnDrop::default();
-        let (still, bytes) = (Arc::clone(&wanted.0), row.segment.bytes + row.index.bytes);
+        let (still, bytes) = (
+            Arc::clone(&wanted.0),
+            group.history.directory.local_bytes(&row),
+        );
         let check = move |directory: &Directory| {
             // Stop if the file is deleted: it uses disk space for as long as it is open.
             let is_wanted = || still.load(Ordering::Relaxed) && directory.keeps(&row);

@@ -79,7 +79,7 @@ impl Survivor {
         self.0.last().map(|_| self.0.log_start()..end)
     }
 
-    /// The history files that this replica has not copied yet and can't make from its segments, with their offsets.
+    /// The history files that this replica has not copied yet and can't get from its segments or the bucket, with their offsets.
     #[doc(hidden)]
     pub fn missing_history(&self) -> io::Result<Vec<(Range<u64>, String)>> {
         let (manifest, dir) = (self.0.manifest_at_log_end()?, self.0.history_dir());
@@ -91,7 +91,7 @@ impl Survivor {
         for row in &manifest.rows {
             let holds_row =
                 |segment: &SegmentInfo| (segment.base_offset..segment.end_offset) == row.offsets();
-            if row.generation.is_none() && segments.iter().any(holds_row) {
+            if row.is_uploaded() || row.generation.is_none() && segments.iter().any(holds_row) {
                 continue;
             }
             for (name, _) in row.files() {

@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError, Field, Scope, Specimens};
 
-use super::Step;
+use super::{ObjectId, Step};
 use crate::statelog::LogPos;
 
 /// Adoption stops at this many rows. The manifest must fit in a snapshot, beside the producer table.
@@ -67,7 +67,7 @@ imprint_proto::envelope! {
 imprint_proto::envelope! {
     /// One range of offsets, and the two files that hold it.
     #[derive(Debug, Clone, Default, PartialEq, Eq)]
-    pub struct Row: version 0, compat 0 {
+    pub struct Row: version 1, compat 0 {
         from: u64,
         /// The offset after the last one.
         to: u64,
@@ -83,10 +83,18 @@ imprint_proto::envelope! {
         max_time_ms: i64,
         /// The Prepare entry of the compaction that wrote the files; `None` for an adopted segment. Commit sets it.
         generation: Option<LogPos>,
+        /// Where the files are in the bucket; `None` until they are uploaded.
+        #[since(1)]
+        object: Option<ObjectId> = None,
     }
 }
 
 impl Row {
+    /// Whether the bucket has the files. No replica needs a copy then.
+    pub fn is_uploaded(&self) -> bool {
+        self.object.is_some()
+    }
+
     pub fn offsets(&self) -> Range<u64> {
         self.from..self.to
     }
@@ -183,7 +191,7 @@ impl Manifest {
         self.rows.get(before).filter(|row| row.from <= offset)
     }
 
-    /// The rows whose files a replica must have: the manifest's own, then the pending step's outputs.
+    /// The rows whose files a replica keeps: the manifest's own, then the pending step's outputs.
     pub fn named_rows(&self) -> impl Iterator<Item = &Row> {
         let pending = self.pending.iter();
         let outputs = pending.flat_map(|pending| &pending.step.outputs);

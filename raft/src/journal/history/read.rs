@@ -1,8 +1,8 @@
 //! Reads of a partition by offset and time. This is the one place that chooses between history and the journal.
 //!
 //! Offsets below the history end always come from history, even while the journal still has them: only history is compacted.
-//! A read returns batches of one file. If the local copy is missing or damaged, it reads a peer's; checksums, partition and spans
-//! are verified either way. A read that a Commit overtakes starts again.
+//! A read returns batches of one file. If the local copy is missing or damaged, it reads a peer's, or else the bucket's; checksums,
+//! partition and spans are verified either way. A read that a Commit overtakes starts again.
 
 use std::io;
 use std::ops::Range;
@@ -10,12 +10,14 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use imprint_proto::batch::{BatchPrefix, PREFIX_LEN, StampedBatch};
 use imprint_proto::ids::NodeId;
 
 use super::file::{BatchStart, invalid, read_range};
 use super::index::FileIndex;
-use super::{FileHash, Manifest, Row};
+use super::{FileHash, Manifest, RemoteBytes, RemoteFiles, Row};
 use crate::disk::{OpenMode, is_media_error, offloaded};
 use crate::journal::segment::INDEX_STEP;
 use crate::journal::time_index::{Block, TimeSearch, UNKNOWN};
@@ -32,6 +34,10 @@ pub trait FileCopies: Send + Sync {
     async fn read_at(&self, peer: NodeId, file: FileHash, bytes: Range<u64>) -> io::Result<Bytes>;
     /// The local file is missing or damaged, and should be fetched again.
     fn report_damage(&self, file: FileHash);
+    /// Takes the place of the peers for uploaded rows.
+    fn remote(&self) -> Option<&dyn RemoteFiles> {
+        None
+    }
 }
 
 /// A partition's whole log: its history, then its journal.
@@ -83,6 +89,31 @@ impl<'a> LogReader<'a> {
     pub fn try_read(&self, offset: u64, below: u64, max_bytes: u64) -> Option<StampedRead> {
         self.journal_at(offset)?
             .try_read_stamped(offset, below, max_bytes)
+    }
+
+    /// `None` if a read at `offset` would not wait for an evicted file. Otherwise starts loading what it needs next, and returns a
+    /// future that ends when it is worth asking again. Never blocks.
+    pub(crate) fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
+        let manifest = self.journal.manifest();
+        let row = manifest
+            .row_at(offset)
+            .filter(|_| offset >= manifest.log_start)?;
+        let file = self.file(&manifest, row);
+        let remote = file.evicted(row.segment.hash)?;
+        let index = match file.cached_index() {
+            Some(index) => index,
+            None => {
+                let (hash, all) = (row.index.hash, 0..row.index.bytes);
+                if let Some(wait) = remote.start(row, hash, all.clone()) {
+                    return Some(wait);
+                }
+                // The read itself will meet any error.
+                let loaded = remote.read(row, hash, all).now_or_never()?.ok()?;
+                file.cache_index(FileIndex::decode(row, loaded.bytes.into()).ok()?)
+            }
+        };
+        let block = index.last_block(row, |block| block.offset <= offset)?;
+        remote.start(row, row.segment.hash, block.bytes)
     }
 
     /// As [`Journal::read_stamped`].
@@ -288,18 +319,40 @@ struct RowFile<'a> {
     row: Row,
 }
 
-impl RowFile<'_> {
+impl<'a> RowFile<'a> {
+    /// `None` unless the row is uploaded.
+    fn remote(&self) -> Option<&'a dyn RemoteFiles> {
+        self.log.copies.remote().filter(|_| self.row.is_uploaded())
+    }
+
+    /// `None` unless the row is uploaded and this replica lacks `file`.
+    fn evicted(&self, file: FileHash) -> Option<&'a dyn RemoteFiles> {
+        self.remote().filter(|remote| !remote.is_local(file))
+    }
+
+    fn cached_index(&self) -> Option<Arc<FileIndex>> {
+        let journal = self.log.journal;
+        journal
+            .history_indexes
+            .get(&journal.io.warm, self.row.index.hash)
+    }
+
+    fn cache_index(&self, index: FileIndex) -> Arc<FileIndex> {
+        let (journal, index) = (self.log.journal, Arc::new(index));
+        journal
+            .history_indexes
+            .insert(&journal.io.warm, self.row.index.hash, &index);
+        index
+    }
+
     async fn index(&self) -> Result<Arc<FileIndex>, ReadError> {
-        let (journal, row) = (self.log.journal, &self.row);
-        let (cache, warm) = (&journal.history_indexes, &journal.io.warm);
-        if let Some(index) = cache.get(warm, row.index.hash) {
+        if let Some(index) = self.cached_index() {
             return Ok(index);
         }
+        let row = &self.row;
         let decode = |row: &Row, bytes: Vec<u8>| FileIndex::decode(row, bytes.into());
         let index = self.load(row.index_name(), row.index.hash, 0..row.index.bytes, decode);
-        let index = Arc::new(index.await?);
-        cache.insert(warm, row.index.hash, &index);
-        Ok(index)
+        Ok(self.cache_index(index.await?))
     }
 
     /// The batch that holds `offset`.
@@ -355,7 +408,14 @@ impl RowFile<'_> {
         offsets: Range<u64>,
         max_bytes: u64,
     ) -> Result<StampedRead, ReadError> {
-        let bytes = start.bytes_for(&first, max_bytes, &self.row);
+        let mut bytes = start.bytes_for(&first, max_bytes, &self.row);
+        if let Some(remote) = self.evicted(self.row.segment.hash) {
+            // The next range may still be loading.
+            let first_end = start.pos + first.header().batch_length;
+            bytes.end = bytes
+                .end
+                .min(first_end.next_multiple_of(remote.range_bytes()));
+        }
         let mut batches = self.load_batches(start, bytes).await?;
         batches.retain(|batch| batch.next_offset() <= offsets.end);
         Ok(self.with_epochs(offsets.start, batches))
@@ -410,7 +470,7 @@ impl RowFile<'_> {
             .await
     }
 
-    /// Reads `bytes` of one of the row's files from the first copy that passes `verify`: the local one, then each peer's.
+    /// Reads `bytes` of one of the row's files from the first copy that passes `verify`: the local one, each peer's, the bucket's.
     async fn load<T: Send + 'static>(
         &self,
         name: String,
@@ -418,6 +478,9 @@ impl RowFile<'_> {
         bytes: Range<u64>,
         verify: impl FnOnce(&Row, Vec<u8>) -> io::Result<T> + Copy + Send + 'static,
     ) -> Result<T, ReadError> {
+        if let Some(remote) = self.evicted(file) {
+            return self.load_remote(remote, file, bytes, verify).await;
+        }
         let LogReader { journal, copies } = self.log;
         let path = journal.history_dir().join(name);
         let (row, local_path, range) = (self.row.clone(), path.clone(), bytes.clone());
@@ -437,6 +500,9 @@ impl RowFile<'_> {
         let is_damage = error.kind() == io::ErrorKind::InvalidData || is_media_error(&error);
         if is_damage {
             copies.report_damage(file);
+        }
+        if let Some(remote) = self.remote() {
+            return self.load_remote(remote, file, bytes, verify).await;
         }
         for peer in copies.peers() {
             let loaded = match copies.read_at(peer, file, bytes.clone()).await {
@@ -465,6 +531,29 @@ impl RowFile<'_> {
             )),
             false => io::Error::new(error.kind(), format!("{}: {found}", path.display())).into(),
         })
+    }
+
+    async fn load_remote<T: Send + 'static>(
+        &self,
+        remote: &dyn RemoteFiles,
+        file: FileHash,
+        range: Range<u64>,
+        verify: impl FnOnce(&Row, Vec<u8>) -> io::Result<T> + Copy + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let mut rejected_peers = Vec::new();
+        loop {
+            let RemoteBytes { bytes, peer } = remote.read(&self.row, file, range.clone()).await?;
+            let row = self.row.clone();
+            let found = match offloaded(self.log.journal.io(), move || verify(&row, bytes)).await? {
+                Ok(loaded) => return Ok(loaded),
+                Err(found) => found,
+            };
+            let error = remote.reject(&self.row, file, range.clone(), peer, &found);
+            match peer {
+                Some(peer) if !rejected_peers.contains(&peer) => rejected_peers.push(peer),
+                _ => return Err(error.into()),
+            }
+        }
     }
 }
 

@@ -5,7 +5,7 @@
 //! | entry | effect |
 //! |---|---|
 //! | Prepare | cancels the pending step; its own becomes pending, unless it is empty or does not fit |
-//! | Commit | swaps the rows; void unless its step is pending and was prepared in the same term |
+//! | Commit | swaps the rows, or names their objects; void unless its step is pending and was prepared in the same term |
 //! | trim | raises the log start, drops the rows wholly below it, and cancels a step that needs one of them |
 
 use std::ops::Range;
@@ -14,6 +14,7 @@ use bytes::Bytes;
 use imprint_proto::envelope::{self, EnvelopeError};
 
 use super::manifest::{FileHash, MAX_ROWS, Manifest, Pending, Row, tiled_offsets};
+use super::object::{MAX_PREFIX_BYTES, ObjectId};
 use crate::journal::void::{HISTORY_KIND, VoidBody};
 use crate::statelog::{ControlKind, LogPos};
 
@@ -27,8 +28,8 @@ const MAX_EPOCHS: usize = 32_768;
 imprint_proto::envelope! {
     /// One change of the rows. With outputs but no inputs it adopts segments at the history end.
     #[derive(Debug, Clone, Default, PartialEq, Eq)]
-    pub struct Step: version 0, compat 0 {
-        /// The `.seg` hashes of the neighbouring rows to replace.
+    pub struct Step: version 1, compat 0 {
+        /// The `.seg` hashes of the neighbouring rows to replace or upload.
         inputs: Vec<FileHash>,
         outputs: Vec<Row>,
         /// Set by the last step of a pass.
@@ -37,6 +38,9 @@ imprint_proto::envelope! {
         first_tombstone: Option<u64>,
         /// The leader epochs of adopted segments, each with its first offset.
         epochs: Vec<(u64, u64)>,
+        /// The prefix under which the inputs are uploaded; `None` for any other step. An upload has no outputs.
+        #[since(1)]
+        upload: Option<String> = None,
     }
 }
 
@@ -56,6 +60,21 @@ impl Step {
             outputs: vec![output],
             ..Self::default()
         }
+    }
+
+    /// Gives `inputs` objects under `prefix`.
+    pub fn upload(inputs: &[Row], prefix: &str) -> Self {
+        Self {
+            inputs: inputs.iter().map(|row| row.segment.hash).collect(),
+            upload: Some(prefix.to_owned()),
+            ..Self::default()
+        }
+    }
+
+    /// If this is an upload, what it gives its inputs after the entry `prepare`.
+    pub(crate) fn object_id(&self, prepare: LogPos) -> Option<ObjectId> {
+        let prefix = self.upload.clone()?;
+        Some(ObjectId { prefix, prepare })
     }
 
     /// Only raises the clean end.
@@ -93,6 +112,8 @@ pub enum StepFault {
     NotTiled,
     #[error("its clean end {0} is above the history end")]
     CleanEndTooHigh(u64),
+    #[error("an upload has no outputs, and a prefix of 1 to {MAX_PREFIX_BYTES} bytes")]
+    InvalidUpload,
 }
 
 imprint_proto::envelope! {
@@ -189,6 +210,11 @@ impl Manifest {
             return Err(StepFault::CleanEndTooHigh(end));
         }
         let replaced = self.find_inputs(&step.inputs)?;
+        if let Some(prefix) = &step.upload {
+            let is_valid =
+                step.outputs.is_empty() && (1..=MAX_PREFIX_BYTES).contains(&prefix.len());
+            return is_valid.then_some(replaced).ok_or(StepFault::InvalidUpload);
+        }
         if replaced.is_empty() && step.outputs.is_empty() {
             return Ok(replaced);
         }
@@ -244,7 +270,13 @@ impl Manifest {
         for row in &mut step.outputs {
             row.generation = (!replaced.is_empty()).then_some(id);
         }
-        self.rows.splice(replaced, step.outputs);
+        if let Some(object) = step.object_id(id) {
+            for row in &mut self.rows[replaced] {
+                row.object = Some(object.clone());
+            }
+        } else {
+            self.rows.splice(replaced, step.outputs);
+        }
         self.add_epochs(step.epochs);
         if let Some(end) = step.clean_end.filter(|end| *end >= self.clean_end()) {
             self.first_tombstone = step.first_tombstone;

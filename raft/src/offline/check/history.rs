@@ -76,6 +76,7 @@ impl Checker<'_> {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     format!("can't be read: {error}")
                 }
+                Err(_) if row.is_uploaded() => continue,
                 Err(_) if is_in_journal => {
                     let found = "missing; the next start makes it from the segment";
                     self.push(item(group, &path, Verdict::Note, found));
@@ -129,8 +130,12 @@ fn item(group: u64, path: &Path, verdict: Verdict, found: impl Into<String>) -> 
 
 fn summary(manifest: &Manifest) -> String {
     let records: u64 = manifest.rows.iter().map(|row| row.records).sum();
+    let uploaded = match manifest.rows.iter().filter(|row| row.is_uploaded()).count() {
+        0 => String::new(),
+        count => format!(" ({count} in the bucket)"),
+    };
     format!(
-        "offsets {}..{} in {} segment(s), {records} records, compacted below {}",
+        "offsets {}..{} in {} segment(s){uploaded}, {records} records, compacted below {}",
         manifest.log_start,
         manifest.end(),
         manifest.rows.len(),

@@ -1,0 +1,73 @@
+//! Drops a replica's copies of uploaded rows. Each replica decides alone.
+//!
+//! Just before a row goes, the bucket must show this node both objects with the right length. So nothing goes during an outage,
+//! or on a node that has the wrong bucket or credentials.
+
+use super::TierError;
+use super::store::Object;
+use crate::consensus::Group;
+use crate::consensus::history::Directory;
+use crate::disk::SpaceLevel;
+use crate::journal::history::Row;
+use crate::planted::Bug;
+
+/// What a replica keeps on its disk. The default is everything.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LocalRetention {
+    /// A row goes once its last server time is below this.
+    pub before_us: Option<u64>,
+    /// A row goes if at least this much of the log stays on the disk.
+    pub bytes: Option<u64>,
+}
+
+impl Group {
+    /// Drops the uploaded rows that `keep` does not cover, and any while the disk is low, oldest first. Returns the bytes freed.
+    #[doc(hidden)]
+    pub async fn evict(&self, keep: LocalRetention) -> Result<u64, TierError> {
+        let (manifest, directory) = (self.journal.manifest(), &self.history.directory);
+        let (local, mut freed) = (self.local_bytes(), 0);
+        // A row whose segment the journal still serves shares its disk space with that.
+        let released = self.journal.start_offset();
+        for row in manifest.rows.iter().take_while(|row| row.to <= released) {
+            let bytes = directory.local_bytes(row);
+            if bytes == 0 || !row.is_uploaded() && !Bug::EvictBeforeUpload.is_planted() {
+                continue;
+            }
+            let is_due = keep.before_us.is_some_and(|time| row.last_stamp_us < time)
+                || keep
+                    .bytes
+                    .is_some_and(|kept| local.saturating_sub(freed + bytes) >= kept)
+                || self.journal.io().space.level() != SpaceLevel::Enough;
+            if !is_due {
+                break;
+            }
+            if !self.is_in_bucket(row).await? {
+                continue;
+            }
+            let row = row.clone();
+            directory
+                .run(move |directory: &Directory| directory.evict(&row))
+                .await?;
+            self.tier_store().counts.lock().evicted_bytes += bytes;
+            freed += bytes;
+        }
+        Ok(freed)
+    }
+
+    /// False if an object of `row` is missing or altered.
+    async fn is_in_bucket(&self, row: &Row) -> Result<bool, TierError> {
+        let store = self.tier_store();
+        for object in Object::of_row(self.id, row) {
+            if self.has_fault(row) {
+                break;
+            }
+            let len = object.file.bytes;
+            let error = store.get(&object, len.saturating_sub(1)..len).await.err();
+            self.note_get(&object, error.as_ref());
+            if let Some(error) = error.filter(|_| !self.has_fault(row)) {
+                return Err(error);
+            }
+        }
+        Ok(!self.has_fault(row))
+    }
+}

@@ -1,0 +1,181 @@
+//! Tiered storage: copies of history files in a bucket, so that replicas need not keep theirs.
+//!
+//! | module | job |
+//! |---|---|
+//! | `store` | the calls to the bucket, each with a timeout |
+//! | `upload` | the leader's step: Prepare, put, read back, Commit |
+//! | `evict` | each replica drops its copies of uploaded rows |
+//! | `read`, `cache` | reads of evicted files, from a peer or the bucket |
+//! | `repair` | finds missing and altered objects, and brings their files and damaged ones back |
+//! | `sweep` | deletes the objects that no manifest names |
+//! | `status` | local and remote bytes |
+//!
+//! Invariants:
+//! * A row names an object only after that was read back with the right hash.
+//! * An uploaded row is complete without a local file. A replica therefore stores nothing about what it has evicted.
+//! * Only an upload waits for the bucket while it holds a lock that others need, and that is its partition's step lock.
+
+mod cache;
+mod evict;
+mod read;
+mod repair;
+mod status;
+mod store;
+mod sweep;
+mod upload;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, Semaphore};
+
+pub use evict::LocalRetention;
+pub use status::TierStatus;
+pub use sweep::Swept;
+
+pub(super) use repair::run as repair;
+
+use super::StepError;
+use crate::bucket::{Bucket, BucketError};
+use crate::consensus::{Group, Groups};
+use crate::journal::LogPos;
+use crate::journal::history::FileHash;
+use store::Store;
+
+/// The most uploads of a node at once. Each holds a few ranges in memory.
+const MAX_CONCURRENT_UPLOADS: usize = 4;
+/// The most uploaded rows that a node repairs at once.
+const MAX_CONCURRENT_REPAIRS: usize = 2;
+
+/// How a node uses its bucket.
+#[derive(Debug, Clone)]
+pub struct TierConfig {
+    /// The most memory for remote reads, loads in flight included.
+    pub cache_bytes: u64,
+    /// The length of one request and one entry of the cache. At most a quarter of the cache counts.
+    pub range_bytes: u64,
+    /// 0 is no limit.
+    pub upload_bytes_per_second: u64,
+    /// How long a call may take; for a put, how long without progress.
+    pub timeout: Duration,
+}
+
+impl Default for TierConfig {
+    fn default() -> Self {
+        Self {
+            cache_bytes: 128 << 20,
+            range_bytes: 4 << 20,
+            upload_bytes_per_second: 0,
+            timeout: Duration::from_secs(30),
+        }
+    }
+}
+
+/// A node's counters since its start, and the size of its cache.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierCounts {
+    pub uploaded_bytes: u64,
+    /// Includes what uploads and checks read back.
+    pub downloaded_bytes: u64,
+    pub evicted_bytes: u64,
+    pub deleted_objects: u64,
+    /// The calls that were refused, failed or timed out.
+    pub failed_calls: u64,
+    pub cache_hits: u64,
+    /// The ranges that were loaded, for a reader or ahead of one.
+    pub cache_misses: u64,
+    pub cached_bytes: u64,
+}
+
+/// Why work with the bucket failed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TierError {
+    #[error("this node has no bucket")]
+    NoBucket,
+    #[error("object {object}: {cause}")]
+    Bucket { object: String, cause: BucketError },
+    #[error("object {object}: it is not the file that was uploaded")]
+    Altered { object: String },
+    #[error(transparent)]
+    Step(#[from] StepError),
+    /// This replica's own files.
+    #[error("{0}")]
+    Local(String),
+}
+
+impl From<std::io::Error> for TierError {
+    fn from(error: std::io::Error) -> Self {
+        Self::Local(error.to_string())
+    }
+}
+
+/// What the replicas of one node share.
+pub(super) struct NodeTier {
+    store: RwLock<Arc<Store>>,
+    upload_permits: Semaphore,
+    repair_permits: Semaphore,
+    /// The directories of deleted partitions.
+    garbage: sweep::Garbage,
+}
+
+impl Default for NodeTier {
+    fn default() -> Self {
+        let store = Store::new(None, &TierConfig::default(), Arc::default());
+        Self {
+            store: RwLock::new(Arc::new(store)),
+            upload_permits: Semaphore::new(MAX_CONCURRENT_UPLOADS),
+            repair_permits: Semaphore::new(MAX_CONCURRENT_REPAIRS),
+            garbage: sweep::Garbage::default(),
+        }
+    }
+}
+
+impl NodeTier {
+    fn store(&self) -> Arc<Store> {
+        Arc::clone(&self.store.read())
+    }
+}
+
+/// What one replica has found out since it opened.
+#[derive(Default)]
+pub(super) struct ReplicaTier {
+    /// By file and upload.
+    faults: Mutex<BTreeMap<(FileHash, LogPos), repair::Fault>>,
+    /// The files of bad objects that the peers have not been told of.
+    unreported: Mutex<BTreeSet<FileHash>>,
+    pub repair_wake: Arc<Notify>,
+    /// Why the last repair failed; empty if it did not.
+    pub repair_error: Mutex<String>,
+    skipped_peers: read::SkippedPeers,
+    garbage: sweep::Garbage,
+}
+
+impl Groups {
+    /// Gives this node's replicas their bucket, with an empty cache.
+    #[doc(hidden)]
+    pub fn set_bucket(&self, bucket: Arc<dyn Bucket>, config: TierConfig) {
+        let mut store = self.history.tier.store.write();
+        *store = Arc::new(Store::new(Some(bucket), &config, Arc::clone(&store.counts)));
+    }
+
+    #[doc(hidden)]
+    pub fn tier_counts(&self) -> TierCounts {
+        let store = self.history.tier.store();
+        let cached_bytes = store.cache.bytes();
+        let counts = *store.counts.lock();
+        TierCounts {
+            cached_bytes,
+            ..counts
+        }
+    }
+}
+
+impl Group {
+    fn tier_store(&self) -> Arc<Store> {
+        self.history.node.tier.store()
+    }
+}

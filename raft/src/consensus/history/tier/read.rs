@@ -1,0 +1,308 @@
+//! Serves a replica's [`LogReader`] the files that it lacks. Those of uploaded rows come through the node's cache, from a peer
+//! that still has them or else from the bucket.
+//!
+//! A reader that goes from one range to the next has later ranges loaded ahead, across files, and more the longer it does.
+
+use std::collections::VecDeque;
+use std::io;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use imprint_proto::ids::NodeId;
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::cache::{KEPT_FROM_READERS, Key, Need, Outcome, Slot};
+use super::repair::Fault;
+use super::store::{Object, Store};
+use crate::consensus::Group;
+use crate::consensus::history::rpc::{Purpose, ReadFileError};
+use crate::journal::history::{
+    FileCopies, FileHash, FileRef, LogReader, RemoteBytes, RemoteFiles, Row,
+};
+
+/// The most ranges of batches that are loaded ahead of one reader.
+const MAX_READ_AHEAD: usize = 8;
+/// How often a reader looks for room in a full cache.
+const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a peer is not asked for a file that it lacked or sent wrong bytes of.
+const PEER_SKIPPED_FOR: Duration = Duration::from_secs(30);
+const MAX_SKIPPED_PEERS: usize = 128;
+
+/// The peers that are not worth asking for a file, oldest finding first.
+#[derive(Default)]
+pub(super) struct SkippedPeers(Mutex<VecDeque<(FileHash, NodeId, Instant)>>);
+
+impl SkippedPeers {
+    fn add(&self, file: FileHash, peer: NodeId) {
+        let mut all = self.0.lock();
+        if all.len() == MAX_SKIPPED_PEERS {
+            all.pop_front();
+        }
+        all.push_back((file, peer, Instant::now()));
+    }
+
+    fn contains(&self, file: FileHash, peer: NodeId) -> bool {
+        let all = self.0.lock();
+        all.iter()
+            .any(|(of, on, since)| (*of, *on) == (file, peer) && since.elapsed() < PEER_SKIPPED_FOR)
+    }
+}
+
+impl Group {
+    /// Reads the whole log, wherever its files are.
+    #[doc(hidden)]
+    pub fn log(self: &Arc<Self>) -> LogReader<'_> {
+        LogReader::new(&self.journal, self)
+    }
+
+    /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has started, and goes on if the future is
+    /// dropped. Ask again when that ends. Never blocks.
+    #[doc(hidden)]
+    pub fn remote_wait(self: &Arc<Self>, offset: u64) -> Option<BoxFuture<'static, ()>> {
+        self.log().remote_wait(offset)
+    }
+
+    async fn range_from_peers(&self, key: Key) -> Option<(Bytes, NodeId)> {
+        let skipped = &self.history.tier.skipped_peers;
+        for peer in self.history_sources() {
+            if skipped.contains(key.file, peer) {
+                continue;
+            }
+            match self
+                .read_range(peer, key.file, key.start..key.end, Purpose::Client)
+                .await
+            {
+                Ok(bytes) => return Some((bytes, peer)),
+                Err(ReadFileError::Absent | ReadFileError::Damaged) => skipped.add(key.file, peer),
+                Err(ReadFileError::Busy | ReadFileError::Other(_)) => {}
+            }
+        }
+        None
+    }
+}
+
+#[async_trait]
+impl FileCopies for Arc<Group> {
+    fn peers(&self) -> Vec<NodeId> {
+        self.history_sources()
+    }
+
+    async fn read_at(&self, peer: NodeId, file: FileHash, bytes: Range<u64>) -> io::Result<Bytes> {
+        let read = self.read_history_file(peer, file, bytes).await;
+        read.map_err(io::Error::other)
+    }
+
+    fn report_damage(&self, file: FileHash) {
+        self.report_history_damage(file);
+    }
+
+    fn remote(&self) -> Option<&dyn RemoteFiles> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl RemoteFiles for Arc<Group> {
+    fn is_local(&self, file: FileHash) -> bool {
+        self.history.directory.has(file)
+    }
+
+    fn range_bytes(&self) -> u64 {
+        self.tier_store().cache.range_bytes
+    }
+
+    fn start(
+        &self,
+        row: &Row,
+        file: FileHash,
+        bytes: Range<u64>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let (reader, mut wait) = (Reader::new(self, row), None);
+        // More might never be in the cache at once.
+        let most = reader.store.cache.capacity / reader.store.cache.range_bytes / 2;
+        for key in reader.keys(file, bytes).take(most as usize) {
+            match reader.need(key, Need::Reader) {
+                Some(Slot::Done(Ok(_))) => {}
+                Some(Slot::Done(Err(_))) => break,
+                Some(loading) => wait = Some(loading.outcome().map(drop).boxed()),
+                None => {
+                    return wait.or_else(|| Some(tokio::time::sleep(ROOM_POLL_INTERVAL).boxed()));
+                }
+            }
+        }
+        wait
+    }
+
+    async fn read(&self, row: &Row, file: FileHash, range: Range<u64>) -> io::Result<RemoteBytes> {
+        let reader = Reader::new(self, row);
+        let (mut bytes, mut peer) = (Vec::new(), None);
+        for key in reader.keys(file, range.clone()) {
+            let slot = reader.wait_for_slot(key).await?;
+            reader.store.counts.lock().cache_hits += u64::from(matches!(slot, Slot::Done(Ok(_))));
+            let outcome = slot.outcome().await;
+            reader.store.cache.note_read(key, range.end);
+            let (loaded, from) = outcome.map_err(io::Error::other)?;
+            let (start, end) = (range.start.max(key.start), range.end.min(key.end));
+            bytes.extend_from_slice(
+                &loaded[(start - key.start) as usize..(end - key.start) as usize],
+            );
+            peer = peer.or(from);
+        }
+        Ok(RemoteBytes { bytes, peer })
+    }
+
+    fn reject(
+        &self,
+        row: &Row,
+        file: FileHash,
+        bytes: Range<u64>,
+        peer: Option<NodeId>,
+        found: &io::Error,
+    ) -> io::Error {
+        let text = match (peer, Object::of_file(self.id, row, file)) {
+            (Some(peer), _) => {
+                self.history.tier.skipped_peers.add(file, peer);
+                format!("history file {file} on node {peer}: {found}")
+            }
+            (None, Some(object)) => {
+                self.set_fault(&object, Some(Fault::Suspect));
+                format!("{}: {found}", object.altered())
+            }
+            (None, None) => found.to_string(),
+        };
+        let reader = Reader::new(self, row);
+        for key in reader.keys(file, bytes) {
+            reader
+                .store
+                .cache
+                .reject(key, peer.is_none().then_some(text.as_str()));
+        }
+        io::Error::other(text)
+    }
+}
+
+/// Gets the ranges of one uploaded row.
+struct Reader<'a> {
+    group: &'a Arc<Group>,
+    store: Arc<Store>,
+    row: &'a Row,
+}
+
+impl<'a> Reader<'a> {
+    fn new(group: &'a Arc<Group>, row: &'a Row) -> Self {
+        let store = group.tier_store();
+        Self { group, store, row }
+    }
+
+    fn keys(&self, file: FileHash, bytes: Range<u64>) -> impl Iterator<Item = Key> + Send + use<> {
+        let file = match file == self.row.segment.hash {
+            true => self.row.segment,
+            false => self.row.index,
+        };
+        self.store.cache.keys(file, bytes)
+    }
+
+    async fn wait_for_slot(&self, key: Key) -> io::Result<Slot> {
+        let since = Instant::now();
+        loop {
+            let need = match since.elapsed() < KEPT_FROM_READERS {
+                true => Need::Reader,
+                false => Need::Overdue,
+            };
+            if let Some(slot) = self.need(key, need) {
+                return Ok(slot);
+            }
+            if need == Need::Overdue && since.elapsed() >= self.store.timeout {
+                let what = "the cache of remote reads is full of requests that the bucket has not answered";
+                return Err(io::Error::other(what));
+            }
+            tokio::time::sleep(ROOM_POLL_INTERVAL).await;
+        }
+    }
+
+    /// The slot of a range that a reader needs; `None` if there is no room.
+    fn need(&self, key: Key, need: Need) -> Option<Slot> {
+        let slot = self.get_or_load(self.row, key, need, 0)?;
+        let is_batches = key.file == self.row.segment.hash;
+        let previous = is_batches.then(|| self.previous(key)).flatten();
+        if let Some(run) = self
+            .store
+            .cache
+            .note_need(key, previous)
+            .filter(|_| is_batches)
+        {
+            self.read_ahead(key, run);
+        }
+        Some(slot)
+    }
+
+    /// The range of batches before `key`, which may be the last of the previous row.
+    fn previous(&self, key: Key) -> Option<Key> {
+        let before =
+            |file: FileRef, end: u64| self.store.cache.keys(file, end.checked_sub(1)?..end).next();
+        before(self.row.segment, key.start).or_else(|| {
+            let manifest = self.group.journal.manifest();
+            let file = manifest.row_at(self.row.from.checked_sub(1)?)?.segment;
+            before(file, file.bytes)
+        })
+    }
+
+    /// Starts loading the ranges after `key`, and the indexes of their files, while there is room. `None` at the end.
+    fn read_ahead(&self, key: Key, run: usize) -> Option<()> {
+        let (manifest, cache) = (self.group.journal.manifest(), &self.store.cache);
+        let (mut row, mut at) = (self.row, key.end);
+        let load = |row: &Row, key| {
+            self.get_or_load(row, key, Need::ReadAhead, run + 1)
+                .map(drop)
+        };
+        for _ in 0..MAX_READ_AHEAD.min(2 * run) {
+            if at == row.segment.bytes {
+                let is_evicted = |row: &&Row| self.group.history.directory.is_evicted(row);
+                (row, at) = (manifest.row_at(row.to).filter(is_evicted)?, 0);
+                cache
+                    .keys(row.index, 0..row.index.bytes)
+                    .try_for_each(|key| load(row, key))?;
+            }
+            let key = cache.keys(row.segment, at..at + 1).next()?;
+            load(row, key)?;
+            at = key.end;
+        }
+        Some(())
+    }
+
+    fn get_or_load(&self, row: &Row, key: Key, need: Need, run: usize) -> Option<Slot> {
+        self.store.cache.get_or_load(key, need, run, || {
+            let object = Object::of_file(self.group.id, row, key.file);
+            load(
+                Arc::downgrade(self.group),
+                Arc::clone(&self.store),
+                object,
+                key,
+            )
+            .boxed()
+        })
+    }
+}
+
+/// Does not hold the replica while it waits for the bucket.
+async fn load(group: Weak<Group>, store: Arc<Store>, object: Option<Object>, key: Key) -> Outcome {
+    let object = object.ok_or("the file is not uploaded")?;
+    if let Some(group) = group.upgrade()
+        && let Some((bytes, peer)) = group.range_from_peers(key).await
+    {
+        return Ok((bytes, Some(peer)));
+    }
+    let result = store.get(&object, key.start..key.end).await;
+    if let Some(group) = group.upgrade() {
+        group.note_get(&object, result.as_ref().err());
+    }
+    result
+        .map(|bytes| (bytes, None))
+        .map_err(|error| error.to_string())
+}

@@ -1,0 +1,323 @@
+//! Missing and altered objects, and damaged copies of uploaded rows.
+//!
+//! | found | what a replica does |
+//! |---|---|
+//! | its own copy is damaged | fetches it from a peer, or else from the bucket |
+//! | an object is missing or altered | tells its peers; keeps its copy, or fetches one from a peer; a leader then uploads the row again |
+//! | neither the bucket nor a peer has the file | reports the row as lost, so that an operator can give it up |
+//!
+//! This runs beside the copier, which must not wait for the bucket.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures_util::TryStreamExt;
+
+use super::TierError;
+use super::store::Object;
+use crate::bucket::BucketError;
+use crate::consensus::Group;
+use crate::consensus::history::Directory;
+use crate::consensus::history::copier::CopyError;
+use crate::consensus::history::download::download;
+use crate::consensus::history::rpc::Purpose;
+use crate::journal::history::{FileHash, Row};
+
+/// The pause after a pass that failed; doubles up to the maximum.
+const RETRY_AFTER: Duration = Duration::from_millis(250);
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(16);
+/// A pass ends after this many rows have failed.
+const FAILURES_PER_PASS: usize = 64;
+
+/// What is wrong with an object.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fault {
+    Missing,
+    /// Some of its bytes failed a check, which may have been the network's fault.
+    Suspect,
+    /// It has another hash. Only [`Group::verify_row`] reads it whole again.
+    Altered,
+}
+
+/// Runs until it is aborted. Holds the replica only during a pass.
+pub(in crate::consensus::history) async fn run(group: Weak<Group>) {
+    let wake = |group: Arc<Group>| Arc::clone(&group.history.tier.repair_wake);
+    let Some(wake) = group.upgrade().map(wake) else {
+        return;
+    };
+    loop {
+        wake.notified().await;
+        let mut pause = RETRY_AFTER;
+        while let Some(group) = group.upgrade() {
+            if Box::pin(group.repair_uploaded_rows()).await {
+                break;
+            }
+            drop(group);
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(RETRY_AFTER_MAX);
+        }
+    }
+}
+
+/// The methods that only use memory.
+impl Group {
+    fn fault(&self, object: &Object) -> Option<Fault> {
+        let faults = self.history.tier.faults.lock();
+        faults.get(&(object.file.hash, object.prepare)).copied()
+    }
+
+    /// Whether an object of `row` is bad or suspect.
+    pub(super) fn has_fault(&self, row: &Row) -> bool {
+        let faults = self.history.tier.faults.lock();
+        row.object.as_ref().is_some_and(|id| {
+            let mut files = [row.segment.hash, row.index.hash].into_iter();
+            files.any(|file| faults.contains_key(&(file, id.prepare)))
+        })
+    }
+
+    /// The names of the objects of `row` that are known to be missing or altered.
+    pub(super) fn bad_objects(&self, row: &Row) -> Vec<String> {
+        if !self.has_fault(row) {
+            return Vec::new();
+        }
+        let objects = Object::of_row(self.id, row).into_iter();
+        objects
+            .filter(|object| self.is_bad(object))
+            .map(|object| object.name)
+            .collect()
+    }
+
+    fn is_bad(&self, object: &Object) -> bool {
+        matches!(self.fault(object), Some(Fault::Missing | Fault::Altered))
+    }
+
+    pub(super) fn set_fault(&self, object: &Object, fault: Option<Fault>) {
+        let (tier, before) = (&self.history.tier, self.fault(object));
+        if before == fault || (before, fault) == (Some(Fault::Altered), Some(Fault::Suspect)) {
+            return;
+        }
+        let key = (object.file.hash, object.prepare);
+        match fault {
+            Some(fault) => {
+                tier.faults.lock().insert(key, fault);
+                if fault != Fault::Suspect {
+                    tier.unreported.lock().insert(object.file.hash);
+                }
+                tracing::error!(
+                    group = self.id,
+                    object = object.name,
+                    ?fault,
+                    "an object in the bucket fails a check"
+                );
+            }
+            None => {
+                tier.faults.lock().remove(&key);
+                self.history.directory.forget_lost(object.file.hash);
+            }
+        }
+        tier.repair_wake.notify_one();
+    }
+
+    /// A peer has found the object of `file` bad. Has it checked.
+    pub(in crate::consensus::history) fn suspect_object(&self, file: FileHash) {
+        let manifest = self.journal.manifest();
+        let row = manifest
+            .rows
+            .iter()
+            .find(|row| row.segment.hash == file || row.index.hash == file);
+        let object = row.and_then(|row| Object::of_file(self.id, row, file));
+        if let Some(object) = object.filter(|object| self.fault(object).is_none()) {
+            self.set_fault(&object, Some(Fault::Suspect));
+        }
+    }
+
+    /// Records what reading a range of `object` has shown.
+    pub(super) fn note_get(&self, object: &Object, error: Option<&TierError>) {
+        let fault = match error {
+            Some(TierError::Bucket {
+                cause: BucketError::Missing,
+                ..
+            }) => Fault::Missing,
+            Some(TierError::Altered { .. }) => Fault::Suspect,
+            // It is back, but its content is not known.
+            None if self.fault(object) == Some(Fault::Missing) => Fault::Suspect,
+            _ => return,
+        };
+        self.set_fault(object, Some(fault));
+    }
+}
+
+impl Group {
+    /// Reads the objects of `row` whole, and describes each that is missing or altered. Fails if the bucket does not answer.
+    #[doc(hidden)]
+    pub async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
+        let mut bad = Vec::new();
+        for object in Object::of_row(self.id, row) {
+            if let Some(found) = self.verify_object(&object).await? {
+                bad.push(found.to_string());
+                // Also if it was known: a peer may have restarted since.
+                self.history.tier.unreported.lock().insert(object.file.hash);
+                self.history.tier.repair_wake.notify_one();
+            }
+        }
+        // A trim and a sweep may have come meanwhile.
+        bad.retain(|_| self.journal.manifest().row_at(row.from) == Some(row));
+        Ok(bad)
+    }
+
+    /// Has the peers check the objects that were found bad, so that the leader and whoever has a copy act on it.
+    async fn report_bad_objects(&self) {
+        let files = std::mem::take(&mut *self.history.tier.unreported.lock());
+        for file in files {
+            for peer in self.history_sources() {
+                // A peer that misses this finds out when it reads or evicts the row.
+                let _ = self
+                    .read_chunk(peer, file, 0..1, Purpose::CheckObject)
+                    .await;
+            }
+        }
+    }
+
+    /// Hashes the object, and records and returns what is wrong with it.
+    async fn verify_object(&self, object: &Object) -> Result<Option<TierError>, TierError> {
+        let found = self
+            .tier_store()
+            .verify(self.journal.io(), object)
+            .await
+            .err();
+        let fault = match &found {
+            None => None,
+            Some(TierError::Bucket {
+                cause: BucketError::Missing,
+                ..
+            }) => Some(Fault::Missing),
+            Some(TierError::Altered { .. }) => Some(Fault::Altered),
+            Some(error) => return Err(error.clone()),
+        };
+        self.set_fault(object, fault);
+        Ok(found)
+    }
+
+    /// Returns whether nothing is left to retry.
+    async fn repair_uploaded_rows(&self) -> bool {
+        let (manifest, directory, tier) = (
+            self.journal.manifest(),
+            &self.history.directory,
+            &self.history.tier,
+        );
+        let is_damaged = |row: &Row| {
+            directory.is_damaged(row.segment.hash) || directory.is_damaged(row.index.hash)
+        };
+        let mut failures = Vec::new();
+        for row in &manifest.rows {
+            if failures.len() < FAILURES_PER_PASS
+                && row.is_uploaded()
+                && (self.has_fault(row) || is_damaged(row))
+            {
+                let _permit = self.history.node.tier.repair_permits.acquire().await;
+                if let Err(error) = self.repair_row(row).await {
+                    failures.push(format!("offsets {}..{}: {error}", row.from, row.to));
+                }
+            }
+        }
+        self.forget_replaced_objects();
+        self.report_bad_objects().await;
+        let error = failures.into_iter().next().unwrap_or_default();
+        let before = std::mem::replace(&mut *tier.repair_error.lock(), error.clone());
+        if before != error && !error.is_empty() {
+            tracing::warn!(group = self.id, %error, "an uploaded history file can't be repaired; retrying");
+        }
+        // A missing object may come back, as when a shared directory is mounted late.
+        error.is_empty()
+            && tier
+                .faults
+                .lock()
+                .values()
+                .all(|fault| *fault == Fault::Altered)
+    }
+
+    fn forget_replaced_objects(&self) {
+        let mut faults = self.history.tier.faults.lock();
+        let manifest = self.journal.manifest();
+        let keys = |row: &Row| {
+            let prepare = row.object.as_ref()?.prepare;
+            Some([(row.segment.hash, prepare), (row.index.hash, prepare)])
+        };
+        let named: BTreeSet<_> = manifest.rows.iter().filter_map(keys).flatten().collect();
+        faults.retain(|key, _| named.contains(key));
+    }
+
+    async fn repair_row(&self, row: &Row) -> Result<(), String> {
+        let (mut objects, directory) = (Object::of_row(self.id, row), &self.history.directory);
+        for object in &objects {
+            if matches!(self.fault(object), Some(Fault::Missing | Fault::Suspect)) {
+                // If the bucket does not answer, the fault stays, and the next pass asks again.
+                let _ = self.verify_object(object).await;
+            }
+        }
+        let needs_upload = objects.iter().any(|object| self.is_bad(object));
+        // The other file is of use only with the bad one.
+        objects.sort_by_key(|object| !self.is_bad(object));
+        for object in &objects {
+            let file = object.file.hash;
+            if directory.is_damaged(file) || needs_upload && !directory.has(file) {
+                self.restore_file(row, object).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_file(&self, row: &Row, object: &Object) -> Result<(), String> {
+        let from_peers = match download(self, &object.file_name, object.file).await {
+            Ok(()) | Err(CopyError::Obsolete) => return Ok(()),
+            Err(error @ (CopyError::Lost { .. } | CopyError::Unavailable(_))) => error,
+            Err(error) => return Err(error.to_string()),
+        };
+        if !self.is_bad(object) {
+            let error = self.copy_from_bucket(object).await.err();
+            self.note_get(object, error.as_ref());
+            return error.map_or(Ok(()), |error| Err(format!("{from_peers}; {error}")));
+        }
+        if matches!(from_peers, CopyError::Lost { .. }) {
+            self.history.directory.set_lost(object.file.hash, row);
+        }
+        Err(format!(
+            "object {} is missing or altered, and {from_peers}",
+            object.name
+        ))
+    }
+
+    async fn copy_from_bucket(&self, object: &Object) -> Result<(), TierError> {
+        let (store, directory) = (self.tier_store(), &self.history.directory);
+        let scratch = self.history_scratch().await?;
+        let path = scratch.segment_path();
+        let output = directory
+            .run(move |directory: &Directory| directory.create(&path))
+            .await?;
+        let (mut ranges, mut at) = (store.download(object), 0);
+        while let Some(bytes) = ranges.try_next().await? {
+            let (output, len) = (Arc::clone(&output), bytes.len() as u64);
+            let write = move |directory: &Directory| directory.write(output.as_ref(), &bytes, at);
+            directory.run(write).await?;
+            at += len;
+        }
+        let (name, file) = (object.file_name.clone(), object.file);
+        let is_repair = directory.is_damaged(file.hash);
+        let install = move |directory: &Directory| {
+            directory.verify_and_sync(&scratch.segment_path(), file)?;
+            directory.install(&scratch.segment_path(), &name, file.hash)
+        };
+        match directory.run(install).await {
+            Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+                return Err(object.altered());
+            }
+            installed => installed?,
+        }
+        if is_repair {
+            self.history.node.stats.record_repair(file.bytes);
+            tracing::info!(group = self.id, file = %file.hash, "a damaged history file was repaired from the bucket");
+        }
+        Ok(())
+    }
+}

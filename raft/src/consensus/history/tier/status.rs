@@ -1,0 +1,70 @@
+//! Where a replica's log is: on its disk, in the bucket, or both.
+
+use crate::consensus::Group;
+use crate::journal::history::Row;
+
+/// One replica's view.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TierStatus {
+    /// The history files on this disk, and the segments after them.
+    pub local_bytes: u64,
+    /// The files of the uploaded rows.
+    pub remote_bytes: u64,
+    /// The rows and sealed segments that are not uploaded.
+    pub lag_bytes: u64,
+    /// The last server time of the oldest row that is not uploaded.
+    pub lag_since_us: Option<u64>,
+    /// No offset from here on is evicted.
+    pub local_start: u64,
+    /// The offset after the last uploaded row.
+    pub remote_end: Option<u64>,
+    /// The objects that this replica has found missing or altered.
+    pub bad_objects: Vec<String>,
+}
+
+impl Group {
+    /// Uses only memory.
+    #[doc(hidden)]
+    pub fn tier_status(&self) -> TierStatus {
+        let (manifest, segments) = (self.journal.manifest(), self.journal.segments());
+        let (uploaded, waiting): (Vec<&Row>, Vec<&Row>) =
+            manifest.rows.iter().partition(|row| row.is_uploaded());
+        let bytes = |rows: &[&Row]| -> u64 {
+            rows.iter()
+                .map(|row| row.segment.bytes + row.index.bytes)
+                .sum()
+        };
+        let sealed = segments
+            .iter()
+            .filter(|s| s.sealed && s.end_offset > manifest.end());
+        let last_evicted = uploaded
+            .iter()
+            .rfind(|row| !self.history.directory.has(row.segment.hash));
+        TierStatus {
+            local_bytes: self.local_bytes(),
+            remote_bytes: bytes(&uploaded),
+            lag_bytes: bytes(&waiting) + sealed.map(|segment| segment.bytes).sum::<u64>(),
+            lag_since_us: waiting.first().map(|row| row.last_stamp_us),
+            local_start: last_evicted.map_or(self.journal.log_start(), |row| row.to),
+            remote_end: uploaded.last().map(|row| row.to),
+            bad_objects: uploaded
+                .iter()
+                .flat_map(|row| self.bad_objects(row))
+                .collect(),
+        }
+    }
+
+    /// See [`TierStatus::local_bytes`].
+    pub(in crate::consensus) fn local_bytes(&self) -> u64 {
+        let (manifest, segments) = (self.journal.manifest(), self.journal.segments());
+        let rows = manifest
+            .rows
+            .iter()
+            .map(|row| self.history.directory.local_bytes(row));
+        let later = segments
+            .iter()
+            .filter(|s| manifest.rows.is_empty() || s.end_offset > manifest.end());
+        rows.chain(later.map(|segment| segment.bytes)).sum()
+    }
+}

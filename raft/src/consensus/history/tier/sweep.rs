@@ -1,0 +1,138 @@
+//! Deletes the objects of trimmed rows, of uploads that were not committed, and of deleted partitions.
+//!
+//! An object whose Prepare a manifest covers, and which that manifest does not name, is never named again. So even a deposed
+//! leader deletes nothing that is needed. An object must still be found so twice, an interval apart, since a replica that lags
+//! may be reading it. A name that no upload gives is left alone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::TierError;
+use super::store::Store;
+use crate::consensus::{Group, Groups};
+use crate::journal::LogPos;
+use crate::journal::history::{Manifest, ObjectId, object_dir};
+use crate::planted::Bug;
+
+const DELETES_IN_FLIGHT: usize = 8;
+
+/// What a sweep did.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Swept {
+    /// The objects that it deleted.
+    pub deleted: usize,
+    /// The objects, or deleted partitions, that a later sweep will delete.
+    pub waiting: usize,
+}
+
+/// What sweeps have found to be garbage, and when they first did.
+#[derive(Default)]
+pub(super) struct Garbage(Mutex<BTreeMap<String, Instant>>);
+
+impl Garbage {
+    /// Records that `found` is all the garbage in `dir`. Returns what was also found `interval` ago, and how much was not.
+    fn take_due(&self, dir: &str, found: Vec<String>, interval: Duration) -> (Vec<String>, usize) {
+        let (mut known, now, dir) = (self.0.lock(), Instant::now(), format!("{dir}/"));
+        let dated = |name| (known.get(&name).copied().unwrap_or(now), name);
+        let found: Vec<(Instant, String)> = found.into_iter().map(dated).collect();
+        known.retain(|name, _| !name.starts_with(&dir));
+        let (total, mut due) = (found.len(), Vec::new());
+        for (since, name) in found {
+            if now - since >= interval {
+                due.push(name.clone());
+            }
+            known.insert(name, since);
+        }
+        let waiting = total - due.len();
+        (due, waiting)
+    }
+
+    fn forget(&self, names: &[String]) {
+        let mut known = self.0.lock();
+        for name in names {
+            known.remove(name);
+        }
+    }
+}
+
+impl Store {
+    /// The objects in `dir` that an upload could have put, if `is_wanted` for its Prepare.
+    async fn uploads_in(
+        &self,
+        dir: &str,
+        is_wanted: impl Fn(LogPos) -> bool,
+    ) -> Result<Vec<String>, TierError> {
+        let mut names = self.list(dir).await?;
+        names.retain(|name| ObjectId::prepare_in(name).is_some_and(&is_wanted));
+        Ok(names.iter().map(|name| format!("{dir}/{name}")).collect())
+    }
+
+    async fn delete_all(&self, names: Vec<String>) -> Result<usize, TierError> {
+        let count = names.len();
+        let deletes = stream::iter(names).map(|name| self.delete(name));
+        let mut deletes = deletes.buffered(DELETES_IN_FLIGHT).boxed();
+        while deletes.try_next().await?.is_some() {}
+        Ok(count)
+    }
+}
+
+impl Group {
+    /// Sweeps this partition's objects under `prefix`. An `interval` of zero deletes at the first finding.
+    #[doc(hidden)]
+    pub async fn sweep(&self, prefix: &str, mut interval: Duration) -> Result<Swept, TierError> {
+        let (store, dir) = (self.tier_store(), object_dir(prefix, self.id));
+        let mut manifest = self.journal.manifest();
+        if Bug::SweepPendingObject.is_planted() {
+            let without_step = Manifest {
+                pending: None,
+                ..Manifest::clone(&manifest)
+            };
+            (manifest, interval) = (without_step.into(), Duration::ZERO);
+        }
+        let is_covered = |prepare| Some(prepare) <= manifest.last;
+        let mut found = store.uploads_in(&dir, is_covered).await?;
+        let named = manifest.named_objects(self.id);
+        found.retain(|name| !named.contains(name));
+        let garbage = &self.history.tier.garbage;
+        let (due, waiting) = garbage.take_due(&dir, found, interval);
+        let deleted = store.delete_all(due.clone()).await?;
+        garbage.forget(&due);
+        Ok(Swept { deleted, waiting })
+    }
+}
+
+impl Groups {
+    /// Sweeps the objects under `prefix` of the Raft groups for which `is_deleted`. That must be false for an id which the
+    /// caller's metadata has not given out yet.
+    #[doc(hidden)]
+    pub async fn sweep_deleted(
+        &self,
+        prefix: &str,
+        interval: Duration,
+        is_deleted: impl Fn(u64) -> bool + Send + Sync,
+    ) -> Result<Swept, TierError> {
+        let (store, garbage) = (self.history.tier.store(), &self.history.tier.garbage);
+        let mut found = Vec::new();
+        for name in store.list(prefix).await? {
+            let Some(group) = name.parse().ok().filter(|group| is_deleted(*group)) else {
+                continue;
+            };
+            let dir = object_dir(prefix, group);
+            if !store.uploads_in(&dir, |_| true).await?.is_empty() {
+                found.push(dir);
+            }
+        }
+        let (due, waiting) = garbage.take_due(prefix, found, interval);
+        let mut deleted = 0;
+        for dir in &due {
+            let names = store.uploads_in(dir, |_| true).await?;
+            deleted += store.delete_all(names).await?;
+        }
+        garbage.forget(&due);
+        Ok(Swept { deleted, waiting })
+    }
+}

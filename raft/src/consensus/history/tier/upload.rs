@@ -1,0 +1,124 @@
+//! The leader's upload step: Prepare, put each file, read it back, Commit.
+//!
+//! It counts no copies, so it does not keep the voters from changing. A step that fails is cancelled like any other, and the
+//! sweep deletes what it has put.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::TierError;
+use super::store::{Object, Store};
+use crate::consensus::Group;
+use crate::consensus::history::step::PROPOSAL_TIMEOUT;
+use crate::consensus::history::{Directory, StepError};
+use crate::disk::OpenMode;
+use crate::journal::history::{MAX_PREFIX_BYTES, MAX_STEP_ROWS, ObjectId, Row, Step, object_dir};
+
+/// A step takes no further row once it has this many bytes, so that little work is lost if it fails.
+const UPLOAD_BYTES: u64 = 64 << 20;
+/// How often a running upload checks that it can still be committed.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+impl Group {
+    /// Uploads the next rows in one step, as the leader of `term`, and returns their number. With none to upload it wakes
+    /// nothing. `is_wanted` is asked before the Prepare, while uploading, and before the Commit.
+    #[doc(hidden)]
+    pub async fn upload(
+        self: &Arc<Self>,
+        term: u64,
+        prefix: &str,
+        is_wanted: impl Fn() -> bool + Send + Sync,
+    ) -> Result<usize, TierError> {
+        if !(1..=MAX_PREFIX_BYTES).contains(&prefix.len()) {
+            let what = format!("the prefix {prefix:?} must have 1 to {MAX_PREFIX_BYTES} bytes");
+            return Err(TierError::Local(what));
+        }
+        if self.rows_to_upload().is_empty() {
+            return Ok(0);
+        }
+        let _permit = self.history.node.tier.upload_permits.acquire().await;
+        let store = self.tier_store();
+        // During an outage, an attempt then costs no Raft entry and delays no adoption.
+        store.probe(&object_dir(prefix, self.id)).await?;
+        let _only_step = self.history.step_lock.lock().await;
+        self.check_still_wanted(term, &is_wanted)?;
+        let rows = self.rows_to_upload();
+        if rows.is_empty() {
+            return Ok(0);
+        }
+        let prepared = self.prepare_step(
+            Step::upload(&rows, prefix),
+            Instant::now() + PROPOSAL_TIMEOUT,
+        );
+        let prepare = prepared.await.map_err(StepError::from)?;
+        if prepare.term != term {
+            return Err(StepError::NotLeader.into());
+        }
+        let id = ObjectId {
+            prefix: prefix.to_owned(),
+            prepare,
+        };
+        let mut transfer = Box::pin(self.put_rows(&store, &rows, &id));
+        loop {
+            let done = tokio::time::timeout(CHECK_INTERVAL, &mut transfer).await;
+            // First, since a trim also deletes the files.
+            self.check_still_pending(prepare, &is_wanted)?;
+            if let Ok(result) = done {
+                result?;
+                break;
+            }
+        }
+        let committed = self.commit_step(prepare, Instant::now() + PROPOSAL_TIMEOUT);
+        match committed.await.map_err(StepError::from)? {
+            true => Ok(rows.len()),
+            false => Err(StepError::Void.into()),
+        }
+    }
+
+    /// The first neighbouring rows that are here, and whose objects are bad or do not exist yet.
+    fn rows_to_upload(&self) -> Vec<Row> {
+        let is_due = |row: &&Row| {
+            (!row.is_uploaded() || !self.bad_objects(row).is_empty())
+                && self.history.directory.has_row(row)
+        };
+        let (manifest, mut bytes) = (self.journal.manifest(), 0);
+        let rows = manifest.rows.iter().skip_while(|row| !is_due(row));
+        rows.take_while(is_due)
+            .take_while(|row| {
+                let has_room = bytes < UPLOAD_BYTES;
+                bytes += row.segment.bytes;
+                has_room
+            })
+            .take(MAX_STEP_ROWS)
+            .cloned()
+            .collect()
+    }
+
+    async fn put_rows(&self, store: &Store, rows: &[Row], id: &ObjectId) -> Result<(), TierError> {
+        for row in rows {
+            for object in Object::of_upload(self.id, row, id) {
+                let result = self.put_and_read_back(store, &object).await;
+                if matches!(result, Err(TierError::Local(_) | TierError::Altered { .. })) {
+                    // The local file may be the cause.
+                    self.report_history_damage(object.file.hash);
+                }
+                result?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn put_and_read_back(&self, store: &Store, object: &Object) -> Result<(), TierError> {
+        let (io, name) = (self.journal.io(), object.file_name.clone());
+        let open = move |directory: &Directory| {
+            directory
+                .disk()
+                .open(&directory.path_of(&name), OpenMode::Read)
+        };
+        let file = self.history.directory.run(open).await?;
+        store.put(io, object, file).await?;
+        store.verify(io, object).await
+    }
+}

@@ -45,6 +45,7 @@ pub fn all() -> Vec<Kind> {
         Kind::of::<crate::controller::assignment::CreateAssignedTopic>(),
         Kind::of::<crate::controller::assignment::AddAssignedPartitions>(),
         Kind::of::<crate::controller::assignment::PinLeaders>(),
+        Kind::of::<crate::controller::deletion::DeleteTopicById>(),
         Kind::of::<crate::controller::moves::StartMoves>(),
         Kind::of::<crate::controller::moves::FinishMoves>(),
         Kind::of::<crate::controller::moves::SetThrottle>(),

@@ -23,6 +23,7 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::assignment::CreateAssignedTopic>(),
     Handler::of::<super::assignment::AddAssignedPartitions>(),
     Handler::of::<super::assignment::PinLeaders>(),
+    Handler::of::<super::deletion::DeleteTopicById>(),
     // 60 to 79: users, rights and quotas.
     Handler::of::<super::users::PutUser>(),
     Handler::of::<super::users::DeleteUser>(),

@@ -5,7 +5,7 @@ use imprint_proto::ids::{GroupId, NodeId};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-fn node(id: u64, storage: u8) -> Command {
+pub(super) fn node(id: u64, storage: u8) -> Command {
     Command::RegisterNode(NodeRecord {
         node_id: id,
         storage_id: [storage; 16],
@@ -15,7 +15,7 @@ fn node(id: u64, storage: u8) -> Command {
     })
 }
 
-fn create(name: &str, partitions: u32, replication: u32, token: u8) -> Command {
+pub(super) fn create(name: &str, partitions: u32, replication: u32, token: u8) -> Command {
     Command::CreateTopic(CreateTopic {
         name: name.into(),
         partitions,

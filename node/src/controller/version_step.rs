@@ -1,7 +1,9 @@
 //! Pure functions that decide the next step of a logical version upgrade, and what blocks it.
 
 use crate::controller::{Command, ControllerState, MoveVersion};
-use crate::version::{COMPACTION, EARLIEST, FEATURES, Feature, LATEST, NodeVersions};
+use crate::version::{
+    COMPACTION, EARLIEST, FEATURES, Feature, LATEST, NodeVersions, STRICT_KAFKA_CONFIGS,
+};
 use imprint_proto::ids::NodeId;
 use std::collections::BTreeMap;
 
@@ -114,11 +116,11 @@ pub fn next(
     })
 }
 
-/// Whether a feature needs no operator. Compaction needs one unless the cluster reaches its version before it has had a topic,
-/// since existing readers may not cope with it.
+/// Whether a feature needs no operator. Those that existing clients may not cope with need one, unless the cluster reaches
+/// their version before it has had a topic.
 pub(crate) fn comes_by_itself(feature: &Feature, state: &ControllerState) -> bool {
     let is_new = || state.versions.active() < feature.since && !state.has_had_user_topics();
-    feature.always || (feature.name == COMPACTION && is_new())
+    feature.always || ([COMPACTION, STRICT_KAFKA_CONFIGS].contains(&feature.name) && is_new())
 }
 
 /// The newest version that a member has noted and that is not in force yet.
@@ -187,7 +189,7 @@ mod tests {
 
     #[cfg(not(feature = "previous-version"))]
     #[test]
-    fn compaction_comes_with_its_version_only_before_the_first_topic() {
+    fn what_may_break_clients_comes_with_its_version_only_before_the_first_topic() {
         for (next_topic_id, expected) in [(1, FeatureState::Active), (2, FeatureState::Disabled)] {
             let mut state = ControllerState {
                 next_topic_id,
@@ -198,6 +200,7 @@ mod tests {
                 state.apply(command);
             }
             assert_eq!(stand(COMPACTION, &state, &ready), expected);
+            assert_eq!(stand(STRICT_KAFKA_CONFIGS, &state, &ready), expected);
         }
     }
 

@@ -101,6 +101,8 @@ pub(crate) const CAPACITY: &str = "capacity";
 pub(crate) const PACKED_BATCHES: &str = "packed-batches";
 /// Topics, brokers and consumer groups store the configs that Kafka clients set.
 pub(crate) const KAFKA_CONFIGS: &str = "kafka-configs";
+/// Invalid values of the topic configs that version 3 ignored are refused. On from the start in a new cluster.
+pub(crate) const STRICT_KAFKA_CONFIGS: &str = "strict-kafka-configs";
 /// Consumer groups may use the protocol of KIP-848.
 pub(crate) const CONSUMER_PROTOCOL: &str = "consumer-protocol";
 /// Topics store their tombstone retention, compaction lags and dirty ratio, whether or not [`COMPACTION`] is on.
@@ -237,6 +239,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka's configs of topics, brokers and consumer groups read back as they were set",
+    },
+    Feature {
+        name: STRICT_KAFKA_CONFIGS,
+        since: 4,
+        always: false,
+        about: "invalid values are refused also in the topic configs that version 3 ignored",
     },
     Feature {
         name: CONSUMER_PROTOCOL,

@@ -106,8 +106,8 @@ async fn kafkas_tools_place_replicas_elect_leaders_and_describe_the_cluster() {
         "Created",
     );
     let load =
-        "ProducerPerformance --topic t --num-records 12000 --record-size 1000 --throughput -1";
-    tools.expect(load, "12000 records sent");
+        "ProducerPerformance --topic t --num-records 60 --record-size 200000 --throughput -1";
+    tools.expect(load, "60 records sent");
     // The throttle does not apply to what is in the tail cache.
     cluster.stop(2);
     cluster.start_node(2);

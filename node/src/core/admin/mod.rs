@@ -2,6 +2,7 @@
 
 mod compact;
 mod create;
+mod delete;
 mod describe;
 mod dry_run;
 mod give_up;

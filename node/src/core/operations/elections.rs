@@ -29,14 +29,17 @@ pub(crate) struct Quorum {
 }
 
 impl Operations {
-    /// Transfers each partition to its first replica, and has leader balance keep it there.
+    /// Transfers each partition to its first replica. With `pin`, leader balance keeps it there.
     pub(crate) async fn elect_preferred(
         &self,
         partitions: &[Found],
+        pin: bool,
         context: &CallContext,
     ) -> Result<Vec<Elected>, Failure> {
-        let ids = partitions.iter().map(|found| found.group().0).collect();
-        self.control.pin_leaders(ids, true, context).await?;
+        if pin {
+            let ids = partitions.iter().map(|found| found.group().0).collect();
+            self.control.pin_leaders(ids, true, context).await?;
+        }
         let mut results = self.transfer_to_first(partitions, context).await;
         // Leader balance may have begun the same transfer, or the leader has changed since the survey.
         let is_unconfirmed = |result: &Elected| matches!(result, Err(failure) if failure.reason == Reason::NotConfirmed);

@@ -84,7 +84,7 @@ pub(super) async fn describe(call: &Call, request: DescribeAclsRequest) -> Descr
             .with_acls(acls)
     });
     let mut response = DescribeAclsResponse::default().with_resources(resources.collect());
-    (response.error_code, response.error_message) = outcome(&all);
+    (response.error_code, response.error_message) = errors::outcome(&all, errors::code);
     response
 }
 
@@ -110,9 +110,9 @@ pub(super) async fn create(call: &Call, request: CreateAclsRequest) -> CreateAcl
         for one in &parsed {
             let mut result = AclCreationResult::default();
             (result.error_code, result.error_message) = if one.is_ok() {
-                outcome(&stored)
+                errors::outcome(&stored, errors::code)
             } else {
-                outcome(one)
+                errors::outcome(one, errors::code)
             };
             response.results.push(result);
         }
@@ -152,7 +152,8 @@ pub(super) async fn delete(call: &Call, request: DeleteAclsRequest) -> DeleteAcl
         .await
         .unwrap_or_else(|failure| {
             let mut result = DeleteAclsFilterResult::default();
-            (result.error_code, result.error_message) = outcome::<()>(&Err(failure));
+            (result.error_code, result.error_message) =
+                errors::outcome::<()>(&Err(failure), errors::code);
             vec![result; request.filters.len()]
         });
     DeleteAclsResponse::default().with_filter_results(results)
@@ -169,7 +170,7 @@ async fn delete_matching(
     let (mut results, mut doomed, mut count) = (Vec::new(), BTreeSet::new(), 0);
     for filter in filters {
         let (mut result, checked) = (DeleteAclsFilterResult::default(), check_filter(filter));
-        (result.error_code, result.error_message) = outcome(&checked);
+        (result.error_code, result.error_message) = errors::outcome(&checked, errors::code);
         for (at, one) in all.iter().enumerate() {
             if checked.is_ok() && matches(filter, &one.shown) {
                 result.matching_acls.push(to_kafka(&one.shown));
@@ -304,12 +305,5 @@ pub(super) fn check_entries(field: &str, count: usize, limit: usize) -> Result<(
             field,
             format!("{count} entries; allowed: {limit}"),
         )),
-    }
-}
-
-pub(super) fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
-    match result {
-        Ok(_) => (0, None),
-        Err(failure) => (errors::code(failure), errors::message(failure)),
     }
 }

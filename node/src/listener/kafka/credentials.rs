@@ -1,9 +1,6 @@
 //! DescribeUserScramCredentials and AlterUserScramCredentials, on the same users as `imprint user`.
 
-use super::{
-    Call,
-    acls::{check_entries, outcome},
-};
+use super::{Call, acls::check_entries, errors};
 use crate::{
     access::{
         Right,
@@ -40,7 +37,7 @@ pub(super) async fn describe(
 ) -> DescribeUserScramCredentialsResponse {
     let mut response = DescribeUserScramCredentialsResponse::default();
     let users = call.core.read_users(Right::Describe, &call.context()).await;
-    (response.error_code, response.error_message) = outcome(&users);
+    (response.error_code, response.error_message) = errors::outcome(&users, errors::code);
     let Ok(users) = users else { return response };
     let mut asked: BTreeMap<StrBytes, usize> = BTreeMap::new();
     for user in request.users.unwrap_or_default() {
@@ -93,7 +90,7 @@ pub(super) async fn alter(
         .map(|one| (&one.name, one.mechanism, Some(one)));
     let wanted = Vec::from_iter(deletions.chain(upsertions));
     let outcomes = change(call, &wanted).await.unwrap_or_else(|failure| {
-        let refusal = outcome::<()>(&Err(failure));
+        let refusal = errors::outcome::<()>(&Err(failure), errors::code);
         wanted
             .iter()
             .map(|(name, ..)| (*name, refusal.clone()))
@@ -156,7 +153,7 @@ async fn change<'a>(
         }
     };
     let outcomes = checked.into_iter().map(|(name, result)| match result {
-        Ok(_) => (name, outcome(&stored)),
+        Ok(_) => (name, errors::outcome(&stored, errors::code)),
         Err((error, message)) => (name, (error.code(), Some(message.into()))),
     });
     Ok(outcomes.collect())

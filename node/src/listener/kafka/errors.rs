@@ -86,6 +86,17 @@ pub(super) fn read_error(failure: &Failure) -> Kafka {
     }
 }
 
+/// An error code and its message.
+pub(super) type Outcome = (i16, Option<StrBytes>);
+
+/// For one resource of a request. `code` is the API's choice among the functions above.
+pub(super) fn outcome<T>(result: &Result<T, Failure>, code: fn(&Failure) -> i16) -> Outcome {
+    match result {
+        Ok(_) => (0, None),
+        Err(failure) => (code(failure), message(failure)),
+    }
+}
+
 pub(super) fn message(failure: &Failure) -> Option<StrBytes> {
     let end = failure.message.floor_char_boundary(MAX_MESSAGE_BYTES);
     Some(failure.message[..end].to_owned().into())

@@ -1,9 +1,6 @@
 //! DescribeClientQuotas and AlterClientQuotas: the byte rates of users and of the default user.
 
-use super::{
-    Call,
-    acls::{check_entries, outcome},
-};
+use super::{Call, acls::check_entries, errors};
 use crate::{
     access::{
         Resource, Right,
@@ -41,7 +38,7 @@ pub(super) async fn describe(
 ) -> DescribeClientQuotasResponse {
     let mut response = DescribeClientQuotasResponse::default();
     let entries = find(call, &request).await;
-    (response.error_code, response.error_message) = outcome(&entries);
+    (response.error_code, response.error_message) = errors::outcome(&entries, errors::code);
     response.with_entries(entries.ok())
 }
 
@@ -154,9 +151,9 @@ pub(super) async fn alter(
             });
             let mut result = altered::EntryData::default().with_entity(entity.collect());
             (result.error_code, result.error_message) = if checked.is_ok() {
-                outcome(&stored)
+                errors::outcome(&stored, errors::code)
             } else {
-                outcome(checked)
+                errors::outcome(checked, errors::code)
             };
             result
         });

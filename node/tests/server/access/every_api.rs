@@ -4,6 +4,7 @@
 use super::{Need, Secured, X};
 use crate::kafka::{Wire, batch, fetch_request, produce_request, record};
 use bytes::Bytes;
+use futures_util::future::join_all;
 use imprint_proto::v1::{
     AclResource::{self, Cluster, Group, Topic, TransactionalId},
     AclRight::{Admin, Create, Describe, Read, Write},
@@ -14,6 +15,7 @@ use kafka_protocol::{
 };
 use std::fmt::Debug;
 
+const NODES: [i32; 3] = [1, 2, 3];
 const NOT_COORDINATOR: &str = "error_code: 16,";
 /// The error code of a refusal.
 const REFUSALS: [(AclResource, i16); 4] = [
@@ -55,8 +57,10 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
                     tries.extend(secured.bound_users(key, case.needs).await);
                 }
                 tries.push((secured.user_with(case.needs).await, Vec::new()));
-                for node in 1..=3 {
-                    let anonymous = case.call(secured.broker.connect_to(node).await).await;
+                let (case, cluster) = (&case, &secured);
+                let anonymously =
+                    |node| async move { case.call(cluster.broker.connect_to(node).await).await };
+                for anonymous in join_all(NODES.map(anonymously)).await {
                     assert_eq!(
                         anonymous.is_some(),
                         before_login,
@@ -64,12 +68,11 @@ async fn every_kafka_api_follows_its_rule_at_every_node() {
                     );
                 }
                 for (user, refused) in &tries {
-                    let mut responses = Vec::new();
-                    for node in 1..=3 {
-                        let response = case.call(secured.kafka(node, user).await).await;
-                        responses
-                            .push(response.unwrap_or_else(|| panic!("{key:?} {version}: closed")));
-                    }
+                    let ask = |node| async move {
+                        let response = case.call(cluster.kafka(node, user).await).await;
+                        response.unwrap_or_else(|| panic!("{key:?} {version}: closed"))
+                    };
+                    let mut responses = join_all(NODES.map(ask)).await;
                     if key == ApiKey::DeleteTopics && refused.is_empty() {
                         secured.create_topic(X).await;
                     }

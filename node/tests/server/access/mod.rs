@@ -134,7 +134,9 @@ impl Secured {
         };
         access.create_user(create).await.unwrap();
         acls.iter_mut().for_each(|acl| acl.user.clone_from(&name));
-        access.grant(acls).await.unwrap();
+        if !acls.is_empty() {
+            access.grant(acls).await.unwrap();
+        }
         if !bindings.is_empty() {
             bindings
                 .iter_mut()

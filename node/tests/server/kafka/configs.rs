@@ -5,6 +5,7 @@ use kafka_protocol::{
     ResponseError::*,
     messages::{
         DescribeConfigsRequest, IncrementalAlterConfigsRequest, ListConfigResourcesRequest,
+        create_topics_request::CreatableTopicConfig,
         describe_configs_request::DescribeConfigsResource,
         describe_configs_response::DescribeConfigsResourceResult,
         incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig},
@@ -183,6 +184,42 @@ async fn a_refusal_has_kafkas_name_and_changes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn without_strict_configs_those_that_were_once_ignored_take_any_value() {
+    let (broker, mut wire) = with_topic().await;
+    let admin = broker.client.admin();
+    let switched = admin.set_feature("strict-kafka-configs", false).await;
+    switched.expect("off");
+    let invalid = [
+        ("compression.type", Some("none")),
+        ("min.insync.replicas", Some("0")),
+        ("flush.ms", Some("1")),
+        ("flush.ms", Some("2")),
+        ("max.compaction.lag.ms", Some("1")),
+        ("min.compaction.lag.ms", Some("2")),
+    ];
+    assert_eq!(alter(&mut wire, T, &invalid).await, (0, String::new()));
+    for (name, source) in [("compression.type", 5), ("flush.ms", 1)] {
+        assert_eq!(describe(&mut wire, T, name).await.config_source, source);
+    }
+    let configs = [("delete.retention.ms", Some("-1")), ("preallocate", None)];
+    let configs = configs.map(|(name, value)| {
+        let config = CreatableTopicConfig::default().with_name(name.into());
+        config.with_value(value.map(Into::into))
+    });
+    let mut create = operating::create_assigned("new", &[&[1]]);
+    create.topics[0].configs = configs.into();
+    assert_eq!(wire.call(7, &create).await.topics[0].error_code, 0);
+    for (resource, name) in [
+        (T, "retention.ms"),
+        (T, "local.retention.ms"),
+        (BROKER, "min.insync.replicas"),
+    ] {
+        let (code, _) = alter(&mut wire, resource, &[(name, Some("soon"))]).await;
+        assert_ne!(code, 0, "{name}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn timestamps_and_decompressed_records_are_held_to_the_topics_limits() {
     let (_broker, mut wire) = with_topic().await;
     let now = SystemTime::now().duration_since(UNIX_EPOCH).expect("later");
@@ -286,6 +323,7 @@ async fn logical_version_3_drops_what_it_always_has_and_refuses_new_promises() {
     broker.create_topic("t", 1).await;
     let mut wire = broker.connect().await;
     set(&mut wire, T, "flush.ms", "5").await;
+    set(&mut wire, T, "compression.type", "none").await;
     set(&mut wire, T, "retention.ms", NEVER).await;
     let limit = "max.decompressed.message.bytes";
     for (resource, name, value, code) in [

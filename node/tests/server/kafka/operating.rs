@@ -174,6 +174,24 @@ async fn assigned_partitions_are_placed_as_given_and_balance_keeps_their_leaders
     assert!([0, ElectionNotNeeded.code()].contains(&code), "{elected:?}");
     all[0] = &[3, 1, 2];
     await_layout(&mut wire, &all).await;
+
+    // An election for all partitions does not pin a free one, so balance takes it from node 3 again.
+    let freed = admin.transfer_leader("t", 1, Some(1), false).await;
+    freed.expect("transferred");
+    let every = ElectLeadersRequest::default().with_topic_partitions(None);
+    eventually("partition 1 is elected", async || {
+        let topics = wire.call(2, &every).await.replica_election_results;
+        let mut elected = topics[0].partition_result.iter();
+        elected.find(|one| (one.partition_id, one.error_code) == (1, 0))?;
+        Some(())
+    })
+    .await;
+    wire.call(0, &reassign("t", &[(0, Some(&[2, 1, 3]))])).await;
+    eventually("balance has moved both", async || {
+        let leaders = layout(&mut wire).await;
+        (leaders[0].0 == 2 && leaders[1].0 != 3).then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,7 +4,7 @@ use super::{outcome, topics::context_for};
 use crate::{
     access::Resource,
     core::ask_each,
-    listener::kafka::{Call, topic_ids},
+    listener::kafka::{Call, errors::Outcome, topic_ids},
     request_context::CallContext,
 };
 use imprint_proto::v1;
@@ -14,14 +14,11 @@ use kafka_protocol::{
         DeleteTopicsRequest, DeleteTopicsResponse, TopicName,
         delete_topics_response::DeletableTopicResult,
     },
-    protocol::StrBytes,
 };
 use std::collections::BTreeMap;
 use uuid::Uuid;
 
 type Named = (Option<TopicName>, Uuid);
-/// An error code and its message.
-type Outcome = (i16, Option<StrBytes>);
 
 pub(crate) async fn delete_topics(
     call: &Call,
@@ -113,7 +110,6 @@ async fn by_id(
     result: &mut DeletableTopicResult,
     context: &CallContext,
 ) -> Outcome {
-    // The controller deletes by name, and a node that lags may not know that the name has passed to another topic.
     if let Err(failure) = call.core.refresh_topics(context).await {
         return outcome::<()>(&Err(failure));
     }
@@ -122,9 +118,6 @@ async fn by_id(
     };
     let is_visible = call.sees(Resource::Topic(&topic.name));
     result.name = is_visible.then(|| TopicName(topic.name.clone().into()));
-    let (code, message) = by_name(call, &topic.name, result, context).await;
-    match code == ResponseError::UnknownTopicOrPartition.code() {
-        true => (ResponseError::UnknownTopicId.code(), None),
-        false => (code, message.filter(|_| is_visible)),
-    }
+    let (code, message) = outcome(&call.core.delete_topic_by_id(&topic, context).await);
+    (code, message.filter(|_| is_visible))
 }

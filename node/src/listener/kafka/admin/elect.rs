@@ -94,7 +94,8 @@ async fn elect(call: &Call, request: &ElectLeadersRequest) -> Result<Results, Fa
     let action = audit(call, format!("ElectLeaders {kind} {names}"))?;
     let operations = &call.core.operations;
     let elected = match request.election_type {
-        PREFERRED => Box::pin(operations.elect_preferred(&partitions, &context)).await,
+        // An election for all partitions is routine in Kafka, and pinning them would end leader balance.
+        PREFERRED => Box::pin(operations.elect_preferred(&partitions, !is_all, &context)).await,
         _ => Ok(Box::pin(operations.elect_unclean(&partitions, &context)).await),
     };
     let first_failure = elected.iter().flatten().find_map(|one| one.as_ref().err());

@@ -7,6 +7,7 @@ mod delete;
 mod describe;
 mod elect;
 pub(super) mod features;
+mod leniency;
 pub(super) mod log_dirs;
 mod quorum;
 pub(super) mod reassign;
@@ -36,16 +37,15 @@ use crate::{
     },
     failure::{Failure, Reason},
 };
-use kafka_protocol::{messages::BrokerId, protocol::StrBytes};
+use kafka_protocol::messages::BrokerId;
 use topics::context_for;
 
 /// The error code and message for one resource of a request.
-fn outcome<T>(result: &Result<T, Failure>) -> (i16, Option<StrBytes>) {
+fn outcome<T>(result: &Result<T, Failure>) -> errors::Outcome {
     match result {
-        Ok(_) => (0, None),
         // The change is committed. Kafka does not wait for leaders either.
         Err(failure) if failure.reason == Reason::NotUsableYet => (0, None),
-        Err(failure) => (errors::admin_code(failure), errors::message(failure)),
+        _ => errors::outcome(result, errors::admin_code),
     }
 }
 

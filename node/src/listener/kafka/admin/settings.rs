@@ -1,6 +1,9 @@
 //! Kafka's topic configs as topic settings, in both directions.
 
-use super::configs::{Config, Edits, Source};
+use super::{
+    configs::{Config, Edits, Source},
+    leniency::excuse,
+};
 use crate::{
     controller::{
         TopicRecord,
@@ -32,9 +35,11 @@ pub(super) fn of_new_topic(
     let mut edits = Edits::new();
     for config in configs {
         let name = config.name.as_str();
-        let value = config.value.as_ref();
-        let value =
-            value.ok_or_else(|| Failure::invalid("configs", format!("{name} has no value")))?;
+        let Some(value) = &config.value else {
+            let failure = Failure::invalid("configs", format!("{name} has no value"));
+            excuse(core, name, failure)?;
+            continue;
+        };
         edits.insert(known(name)?.name, Some(value.to_string()));
     }
     let change = Translation::new(core).change(&Settings::new(), &edits)?;
@@ -86,7 +91,8 @@ impl<'a> Translation<'a> {
             match (value, config.row) {
                 (Some(value), _) => self
                     .set(&mut change.set, config, value)
-                    .map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))?,
+                    .map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))
+                    .or_else(|failure| excuse(self.core, name, failure))?,
                 (None, None) => change.unset.push(config.key()),
                 // MirrorMaker deletes what reads as a default, which must not stop compaction.
                 (None, Some(row)) if row.name == COMPACTION.name => {}
@@ -155,10 +161,10 @@ impl<'a> Translation<'a> {
         let (min_ms, max_ms) = (lag(min), lag(max));
         match min_ms <= max_ms {
             true => Ok(()),
-            false => Err(Failure::invalid(
-                "configs",
-                format!("{min} is {min_ms}, which is above {max}, {max_ms}"),
-            )),
+            false => {
+                let problem = format!("{min} is {min_ms}, which is above {max}, {max_ms}");
+                excuse(self.core, min, Failure::invalid("configs", problem))
+            }
         }
     }
 

@@ -12,7 +12,7 @@ use crate::{
     listener::kafka::{
         Call,
         admin::{
-            outcome,
+            leniency, outcome,
             settings::{self, Translation},
         },
     },
@@ -82,11 +82,16 @@ struct Table {
 }
 
 impl Asked<'_> {
-    /// `list` gives the present value of a list.
-    fn edits(self, table: &Table, list: impl Fn(&str) -> String) -> Result<Edits, Failure> {
+    /// `list` gives the present value of a list, and `excuse` may skip an entry that is refused.
+    fn edits(
+        self,
+        table: &Table,
+        list: impl Fn(&str) -> String,
+        excuse: impl Fn(&str, Failure) -> Result<(), Failure>,
+    ) -> Result<Edits, Failure> {
         match self {
             Self::Replace(configs) => replacement(table, configs),
-            Self::Increment(configs) => increment(table, configs, list),
+            Self::Increment(configs) => increment(table, configs, list, excuse),
         }
     }
 }
@@ -111,42 +116,35 @@ fn increment(
     table: &Table,
     configs: &[incremental_alter_configs_request::AlterableConfig],
     list: impl Fn(&str) -> String,
+    excuse: impl Fn(&str, Failure) -> Result<(), Failure>,
 ) -> Result<Edits, Failure> {
     let (mut edits, mut seen) = (Edits::new(), BTreeSet::new());
     for config in configs {
         let (name, operation) = (config.name.as_str(), config.config_operation);
-        if !seen.insert(name) {
-            return Err(Failure::invalid(
-                "resources",
-                format!("{name:?} is listed twice"),
-            ));
-        }
-        if operation == DELETE {
+        let malformed = |problem: String| Err(Failure::invalid("resources", problem));
+        let edit = match config.value.as_deref() {
+            _ if !seen.insert(name) => malformed(format!("{name:?} is listed twice")),
             // MirrorMaker deletes every name that its source does not override, including those of later Kafka releases.
-            edits.extend(Definition::find(table.all, name).map(|known| (known.name, None)));
-            continue;
+            _ if operation == DELETE => {
+                Ok(Definition::find(table.all, name).map(|known| (known.name, None)))
+            }
+            None => malformed(format!("{name:?} has no value")),
+            Some(value) => (table.known)(name).and_then(|known| match operation {
+                SET => Ok(Some((known.name, Some(value.to_owned())))),
+                APPEND | SUBTRACT if known.values.is_list() => {
+                    let combined = combine(&list(name), operation, value);
+                    Ok(Some((known.name, Some(combined))))
+                }
+                APPEND | SUBTRACT => {
+                    Err(Failure::invalid("configs", format!("{name} is not a list")))
+                }
+                _ => malformed(format!("operation {operation} is unknown")),
+            }),
+        };
+        match edit {
+            Ok(edit) => edits.extend(edit),
+            Err(failure) => excuse(name, failure)?,
         }
-        let Some(value) = config.value.as_deref() else {
-            return Err(Failure::invalid(
-                "resources",
-                format!("{name:?} has no value"),
-            ));
-        };
-        let known = (table.known)(name)?;
-        let value = match operation {
-            SET => value.to_owned(),
-            APPEND | SUBTRACT if known.values.is_list() => combine(&list(name), operation, value),
-            APPEND | SUBTRACT => {
-                return Err(Failure::invalid("configs", format!("{name} is not a list")));
-            }
-            _ => {
-                return Err(Failure::invalid(
-                    "resources",
-                    format!("operation {operation} is unknown"),
-                ));
-            }
-        };
-        edits.insert(known.name, Some(value));
     }
     Ok(edits)
 }
@@ -224,7 +222,11 @@ impl<'a> Alter<'a> {
             all: configs::TOPIC,
             known: settings::known,
         };
-        let edits = asked.edits(&table, |name| translation.value(current, name))?;
+        let edits = asked.edits(
+            &table,
+            |name| translation.value(current, name),
+            |name, failure| leniency::excuse(core, name, failure),
+        )?;
         let change = translation.change(current, &edits)?;
         // As in Kafka, an invalid config comes before an unknown topic.
         topic.as_ref().map_err(Failure::clone)?;
@@ -256,7 +258,11 @@ fn checked(
     all: &'static [Definition],
     known: fn(&str) -> Result<&'static Definition, Failure>,
 ) -> Result<Changes, Failure> {
-    let edits = asked.edits(&Table { all, known }, |_| String::new())?;
+    let edits = asked.edits(
+        &Table { all, known },
+        |_| String::new(),
+        |_, failure| Err(failure),
+    )?;
     let changes = edits.into_iter().map(|(name, value)| {
         let config = known(name)?;
         let value = value.map(|value| config.check(&value)).transpose();

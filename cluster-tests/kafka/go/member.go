@@ -35,7 +35,7 @@ func member(seeds kgo.Opt, topic, group, name, path string) {
 		}
 	}
 	client, err := kgo.NewClient(seeds, kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic),
-		kgo.ServerSideBalancer(), kgo.BlockRebalanceOnPoll(),
+		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, nil)), kgo.ServerSideBalancer(), kgo.BlockRebalanceOnPoll(),
 		kgo.OnPartitionsAssigned(on("assigned")), kgo.OnPartitionsRevoked(on("revoked")), kgo.OnPartitionsLost(on("lost")))
 	check(err)
 	defer client.Close()

@@ -11,7 +11,7 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 from with_confluent_kafka import check
 
 # librdkafka does not retry an OffsetFetch after these, and leaves its partitions unread until they are assigned again.
-NO_OFFSETS = (KafkaError.NOT_COORDINATOR, KafkaError.COORDINATOR_NOT_AVAILABLE)
+NO_OFFSETS = (KafkaError.NOT_COORDINATOR, KafkaError._TRANSPORT)
 
 
 def main(bootstrap: str, topic: str, group: str, name: str, path: str) -> None:
@@ -35,6 +35,7 @@ def main(bootstrap: str, topic: str, group: str, name: str, path: str) -> None:
             "group.id": group,
             "group.protocol": "consumer",
             "auto.offset.reset": "earliest",
+            "debug": "consumer",
         }
     )
 

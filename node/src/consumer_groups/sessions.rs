@@ -57,6 +57,8 @@ struct Heard {
     really: bool,
     /// In the consumer protocol: the controller's state at its last heartbeat, unless the outcome of that is unknown.
     answered: Option<Weak<ControllerState>>,
+    /// In the consumer protocol: the connection of its last heartbeat.
+    connection: Option<u64>,
 }
 
 /// The sessions of one term of leadership.
@@ -128,6 +130,7 @@ impl Sessions {
             at_ms: now_ms,
             really: true,
             answered: None,
+            connection: None,
         };
         if !self.heard.contains_key(group) {
             self.heard.insert(group.to_owned(), HashMap::new());
@@ -147,13 +150,22 @@ impl Sessions {
         member: &str,
         state: Option<&Arc<ControllerState>>,
     ) {
-        if let Some(heard) = self
-            .heard
-            .get_mut(group)
-            .and_then(|all| all.get_mut(member))
-        {
+        if let Some(heard) = self.heard_mut(group, member) {
             heard.answered = state.map(Arc::downgrade);
         }
+    }
+
+    /// Notes a heartbeat's connection. True if the last one used another, on which its response may have been lost.
+    pub(crate) fn reconnects(&mut self, group: &str, member: &str, connection: u64) -> bool {
+        self.heard_mut(group, member).is_none_or(|heard| {
+            let is_new = heard.connection.replace(connection) != Some(connection);
+            heard.answered.take_if(|_| is_new);
+            is_new
+        })
+    }
+
+    fn heard_mut(&mut self, group: &str, member: &str) -> Option<&mut Heard> {
+        self.heard.get_mut(group)?.get_mut(member)
     }
 
     pub(crate) fn answered(&self, group: &str, member: &str) -> Option<Weak<ControllerState>> {
@@ -207,6 +219,7 @@ fn silent(known: &mut HashMap<String, Heard>, group: &Group, now_ms: u64) -> Vec
         at_ms: now_ms,
         really: false,
         answered: None,
+        connection: None,
     };
     let is_native = group.membership().protocol() == Protocol::Native;
     let silent = sessions.into_iter().filter(|&(id, session_timeout_ms)| {

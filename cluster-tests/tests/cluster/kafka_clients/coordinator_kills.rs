@@ -1,11 +1,11 @@
 //! Java, librdkafka and franz-go share a group in the consumer protocol, whose coordinator is killed in one rebalance after another.
 
-use std::collections::VecDeque;
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use imprint_client::{NewMessage, NewTopic, Producer, ProducerOptions};
+use imprint_client::{NewMessage, NewTopic, Producer, ProducerOptions, v1};
 use imprint_cluster_tests::cluster::{Cluster, PATIENCE, eventually};
 use tempfile::NamedTempFile;
 use tokio::sync::oneshot;
@@ -69,15 +69,68 @@ fn replay(events: &Path) -> [Partition; PARTITIONS] {
     partitions
 }
 
-/// Waits until every client has its share, and has read further in each of its partitions.
-async fn wait_settled(cluster: &Cluster, events: &Path) {
-    eventually("the group is stable", async || {
+/// The file of the members' events. If the test fails, it prints each member's last ones.
+struct Events(NamedTempFile);
+
+impl Drop for Events {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let events = std::fs::read_to_string(self.0.path()).unwrap_or_default();
+            let mut by_member = BTreeMap::<_, Vec<_>>::new();
+            for (member, event) in events.lines().filter_map(|line| line.split_once(' ')) {
+                let all = by_member.entry(member).or_default();
+                all.pop_if(|last: &mut &str| last.starts_with("read") && event.starts_with("read"));
+                all.push(event);
+            }
+            for (member, all) in by_member {
+                eprintln!("{member}: {:?}", &all[all.len().saturating_sub(10)..]);
+            }
+        }
+    }
+}
+
+/// Waits for a state of the group, and prints how the coordinator's view changes meanwhile. Returns the coordinator.
+async fn wait_group(
+    cluster: &Cluster,
+    what: &str,
+    holds: impl Fn(&v1::GroupDescription) -> bool,
+) -> u64 {
+    let (began, mut coordinator, mut printed) = (Instant::now(), 0, String::new());
+    eprintln!("waiting until {what}");
+    eventually(what, async || {
         let group = describe(cluster, "g").await;
+        coordinator = group.coordinator_node;
+        let mut view = format!(
+            "node {coordinator}, epoch {}, {}",
+            group.generation, group.kafka_state
+        );
         for member in &group.members {
             assert_eq!(member.session_timeout_ms, SESSION_MS, "{member:?}");
+            let owned = Vec::from_iter(member.partitions.iter().map(|one| one.partition));
+            let is_heard = member.last_heartbeat_ms.is_some_and(|ms| ms < 5_000);
+            let silent = if is_heard { "" } else { " (silent)" };
+            view += &format!("; {} {owned:?}{silent}", member.client);
         }
+        if view != printed {
+            eprintln!("{:.1?}: {view}", began.elapsed());
+            printed = view;
+        }
+        holds(&group)
+    })
+    .await;
+    coordinator
+}
+
+/// Waits until every client has its share, and has read further in each of its partitions. Each must also have found the
+/// coordinator: Java and librdkafka try only once to leave.
+async fn wait_settled(cluster: &Cluster, events: &Path) {
+    wait_group(cluster, "the group is stable", |group| {
         (&*group.kafka_state, &*group.kafka_protocol) == ("Stable", "uniform")
             && group.members.len() == CLIENTS
+            && group
+                .members
+                .iter()
+                .all(|one| one.last_heartbeat_ms.is_some())
     })
     .await;
     let before = replay(events);
@@ -133,30 +186,27 @@ async fn consume_across(kills: usize) {
     let (stop, stopped) = oneshot::channel();
     let producing = tokio::spawn(produce(producer, stopped));
 
-    let events = NamedTempFile::new().expect("a temporary file");
-    let events = events.path();
+    let events = Events(NamedTempFile::new().expect("a temporary file"));
+    let events = events.0.path();
     let first = (0..CLIENTS).map(|number| spawn_member(&cluster, number, events));
-    let mut members: VecDeque<_> = first.collect();
+    let mut members: Vec<_> = first.collect();
     wait_settled(&cluster, events).await;
     for round in 0..kills {
         let kill_at = async |cluster: &mut Cluster, members: usize| {
-            let mut coordinator = 0;
-            eventually("the coordinator knows of the change", async || {
-                let group = describe(cluster, "g").await;
-                coordinator = group.coordinator_node;
-                group.members.len() == members
-            })
-            .await;
+            let knows = |group: &v1::GroupDescription| group.members.len() == members;
+            let coordinator =
+                wait_group(cluster, "the coordinator knows of the change", knows).await;
             cluster.kill(coordinator);
             coordinator
         };
-        members[0].stop().await;
-        members.pop_front();
+        eprintln!("round {round}");
+        let mut leaver = members.remove(0);
+        leaver.stop().await;
         let mut killed = None;
         if round % 2 == 1 {
             killed = Some(kill_at(&mut cluster, CLIENTS - 1).await);
         }
-        members.push_back(spawn_member(&cluster, CLIENTS + round, events));
+        members.push(spawn_member(&cluster, CLIENTS + round, events));
         let killed = match killed {
             Some(node) => node,
             None => kill_at(&mut cluster, CLIENTS).await,
@@ -179,8 +229,8 @@ async fn consume_across(kills: usize) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs Kafka clients"]
-async fn three_clients_share_a_group_and_skip_nothing() {
-    consume_across(0).await;
+async fn no_partition_has_two_owners_and_nothing_is_skipped_across_3_kills() {
+    consume_across(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

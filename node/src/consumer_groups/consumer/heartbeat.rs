@@ -56,6 +56,19 @@ impl GroupsState {
         group.consumer.member(id, "")
     }
 
+    /// Whether the heartbeat cannot be answered without the sender's partitions, if the sender has missed a response. It would
+    /// be fenced, or be asked to revoke what it never got, which no client acknowledges.
+    pub(crate) fn needs_owned(&self, beat: &ConsumerHeartbeat) -> bool {
+        let group = self
+            .consumer_group(&beat.group)
+            .map(|group| &group.consumer);
+        let member = group.and_then(|group| Some((group, group.members.get(&beat.member_id)?)));
+        beat.owned.is_none()
+            && member.is_some_and(|(group, member)| {
+                beat.epoch != member.epoch || !group.is_current(member)
+            })
+    }
+
     /// Whether applying the heartbeat would change anything.
     pub(crate) fn is_changed_by(&self, beat: &ConsumerHeartbeat) -> Result<bool, Refusal> {
         let mut member = self.accept(beat)?.member;

@@ -36,6 +36,7 @@ impl Coordinator {
     pub async fn consumer_heartbeat(
         &self,
         mut beat: ConsumerHeartbeat,
+        connection: u64,
         may_describe: impl Fn(&str) -> Result<bool, Failure>,
         context: &CallContext,
     ) -> Result<Reconciled, Failure> {
@@ -55,6 +56,13 @@ impl Coordinator {
         }
         let (group, id) = (beat.group.clone(), beat.member_id.clone());
         let topics = self.node.controller();
+        // After a heartbeat has timed out, librdkafka reconnects and goes on as if it had changed nothing. This error makes
+        // every client send all fields.
+        let reconnects = coordinator.with_sessions(|all| all.reconnects(&group, &id, connection));
+        if reconnects == Some(true) && coordinator.shard.read(|state| state.needs_owned(&beat)) {
+            let message = "the member may have missed a response; it must report its partitions";
+            return Err(Failure::new(Reason::NotReady, message));
+        }
         let answered = coordinator.with_sessions(|sessions| sessions.answered(&group, &id));
         let answered = answered.flatten();
         let before = coordinator.shard.read(|state| assignment(state, &beat));
@@ -73,7 +81,11 @@ impl Coordinator {
         let (epoch, assigned) = after?;
         coordinator.hear(&group, &id, self.shards.clock.now_ms());
         let seen = is_complete.then_some(&topics);
-        coordinator.with_sessions(|sessions| sessions.answer(&group, &id, seen));
+        coordinator.with_sessions(|sessions| {
+            // The client may have given up on this connection meanwhile.
+            sessions.reconnects(&group, &id, connection);
+            sessions.answer(&group, &id, seen);
+        });
         let is_known = before.is_ok_and(|(_, before)| before == assigned);
         Ok(Reconciled {
             epoch,

@@ -60,7 +60,7 @@ async fn try_heartbeat(
     }
     check(&request)?;
     let beat = command(call, &request);
-    // After an error or a lost connection, a client sends every field.
+    // After an error, a client sends every field.
     let is_full = beat.rebalance_timeout_ms.is_some()
         && (beat.topics.is_some() || beat.pattern.is_some())
         && beat.owned.is_some();
@@ -71,7 +71,7 @@ async fn try_heartbeat(
         false => call.group(Right::Read, &group).map(|_| false),
     };
     let member = coordinator
-        .consumer_heartbeat(beat, may_describe, &context)
+        .consumer_heartbeat(beat, call.connection.id, may_describe, &context)
         .await?;
     let assignment = (wants_assignment || member.is_news).then(|| {
         let topics = by_topic(&member.assigned).map(|(topic_id, partitions)| {

@@ -200,7 +200,13 @@ async fn fetch_group(
         Ok(coordinator) => coordinator.read_state(group, context, read).await.flatten(),
         Err(failure) => Err(failure),
     };
-    let code = topics.as_ref().err().map_or(0, offsets_error);
+    let code = match topics.as_ref().err().map_or(0, offsets_error) {
+        // As from Kafka's new coordinator. After the other code, librdkafka would leave the partitions unread.
+        code if code == ResponseError::CoordinatorNotAvailable.code() => {
+            ResponseError::CoordinatorLoadInProgress.code()
+        }
+        code => code,
+    };
     // Version 1 has no error code for the group.
     let topics = topics.unwrap_or_else(|_| by_topic(&wanted, |_, _| no_offset(code)));
     OffsetFetchResponseGroup::default()

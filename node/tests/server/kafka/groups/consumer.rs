@@ -156,6 +156,46 @@ async fn a_partition_moves_only_after_its_owner_has_acknowledged_the_revocation(
     assert_eq!(b.heartbeat().await, [0, 1]);
 }
 
+/// As librdkafka after a timeout: it reconnects, and sends neither its partitions nor the other fields.
+#[tokio::test]
+async fn a_member_recovers_from_a_lost_response() {
+    let broker = broker().await;
+    let (mut a, mut b) = (
+        Consumer::new(&broker, "a").await,
+        Consumer::new(&broker, "b").await,
+    );
+    let lose_response = async |member: &mut Consumer| {
+        let before = (member.epoch, member.assigned.clone());
+        assert_eq!(member.send(None).await, 0);
+        assert_ne!(before, (member.epoch, member.assigned.clone()));
+        (member.epoch, member.assigned) = before;
+        member.wire = broker.connect().await;
+    };
+    let report = async |member: &mut Consumer| {
+        assert_eq!(member.send(None).await, CoordinatorNotAvailable.code());
+        member.heartbeat().await
+    };
+    a.heartbeat().await;
+    b.heartbeat().await;
+
+    // A revocation.
+    lose_response(&mut a).await;
+    assert_eq!(report(&mut a).await, [0]);
+    a.heartbeat().await;
+
+    // A partition that has become free.
+    lose_response(&mut b).await;
+    assert_eq!((b.send(None).await, b.partitions()), (0, vec![1]));
+
+    // A new epoch, with a partition that is then to go elsewhere.
+    b.leave(-1).await;
+    lose_response(&mut a).await;
+    b.epoch = 0;
+    assert!(b.heartbeat().await.is_empty());
+    assert_eq!(report(&mut a).await, [0]);
+    assert_eq!(b.heartbeat().await, [1]);
+}
+
 #[tokio::test]
 async fn a_stable_group_writes_nothing_and_survives_a_restart() {
     let broker = broker().await;

@@ -74,6 +74,7 @@ mod reading;
 mod retry;
 mod routes;
 mod security;
+mod tiering;
 #[doc(hidden)]
 pub mod tls;
 mod trace;

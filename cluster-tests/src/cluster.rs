@@ -306,11 +306,16 @@ impl Cluster {
         }
         let tls = self.node_tls_env(id);
         let program = self.binaries.get(&id).cloned().unwrap_or_else(binary);
+        let (program, dir) = (
+            std::path::absolute(program).expect("a path"),
+            self.dir().to_owned(),
+        );
         let node = self.node_mut(id);
         assert!(node.process.is_none(), "node {id} runs already");
         let log = File::options().create(true).append(true).open(&node.log);
         let process = Command::new(program)
             .arg("serve")
+            .current_dir(dir)
             .env("IMPRINT_NODE_ID", id.to_string())
             .env("IMPRINT_DATA_DIR", &node.data_dir)
             .env("IMPRINT_SEEDS", seeds.join(","))

@@ -22,6 +22,7 @@ pub mod producers;
 pub mod recreated;
 pub mod restored;
 pub mod restored_topic;
+pub mod tiered;
 pub mod transactions;
 pub mod users;
 

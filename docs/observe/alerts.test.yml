@@ -434,6 +434,36 @@ tests:
               runbook_url: docs/operations.md#compaction-alerts
       - {alertname: ImprintCompactionFailing, eval_time: 11m}
 
+  - name: uploads stall, and then continue
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tier_upload_delay_seconds{job="imprint", instance="a", topic="t", partition="0"}', values: 0+60x31 0}
+    alert_rule_test:
+      - {alertname: ImprintUploadStalled, eval_time: 30m}
+      - alertname: ImprintUploadStalled
+        eval_time: 31m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: imprint, instance: a, topic: t, partition: "0"}
+            exp_annotations:
+              summary: "Nothing of t partition 0 has been uploaded for over 30 minutes."
+              runbook_url: docs/operations.md#tiering-alerts
+      - {alertname: ImprintUploadStalled, eval_time: 32m}
+
+  - name: an object is missing for ten minutes
+    interval: 1m
+    input_series:
+      - {series: 'imprint_tier_bad_objects{job="imprint", instance="a"}', values: 1x10 0}
+    alert_rule_test:
+      - {alertname: ImprintObjectLost, eval_time: 9m}
+      - alertname: ImprintObjectLost
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: imprint, instance: a}
+            exp_annotations:
+              summary: "a finds an object of a tiered partition missing or altered."
+              runbook_url: docs/operations.md#tiering-alerts
+      - {alertname: ImprintObjectLost, eval_time: 11m}
+
   - name: a certificate enters its last 14 days and is renewed
     interval: 1m
     input_series:

@@ -215,6 +215,23 @@ groups:
           summary: "Compaction of {{ $labels.topic }} partition {{ $labels.partition }} keeps failing."
           runbook_url: docs/operations.md#compaction-alerts
 
+  - name: imprint-tiering
+    rules:
+      - alert: ImprintUploadStalled
+        expr: imprint_tier_upload_delay_seconds > 1800
+        labels: {severity: warning}
+        annotations:
+          summary: "Nothing of {{ $labels.topic }} partition {{ $labels.partition }} has been uploaded for over 30 minutes."
+          runbook_url: docs/operations.md#tiering-alerts
+
+      - alert: ImprintObjectLost
+        expr: imprint_tier_bad_objects > 0
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} finds an object of a tiered partition missing or altered."
+          runbook_url: docs/operations.md#tiering-alerts
+
   - name: imprint-certificate
     rules:
       - alert: ImprintCertificateExpiring

@@ -92,6 +92,8 @@ export interface Partition {
   leader: string | null;
   /** Null if no replica is reachable. */
   log: { start: string; end: string; bytes: number } | null;
+  /** Null without a leader, or without history. */
+  tier: { remote_bytes: number; upload_lag_bytes: number; problem: string } | null;
   replicas: Replica[];
 }
 

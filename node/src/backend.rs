@@ -189,7 +189,7 @@ pub trait Replica: Send + Sync {
     fn is_leader(&self) -> bool;
     fn epoch(&self) -> u64;
     fn offsets(&self) -> LogOffsets;
-    /// Bytes and number of segments.
+    /// Bytes and number of segments on this node's disk.
     fn size(&self) -> (u64, u32);
     /// Producers whose last batches are remembered here.
     fn producers(&self) -> u64;

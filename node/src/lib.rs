@@ -44,6 +44,7 @@ mod runtime;
 pub mod serve;
 pub mod tasks;
 mod text_file;
+mod tiering;
 mod tls;
 mod transactions;
 mod units;

@@ -19,7 +19,7 @@ use imprint_cluster_tests::disk;
 use imprint_cluster_tests::fixture::{
     Expected, TOPIC, assigned, bindings, clients, compacted, configs, consumer_protocol, expired,
     kafka_group, kafka_records, moved, packed, placement, producers, recreated, restored,
-    restored_topic, transactions, users,
+    restored_topic, tiered, transactions, users,
 };
 use imprint_cluster_tests::hold::hold_audit;
 use imprint_cluster_tests::load::{Load, Pace};
@@ -62,6 +62,7 @@ async fn make(target: &Path) {
     compacted::write(&cluster).await;
     transactions::write(&mut cluster).await;
     restored_topic::write(&cluster);
+    tiered::write(&cluster).await;
     users::write(&cluster).await;
     bindings::write(&cluster).await;
     moved::write(&cluster).await;
@@ -121,6 +122,7 @@ async fn make(target: &Path) {
         copy_dir(&node.data_dir, &to);
         slim(&to);
     }
+    tiered::copy_bucket(cluster.dir(), target);
     expected.write(target);
     // It has to be sound before it becomes what later versions are held to.
     for id in [1, 2, 3] {
@@ -148,6 +150,7 @@ async fn make(target: &Path) {
     placement::check(&cluster).await;
     restored::check(&cluster).await;
     restored_topic::check(&cluster);
+    tiered::check(&cluster);
 }
 
 /// Takes out what is made anew.

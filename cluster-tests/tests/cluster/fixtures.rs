@@ -21,6 +21,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
         for node in &cluster.nodes {
             copy_dir(&dir.join(format!("node-{}", node.id)), &node.data_dir);
         }
+        fixture::tiered::copy_bucket(&dir, cluster.dir());
         cluster.enable_kafka();
         cluster.start_all().await;
         let topic = cluster.client().admin().get_topic(TOPIC).await;
@@ -51,6 +52,7 @@ async fn every_earlier_data_directory_is_read_back_and_appended_to() {
             fixture::assigned::check(&cluster).await;
             fixture::compacted::check(&cluster);
             fixture::restored_topic::check(&cluster);
+            fixture::tiered::check(&cluster);
         }
         if version >= 2 {
             clients::check(&cluster).await;

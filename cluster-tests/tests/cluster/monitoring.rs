@@ -272,7 +272,11 @@ async fn the_rules_and_the_dashboard_work_on_a_real_scrape() {
             .status
             .success()
     );
+    let bucket = cluster.dir().join("bucket");
+    std::fs::create_dir(&bucket).expect("a directory of ours");
     for command in [
+        format!("cluster tiering {}", bucket.display()).as_str(),
+        "topic create archive --partitions 3 --set tiered=true",
         "user create prometheus --no-password",
         "acl grant prometheus describe --cluster",
         "topic create t",

@@ -66,7 +66,7 @@ export function topicPage(context, name) {
   const { cluster, history, signal } = context;
   const topic = new Remote(() => call("topic", { name }, signal)).follow(signal);
   const verification = new Remote(async () => verdict(await call("verify", { name }, signal)));
-  const [partitions, moves] = [partitionTable(name), moveTable()];
+  const [partitions, moves, tiers] = [partitionTable(name), moveTable(), tierTable()];
   const traffic = { Produced: `bytes_in topic ${name}`, Consumed: `bytes_out topic ${name}` };
 
   /** @param {Topic} data */
@@ -82,6 +82,7 @@ export function topicPage(context, name) {
     const outcome = error ? notice("bad", sentence(error.message)) : verification.data;
     const groups = cluster.data?.lags.filter((lag) => lag.topic === name) ?? [];
     const fragile = data.replication === 2 && !name.startsWith("@");
+    const isTiered = data.settings.tiered === "true" || rows.some((row) => row.tier?.remote_bytes);
     return [
       fragile && notice("warning", "Two replicas survive no failure. ", ...threeReplicasHint(name)),
       stats({
@@ -96,6 +97,7 @@ export function topicPage(context, name) {
         busy ? notice("info", "Reading and comparing every replica…") : outcome,
         replicaMap(rows, partitions),
       ),
+      isTiered && tierCard(rows, tiers),
       moving.size > 0 && card("Moves", null, moves.view(data.moves)),
       h("div.pair", {}, chart("Throughput", history, traffic, rate), details(data, groups)),
       card("Partitions", partitions.search("Filter by number or status"), partitions.view(rows)),
@@ -154,6 +156,31 @@ function partitionTable(topic) {
     (row, filter) => `${row.index}` === filter || state(row).toLowerCase().includes(filter),
   );
   return table;
+}
+
+/**
+ * @param {Row[]} rows
+ * @param {Table<Row>} table
+ */
+function tierCard(rows, table) {
+  const total = size(sum(rows.map((row) => row.tier?.remote_bytes ?? NaN)));
+  const failing = rows.find((row) => row.tier?.problem);
+  return card(
+    "Tiered storage",
+    h("span.muted", {}, `${total} in the bucket`),
+    failing && notice("warning", sentence(`Partition ${failing.index} ${failing.tier?.problem}`)),
+    table.view(rows),
+  );
+}
+
+/** @returns {Table<Row>} */
+function tierTable() {
+  return new Table([
+    { title: "Partition", cell: (row) => h("b", {}, `${row.index}`), sort: (row) => row.index },
+    numeric("On disk", (row) => row.log?.bytes ?? NaN, size),
+    numeric("In the bucket", (row) => row.tier?.remote_bytes ?? NaN, size),
+    numeric("Upload lag", (row) => row.tier?.upload_lag_bytes ?? NaN, size),
+  ]);
 }
 
 /** @returns {Table<Move>} */

@@ -1,13 +1,16 @@
-//! A replica's history: the files below its journal, which compaction works on.
+//! A replica's history: the files below its journal, which compaction and tiering work on.
 //!
 //! Reads need none of this: the methods of [`Replica`] cover history and the journal alike.
 
 use super::Replica;
 use async_trait::async_trait;
-use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
+use futures_util::future::BoxFuture;
+use imprint_raft::consensus::history::{
+    HistoryStatus, LocalRetention, Scratch, StepError, TierError, TierStatus,
+};
 use imprint_raft::journal::history::{Manifest, Row, Step};
 use imprint_raft::journal::{Journal, LogPos};
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 /// Asked before a step's Prepare, while it waits, and before its Commit. False ends the step.
 #[doc(hidden)]
@@ -46,6 +49,23 @@ pub trait History: Send + Sync {
     ) -> Result<Arc<Manifest>, StepError>;
     /// Replaces a row that every replica has lost with one that has no records.
     async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError>;
+    /// What is on the disk and in the bucket. Uses only memory.
+    fn tier_status(&self) -> TierStatus;
+    /// Uploads the next rows in one step, and returns their number. With none to upload it wakes nothing.
+    async fn upload(
+        &self,
+        term: u64,
+        prefix: &str,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<usize, TierError>;
+    /// Drops the local copies of the uploaded rows that `keep` does not cover, and of any while the disk is low.
+    async fn evict(&self, keep: LocalRetention) -> Result<(), TierError>;
+    /// Deletes the objects that the manifest does not name, if a sweep found them so `interval` ago.
+    async fn sweep(&self, prefix: &str, interval: Duration) -> Result<(), TierError>;
+    /// Reads a row's objects, and describes each that is missing or altered.
+    async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError>;
+    /// `None` if a read at `offset` would not wait for the bucket. Otherwise the load has begun, and outlives the future.
+    fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>>;
 }
 
 impl dyn Replica + '_ {
@@ -57,6 +77,28 @@ impl dyn Replica + '_ {
         let offsets = |row: &Row| row.to.saturating_sub(row.from.max(log.start));
         let removed = rows.map(|row| offsets(row).saturating_sub(row.records));
         log.commit.saturating_sub(log.start + removed.sum::<u64>())
+    }
+
+    pub(crate) fn tier_status(&self) -> TierStatus {
+        self.history().map(History::tier_status).unwrap_or_default()
+    }
+
+    /// The first offset from which on no read needs the bucket.
+    pub(crate) fn local_start(&self) -> u64 {
+        let has_uploads = self
+            .history()
+            .is_some_and(|history| history.manifest().has_uploads());
+        let evicted_end = if has_uploads {
+            self.tier_status().local_start
+        } else {
+            0
+        };
+        evicted_end.max(self.offsets().start)
+    }
+
+    /// See [`History::remote_wait`].
+    pub(crate) fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
+        self.history()?.remote_wait(offset)
     }
 
     /// Offsets below this are read from history files; 0 without history.

@@ -392,6 +392,9 @@ pub enum OnTrimmed {
 pub struct VerifyArgs {
     /// Topic [default: all]
     pub topic: Option<String>,
+    /// Also read every object of a tiered topic from the bucket, and check its hash
+    #[arg(long)]
+    pub remote: bool,
 }
 
 #[cfg(test)]

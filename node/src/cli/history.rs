@@ -37,6 +37,11 @@ pub(super) fn value(history: &v1::ReplicaHistory) -> Value {
         "bytes": history.bytes,
         "records": history.records,
         "missing_files": history.missing_files,
+        "remote_bytes": history.remote_bytes,
+        "remote_end_offset": history.remote_end_offset,
+        "local_start_offset": history.local_start_offset,
+        "upload_lag_bytes": history.upload_lag_bytes,
+        "upload_problem": (!history.upload_problem.is_empty()).then_some(&history.upload_problem),
         "problem": (!history.problem.is_empty()).then_some(&history.problem),
     })
 }

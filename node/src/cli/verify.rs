@@ -5,6 +5,7 @@ use super::context::Context;
 use super::exit::CliError;
 use super::history;
 use super::output::{self, table};
+use crate::controller::is_internal;
 use imprint_client::v1;
 use serde_json::{Value, json};
 use std::iter::repeat;
@@ -17,9 +18,19 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(600);
 pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
     let topic = args.topic.unwrap_or_default();
     let wait = context.timeout.unwrap_or(DEFAULT_WAIT);
-    let partitions = context.admin().verify(&topic, wait).await?;
-    let value: Value = partitions.iter().map(partition_value).collect();
-    output::document(context.format, &value, || described(&partitions))?;
+    let mut partitions = context.admin().verify(&topic, wait).await?;
+    let mut remotes = Vec::new();
+    for partition in partitions.iter_mut().filter(|_| args.remote) {
+        remotes.push(verify_objects(context, partition).await?);
+    }
+    let mut value: Value = partitions.iter().map(partition_value).collect();
+    for (at, remote) in remotes.iter().enumerate() {
+        value[at]["remote"] =
+            json!({"objects": remote.objects, "bytes": remote.bytes, "problems": remote.problems});
+    }
+    output::document(context.format, &value, || {
+        described(&partitions) + &remote_section(&partitions, &remotes)
+    })?;
     let count = |verdict| partitions.iter().filter(|p| equality(p) == verdict).count();
     let all = partitions.len();
     match (count("NO"), count("unknown")) {
@@ -31,6 +42,57 @@ pub async fn run(context: &Context, args: VerifyArgs) -> Result<(), CliError> {
             "{faults} of {all} partition(s) differ or are damaged"
         ))),
     }
+}
+
+/// Reads a partition's objects, and adds the first bad one to its verdict.
+async fn verify_objects(
+    context: &Context,
+    partition: &mut v1::PartitionVerification,
+) -> Result<v1::VerifyObjectsResponse, CliError> {
+    if is_internal(&partition.topic) {
+        return Ok(v1::VerifyObjectsResponse::default());
+    }
+    let remote = context
+        .admin()
+        .verify_objects(&partition.topic, partition.partition)
+        .await?;
+    if let Some(first) = remote
+        .problems
+        .first()
+        .filter(|_| equality(partition) != "NO")
+    {
+        (partition.equal, partition.incomplete) = (false, false);
+        partition.problem.clone_from(first);
+    }
+    Ok(remote)
+}
+
+/// A blank line and a table of the partitions that have objects, with a row for each problem.
+fn remote_section(
+    partitions: &[v1::PartitionVerification],
+    remotes: &[v1::VerifyObjectsResponse],
+) -> String {
+    let tiered = partitions
+        .iter()
+        .zip(remotes)
+        .filter(|(_, remote)| remote.objects > 0);
+    let rows = Vec::from_iter(tiered.flat_map(|(partition, remote)| {
+        let problems = remote.problems.iter().map(String::as_str);
+        let problems = problems.chain(remote.problems.is_empty().then_some(""));
+        problems.map(move |problem| (partition, remote, problem))
+    }));
+    if rows.is_empty() {
+        return String::new();
+    }
+    let table = table! {
+        for (partition, remote, problem) in rows,
+        "TOPIC" => partition.topic,
+        "PARTITION" => partition.partition,
+        "OBJECTS" => remote.objects,
+        "REMOTE BYTES" => remote.bytes,
+        "PROBLEM" => problem,
+    };
+    format!("\n{table}")
 }
 
 fn equality(partition: &v1::PartitionVerification) -> &'static str {

@@ -64,6 +64,7 @@ pub(super) fn check(written: &Written, problems: &mut Vec<ConfigError>) -> NodeC
     reader.kafka();
     reader.tls();
     reader.admins();
+    reader.s3_endpoint();
     config
 }
 
@@ -165,6 +166,24 @@ impl Reader<'_> {
                 "has Kafka's super.users syntax: write user names with commas between, as in {names:?}"
             );
             self.refuse(keys::AUTH_ADMINS.path, problem);
+        }
+    }
+
+    fn s3_endpoint(&mut self) {
+        let Some(endpoint) = self.get(keys::TIER_S3_ENDPOINT) else {
+            return;
+        };
+        let path = keys::TIER_S3_ENDPOINT.path;
+        if endpoint.contains('@') {
+            self.refuse(
+                path,
+                "has a user or password; those belong in tier.s3_credentials_file",
+            );
+            if let Some(ConfigError::Value { value, .. }) = self.problems.last_mut() {
+                "(hidden)".clone_into(value);
+            }
+        } else if crate::object_stores::http_url(&endpoint).is_none() {
+            self.refuse(path, "is not an http:// or https:// URL");
         }
     }
 

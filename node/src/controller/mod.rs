@@ -35,6 +35,7 @@ pub(crate) mod roster;
 mod setting_values;
 pub mod settings;
 mod state;
+pub(crate) mod tiering;
 mod transactions;
 pub(crate) mod users;
 pub mod version_step;

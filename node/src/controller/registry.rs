@@ -41,6 +41,10 @@ pub(super) const MUTATIONS: &[Handler] = &[
     Handler::of::<super::restore::FinishRestore>(),
     Handler::of::<super::restore::topic::BeginTopicRestore>(),
     Handler::of::<super::restore::topic::FinishTopicRestore>(),
+    // 140 to 159: tiered storage.
+    Handler::of::<super::tiering::SetBucket>(),
+    Handler::of::<super::tiering::PauseTiering>(),
+    Handler::of::<super::tiering::ResumeTiering>(),
 ];
 
 macro_rules! sections {
@@ -74,6 +78,7 @@ macro_rules! sections {
 }
 
 sections! {
+    tiering: super::tiering::TieringRecord,
     epochs: super::epochs::EpochBases,
     configs: super::configs::ConfigsRecord,
     users: crate::access::users::Users,

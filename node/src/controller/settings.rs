@@ -13,7 +13,7 @@
 mod row;
 mod table;
 
-pub(crate) use row::{Kind, Row};
+pub(crate) use row::{Kind, LocalLimit, Row};
 pub(crate) use table::*;
 pub(crate) use values::NONE;
 
@@ -249,6 +249,7 @@ impl Change {
 
     /// The settings after the change. A setting that it names loses the spelling that a Kafka client gave it.
     pub fn apply(self, settings: &Settings) -> Settings {
+        let was_tiered = settings.contains_key(TIERED.name);
         let mut settings = settings.clone();
         let is_named = |row: &Row| {
             self.set
@@ -265,6 +266,11 @@ impl Change {
             settings.remove(name);
         }
         settings.extend(self.set);
+        if was_tiered {
+            // The setting also marks a topic that may have objects.
+            let entry = settings.entry(TIERED.name.to_owned());
+            entry.or_insert_with(|| false.to_string());
+        }
         settings
     }
 }
@@ -396,7 +402,7 @@ mod tests {
             (
                 "color",
                 "red",
-                "unknown setting \"color\"; known: delete_retention_ms, max_batch_bytes",
+                "unknown setting \"color\"; known: delete_retention_ms, local_retention_bytes",
             ),
         ] {
             let refusal = canonical("settings", &one(name, value)).expect_err("refused");

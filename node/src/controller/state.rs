@@ -175,6 +175,9 @@ impl ControllerState {
                 problem: reason.to_owned(),
             });
         }
+        if let Err(refusal) = self.admit_tiered("settings", &settings) {
+            return Answer::invalid(refusal);
+        }
         let topic = self.place_topic(create, replication, settings);
         self.begin_epochs(&topic);
         self.topics
@@ -225,6 +228,9 @@ impl ControllerState {
         let available = self.versions.is_on(crate::version::COMPACTION);
         let change = change.follow_cleanup_policy(&topic.settings, available);
         topic.settings = change.apply(&topic.settings);
+        if let Err(refusal) = self.admit_tiered("set", &topic.settings) {
+            return Answer::invalid(refusal);
+        }
         let name = topic.name.clone();
         self.topics.insert(name, Arc::new(topic.clone()));
         Answer::topic(topic)

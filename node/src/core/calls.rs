@@ -22,6 +22,7 @@ use crate::{
     },
     failure::Failure,
     request_context::CallContext,
+    tiering::Location,
 };
 use futures_util::future::BoxFuture;
 use imprint_proto::v1;
@@ -126,6 +127,16 @@ macro_rules! with_calls {
                 can_stop(CanStopRequest) -> CanStopResponse { operations.can_stop, needs OBSERVER, waits LONG }
                 get_replication_status(GetReplicationStatusRequest) -> ReplicationStatus
                     { operations.get_replication_status, needs OBSERVER, waits LONG }
+                get_tiering(GetTieringRequest) -> TieringStatus { admin.get_tiering, needs OBSERVER }
+                // A URL that is refused may hold a password.
+                set_tiering(SetTieringRequest) -> TieringStatus
+                    { admin.set_tiering, needs OPERATOR,
+                      audit if Location::parse(&r.url).is_ok() { whole(r) } else { whole(&Self::default()) }, waits LONG }
+                resume_tiering(ResumeTieringRequest) -> TieringStatus { admin.resume_tiering, needs OPERATOR, audit whole(r), waits LONG }
+                purge_tiering(PurgeTieringRequest) -> PurgeTieringResponse
+                    { admin.purge_tiering, needs OPERATOR, audit whole(r), waits LONG }
+                verify_objects(VerifyObjectsRequest) -> VerifyObjectsResponse
+                    { admin.verify_objects, needs [(Alter, Topic(&r.topic))], audit whole(r), waits LONG }
             }
 
             member_service_server::MemberService {

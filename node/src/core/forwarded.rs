@@ -88,6 +88,26 @@ impl Core {
                 let reply = Box::pin(self.admin.give_up_history(request, context)).await?;
                 Ok(reply.encode_to_vec().into())
             }
+            Op::ProbeBucket => {
+                let probe = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&v1::SetTieringRequest::default(), context)
+                    .await?;
+                Box::pin(self.admin.probe_here(&probe, context)).await?;
+                Ok(Bytes::new())
+            }
+            Op::PurgeObjects => {
+                let purge = envelope::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&v1::PurgeTieringRequest::default(), context)
+                    .await?;
+                let reply = Box::pin(self.admin.purge_here(&purge, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
+            Op::VerifyObjects => {
+                let request = v1::VerifyObjectsRequest::decode(body).map_err(|e| unreadable(&e))?;
+                self.check_forwarded(&request, context).await?;
+                let reply = Box::pin(self.admin.verify_objects(request, context)).await?;
+                Ok(reply.encode_to_vec().into())
+            }
             Op::OffsetForEpoch => {
                 let request =
                     v1::OffsetForEpochRequest::decode(body).map_err(|e| unreadable(&e))?;
@@ -184,7 +204,9 @@ impl Core {
                 Ok(digest.encode_to_vec().into())
             }
             Op::History => {
-                let history = super::admin::Admin::history_here(replica.as_ref());
+                let history = self
+                    .admin
+                    .history_here(GroupId(query.partition_id), replica.as_ref());
                 Ok(history.encode_to_vec().into())
             }
             _ if op == Op::ReadIndex || query.leader_only => {

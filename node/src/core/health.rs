@@ -1,6 +1,9 @@
 //! Readiness of this node, and the cluster status as this node sees it.
 
 mod capacity;
+mod tiering;
+
+pub(super) use tiering::upload_problem;
 
 use super::{CONTROLLER, CoreParts, disk_guard::DiskGuard, local::LocalNode};
 use crate::{
@@ -195,6 +198,7 @@ impl Health {
         let state = self.node.controller();
         problems.extend(self.clock.iter().flat_map(|clock| clock.problems()));
         problems.extend(state.unfinished_restores());
+        problems.extend(self.tiering_problem());
         let renewals = state.volumes.renewals().keys();
         let awaited = renewals.filter(|node| state.volumes.is_awaited(**node));
         problems.extend(awaited.map(|node| {

@@ -41,6 +41,7 @@ mod verifier;
 
 #[doc(hidden)]
 pub use crate::request::Caller as StreamCaller;
+pub(crate) use admin::objects::PurgePartition;
 pub(crate) use fetch::{
     expand::Form,
     locate::{Located, Lookup},
@@ -191,11 +192,21 @@ impl Core {
         self.node.stopping()
     }
 
+    /// Waits until this node has applied what the controller had committed before the call.
+    pub(crate) async fn catch_up_with_controller(
+        &self,
+        context: &crate::request_context::CallContext,
+    ) -> Result<(), crate::failure::Failure> {
+        self.node.check_formed()?;
+        self.router.catch_up_with_controller(context).await
+    }
+
     /// Drops what is remembered of a partition that is no more.
     pub(crate) fn forget(&self, group: GroupId) {
         self.produce.budgets.forget(group.0);
         self.fetch.times.forget(group);
         self.retention.forget(group);
+        self.node.tiering.forget(group);
         self.router.forget(group);
         self.parts.shards.forget(group);
     }

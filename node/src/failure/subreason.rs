@@ -54,6 +54,8 @@ subreasons! {
     NoEligibleLeader = "NO_ELIGIBLE_LEADER", FailedPrecondition, NotEnoughNodes;
     /// A replica has or may have a good copy of the history file, or no lost file has those offsets. Nothing was changed.
     HistoryNotLost = "HISTORY_NOT_LOST", FailedPrecondition, InvalidArgument;
+    /// The bucket is down or slow, refuses the node, or lacks an object; the message says which. Offsets on the disk are still readable.
+    BucketUnavailable = "BUCKET_UNAVAILABLE", Unavailable, NotReady;
     /// The next batch is transactional and the read does not set `isolation`, or a backup tool cannot copy compacted topics. Upgrade the client.
     ClientTooOld = "CLIENT_TOO_OLD", FailedPrecondition, FeatureInactive;
     /// The topic does not have the setting `transactions=true`.

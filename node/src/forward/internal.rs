@@ -110,4 +110,10 @@ ops! {
     Compact = 80, "compact";
     /// `GiveUpHistoryRequest` to `GiveUpHistoryResponse`, at the partition's leader.
     GiveUpHistory = 82, "give_up_history";
+    /// Proves this node's access to a bucket: `BucketProbe` to an empty reply.
+    ProbeBucket = 90, "probe_bucket";
+    /// `PurgePartition` to `PurgeTieringResponse`, at the partition's leader.
+    PurgeObjects = 91, "purge_objects";
+    /// `VerifyObjectsRequest` to `VerifyObjectsResponse`, at the partition's leader.
+    VerifyObjects = 92, "verify_objects";
 }

@@ -25,12 +25,16 @@ use crate::{
     formation::{Formation, FormationError, FormationParts},
     listener::{grpc, http, kafka},
     metrics::{Metrics, RpcCollector},
-    tasks::{collect::NodeCollector, disk_monitor::Monitor},
+    tasks::{
+        collect::{NodeCollector, TierCollector},
+        disk_monitor::Monitor,
+    },
     tls::{NodeTls, Port},
     version::{self, VersionBoard},
 };
 pub(crate) use imprint_raft::disk::offloaded;
 use imprint_raft::{
+    bucket::Bucket,
     consensus::{Groups, GroupsConfig, NewGroupsError, RaftDispatcher, ScrubConfig},
     disk::Io,
     meta::{MetaError, MetaStore, SledMeta},
@@ -153,7 +157,27 @@ impl Node {
     pub async fn start_with(
         config: NodeConfig,
         settings: Settings,
+        seams: Seams,
+    ) -> Result<RunningNode, NodeError> {
+        Self::assemble(config, settings, seams, None).await
+    }
+
+    /// As [`Node::start_with`], for a simulation: `bucket` stands for whatever URL tiered storage has.
+    #[doc(hidden)]
+    pub async fn start_with_bucket(
+        config: NodeConfig,
+        settings: Settings,
+        seams: Seams,
+        bucket: Arc<dyn Bucket>,
+    ) -> Result<RunningNode, NodeError> {
+        Self::assemble(config, settings, seams, Some(bucket)).await
+    }
+
+    async fn assemble(
+        config: NodeConfig,
+        settings: Settings,
         mut seams: Seams,
+        bucket: Option<Arc<dyn Bucket>>,
     ) -> Result<RunningNode, NodeError> {
         // Certificates are checked against the machine's clock: cluster time needs connections first.
         let tls = NodeTls::load(&config, &settings, &seams.io).await;
@@ -225,6 +249,10 @@ impl Node {
         };
         let core = Core::with_settings(parts, &settings);
         core.node.compute_on(&seams.io);
+        core.node.tiering.set_held(storage.holds_tiering);
+        if let Some(bucket) = bucket {
+            core.node.tiering.simulate(bucket);
+        }
         prepare_logins(&core, &config, &seams.io)?;
         register_metrics(&core, &groups, &peers, &clock, &tls, &seams.io);
         core.health.tls.get_or_init(|| tls.clone());
@@ -364,6 +392,9 @@ fn register_metrics(
     core.metrics()
         .add_collector(Box::new(ClockCollector(Arc::clone(clock))));
     core.metrics().add_collector(tls.collector());
+    let (weak, groups) = (Arc::downgrade(core), Arc::downgrade(groups));
+    core.metrics()
+        .add_collector(Box::new(TierCollector { core: weak, groups }));
 }
 
 /// Starts the tasks that need no formed cluster.
@@ -400,6 +431,12 @@ fn spawn_tasks(
         Arc::clone(core),
     ));
     background.spawn(crate::tasks::leadership::run(Arc::clone(core)));
+    background.spawn(crate::tasks::tiering::run(
+        Arc::clone(core),
+        Arc::clone(groups),
+        seams.io.clone(),
+        config.data_dir.clone(),
+    ));
     background.spawn(Arc::clone(core).keep_users_fresh());
     background.spawn(look_after_quarantine(
         seams.io.clone(),

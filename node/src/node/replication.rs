@@ -44,7 +44,7 @@ impl RaftReplica {
     }
 
     fn log(&self) -> LogReader<'_> {
-        LogReader::new(self.journal(), self)
+        self.group.log()
     }
 
     /// A leader stamps nothing before its node has compared clocks: timestamps never decrease, so a wrong one would stay.
@@ -201,8 +201,13 @@ impl Replica for RaftReplica {
     }
 
     fn size(&self) -> (u64, u32) {
-        let segments = self.log().segments();
-        let bytes = segments.iter().map(|segment| segment.bytes).sum();
+        let mut segments = self.log().segments();
+        let mut bytes = segments.iter().map(|segment| segment.bytes).sum();
+        if self.journal().manifest().has_uploads() {
+            let status = self.group.tier_status();
+            segments.retain(|segment| segment.end_offset > status.local_start);
+            bytes = status.local_bytes;
+        }
         (bytes, u32::try_from(segments.len()).unwrap_or(u32::MAX))
     }
 
@@ -378,6 +383,16 @@ impl Replica for RaftReplica {
     }
 
     async fn stamp_at(&self, offset: u64) -> Result<Option<u64>, ReadError> {
+        // Retention asks for these two, and must not wait for the bucket.
+        let manifest = self.journal().manifest();
+        match manifest
+            .row_at(offset)
+            .filter(|row| row.is_uploaded() && offset >= manifest.log_start)
+        {
+            Some(row) if offset == row.from => return Ok(Some(row.first_stamp_us)),
+            Some(row) if offset == row.to - 1 => return Ok(Some(row.last_stamp_us)),
+            _ => {}
+        }
         match self.log().read(offset, u64::MAX, 1).await {
             Ok(read) => Ok(read.batches.first().map(|batch| batch.base_timestamp())),
             Err(journal::ReadError::BelowStart { .. }) => Ok(None),

@@ -9,7 +9,7 @@ use super::{OpenMeta, Seams};
 use crate::config::{HostPort, NodeConfig, StorageConfig};
 use crate::core::Core;
 use crate::disk_space::{Floors, FloorsError};
-use crate::tasks::disk_monitor::keep_reserve;
+use crate::tasks::{disk_monitor::keep_reserve, tiering::hold_if_restored};
 use crate::version::{
     EARLIEST, LATEST, RECORD_TIME_INDEX, SHARED_SYNCS,
     mark::{self, StartError},
@@ -78,6 +78,8 @@ pub(super) struct Storage {
     pub meta: Arc<dyn MetaStore>,
     /// It may have been put back from a copy, with all others of its cluster.
     pub maybe_restored: bool,
+    /// It was restored, and the controller may not have paused tiering yet.
+    pub holds_tiering: bool,
     /// The logical version that the directory is of.
     pub mark: Mark,
     /// Of the disk that the directory is on.
@@ -209,6 +211,7 @@ fn open(
         // Nobody votes in terms that others may know already.
         pass_over_terms(&state, entropy).map_err(wrap)?;
     }
+    let holds_tiering = hold_if_restored(disk, dir, is_restored).map_err(wrap)?;
     if is_restored {
         state.forget_peer_starts().map_err(wrap)?;
         restored::finish(disk, dir).map_err(wrap)?;
@@ -222,6 +225,7 @@ fn open(
         state,
         meta: meta_store(io, dir, open_meta)?,
         maybe_restored,
+        holds_tiering,
         mark: Mark::default(),
         floors,
         _lock: lock,

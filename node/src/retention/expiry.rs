@@ -58,7 +58,8 @@ pub(super) async fn refine(
     now: Now,
 ) -> Result<(), ReadError> {
     let first = decision.trim_upto.unwrap_or(log.start);
-    if first >= log.commit {
+    // A file that is only in the bucket expires as a whole, so that retention works without the bucket.
+    if first >= log.commit || first < replica.local_start() {
         return Ok(());
     }
     let Some(oldest_us) = replica.stamp_at(first).await? else {

@@ -2,6 +2,7 @@
 //!
 //! Tasks use [`crate::core`]; the core never uses a task.
 
+mod adoption;
 pub(crate) mod collect;
 pub(crate) mod compaction;
 pub(crate) mod disk_monitor;
@@ -9,4 +10,5 @@ pub(crate) mod leadership;
 pub(crate) mod membership;
 pub mod reconciler;
 pub mod retention;
+pub(crate) mod tiering;
 pub mod version;

@@ -109,6 +109,8 @@ pub(crate) const CONSUMER_PROTOCOL: &str = "consumer-protocol";
 pub(crate) const COMPACTION_SETTINGS: &str = "compaction-settings";
 /// Topics may have the setting `compaction`, and their partitions history files. On from the start in a new cluster.
 pub(crate) const COMPACTION: &str = "compaction";
+/// The controller has a bucket, topics have the settings for it, and rows of history name objects.
+pub(crate) const TIERING: &str = "tiering";
 /// New partitions may be assigned to nodes by hand, and an operator's choice of leader is kept.
 pub(crate) const KAFKA_ADMIN: &str = "kafka-admin";
 
@@ -251,6 +253,12 @@ pub const FEATURES: &[Feature] = &[
         since: 4,
         always: true,
         about: "Kafka's consumer group protocol, in which the coordinator assigns",
+    },
+    Feature {
+        name: TIERING,
+        since: 4,
+        always: true,
+        about: "topics can keep their older segments in a bucket",
     },
     Feature {
         name: COMPACTION_SETTINGS,

@@ -4,6 +4,7 @@ mod backlog;
 mod checks;
 mod compaction;
 mod retention;
+mod tiering;
 
 use super::kafka::{Wire, eventually, fetch_request, records_in, topic_name};
 use super::transactions::{commit, read, start, store, write};
@@ -34,7 +35,7 @@ struct Cluster {
     configs: Vec<NodeConfig>,
     nodes: BTreeMap<u64, RunningNode>,
     client: Client,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -46,7 +47,7 @@ impl Cluster {
             configs: dev::configs(dir.path(), &ports),
             nodes: BTreeMap::new(),
             client: Client::connect(&servers, ClientOptions::default()).unwrap(),
-            _dir: dir,
+            dir,
         };
         cluster.start(&NODES).await;
         // The lag keeps compaction from changing what is adopted.
@@ -71,6 +72,7 @@ impl Cluster {
                 ("kafka.listeners", "127.0.0.1:0"),
                 ("compaction.map_bytes", "512"),
                 ("storage.retention_check", "200ms"),
+                ("tier.sweep_interval", "200ms"),
             ]);
             (self.configs[*id as usize - 1].clone(), settings.unwrap())
         };

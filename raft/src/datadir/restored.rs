@@ -11,6 +11,9 @@ use crate::disk::{Disk, remove_if_there};
 
 /// The marker's name in the data directory. Its content is ignored.
 pub const FILE_NAME: &str = "restored";
+/// Takes the marker's place until the controller has paused tiered storage. It is empty.
+#[doc(hidden)]
+pub const TIERING_HOLD: &str = "tiering-hold";
 
 /// Whether an operator has marked the directory as restored.
 pub fn is_marked(disk: &dyn Disk, data: &Path) -> io::Result<bool> {

@@ -4,6 +4,7 @@ mod features;
 mod health;
 pub(super) mod ready;
 mod replication;
+mod tiering;
 
 use crate::cli::context::Context;
 use crate::cli::exit::CliError;
@@ -31,6 +32,8 @@ pub enum ClusterCommand {
     Recover(crate::cli::recover::RecoverArgs),
     /// Move replicas to even out nodes and racks; `imprint cluster moves` throttles and cancels
     Rebalance(crate::cli::moves::RebalanceArgs),
+    /// Show or set the bucket in which tiered topics keep their older segments
+    Tiering(tiering::TieringArgs),
     /// Show the logical version, each node's supported versions, the features, and what blocks an upgrade
     Features {
         #[command(subcommand)]
@@ -49,6 +52,7 @@ pub async fn run(context: &Context, command: ClusterCommand) -> Result<(), CliEr
         ClusterCommand::Moves(args) => super::moves::run_cluster(context, args).await,
         ClusterCommand::Recover(args) => super::recover::run(context, args).await,
         ClusterCommand::Rebalance(args) => super::moves::rebalance(context, args).await,
+        ClusterCommand::Tiering(args) => tiering::run(context, args).await,
         ClusterCommand::Health => health::run(context).await,
         ClusterCommand::Features { change } => features::run(context, change).await,
     }

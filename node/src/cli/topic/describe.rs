@@ -7,6 +7,7 @@ use crate::cli::exit::CliError;
 use crate::cli::history;
 use crate::cli::output::{self, or_dash, table};
 use crate::cli::time::format_micros;
+use crate::controller::settings::TIERED;
 use crate::retention::format;
 use imprint_client::v1;
 use serde_json::{Value, json};
@@ -31,7 +32,7 @@ fn described(topic: &v1::Topic, partitions: &[v1::PartitionDescription]) -> Stri
     [
         head,
         settings,
-        partition_table(partitions),
+        partition_table(partitions) + &tier_section(topic, partitions),
         replica_table(partitions),
     ]
     .join("\n")
@@ -55,6 +56,35 @@ fn partition_table(partitions: &[v1::PartitionDescription]) -> String {
         "OLDEST" => or_dash(one.oldest_timestamp_us.map(format_micros)),
         "NEXT DELETION" => or_dash(one.next_deletion.as_ref().map(next_deletion)),
     }
+}
+
+/// A blank line and a table, if the topic is tiered or still has objects.
+fn tier_section(topic: &v1::Topic, partitions: &[v1::PartitionDescription]) -> String {
+    let is_tiered = topic
+        .settings
+        .get(TIERED.name)
+        .is_some_and(|value| value == "true");
+    if !is_tiered && partitions.iter().all(|one| one.remote_bytes == 0) {
+        return String::new();
+    }
+    let rows = partitions.iter().map(|one| {
+        let leader = one
+            .replicas
+            .iter()
+            .find(|replica| replica.node_id == one.leader_node);
+        (one, leader.and_then(|replica| replica.history.as_ref()))
+    });
+    let table = table! {
+        for (one, history) in rows,
+        "PARTITION" => one.index,
+        "LOCAL FROM" => or_dash(history.map(|at| at.local_start_offset)),
+        "LOCAL BYTES" => or_dash(known(one, one.bytes)),
+        "REMOTE TO" => or_dash(history.and_then(|at| at.remote_end_offset)),
+        "REMOTE BYTES" => or_dash(known(one, one.remote_bytes)),
+        "UPLOAD LAG" => or_dash(known(one, one.upload_lag_bytes)),
+        "BUCKET" => or_dash(history.map(|at| if at.upload_problem.is_empty() { "ok" } else { &at.upload_problem })),
+    };
+    format!("\n{table}")
 }
 
 /// `below 1200 (8 MiB) at 2026-01-31T…: its newest message is kept for 7d, 2d more`.
@@ -142,6 +172,8 @@ fn partition_value(partition: &v1::PartitionDescription) -> Value {
         "commit_offset": known(partition, partition.commit_offset),
         "end_offset": known(partition, partition.end_offset),
         "bytes": known(partition, partition.bytes),
+        "remote_bytes": known(partition, partition.remote_bytes),
+        "upload_lag_bytes": known(partition, partition.upload_lag_bytes),
         "segments": known(partition, partition.segments),
         "oldest_timestamp_us": partition.oldest_timestamp_us,
         "oldest_time": partition.oldest_timestamp_us.map(format_micros),

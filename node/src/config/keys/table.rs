@@ -85,6 +85,25 @@ keys! {
     COMPACTION_BYTES_PER_SECOND: u64 = "compaction.bytes_per_second", size(0, 100 * GIB), "0",
         "Read rate limit of compaction passes; 0 sets no limit.";
 
+    TIER_S3_ENDPOINT: Option<String> = "tier.s3_endpoint", TEXT, "",
+        "URL of the S3-compatible server for tiered storage. Default: AWS_ENDPOINT_URL, or Amazon S3.";
+    TIER_S3_REGION: Option<String> = "tier.s3_region", TEXT, "",
+        "Region of the bucket. Default: AWS_REGION, or us-east-1.";
+    TIER_S3_CREDENTIALS_FILE: Option<String> = "tier.s3_credentials_file", TEXT, "",
+        "File with aws_access_key_id, aws_secret_access_key and optionally aws_session_token; read again when requests fail. Default: the variables of those names, in capitals.";
+    TIER_S3_ROLE: bool = "tier.s3_role", BOOLEAN, "false",
+        "Whether a node without an access key uses the role of its EC2 instance, ECS task or Kubernetes pod.";
+    TIER_S3_CA_FILE: Option<String> = "tier.s3_ca_file", TEXT, "",
+        "PEM file with CA certificates for the S3 server, trusted besides the system's.";
+    TIER_CACHE_BYTES: u64 = "tier.cache_bytes", size(16 * KIB, 1024 * GIB), "128MiB",
+        "Memory for the ranges of objects that readers need, including those being downloaded.";
+    TIER_UPLOAD_BYTES_PER_SECOND: u64 = "tier.upload_bytes_per_second", size(0, 100 * GIB), "0",
+        "Rate limit of this node's uploads; 0 sets no limit.";
+    TIER_TIMEOUT: Duration = "tier.timeout", duration(SECOND, 120 * SECOND), "30s",
+        "Timeout of a request to the bucket, or of an upload that makes no progress.";
+    TIER_SWEEP_INTERVAL: Duration = "tier.sweep_interval", duration(100 * MS, 7 * 24 * 3600 * SECOND), "1h",
+        "Interval between searches for objects that no partition needs. An object is deleted by the second search that finds it.";
+
     LIMITS_MAX_BATCH_BYTES: u64 = "limits.max_batch_bytes", size(256, 64 * MIB), "4190208",
         "Largest batch of a topic that sets no max_batch_bytes. The default is 4 MiB less 4 KiB, so that a batch and its envelope fit gRPC's default message limit.";
     LIMITS_MAX_TOPIC_BATCH_BYTES: u64 = "limits.max_topic_batch_bytes", size(256, 64 * MIB), "",

@@ -62,11 +62,7 @@ impl Definition {
 
     /// The value as Kafka would show it, or why it is refused.
     pub fn check(&self, value: &str) -> Result<String, String> {
-        let value = self.values.canonical(value)?;
-        match self.name == super::REMOTE_STORAGE.name && value == "true" {
-            true => Err("true is refused, since Imprint has no tiered storage".to_owned()),
-            false => Ok(value),
-        }
+        self.values.canonical(value)
     }
 
     /// Its name among a topic's settings.

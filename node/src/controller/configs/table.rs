@@ -7,9 +7,10 @@ use super::{
     Values::{self, Boolean, Choice, GzipLevel, Int, List, Long, Ratio, Replicas},
 };
 use crate::controller::settings::{
-    CLEANUP_POLICY, COMPACTION, COMPRESSION, DELETE_RETENTION_MS, MAX_BATCH_BYTES,
-    MAX_COMPACTION_LAG_MS, MIN_CLEANABLE_DIRTY_RATIO, MIN_COMPACTION_LAG_MS, RETENTION_BYTES,
-    RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIMESTAMP_TYPE,
+    CLEANUP_POLICY, COMPACTION, COMPRESSION, DELETE_RETENTION_MS, LOCAL_RETENTION_BYTES,
+    LOCAL_RETENTION_MS, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS, MIN_CLEANABLE_DIRTY_RATIO,
+    MIN_COMPACTION_LAG_MS, RETENTION_BYTES, RETENTION_MS, SEGMENT_BYTES, SEGMENT_MS, TIERED,
+    TIMESTAMP_TYPE,
 };
 
 const fn int(min: i32) -> Values {
@@ -27,7 +28,7 @@ const SYNCS: &str =
     "No effect in Imprint: a majority of the replicas syncs every write before it is acknowledged.";
 const FILES: &str = "No effect in Imprint: its files are not tuned per topic.";
 const FORMAT: &str = "No effect in Imprint: it has only record format 2, like Kafka 4.";
-const TIERS: &str = "No effect in Imprint: it has no tiered storage.";
+const COPY_LAG: &str = "No effect in Imprint: a segment is uploaded as soon as it is closed.";
 const THROTTLED: &str =
     "No effect in Imprint: the throttled rate applies to every replica that is being moved.";
 const THREADS: &str = "No effect in Imprint: see the node setting worker_threads.";
@@ -72,10 +73,10 @@ pub(crate) const MIN_INSYNC_REPLICAS: Definition = config(
 )
 .like("min.insync.replicas");
 
-pub(super) const REMOTE_STORAGE: Definition = config(
-    "remote.storage.enable",
+pub(crate) const COPY_DISABLED: Definition = config(
+    "remote.log.copy.disable",
     Boolean,
-    "Imprint has no tiered storage, and refuses true.",
+    "Stops the uploads of a tiered topic.",
 )
 .or("false");
 
@@ -105,8 +106,8 @@ pub(crate) const TOPIC: &[Definition] = &[
     config("index.interval.bytes", int(0), FILES).or("4096").like("log.index.interval.bytes"),
     config("internal.segment.bytes", int(i32::MIN), "No effect in Imprint: see segment.bytes."),
     config("leader.replication.throttled.replicas", Replicas, THROTTLED).or(""),
-    config("local.retention.bytes", Long(-2), TIERS).or("-2").like("log.local.retention.bytes"),
-    config("local.retention.ms", Long(-2), TIERS).or("-2").like("log.local.retention.ms"),
+    Definition::of(&LOCAL_RETENTION_BYTES, Long(-2)).like("log.local.retention.bytes"),
+    Definition::of(&LOCAL_RETENTION_MS, Long(-2)).like("log.local.retention.ms"),
     Definition::of(&MAX_COMPACTION_LAG_MS, Long(1)).like("log.cleaner.max.compaction.lag.ms"),
     MAX_RECORD_BYTES,
     Definition::of(&MAX_BATCH_BYTES, int(0)).like("message.max.bytes"),
@@ -120,11 +121,11 @@ pub(crate) const TOPIC: &[Definition] = &[
     Definition::of(&MIN_COMPACTION_LAG_MS, Long(0)).like("log.cleaner.min.compaction.lag.ms"),
     MIN_INSYNC_REPLICAS,
     config("preallocate", Boolean, FILES).or("false").like("log.preallocate"),
-    config("remote.copy.lag.bytes", Long(-1), TIERS).or("-1").like("log.remote.copy.lag.bytes"),
-    config("remote.copy.lag.ms", Long(-1), TIERS).or("0").like("log.remote.copy.lag.ms"),
-    config("remote.log.copy.disable", Boolean, TIERS).or("false"),
-    config("remote.log.delete.on.disable", Boolean, TIERS).or("false"),
-    REMOTE_STORAGE,
+    config("remote.copy.lag.bytes", Long(-1), COPY_LAG).or("-1").like("log.remote.copy.lag.bytes"),
+    config("remote.copy.lag.ms", Long(-1), COPY_LAG).or("0").like("log.remote.copy.lag.ms"),
+    COPY_DISABLED,
+    config("remote.log.delete.on.disable", Boolean, "No effect in Imprint: uploaded segments stay readable until retention deletes them.").or("false"),
+    Definition::of(&TIERED, Boolean),
     Definition::of(&RETENTION_BYTES, Long(i64::MIN)).like("log.retention.bytes"),
     Definition::of(&RETENTION_MS, Long(-1)).like("log.retention.ms"),
     Definition::of(&SEGMENT_BYTES, int(1 << 20)).like("log.segment.bytes"),

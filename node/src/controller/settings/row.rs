@@ -82,7 +82,12 @@ impl Kind {
             Self::Number(range) => {
                 let none = if range.may_be_none { " or none" } else { "" };
                 let [min, max] = [range.min, range.max].map(|end| values::show(range.unit, end));
-                format!("{min} to {max}{none}")
+                let follows = if range.may_follow {
+                    " or retention"
+                } else {
+                    ""
+                };
+                format!("{min} to {max}{none}{follows}")
             }
             Self::Ratio => "0 to 1".to_owned(),
             _ => self.choices().join(" or "),
@@ -111,6 +116,8 @@ impl Kind {
     }
 }
 
+/// The value of a local retention that follows the topic's retention; Kafka's -2.
+pub(super) const FOLLOWS: &str = "retention";
 const OUT_OF_RANGE: &str = "out of range";
 
 /// Ignores case, word separators and order, so that Kafka's `LogAppendTime` and `delete, compact` match.
@@ -127,6 +134,8 @@ pub(crate) struct Range {
     pub max: u64,
     /// `none` is a value, and stands for no limit.
     pub may_be_none: bool,
+    /// [`FOLLOWS`] is a value.
+    may_follow: bool,
     applied_min: u64,
 }
 
@@ -137,12 +146,18 @@ impl Range {
             min,
             max,
             may_be_none: false,
+            may_follow: false,
             applied_min: min,
         }
     }
 
     pub(super) const fn or_none(mut self) -> Self {
         self.may_be_none = true;
+        self
+    }
+
+    pub(super) const fn or_retention(mut self) -> Self {
+        self.may_follow = true;
         self
     }
 
@@ -153,6 +168,9 @@ impl Range {
     }
 
     fn canonical(self, value: &str) -> Result<String, String> {
+        if self.may_follow && (value.eq_ignore_ascii_case(FOLLOWS) || value == "-2") {
+            return Ok(FOLLOWS.to_owned());
+        }
         match values::parse(self.unit, value) {
             Ok(Some(number)) if (self.applied_min..=self.max).contains(&number) => {
                 Ok(number.to_string())
@@ -212,6 +230,34 @@ pub(super) trait Value {
 impl Value for Option<u64> {
     fn read(text: &str) -> Self {
         text.parse().ok()
+    }
+}
+
+/// How much of a tiered partition its replicas keep on their disks.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LocalLimit {
+    /// As much as the topic's retention keeps.
+    Retention,
+    /// `None` is no limit.
+    Own(Option<u64>),
+}
+
+impl LocalLimit {
+    /// Retention needs no help to delete local files.
+    pub fn own(self) -> Option<u64> {
+        match self {
+            Self::Retention => None,
+            Self::Own(limit) => limit,
+        }
+    }
+}
+
+impl Value for LocalLimit {
+    fn read(text: &str) -> Self {
+        match text {
+            FOLLOWS => Self::Retention,
+            _ => Self::Own(Value::read(text)),
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 
 use super::{
     Unit,
-    row::{Kind, Range, choices, topic_settings},
+    row::{FOLLOWS, Kind, LocalLimit, Range, choices, topic_settings},
 };
 use crate::version;
 use imprint_proto::batch::Codec;
@@ -20,6 +20,22 @@ topic_settings! {
         meaning: "How long a tombstone is kept after compaction first reaches it. A consumer that reads from the start must finish within this time to see every deletion.",
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("delete.retention.ms"),
+    }
+    LOCAL_RETENTION_BYTES, local_retention_bytes: LocalLimit {
+        kind: Kind::Number(Range::new(Unit::Bytes, 0, 1 << 60).or_none().or_retention()),
+        default: FOLLOWS,
+        meaning: "Size per partition that the replicas of a tiered topic keep on disk; at most retention_bytes. Only uploaded segments are dropped.",
+        feature: Some(version::TIERING),
+        kafka: Some("local.retention.bytes"),
+        kafka_values: &[(FOLLOWS, "-2")],
+    }
+    LOCAL_RETENTION_MS, local_retention_ms: LocalLimit {
+        kind: Kind::Number(Range::new(Unit::Milliseconds, 0, HUNDRED_YEARS_MS).or_none().or_retention()),
+        default: FOLLOWS,
+        meaning: "How long the replicas of a tiered topic keep a segment on disk after its last message; at most retention_ms. Only uploaded segments are dropped.",
+        feature: Some(version::TIERING),
+        kafka: Some("local.retention.ms"),
+        kafka_values: &[(FOLLOWS, "-2")],
     }
     MAX_BATCH_BYTES, max_batch_bytes: Option<u64> {
         kind: Kind::Number(Range::new(Unit::Bytes, LEAST_BATCH_BYTES, 64 << 20).applied_from(256)),
@@ -99,6 +115,14 @@ topic_settings! {
         meaning: "Compaction starts when this share of a partition's bytes has not been compacted yet.",
         feature: Some(version::COMPACTION_SETTINGS),
         kafka: Some("min.cleanable.dirty.ratio"),
+    }
+    TIERED, tiered: bool {
+        kind: Kind::Boolean,
+        default: "false",
+        meaning: "Whether closed segments are uploaded to the cluster's bucket. What was uploaded stays readable when this is turned off. Not with the policy compact.",
+        feature: Some(version::TIERING),
+        kafka: Some("remote.storage.enable"),
+        spared_by_alter_configs: true,
     }
     TIMESTAMP_TYPE, timestamp_type: TimestampType {
         kind: Kind::Choice(TimestampType::VALUES),

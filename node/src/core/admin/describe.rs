@@ -18,6 +18,11 @@ use imprint_proto::{
     v1,
 };
 use imprint_raft::disk::SpaceLevel;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// How long a description waits for the time of the oldest message, if a trim has cut into an object.
+const BUCKET_PATIENCE: Duration = Duration::from_millis(300);
 
 impl Admin {
     /// Every replica of a topic's partitions.
@@ -76,6 +81,14 @@ impl Admin {
             let replicas = description.replicas.iter_mut().filter(|one| one.reachable);
             let asks = Vec::from_iter(replicas.map(|one| self.add_history(found, one, context)));
             futures_util::future::join_all(asks).await;
+            let leader = description
+                .replicas
+                .iter()
+                .find(|one| one.node_id == last_leader);
+            if let Some(history) = leader.and_then(|one| one.history.as_ref()) {
+                (description.remote_bytes, description.upload_lag_bytes) =
+                    (history.remote_bytes, history.upload_lag_bytes);
+            }
         }
         description
     }
@@ -151,9 +164,13 @@ impl Admin {
 
     async fn details(&self, group: GroupId, replica: &dyn Replica) -> ReplicaDetails {
         let log = replica.offsets();
-        let oldest_us = match log.start < log.commit {
-            true => replica.stamp_at(log.start).await,
-            false => Ok(None),
+        let oldest = replica.stamp_at(log.start);
+        let oldest_us = match log.start {
+            start if start >= log.commit => Ok(None),
+            start if start < replica.local_start() => {
+                timeout(BUCKET_PATIENCE, oldest).await.unwrap_or(Ok(None))
+            }
+            _ => oldest.await,
         };
         let state = self.node.controller();
         let mut partitions = state.partitions();

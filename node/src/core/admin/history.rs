@@ -5,14 +5,19 @@ use crate::{
     backend::Replica,
     controller::settings::COMPACTION,
     core::{
-        health::history_problem,
+        health::{history_problem, upload_problem},
         routing::{lookup::Found, query::replica_query},
     },
     failure::Failure,
     forward::internal::Op,
     request_context::CallContext,
+    tiering::{may_have_objects, wants_uploads},
 };
-use imprint_proto::{envelope, ids::NodeId, v1};
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+    v1,
+};
 use imprint_raft::journal::history::Row;
 use prost::Message;
 use std::collections::BTreeSet;
@@ -23,7 +28,8 @@ const MAX_LOST_FILES: usize = 64;
 
 /// Whether the partition's replicas may have history. If so, all nodes know [`Op::History`].
 pub(super) fn may_have_history(found: &Found) -> bool {
-    found.topic.settings.contains_key(COMPACTION.name)
+    let settings = &found.topic.settings;
+    settings.contains_key(COMPACTION.name) || may_have_objects(settings)
 }
 
 impl Admin {
@@ -35,7 +41,10 @@ impl Admin {
         context: &CallContext,
     ) -> Result<Option<v1::ReplicaHistory>, Failure> {
         let history = if node == self.node.node_id() {
-            Self::history_here(self.node.open_replica(found.group())?.as_ref())
+            self.history_here(
+                found.group(),
+                self.node.open_replica(found.group())?.as_ref(),
+            )
         } else {
             let query = replica_query(found.group(), 0, false);
             let reply = self.router.query(node, Op::History, query, context).await?;
@@ -45,18 +54,32 @@ impl Admin {
     }
 
     /// The reply to [`Op::History`]; empty without history. Reads no file.
-    pub(crate) fn history_here(replica: &dyn Replica) -> v1::ReplicaHistory {
+    pub(crate) fn history_here(&self, group: GroupId, replica: &dyn Replica) -> v1::ReplicaHistory {
         let state = replica.history().map(|at| (at.manifest(), at.status()));
         let (manifest, status) = state.unwrap_or_default();
-        let Some(last) = manifest.last else {
+        let (controller, tier) = (self.node.controller(), replica.tier_status());
+        let mut tiered = controller
+            .topics
+            .values()
+            .filter(|topic| may_have_objects(&topic.settings));
+        let tiered = tiered.find(|topic| {
+            topic
+                .partitions
+                .iter()
+                .any(|one| one.partition_id == group.0)
+        });
+        let uploads = tiered.is_some_and(|topic| wants_uploads(topic));
+        // A tiered partition may lag before it has a manifest.
+        if manifest.last.is_none() && !uploads {
             return v1::ReplicaHistory::default();
-        };
+        }
+        let (term, index) = manifest.last.map_or((0, 0), |last| (last.term, last.index));
         let (rows, missing) = (&manifest.rows, BTreeSet::from_iter(&status.missing));
         let files = rows.iter().flat_map(Row::files);
         let names = files.filter_map(|(name, file)| missing.contains(&file.hash).then_some(name));
         v1::ReplicaHistory {
-            term: last.term,
-            index: last.index,
+            term,
+            index,
             manifest_digest: format!("{:016x}", xxh3_64(&envelope::encode(manifest.as_ref()))),
             end_offset: manifest.end(),
             clean_offset: manifest.clean_end(),
@@ -72,6 +95,13 @@ impl Admin {
                 .take(MAX_LOST_FILES)
                 .map(lost_file)
                 .collect(),
+            remote_bytes: tier.remote_bytes,
+            remote_end_offset: tier.remote_end,
+            local_start_offset: replica.local_start(),
+            upload_lag_bytes: if uploads { tier.lag_bytes } else { 0 },
+            upload_problem: tiered
+                .and_then(|topic| upload_problem(&self.node, topic, group, &tier))
+                .unwrap_or_default(),
         }
     }
 }

@@ -4,13 +4,16 @@ use super::Admin;
 use crate::{
     access::{Resource, Right},
     config::keys,
-    controller::{Command, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings},
+    controller::{
+        Command, ControllerState, CreateTopic, TopicRecord, UpdateTopic, Verdict, settings,
+    },
     core::{
         control::refusal,
         routing::lookup::{all_partitions, check_not_internal},
     },
     failure::Failure,
     request_context::CallContext,
+    tiering::NO_BUCKET,
 };
 use imprint_proto::{limits::BatchLimits, v1};
 use std::{
@@ -57,6 +60,7 @@ impl Admin {
         settings::write_out_roll(&mut settings, self.segment_bytes);
         self.node.check_formed()?;
         self.control.wait_all_registered(context).await?;
+        self.need_bucket("settings", &settings, context).await?;
         self.need_features(&settings, &[], context).await?;
         Box::pin(self.await_initial_features(context)).await;
         let is_on = |feature| self.node.controller().versions.is_on(feature);
@@ -103,6 +107,7 @@ impl Admin {
         let change = settings::Change::check(&set, &request.unset).map_err(invalid)?;
         self.check_batch_bytes("set", &change.set)?;
         let change = change.write_out_roll(self.segment_bytes);
+        self.need_bucket("set", &change.set, context).await?;
         self.need_features(&change.set, &change.unset, context)
             .await?;
         Ok(Command::UpdateTopic(UpdateTopic {
@@ -123,6 +128,30 @@ impl Admin {
             Box::pin(self.control.need_feature(feature, context)).await?;
         }
         Ok(())
+    }
+
+    /// Fails if the settings turn tiering on in a cluster without a bucket. A bucket is never unset.
+    async fn need_bucket(
+        &self,
+        field: &str,
+        set: &settings::Settings,
+        context: &CallContext,
+    ) -> Result<(), Failure> {
+        if !settings::TopicSettings::of(set).tiered {
+            return Ok(());
+        }
+        let field = format!("{field}.{}", settings::TIERED.name);
+        let has_bucket = |state: &ControllerState| match state.sections.tiering.url {
+            Some(_) => Ok(()),
+            None => Err(Failure::invalid(
+                &field,
+                format!("tiered storage (remote.storage.enable) is not set up: {NO_BUCKET}"),
+            )),
+        };
+        if has_bucket(&self.node.controller()).is_err() {
+            Box::pin(self.router.catch_up_with_controller(context)).await?;
+        }
+        has_bucket(&self.node.controller())
     }
 
     fn check_batch_bytes(&self, field: &str, settings: &settings::Settings) -> Result<(), Failure> {

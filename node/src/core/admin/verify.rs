@@ -329,7 +329,11 @@ fn judge(nodes: &[NodeId], digests: &[Digest]) -> Verdict {
 
 /// The term and index of the last entry in a replica's manifest.
 fn step_of(replica: &v1::ReplicaDigest) -> Option<(u64, u64)> {
-    replica.history.as_ref().map(|at| (at.term, at.index))
+    replica
+        .history
+        .as_ref()
+        .map(|at| (at.term, at.index))
+        .filter(|step| *step != (0, 0))
 }
 
 fn different_steps(digests: &[Digest]) -> Option<String> {

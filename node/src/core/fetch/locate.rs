@@ -11,6 +11,10 @@ use imprint_proto::v1::Isolation;
 #[derive(Clone, Copy)]
 pub(crate) enum Lookup {
     Start,
+    /// The first offset that is not only in the bucket.
+    LocalStart,
+    /// The last offset in the bucket.
+    LastUploaded,
     /// The high watermark, or the last stable offset for a committed read.
     End,
     /// The first record whose timestamp, in milliseconds, is at least this.
@@ -45,8 +49,13 @@ impl Fetch {
             timestamp_ms: None,
             term: Some(term),
         };
+        let at = |offset| bound(offset, hosted.term_at(offset));
         let search = match lookup {
-            Lookup::Start => return Ok(Some(bound(log.start, hosted.term_at(log.start)))),
+            Lookup::Start => return Ok(Some(at(log.start))),
+            Lookup::LocalStart => return Ok(Some(at(replica.local_start()))),
+            Lookup::LastUploaded => {
+                return Ok(replica.tier_status().remote_end.map(|end| at(end - 1)));
+            }
             Lookup::End => return Ok(Some(bound(end, replica.epoch()))),
             Lookup::AtOrAfter(time) => Search::AtOrAfter(time),
             Lookup::Newest => Search::Newest,

@@ -1,18 +1,19 @@
 //! A long poll over several partitions of this node.
 //!
 //! Each partition is read by Poll's rules, and each batch goes to its cursor's [`Sink`] once. While the response is below
-//! `min_bytes`, the read waits for any high watermark to move and continues where it stopped.
+//! `min_bytes`, the read waits for any high watermark to move and continues where it stopped. It never waits for the bucket
+//! alone: a range is loaded in the background, and its partition joins this response or a later one.
 
 use super::{Fetch, expand::Form, guarded::MAX_THROTTLE, isolation::visible_end, poll::Polled};
 use crate::{
     access::{Resource, Right},
     backend::LogOffsets,
     core::{Hosted, access::Direction},
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     permits::{Budget, Permit},
     request_context::CallContext,
 };
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use imprint_proto::{
     batch::{StampedBatch, batches_in},
     v1::{self, Isolation},
@@ -25,6 +26,10 @@ use tokio::{sync::watch, time::Instant};
 const MAX_AUTHORIZED_WAIT: Duration = Duration::from_secs(3);
 /// Once a response is nearly full, how much may be read in vain to find a batch that still fits.
 const SEARCH_BYTES: u64 = 256 << 10;
+/// More loads for one read would push each other out of the cache.
+const MAX_LOADS: usize = 8;
+
+type Loads = FuturesUnordered<BoxFuture<'static, ()>>;
 
 /// Collects one partition's batches in the form that the client gets. All byte limits count that form.
 pub(crate) trait Sink {
@@ -119,9 +124,9 @@ impl Fetch {
         let (mut total, mut held) = (0, budget.take_anyway(0));
         let mut read_in_vain = 0;
         loop {
-            let mut context = new_context();
+            let (mut context, mut loads) = (new_context(), Loads::new());
             for cursor in cursors.iter_mut() {
-                if !cursor.should_read() {
+                if !cursor.should_read() || cursor.waits_for_bucket(&mut loads) {
                     continue;
                 }
                 max_bytes = max_bytes.min(budget.reply_bytes(total as u64) as usize);
@@ -162,24 +167,36 @@ impl Fetch {
                     Ok(0) => read_in_vain += read,
                     Ok(bytes) => total += bytes,
                     Err(failure) if failure.reason == Reason::OverloadedBytes => return,
+                    // The next read reports it, and what was read before is not lost.
+                    Err(failure)
+                        if failure.subreason() == Some(Subreason::BucketUnavailable)
+                            && cursor.sink.bytes() > 0 =>
+                    {
+                        cursor.is_full = true
+                    }
                     Err(failure) => cursor.failure = Some(failure),
                 }
                 held.settle(total as u64);
             }
-            let has_failed = cursors.iter().any(|cursor| cursor.failure.is_some());
+            let has_failed = cursors.iter().any(|cursor| cursor.ends_the_wait());
             let available: usize = cursors.iter().map(|cursor| cursor.available()).sum();
             if has_failed
                 || total >= max_bytes.max(1)
                 || available >= wanted.min_bytes
-                || !self.wait_for_any(cursors, until).await
+                || !self.wait_for_any(cursors, loads, until).await
             {
                 return;
             }
         }
     }
 
-    /// Whether a high watermark moved before `until`.
-    async fn wait_for_any<S>(&self, cursors: &mut [&mut Cursor<S>], until: Instant) -> bool {
+    /// Whether a high watermark moved, or a load ended, before `until`.
+    async fn wait_for_any<S>(
+        &self,
+        cursors: &mut [&mut Cursor<S>],
+        mut loads: Loads,
+        until: Instant,
+    ) -> bool {
         let mut changes = FuturesUnordered::new();
         for cursor in cursors {
             changes.push(cursor.commit.changed());
@@ -189,6 +206,7 @@ impl Fetch {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => false,
             () = tokio::time::sleep_until(until) => false,
+            Some(()) = loads.next() => true,
             changed = changes.next() => matches!(changed, Some(Ok(()))),
         }
     }
@@ -258,7 +276,23 @@ impl<S: Sink> Cursor<S> {
         // While the last stable offset is unknown, the read says so.
         self.seen_end =
             visible_end(self.isolation, self.hosted.replica.as_ref(), commit).unwrap_or(u64::MAX);
-        self.seen_end != self.offset && !self.is_full
+        self.seen_end != self.offset && !self.is_full && self.failure.is_none()
+    }
+
+    /// Starts to load the next batches if they are only in the bucket.
+    fn waits_for_bucket(&self, loads: &mut Loads) -> bool {
+        let replica = self.hosted.replica.as_ref();
+        if loads.len() >= MAX_LOADS {
+            return self.is_in_range() && self.offset < replica.local_start();
+        }
+        let load = replica.remote_wait(self.offset);
+        load.map(|load| loads.push(load)).is_some()
+    }
+
+    /// A client repeats its read at once, so the bucket's failure is reported only when the wait is over.
+    fn ends_the_wait(&self) -> bool {
+        let failure = self.failure.as_ref();
+        failure.is_some_and(|failure| failure.subreason() != Some(Subreason::BucketUnavailable))
     }
 
     /// Whether a compaction may have removed the marker of an aborted transaction in the sink. A Kafka client would then hide that

@@ -27,7 +27,7 @@ use crate::{
         lookup::Found,
         position,
     },
-    failure::{Failure, Reason},
+    failure::{Failure, Reason, Subreason},
     forward::internal::Op,
     permits::Permit,
     request_context::CallContext,
@@ -540,6 +540,13 @@ impl Fetch {
             && let Some(held) = budget.take(byte_count(&read))
         {
             return Ok((read, held));
+        }
+        // Readers that wait for the bucket must not hold the budget of the others.
+        while let Some(loaded) = replica.remote_wait(offset) {
+            if tokio::time::timeout_at(want.latest, loaded).await.is_err() {
+                let message = format!("offset {offset} is still being loaded from the bucket");
+                return Err(Subreason::BucketUnavailable.failure(message));
+            }
         }
         let reserve = |bytes| want.wait_for_budget(budget.take_when_free(bytes));
         let failed = |error| failed_read(error, replica);

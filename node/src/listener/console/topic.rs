@@ -92,8 +92,23 @@ fn partition(partition: &v1::PartitionDescription, leaders: &Leaders) -> Value {
         "index": partition.index,
         "leader": leader.map(|node| node.to_string()),
         "log": log,
+        "tier": tier(partition),
         "replicas": Value::from_iter(replicas),
     })
+}
+
+/// The leader's view of the bucket; null if it is unreachable or the partition has no history.
+fn tier(partition: &v1::PartitionDescription) -> Option<Value> {
+    let leader = partition
+        .replicas
+        .iter()
+        .find(|one| one.node_id == partition.leader_node)?;
+    let history = leader.history.as_ref()?;
+    Some(json!({
+        "remote_bytes": history.remote_bytes,
+        "upload_lag_bytes": history.upload_lag_bytes,
+        "problem": history.upload_problem,
+    }))
 }
 
 pub(super) async fn verify(

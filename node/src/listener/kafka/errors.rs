@@ -141,9 +141,10 @@ pub(super) fn error(failure: &Failure) -> Kafka {
         | R(Reason::SlowConsumer)
         | S(Subreason::LoginsLimited)
         | S(Subreason::QuotaExceeded) => Kafka::RequestTimedOut,
-        R(Reason::DiskLow) | R(Reason::DiskLowHere) | R(Reason::Corrupt) => {
-            Kafka::KafkaStorageError
-        }
+        R(Reason::DiskLow)
+        | R(Reason::DiskLowHere)
+        | R(Reason::Corrupt)
+        | S(Subreason::BucketUnavailable) => Kafka::KafkaStorageError,
         R(Reason::SequenceGap) | R(Reason::SequenceReused) => Kafka::OutOfOrderSequenceNumber,
         // Clients take this code for success. The producer table never gives that reason for a Kafka batch.
         R(Reason::DuplicateSequence) => Kafka::DuplicateSequenceNumber,

@@ -90,9 +90,8 @@ async fn locate(
         LATEST => Lookup::End,
         EARLIEST => Lookup::Start,
         MAX_TIMESTAMP => Lookup::Newest,
-        // There is no tiered storage: every record is local.
-        EARLIEST_LOCAL if call.version >= 8 => Lookup::Start,
-        LATEST_TIERED if call.version >= 9 => return Ok(None),
+        EARLIEST_LOCAL if call.version >= 8 => Lookup::LocalStart,
+        LATEST_TIERED if call.version >= 9 => Lookup::LastUploaded,
         time @ 0.. => Lookup::AtOrAfter(time),
         _ => return Err(ResponseError::UnsupportedVersion),
     };

@@ -1,14 +1,15 @@
-//! [`History`] over a Raft group, and the peers from which its reader gets files that are missing or damaged here.
+//! [`History`] over a Raft group.
 
 use super::RaftReplica;
 use crate::backend::{History, IsWanted};
 use async_trait::async_trait;
-use bytes::Bytes;
-use imprint_proto::ids::NodeId;
-use imprint_raft::consensus::history::{HistoryStatus, Scratch, StepError};
+use futures_util::future::BoxFuture;
+use imprint_raft::consensus::history::{
+    HistoryStatus, LocalRetention, Scratch, StepError, TierError, TierStatus,
+};
 use imprint_raft::journal::Journal;
-use imprint_raft::journal::history::{FileCopies, FileHash, Manifest, Row, Step};
-use std::{collections::BTreeSet, io, ops::Range, sync::Arc};
+use imprint_raft::journal::history::{Manifest, Row, Step};
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
 #[async_trait]
 impl History for RaftReplica {
@@ -82,20 +83,33 @@ impl History for RaftReplica {
     async fn give_up(&self, term: u64, row: &Row) -> Result<(), StepError> {
         self.group.give_up_row(term, row).await
     }
-}
 
-#[async_trait]
-impl FileCopies for RaftReplica {
-    fn peers(&self) -> Vec<NodeId> {
-        self.group.history_sources()
+    fn tier_status(&self) -> TierStatus {
+        self.group.tier_status()
     }
 
-    async fn read_at(&self, peer: NodeId, file: FileHash, bytes: Range<u64>) -> io::Result<Bytes> {
-        let read = self.group.read_history_file(peer, file, bytes).await;
-        read.map_err(io::Error::other)
+    async fn upload(
+        &self,
+        term: u64,
+        prefix: &str,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<usize, TierError> {
+        self.group.upload(term, prefix, is_wanted).await
     }
 
-    fn report_damage(&self, file: FileHash) {
-        self.group.report_history_damage(file);
+    async fn evict(&self, keep: LocalRetention) -> Result<(), TierError> {
+        self.group.evict(keep).await.map(drop)
+    }
+
+    async fn sweep(&self, prefix: &str, interval: Duration) -> Result<(), TierError> {
+        self.group.sweep(prefix, interval).await.map(drop)
+    }
+
+    async fn verify_row(&self, row: &Row) -> Result<Vec<String>, TierError> {
+        self.group.verify_row(row).await
+    }
+
+    fn remote_wait(&self, offset: u64) -> Option<BoxFuture<'static, ()>> {
+        self.group.remote_wait(offset)
     }
 }

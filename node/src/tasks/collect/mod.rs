@@ -5,7 +5,10 @@ mod compaction;
 mod lag;
 mod process;
 mod replication;
+mod tiering;
 mod transactions;
+
+pub(crate) use tiering::TierCollector;
 
 use crate::backend::LogOffsets;
 use crate::core::{CONTROLLER, Core};
@@ -115,9 +118,11 @@ impl NodeCollector {
                 "Log end offset of this node's replica",
                 |r| r.log.end,
             ),
-            ("partition_bytes", "Bytes of this node's replica", |r| {
-                r.bytes
-            }),
+            (
+                "partition_bytes",
+                "Bytes of this node's replica on its disk",
+                |r| r.bytes,
+            ),
             (
                 "partition_segments",
                 "Segments of this node's replica",

@@ -7,11 +7,11 @@
 mod pass;
 
 use crate::{
-    backend::{ProposeError, ReadError, Replica},
+    backend::Replica,
     compaction::{Backlog, PassError, why_paused},
     controller::{ControllerState, TopicRecord, settings::TopicSettings},
     core::Core,
-    retention::expiry,
+    tasks::adoption::{self, AdoptError, Adoption, Roll},
 };
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use imprint_proto::ids::GroupId;
@@ -28,14 +28,11 @@ const VISIT_EVERY: Duration = Duration::from_millis(500);
 /// The pause after a failed visit doubles up to this, since each may hash segments and append entries.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 const PARTITIONS_AT_A_TIME: usize = 8;
-/// The age at which the active segment is closed if the topic sets no limit; Kafka's default of `segment.ms`.
-const DEFAULT_SEGMENT_SPAN_US: u64 = 7 * 24 * 3600 * 1_000_000;
 
 /// What the visits to one partition remember.
 #[derive(Debug, Clone, Copy, Default)]
 struct Memory {
-    /// The first offset of the active segment, and its server time.
-    first_stamp: Option<(u64, u64)>,
+    adoption: Adoption,
     /// After a failure: the time of the next attempt, and the pause before it.
     retry: Option<(Instant, Duration)>,
 }
@@ -48,27 +45,25 @@ struct Partition {
 
 #[derive(Debug, thiserror::Error)]
 enum VisitError {
-    #[error("could not read the active segment: {0}")]
-    Read(#[from] ReadError),
-    #[error("could not close the active segment: {0}")]
-    Roll(#[from] ProposeError),
-    #[error("could not adopt segments: {0}")]
-    Adopt(#[from] StepError),
+    #[error(transparent)]
+    Adopt(#[from] AdoptError),
     #[error("could not finish a pass: {0}")]
     Pass(#[from] PassError),
 }
 
+impl From<StepError> for VisitError {
+    fn from(error: StepError) -> Self {
+        Self::Pass(error.into())
+    }
+}
+
 impl VisitError {
-    /// Whether the leader, the settings or the log changed meanwhile, which is no failure.
     fn is_outdated(&self) -> bool {
         match self {
-            Self::Adopt(error) | Self::Pass(PassError::Step(error)) => {
-                matches!(
-                    error,
-                    StepError::NotLeader | StepError::NotWanted | StepError::Void
-                )
+            Self::Adopt(error) => error.is_outdated(),
+            Self::Pass(error) => {
+                matches!(error, PassError::Step(error) if adoption::is_outdated(error))
             }
-            other => matches!(other, Self::Roll(ProposeError::NotLeader { .. })),
         }
     }
 }
@@ -228,7 +223,8 @@ impl<'a> Visit<'a> {
             let Backlog {
                 cleanable, is_due, ..
             } = Backlog::of(&history.manifest(), &topic, now);
-            is_due || cleanable.start < cleanable.end.min(self.requested())
+            let is_requested = cleanable.start < cleanable.end.min(self.requested());
+            (is_due || is_requested) && !history.manifest().has_uploads()
         });
         core.compaction.update(self.group, |status| {
             status.due_since = is_due.then(|| status.due_since.unwrap_or_else(Instant::now));
@@ -263,44 +259,17 @@ impl<'a> Visit<'a> {
     }
 
     async fn roll_and_adopt(&mut self) -> Result<(), VisitError> {
-        let replica = Arc::clone(&self.replica);
-        let Some(history) = replica.history() else {
-            return Ok(());
+        let (settings, mut adoption) = (&self.topic.settings, self.memory.adoption);
+        let roll = |base| match base < self.requested() {
+            true => Roll::Now,
+            false => Roll::WhenOld(TopicSettings::of(settings).max_compaction_lag_ms),
         };
-        let term = history.leader_term().ok_or(StepError::NotLeader)?;
-        if let Some(base) = history.open_segment()
-            && (base < self.requested() || self.is_roll_due(base).await?)
-            && self.is_wanted()
-        {
-            expiry::close_active_segment(replica.as_ref(), &self.topic.settings).await?;
-        }
-        // A pass over a part of the backlog would keep records that the next one must read and copy again.
-        let (end, is_wanted) = (replica.offsets().commit, || self.is_wanted());
-        while history.adopt(term, &is_wanted).await? > 0 && history.manifest().end() < end {}
-        Ok(())
-    }
-
-    /// Whether the active segment, which begins at `base`, is older than the topic allows.
-    async fn is_roll_due(&mut self, base: u64) -> Result<bool, ReadError> {
-        let log = self.replica.offsets();
-        let first = base.max(log.start);
-        if self.memory.first_stamp.is_none_or(|(at, _)| at != first) {
-            // The time of a batch that is not committed could change.
-            let stamp = match first < log.commit {
-                true => self.replica.stamp_at(first).await?,
-                false => None,
-            };
-            self.memory.first_stamp = stamp.map(|stamp_us| (first, stamp_us));
-        }
-        let Some((_, stamp_us)) = self.memory.first_stamp else {
-            return Ok(false);
-        };
-        let settings = &self.topic.settings;
-        let span_us = expiry::roll_settings(settings, self.replica.roll_settings()).segment_span_us;
-        let lag_ms = TopicSettings::of(settings).max_compaction_lag_ms;
-        let lag_us = lag_ms.map_or(u64::MAX, |ms| ms.saturating_mul(1000));
-        let age_us = span_us.unwrap_or(DEFAULT_SEGMENT_SPAN_US).min(lag_us);
-        let now = self.core.retention.now(self.core.parts.clock.as_ref());
-        Ok(stamp_us.saturating_add(age_us) <= now.us)
+        let result = adoption
+            .run(self.core, self.replica.as_ref(), settings, roll, &|| {
+                self.is_wanted()
+            })
+            .await;
+        self.memory.adoption = adoption;
+        Ok(result?)
     }
 }

@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// Runs a command at a node that is up. Returns its stdout, or its stderr if it fails.
-    fn imprint(&self, line: &str) -> Result<String, String> {
+    pub(super) fn imprint(&self, line: &str) -> Result<String, String> {
         let node = &self.configs[*self.nodes.keys().next().unwrap() as usize - 1];
         let output = crate::readiness::imprint(node, line);
         let text = |bytes| String::from_utf8(bytes).unwrap();

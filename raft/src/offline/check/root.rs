@@ -354,6 +354,7 @@ impl Checker<'_> {
             RENEWED,
             version_mark::FILE_NAME,
             crate::datadir::restored::FILE_NAME,
+            crate::datadir::restored::TIERING_HOLD,
             RESERVE,
         ];
         for name in names {

@@ -10,12 +10,12 @@ use crate::{
         configs::{self, Definition, MAX_RECORD_BYTES, MIN_INSYNC_REPLICAS, PREFIX, TOPIC},
         settings::{
             self, COMPACTION, Change, Kind, MAX_BATCH_BYTES, MAX_COMPACTION_LAG_MS,
-            MIN_COMPACTION_LAG_MS, ROWS, Row, SEGMENT_BYTES, Settings, TopicSettings,
+            MIN_COMPACTION_LAG_MS, ROWS, Row, SEGMENT_BYTES, Settings, TIERED, TopicSettings,
         },
     },
     core::Core,
     failure::Failure,
-    version::{self, COMPACTION_SETTINGS, KAFKA_CONFIGS, PACKED_BATCHES},
+    version::{self, COMPACTION_SETTINGS, KAFKA_CONFIGS, PACKED_BATCHES, TIERING},
 };
 use kafka_protocol::messages::{
     create_topics_request::CreatableTopicConfig, create_topics_response::CreatableTopicConfigs,
@@ -94,8 +94,8 @@ impl<'a> Translation<'a> {
                     .map_err(|problem| Failure::invalid(&format!("configs.{name}"), problem))
                     .or_else(|failure| excuse(self.core, name, failure))?,
                 (None, None) => change.unset.push(config.key()),
-                // MirrorMaker deletes what reads as a default, which must not stop compaction.
-                (None, Some(row)) if row.name == COMPACTION.name => {}
+                // MirrorMaker deletes what reads as a default, which must stop neither compaction nor uploads.
+                (None, Some(row)) if [COMPACTION.name, TIERED.name].contains(&row.name) => {}
                 // Kafka's default is what a new topic gets.
                 (None, Some(row)) => match row.initial {
                     Some(initial) => _ = change.set.insert(row.name.to_owned(), initial.to_owned()),
@@ -104,7 +104,10 @@ impl<'a> Translation<'a> {
             }
         }
         self.check_lags(&change.clone().apply(current), edits)?;
-        change.set.retain(|name, _| !self.is_dropped(name));
+        let asks_to_tier = |name: &str, value: &str| name == TIERED.name && value == "true";
+        change
+            .set
+            .retain(|name, value| !self.is_dropped(name) || asks_to_tier(name, value));
         change
             .unset
             .retain(|name| !self.is_dropped(name) && self.may_exist(name));
@@ -171,7 +174,7 @@ impl<'a> Translation<'a> {
     /// Earlier logical versions accept these and ignore them, and so does a cluster that stays at one of those.
     fn is_dropped(&self, setting: &str) -> bool {
         let is_ignored = |feature| {
-            [PACKED_BATCHES, COMPACTION_SETTINGS, KAFKA_CONFIGS].contains(&feature)
+            [PACKED_BATCHES, COMPACTION_SETTINGS, KAFKA_CONFIGS, TIERING].contains(&feature)
                 && !self.core.control.is_or_becomes_active(feature)
         };
         settings::feature_of(setting).is_some_and(is_ignored)

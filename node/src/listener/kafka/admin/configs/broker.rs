@@ -167,7 +167,7 @@ fn facts(core: &Core, replication: u32) -> Vec<Config> {
         fact("offsets.retention.minutes", Int, &(node.get(keys::GROUPS_FORGET_AFTER).as_secs() / 60), "The node setting groups.forget_after."),
         fact("offsets.topic.num.partitions", Int, &GROUPS_PARTITIONS, FIXED),
         fact("offsets.topic.replication.factor", Int, &replication, REPLICAS),
-        fact("remote.log.storage.system.enable", Boolean, &false, "Imprint has no tiered storage."),
+        fact("remote.log.storage.system.enable", Boolean, &core.controller().sections.tiering.url.is_some(), "Whether `imprint cluster tiering` has set a bucket."),
         fact("socket.request.max.bytes", Int, &node.get(keys::KAFKA_MAX_REQUEST_BYTES), "The node setting kafka.max_request_bytes."),
         fact("transaction.max.timeout.ms", Int, &node.get(keys::TRANSACTIONS_MAX_TIMEOUT).as_millis(), "The node setting transactions.max_timeout."),
         fact("transaction.state.log.min.isr", Int, &(replication / 2 + 1), "A majority of the replicas."),

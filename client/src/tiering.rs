@@ -1,0 +1,93 @@
+//! The bucket of tiered topics.
+
+use crate::admin::Admin;
+use crate::error::ClientError;
+use crate::unary::{Policy, call};
+use imprint_proto::v1;
+use imprint_proto::v1::operations_service_client::OperationsServiceClient as Service;
+use std::time::Duration;
+
+/// For calls that wait for the bucket.
+fn patient() -> Policy {
+    Policy {
+        wait: Duration::from_secs(30),
+        ..Policy::idempotent()
+    }
+}
+
+impl Admin {
+    /// The cluster's bucket, and whether uploads are paused.
+    ///
+    /// # Errors
+    /// The [common errors](ClientError#common-errors).
+    pub async fn tiering(&self) -> Result<v1::TieringStatus, ClientError> {
+        call!(self.client, Service.get_tiering(v1::GetTieringRequest {})).await
+    }
+
+    /// Sets the bucket, `s3://BUCKET/PREFIX` or a directory that all nodes share, once every node has proved access.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` with the node and the cause, or if another URL is in use; or one of the [common
+    /// errors](ClientError#common-errors). Repeating the call is safe.
+    pub async fn set_tiering(&self, url: &str) -> Result<v1::TieringStatus, ClientError> {
+        let request = v1::SetTieringRequest {
+            url: url.to_owned(),
+        };
+        call!(self.client, Service.set_tiering(request), patient()).await
+    }
+
+    /// Resumes uploads and deletes, under a new prefix, after a restore from copies or a forced recovery.
+    ///
+    /// # Errors
+    /// As for [`Admin::set_tiering`].
+    pub async fn resume_tiering(&self) -> Result<v1::TieringStatus, ClientError> {
+        call!(
+            self.client,
+            Service.resume_tiering(v1::ResumeTieringRequest {}),
+            patient()
+        )
+        .await
+    }
+
+    /// Deletes the objects under old prefixes that this cluster does not need. Repeat it while the reply is `incomplete`.
+    ///
+    /// # Errors
+    /// `INVALID_ARGUMENT` while tiering is paused, `BUCKET_UNAVAILABLE`, or one of the [common errors](ClientError#common-errors).
+    pub async fn purge_tiering(
+        &self,
+        dry_run: bool,
+    ) -> Result<v1::PurgeTieringResponse, ClientError> {
+        call!(
+            self.client,
+            Service.purge_tiering(v1::PurgeTieringRequest { dry_run }),
+            patient()
+        )
+        .await
+    }
+
+    /// Has a partition's leader read all its objects and check their hashes, in as many calls as that takes.
+    ///
+    /// # Errors
+    /// `TOPIC_NOT_FOUND`, `PARTITION_NOT_FOUND`, `BUCKET_UNAVAILABLE`, or one of the [common errors](ClientError#common-errors).
+    /// Missing and altered objects are reported in the result, not as an error.
+    pub async fn verify_objects(
+        &self,
+        topic: &str,
+        partition: u32,
+    ) -> Result<v1::VerifyObjectsResponse, ClientError> {
+        let (mut sum, mut next) = (v1::VerifyObjectsResponse::default(), Some(0));
+        while let Some(from_offset) = next {
+            let request = v1::VerifyObjectsRequest {
+                topic: topic.to_owned(),
+                partition,
+                from_offset,
+            };
+            let page = call!(self.client, Service.verify_objects(request), patient()).await?;
+            sum.objects += page.objects;
+            sum.bytes += page.bytes;
+            sum.problems.extend(page.problems);
+            next = page.next_offset;
+        }
+        Ok(sum)
+    }
+}

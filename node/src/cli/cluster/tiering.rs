@@ -1,0 +1,118 @@
+//! `imprint cluster tiering`.
+
+use crate::cli::confirm::confirm;
+use crate::cli::context::Context;
+use crate::cli::exit::CliError;
+use crate::cli::output::{self, yes_no};
+use clap::Args;
+use imprint_client::{Admin, v1};
+use serde_json::json;
+
+/// `imprint cluster tiering`.
+#[derive(Debug, Clone, Args)]
+pub struct TieringArgs {
+    /// Set the bucket, once every node has proved access: s3://BUCKET/PREFIX, or a directory that all nodes share
+    #[arg(group = "action")]
+    url: Option<String>,
+    /// Resume uploads and deletes, under a new prefix, after a restore from copies or a forced recovery
+    #[arg(long, group = "action")]
+    resume: bool,
+    /// Delete the objects under old prefixes that this cluster does not need
+    #[arg(long, group = "action")]
+    purge: bool,
+    /// Count what --purge would delete
+    #[arg(long, requires = "purge", conflicts_with_all = ["url", "resume"])]
+    dry_run: bool,
+    /// Skip the confirmation of --purge
+    #[arg(long, short = 'y')]
+    yes: bool,
+}
+
+pub(super) async fn run(context: &Context, args: TieringArgs) -> Result<(), CliError> {
+    let admin = context.admin();
+    let status = match &args.url {
+        Some(url) => admin.set_tiering(url).await?,
+        None if args.resume => admin.resume_tiering().await?,
+        None if args.purge => return purge(context, &args).await,
+        None => admin.tiering().await?,
+    };
+    let is_set = !status.url.is_empty();
+    let value = json!({
+        "url": is_set.then_some(&status.url),
+        "prefix": is_set.then_some(&status.prefix),
+        "paused": status.paused,
+        "fixed": status.fixed,
+        "old_prefixes": status.old_prefixes,
+    });
+    output::document(context.format, &value, || described(&status))
+}
+
+fn described(status: &v1::TieringStatus) -> String {
+    if status.url.is_empty() {
+        return "no bucket is set; `imprint cluster tiering URL` sets one\n".to_owned();
+    }
+    let state = match status.paused {
+        true => "paused until `imprint cluster tiering --resume`",
+        false => "active",
+    };
+    let (url, prefix, fixed) = (&status.url, &status.prefix, yes_no(status.fixed));
+    let mut text = format!(
+        "url         {url}\nfixed       {fixed}\nstate       {state}\nprefix      {prefix}\n"
+    );
+    for old in &status.old_prefixes {
+        text.push_str(&format!("old prefix  {old}\n"));
+    }
+    text
+}
+
+async fn purge(context: &Context, args: &TieringArgs) -> Result<(), CliError> {
+    let admin = context.admin();
+    let mut purged = admin.purge_tiering(true).await?;
+    if !args.dry_run && (purged.objects > 0 || purged.incomplete) {
+        let question = format!(
+            "Delete {} objects under old prefixes? The original of this cluster, and any other copy of it, loses its messages in them.",
+            count(&purged)
+        );
+        confirm(&question, args.yes)?;
+        purged = purge_all(&admin).await?;
+    }
+    let value = json!({
+        "objects": purged.objects,
+        "kept_objects": purged.kept_objects,
+        "incomplete": purged.incomplete,
+        "dry_run": args.dry_run,
+    });
+    let verb = if args.dry_run {
+        "would delete"
+    } else {
+        "deleted"
+    };
+    output::document(context.format, &value, || {
+        format!(
+            "{verb} {} objects; {} are still needed\n",
+            count(&purged),
+            purged.kept_objects
+        )
+    })
+}
+
+fn count(purged: &v1::PurgeTieringResponse) -> String {
+    let bound = if purged.incomplete { "at least " } else { "" };
+    format!("{bound}{}", purged.objects)
+}
+
+async fn purge_all(admin: &Admin) -> Result<v1::PurgeTieringResponse, CliError> {
+    let mut objects = 0;
+    loop {
+        let round = admin.purge_tiering(false).await?;
+        objects += round.objects;
+        if !round.incomplete {
+            return Ok(v1::PurgeTieringResponse { objects, ..round });
+        }
+        if round.objects == 0 {
+            return Err(CliError::Incomplete(format!(
+                "deleted {objects} objects, but not every partition could be listed in time; try a longer --timeout"
+            )));
+        }
+    }
+}

@@ -1,0 +1,276 @@
+//! Verifies a partition's objects, and purges those under old prefixes. Both stop before the deadline, and the client continues.
+
+use super::Admin;
+use crate::{
+    backend::Replica,
+    core::routing::leader::{Effect, LeaderCall, confirm_leader},
+    failure::{Failure, Reason, Subreason},
+    forward::internal::Op,
+    request_context::CallContext,
+    tiering::{self, may_have_objects},
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, future::try_join_all, stream};
+use imprint_proto::{
+    envelope,
+    ids::{GroupId, NodeId},
+    v1,
+};
+use imprint_raft::bucket::Bucket;
+use prost::Message;
+use std::{collections::BTreeSet, fmt::Display, sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout_at};
+
+const PARTITIONS_AT_A_TIME: usize = 8;
+const DELETES_AT_A_TIME: usize = 8;
+/// A reply ends after the row that brings it to this many.
+const MAX_PROBLEMS: usize = 100;
+/// No further row is begun after this, so that a large one has most of the call's time.
+const VERIFY_FOR: Duration = Duration::from_secs(2);
+
+envelope! {
+    /// Asks a partition's leader to purge its directory under one old prefix.
+    #[derive(Debug, Clone, PartialEq)]
+    pub(crate) struct PurgePartition: version 0, compat 0 {
+        prefix: String,
+        partition_id: u64,
+        dry_run: bool,
+    }
+}
+
+type Purged = Result<v1::PurgeTieringResponse, Failure>;
+
+/// The bucket's reply about `name`, or why there is none by the deadline.
+async fn reply<T>(
+    name: &str,
+    context: &CallContext,
+    request: impl Future<Output = Result<T, impl Display>>,
+) -> Result<T, Failure> {
+    let cause = match timeout_at(context.deadline - context.left() / 10, request).await {
+        Ok(Ok(reply)) => return Ok(reply),
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the bucket did not answer in time".to_owned(),
+    };
+    Err(Subreason::BucketUnavailable.failure(format!("{name}: {cause}")))
+}
+
+impl Admin {
+    pub async fn verify_objects(
+        &self,
+        request: v1::VerifyObjectsRequest,
+        context: &CallContext,
+    ) -> Result<v1::VerifyObjectsResponse, Failure> {
+        self.node.check_formed()?;
+        let found = self
+            .router
+            .find(&request.topic, request.partition, context)
+            .await?;
+        if !may_have_objects(&found.topic.settings) {
+            return Ok(v1::VerifyObjectsResponse::default());
+        }
+        let call = LeaderCall {
+            group: found.group(),
+            nodes: &found.nodes(),
+            context,
+            op: Op::VerifyObjects,
+            effect: Effect::Reads,
+            body: &|| request.encode_to_vec().into(),
+        };
+        let local = |replica| {
+            self.verify_objects_here(replica, found.group(), request.from_offset, context)
+        };
+        let decode =
+            |bytes: Bytes| v1::VerifyObjectsResponse::decode(bytes).map_err(Failure::internal);
+        self.router.at_leader(call, local, decode).await
+    }
+
+    async fn verify_objects_here(
+        &self,
+        replica: Arc<dyn Replica>,
+        group: GroupId,
+        from_offset: u64,
+        context: &CallContext,
+    ) -> Result<v1::VerifyObjectsResponse, Failure> {
+        self.node.check_leads(replica.as_ref(), group.0)?;
+        let (mut verified, until) = (
+            v1::VerifyObjectsResponse::default(),
+            Instant::now() + VERIFY_FOR,
+        );
+        let Some(history) = replica.history() else {
+            return Ok(verified);
+        };
+        let manifest = history.manifest();
+        for row in manifest
+            .rows
+            .iter()
+            .filter(|row| row.is_uploaded() && row.to > from_offset)
+        {
+            if verified.objects > 0
+                && (Instant::now() >= until || verified.problems.len() >= MAX_PROBLEMS)
+            {
+                verified.next_offset = Some(row.from);
+                break;
+            }
+            let problems = reply(
+                &format!("offsets {:?}", row.offsets()),
+                context,
+                history.verify_row(row),
+            )
+            .await?;
+            verified.problems.extend(problems);
+            verified.objects += 2;
+            verified.bytes += row.segment.bytes + row.index.bytes;
+        }
+        Ok(verified)
+    }
+
+    pub async fn purge_tiering(
+        &self,
+        request: v1::PurgeTieringRequest,
+        context: &CallContext,
+    ) -> Purged {
+        self.node.check_formed()?;
+        self.router.catch_up_with_controller(context).await?;
+        let state = self.node.controller();
+        let bucket = self.bucket_to_purge()?;
+        let until = context.deadline - context.left() / 2;
+        let mut sum = v1::PurgeTieringResponse::default();
+        for prefix in &state.sections.tiering.old_prefixes {
+            let names = reply(prefix, context, bucket.list(prefix)).await?;
+            let ids = BTreeSet::from_iter(names.iter().filter_map(|name| name.parse::<u64>().ok()));
+            let purges = ids.into_iter().map(|partition_id| {
+                let purge = PurgePartition {
+                    prefix: prefix.clone(),
+                    partition_id,
+                    dry_run: request.dry_run,
+                };
+                self.purge_partition(bucket.as_ref(), purge, until, context)
+            });
+            let mut purges = stream::iter(Vec::from_iter(purges)).buffered(PARTITIONS_AT_A_TIME);
+            while let Some(purged) = purges.try_next().await? {
+                sum.objects += purged.objects;
+                sum.kept_objects += purged.kept_objects;
+                sum.incomplete |= purged.incomplete;
+            }
+        }
+        Ok(sum)
+    }
+
+    fn bucket_to_purge(&self) -> Result<Arc<dyn Bucket>, Failure> {
+        let (state, board) = (self.node.controller(), &self.node.tiering);
+        tiering::writable_prefix(&state, board)
+            .map_err(|why| Failure::new(Reason::InvalidArgument, why))?;
+        let url = state.sections.tiering.url.as_deref().unwrap_or_default();
+        Ok(board.open(url, &self.node.settings))
+    }
+
+    async fn purge_partition(
+        &self,
+        bucket: &dyn Bucket,
+        purge: PurgePartition,
+        until: Instant,
+        context: &CallContext,
+    ) -> Purged {
+        if Instant::now() >= until {
+            return Ok(v1::PurgeTieringResponse {
+                incomplete: true,
+                ..Default::default()
+            });
+        }
+        let state = self.node.controller();
+        let found = state.partitions().find(|(topic, partition)| {
+            partition.partition_id == purge.partition_id && may_have_objects(&topic.settings)
+        });
+        // Nothing is uploaded under an old prefix, so no partition that is created or tiered from now on names an object there.
+        let Some((_, partition)) = found else {
+            return delete_unnamed(bucket, &purge, None, context).await;
+        };
+        let call = LeaderCall {
+            group: GroupId(purge.partition_id),
+            nodes: &Vec::from_iter(
+                partition
+                    .replicas
+                    .iter()
+                    .map(|replica| NodeId(replica.node_id)),
+            ),
+            context,
+            op: Op::PurgeObjects,
+            effect: Effect::Repeats,
+            body: &|| envelope::encode(&purge),
+        };
+        let local = |_| self.purge_here(&purge, context);
+        let decode =
+            |bytes: Bytes| v1::PurgeTieringResponse::decode(bytes).map_err(Failure::internal);
+        self.router.at_leader(call, local, decode).await
+    }
+
+    /// Serves [`Op::PurgeObjects`].
+    pub(crate) async fn purge_here(&self, purge: &PurgePartition, context: &CallContext) -> Purged {
+        let replica = self.node.open_replica(GroupId(purge.partition_id))?;
+        self.node
+            .check_leads(replica.as_ref(), purge.partition_id)?;
+        if !self
+            .node
+            .controller()
+            .sections
+            .tiering
+            .old_prefixes
+            .contains(&purge.prefix)
+        {
+            let message = format!(
+                "node {} has not seen the resumption yet",
+                self.node.node_id()
+            );
+            return Err(Failure::new(Reason::NotReady, message));
+        }
+        delete_unnamed(
+            self.bucket_to_purge()?.as_ref(),
+            purge,
+            Some(replica.as_ref()),
+            context,
+        )
+        .await
+    }
+}
+
+/// Lists before it reads the manifest: an upload is in the manifest before it is in the bucket.
+async fn delete_unnamed(
+    bucket: &dyn Bucket,
+    purge: &PurgePartition,
+    leader: Option<&dyn Replica>,
+    context: &CallContext,
+) -> Purged {
+    let (dir, until) = (
+        format!("{}/{}", purge.prefix, purge.partition_id),
+        context.deadline - context.left() / 2,
+    );
+    let listed = reply(&dir, context, bucket.list(&dir)).await?;
+    let mut named = BTreeSet::new();
+    if let Some(leader) = leader {
+        confirm_leader(leader, context.deadline).await?;
+        named.extend(
+            leader
+                .history()
+                .into_iter()
+                .flat_map(|at| at.manifest().named_objects(purge.partition_id)),
+        );
+    }
+    let names = listed.iter().map(|name| format!("{dir}/{name}"));
+    let (kept, unnamed): (Vec<_>, Vec<_>) = names.partition(|name| named.contains(name));
+    let mut purged = v1::PurgeTieringResponse {
+        kept_objects: kept.len() as u64,
+        ..Default::default()
+    };
+    for names in unnamed.chunks(DELETES_AT_A_TIME) {
+        if !purge.dry_run {
+            if Instant::now() >= until {
+                purged.incomplete = true;
+                break;
+            }
+            let deletes = Vec::from_iter(names.iter().map(|name| bucket.delete(name)));
+            reply(&dir, context, try_join_all(deletes)).await?;
+        }
+        purged.objects += names.len() as u64;
+    }
+    Ok(purged)
+}

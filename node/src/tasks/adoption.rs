@@ -1,0 +1,112 @@
+//! What compacted and tiered partitions have in common: the leader closes the active segment when it is old enough, and adopts
+//! the closed segments as history.
+
+use crate::{
+    backend::{IsWanted, ProposeError, ReadError, Replica},
+    controller::settings::Settings,
+    core::Core,
+    retention::expiry,
+};
+use imprint_raft::consensus::history::StepError;
+
+/// The age at which the active segment is closed if the topic sets no limit; Kafka's default of `segment.ms`.
+const DEFAULT_SEGMENT_SPAN_US: u64 = 7 * 24 * 3600 * 1_000_000;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AdoptError {
+    #[error("could not read the active segment: {0}")]
+    Read(#[from] ReadError),
+    #[error("could not close the active segment: {0}")]
+    Roll(#[from] ProposeError),
+    #[error("could not adopt segments: {0}")]
+    Adopt(#[from] StepError),
+}
+
+impl AdoptError {
+    pub fn is_outdated(&self) -> bool {
+        match self {
+            Self::Adopt(error) => is_outdated(error),
+            other => matches!(other, Self::Roll(ProposeError::NotLeader { .. })),
+        }
+    }
+}
+
+/// Whether the leader, the settings or the log changed meanwhile, which is no failure.
+pub(super) fn is_outdated(error: &StepError) -> bool {
+    matches!(
+        error,
+        StepError::NotLeader | StepError::NotWanted | StepError::Void
+    )
+}
+
+/// When the active segment is closed.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Roll {
+    Now,
+    /// At the topic's segment span, or at this age in milliseconds if that is less.
+    WhenOld(Option<u64>),
+    Never,
+}
+
+/// What is remembered of one partition.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Adoption {
+    /// The first offset of the active segment, and its server time.
+    first_stamp: Option<(u64, u64)>,
+}
+
+impl Adoption {
+    /// `roll` is given the first offset of the active segment. With nothing to do, this uses only memory.
+    pub async fn run(
+        &mut self,
+        core: &Core,
+        replica: &dyn Replica,
+        settings: &Settings,
+        roll: impl FnOnce(u64) -> Roll,
+        is_wanted: IsWanted<'_>,
+    ) -> Result<(), AdoptError> {
+        let Some(history) = replica.history() else {
+            return Ok(());
+        };
+        let term = history.leader_term().ok_or(StepError::NotLeader)?;
+        let is_roll_due = match history.open_segment().map(|base| (base, roll(base))) {
+            None | Some((_, Roll::Never)) => false,
+            Some((_, Roll::Now)) => true,
+            Some((base, Roll::WhenOld(max_ms))) => {
+                let span_us =
+                    expiry::roll_settings(settings, replica.roll_settings()).segment_span_us;
+                let max_us = max_ms.map_or(u64::MAX, |ms| ms.saturating_mul(1000));
+                let age_us = span_us.unwrap_or(DEFAULT_SEGMENT_SPAN_US).min(max_us);
+                let now = core.retention.now(core.parts.clock.as_ref());
+                let stamp = self.first_stamp(replica, base).await?;
+                stamp.is_some_and(|stamp_us| stamp_us.saturating_add(age_us) <= now.us)
+            }
+        };
+        if is_roll_due && is_wanted() {
+            expiry::close_active_segment(replica, settings).await?;
+        }
+        // A pass over a part of the backlog would keep records that the next one must read and copy again.
+        let end = replica.offsets().commit;
+        while history.adopt(term, is_wanted).await? > 0 && history.manifest().end() < end {}
+        Ok(())
+    }
+
+    /// The server time of the first retained batch of the active segment, which begins at `base`.
+    async fn first_stamp(
+        &mut self,
+        replica: &dyn Replica,
+        base: u64,
+    ) -> Result<Option<u64>, ReadError> {
+        let log = replica.offsets();
+        let first = base.max(log.start);
+        if self.first_stamp.is_none_or(|(at, _)| at != first) {
+            // The time of a batch that is not committed could change.
+            let stamp = match first < log.commit {
+                true => replica.stamp_at(first).await?,
+                false => None,
+            };
+            self.first_stamp = stamp.map(|stamp_us| (first, stamp_us));
+        }
+        Ok(self.first_stamp.map(|(_, stamp_us)| stamp_us))
+    }
+}

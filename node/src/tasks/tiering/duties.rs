@@ -1,0 +1,182 @@
+//! What is done to one tiered partition: upload, evict and sweep.
+
+use super::patrol::{Duty, VISIT_EVERY, Visit};
+use crate::{
+    backend::History,
+    config::keys,
+    controller::settings::TopicSettings,
+    tasks::adoption::{self, Adoption, Roll},
+    tiering::{wants_uploads, writable_prefix},
+};
+use async_trait::async_trait;
+use imprint_raft::consensus::history::{LocalRetention, TierError};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// An active segment is closed after the local retention without a message, but not sooner than this.
+const MIN_IDLE_TIME: Duration = Duration::from_secs(1);
+
+impl Visit<'_> {
+    /// The history, the term and the prefix of new objects, if this replica leads and may write to the bucket.
+    fn as_leader(&self) -> Option<(&dyn History, u64, String)> {
+        let (history, state) = (self.replica.history()?, self.core.controller());
+        let prefix = writable_prefix(&state, &self.core.node.tiering).ok()?;
+        Some((history, history.leader_term()?, prefix.to_owned()))
+    }
+
+    /// Whether steps may still run, by the newest state.
+    fn wants_upload(&self, prefix: &str) -> bool {
+        let state = self.core.controller();
+        let topic = state.topics.get(&self.topic.name);
+        topic.is_some_and(|now| now.topic_id == self.topic.topic_id && wants_uploads(now))
+            && writable_prefix(&state, &self.core.node.tiering) == Ok(prefix)
+    }
+}
+
+/// The leader closes, adopts and uploads segments.
+#[derive(Default)]
+pub(super) struct Upload {
+    adoption: Adoption,
+    /// The log's end offset, and since when this leader has seen it.
+    end: Option<(u64, Instant)>,
+}
+
+impl Upload {
+    /// As in Kafka, local retention closes only a segment whose last message it would drop. That keeps the files large.
+    fn roll(&mut self, visit: &Visit<'_>) -> Roll {
+        let end = visit.replica.offsets().end;
+        self.end.take_if(|(seen, _)| *seen != end);
+        let idle = self.end.get_or_insert((end, Instant::now())).1.elapsed();
+        let local_ms = TopicSettings::of(&visit.topic.settings)
+            .local_retention_ms
+            .own();
+        match local_ms.map(Duration::from_millis) {
+            // Restored batches have their old times.
+            _ if visit
+                .core
+                .controller()
+                .sections
+                .restore
+                .is_filling(&visit.topic) =>
+            {
+                Roll::Never
+            }
+            Some(local) if idle >= local.max(MIN_IDLE_TIME) => Roll::Now,
+            _ => Roll::WhenOld(None),
+        }
+    }
+
+    /// Returns whether it uploaded anything.
+    async fn attempt(&mut self, visit: &Visit<'_>) -> Result<bool, String> {
+        let Some((history, term, prefix)) = visit
+            .as_leader()
+            .filter(|(.., prefix)| visit.wants_upload(prefix))
+        else {
+            return Ok(false);
+        };
+        let (roll, is_wanted) = (self.roll(visit), || visit.wants_upload(&prefix));
+        let (replica, settings) = (visit.replica.as_ref(), &visit.topic.settings);
+        let adopted = self
+            .adoption
+            .run(visit.core, replica, settings, |_| roll, &is_wanted)
+            .await;
+        // Uploads free the disk space that adoption may lack.
+        match (history.upload(term, &prefix, &is_wanted).await, adopted) {
+            (Ok(1..), _) => Ok(true),
+            (Err(TierError::Step(error)), _) if adoption::is_outdated(&error) => Ok(false),
+            (Err(error), _) => Err(error.to_string()),
+            (Ok(0), Err(error)) if !error.is_outdated() => Err(error.to_string()),
+            (Ok(0), _) => Ok(false),
+        }
+    }
+}
+
+#[async_trait]
+impl Duty for Upload {
+    const NAME: &'static str = "upload";
+
+    fn observe(visit: &Visit<'_>) {
+        let board = &visit.core.node.tiering;
+        let history = visit.replica.history();
+        match history.filter(|_| visit.replica.is_leader() && wants_uploads(&visit.topic)) {
+            Some(history) => {
+                let lags = history.tier_status().lag_bytes > 0;
+                board.update(visit.group, |uploads| {
+                    uploads.waiting_since =
+                        lags.then(|| uploads.waiting_since.unwrap_or_else(Instant::now));
+                });
+            }
+            None => board.forget(visit.group),
+        }
+    }
+
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+        let result = self.attempt(visit).await;
+        if visit.replica.is_leader() {
+            visit.core.node.tiering.update(visit.group, |uploads| {
+                uploads.failure = result.clone().err();
+                uploads.waiting_since.take_if(|_| result == Ok(true));
+            });
+        }
+        Ok(if result? { Duration::ZERO } else { VISIT_EVERY })
+    }
+}
+
+/// Each replica drops its copies of uploaded files, by local retention or because its disk is low.
+#[derive(Default)]
+pub(super) struct Evict;
+
+#[async_trait]
+impl Duty for Evict {
+    const NAME: &'static str = "drop local copies of uploaded files";
+
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+        let (core, topic) = (visit.core, TopicSettings::of(&visit.topic.settings));
+        // While paused, another cluster may delete the objects, and a local copy is worth keeping.
+        let may_evict = writable_prefix(&core.controller(), &core.node.tiering).is_ok();
+        if let Some(history) = visit.replica.history().filter(|_| may_evict) {
+            let now = core.retention.now(core.parts.clock.as_ref());
+            let age_us = topic
+                .local_retention_ms
+                .own()
+                .map(|ms| ms.saturating_mul(1000));
+            let keep = LocalRetention {
+                before_us: age_us.map(|age_us| now.us.saturating_sub(age_us)),
+                bytes: topic.local_retention_bytes.own(),
+            };
+            history
+                .evict(keep)
+                .await
+                .map_err(|error| error.to_string())?;
+        }
+        Ok(VISIT_EVERY)
+    }
+}
+
+/// The leader deletes the objects that its manifest does not name.
+#[derive(Default)]
+pub(super) struct Sweep;
+
+#[async_trait]
+impl Duty for Sweep {
+    const NAME: &'static str = "delete unneeded objects";
+
+    async fn run(&mut self, visit: &Visit<'_>) -> Result<Duration, String> {
+        let leader = visit
+            .as_leader()
+            .filter(|(history, ..)| history.manifest().last.is_some());
+        let Some((history, _, prefix)) = leader else {
+            return Ok(VISIT_EVERY);
+        };
+        let (started, interval) = (
+            Instant::now(),
+            visit.core.node.settings.get(keys::TIER_SWEEP_INTERVAL),
+        );
+        history
+            .sweep(&prefix, interval)
+            .await
+            .map_err(|error| error.to_string())?;
+        // The next sweep deletes only what this one found a whole interval before.
+        Ok(started.elapsed() + interval + VISIT_EVERY / 2)
+    }
+}

@@ -1,0 +1,363 @@
+//! The bucket seam over `object_store`: an S3 bucket, or a directory that all nodes share.
+//!
+//! Requests run on threads of their own. So signatures and TLS do not delay appends, and a hung mount cannot take the threads
+//! of the data disk.
+
+use super::{
+    Location,
+    credentials::{self, Secrets},
+    probe,
+};
+use crate::{
+    config::Settings,
+    object_stores::{self, SetupError},
+};
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use imprint_raft::{
+    bucket::{Body, Bucket, BucketError},
+    causes::with_causes,
+};
+use object_store::{ObjectStore, ObjectStoreExt, PutPayload, WriteMultipart, path::Path};
+use std::{
+    fmt, fs,
+    ops::Range,
+    path::PathBuf,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+use tokio::{runtime::Runtime, sync::Mutex, task::spawn_blocking, time::Instant};
+use tokio_util::task::AbortOnDropHandle;
+
+/// A larger object is uploaded in parts of this size. S3 takes 10,000 parts, which is more than the largest segment.
+const PART_BYTES: usize = 8 << 20;
+const PARTS_IN_FLIGHT: usize = 2;
+const MAX_BLOCKING_THREADS: usize = 32;
+/// While requests fail, the credentials and certificates are read again this often.
+const REOPEN_AFTER: Duration = Duration::from_secs(2);
+/// A temporary file that has not changed for this long belongs to no running upload.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+const MAX_ERROR_BYTES: usize = 1000;
+
+/// Started by the first request.
+static THREADS: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
+    tokio::runtime::Builder::new_multi_thread()
+        .thread_name("bucket")
+        .worker_threads(crate::runtime::default_workers().min(4))
+        .max_blocking_threads(MAX_BLOCKING_THREADS)
+        .enable_all()
+        .build()
+});
+
+pub(super) struct ObjectBucket(Arc<Opener>);
+
+struct Opener {
+    url: String,
+    settings: Settings,
+    /// With the time at which it was opened.
+    client: Mutex<Option<(Arc<Client>, Instant)>>,
+}
+
+struct Client {
+    objects: Arc<dyn ObjectStore>,
+    /// `None` for S3.
+    directory: Option<PathBuf>,
+    secrets: Secrets,
+    has_failed: AtomicBool,
+}
+
+impl fmt::Debug for ObjectBucket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("ObjectBucket").field(&self.0.url).finish()
+    }
+}
+
+fn unavailable(cause: impl ToString) -> BucketError {
+    BucketError::Unavailable(cause.to_string())
+}
+
+impl ObjectBucket {
+    pub fn new(url: &str, settings: &Settings) -> Self {
+        Self(Arc::new(Opener {
+            url: url.to_owned(),
+            settings: settings.clone(),
+            client: Mutex::default(),
+        }))
+    }
+
+    /// Runs a request on the bucket's threads. Dropping the future cancels it.
+    async fn run<T, F>(
+        &self,
+        name: &str,
+        request: impl FnOnce(Arc<Client>, Path) -> F + Send + 'static,
+    ) -> Result<T, BucketError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, BucketError>> + Send,
+    {
+        let (opener, path) = (Arc::clone(&self.0), Path::parse(name).map_err(unavailable)?);
+        let running = THREADS.as_ref().map_err(unavailable)?.spawn(async move {
+            let client = opener.client().await?;
+            client.check_mounted(&path).await?;
+            request(client, path).await
+        });
+        AbortOnDropHandle::new(running).await.map_err(unavailable)?
+    }
+}
+
+impl Opener {
+    async fn client(self: Arc<Self>) -> Result<Arc<Client>, BucketError> {
+        let mut slot = self.client.lock().await;
+        if let Some((client, opened)) = &*slot
+            && (!client.has_failed.load(Relaxed) || opened.elapsed() < REOPEN_AFTER)
+        {
+            return Ok(Arc::clone(client));
+        }
+        let opener = Arc::clone(&self);
+        let client = spawn_blocking(move || opener.open()).await;
+        let client = Arc::new(client.map_err(unavailable)??);
+        *slot = Some((Arc::clone(&client), Instant::now()));
+        Ok(client)
+    }
+
+    /// Blocks.
+    fn open(&self) -> Result<Client, BucketError> {
+        let (objects, directory, secrets): (Arc<dyn ObjectStore>, _, _) =
+            match Location::parse(&self.url).map_err(unavailable)? {
+                Location::Directory(path) => {
+                    let opened = object_stores::directory(path);
+                    let opened = opened.map_err(|error| unavailable(format!("{path}: {error}")))?;
+                    (Arc::new(opened), Some(path.into()), Secrets::NONE)
+                }
+                Location::S3(location) => {
+                    let (access, secrets) =
+                        credentials::read(&self.settings).map_err(unavailable)?;
+                    let opened =
+                        object_stores::bucket(location, access).map_err(|error| match error {
+                            SetupError::NoCredentials => BucketError::Denied(
+                                "no credentials: set tier.s3_credentials_file or tier.s3_role"
+                                    .to_owned(),
+                            ),
+                            error => unavailable(secrets.hide(error.to_string())),
+                        })?;
+                    (opened, None, secrets)
+                }
+            };
+        Ok(Client {
+            objects,
+            directory,
+            secrets,
+            has_failed: AtomicBool::new(false),
+        })
+    }
+}
+
+impl Client {
+    fn failed(&self, error: &object_store::Error) -> BucketError {
+        use object_store::Error::{PermissionDenied, Unauthenticated};
+        self.has_failed.store(true, Relaxed);
+        let text = self.secrets.hide(with_causes(error));
+        let text =
+            crate::escape::line(&text[..text.floor_char_boundary(MAX_ERROR_BYTES)]).to_string();
+        match error {
+            PermissionDenied { .. } | Unauthenticated { .. } => BucketError::Denied(text),
+            _ => BucketError::Unavailable(text),
+        }
+    }
+
+    /// An empty mount point would take uploads that no other node sees, and report every object as missing. The proof of
+    /// access leaves its directory behind, which tells the two apart.
+    async fn check_mounted(&self, path: &Path) -> Result<(), BucketError> {
+        let is_probe = path.as_ref().starts_with(probe::DIRECTORY);
+        let Some(root) = self.directory.as_ref().filter(|_| !is_probe) else {
+            return Ok(());
+        };
+        let mark = root.join(probe::DIRECTORY);
+        tokio::fs::metadata(&mark).await.map(drop).map_err(|error| {
+            unavailable(format!(
+                "{}: {error}; is the shared directory mounted? `imprint cluster tiering URL` creates this again",
+                mark.display()
+            ))
+        })
+    }
+
+    async fn put(&self, path: &Path, len: u64, mut body: Body) -> Result<(), BucketError> {
+        let failed = |error| self.failed(&error);
+        if len <= PART_BYTES as u64 {
+            let chunks: Vec<Bytes> = body.try_collect().await.map_err(unavailable)?;
+            let stored = self.objects.put(path, PutPayload::from_iter(chunks)).await;
+            return stored.map(drop).map_err(failed);
+        }
+        let upload = self.objects.put_multipart(path).await.map_err(failed)?;
+        let mut guard = AbortUnfinished(None);
+        let parts = guard
+            .0
+            .insert(WriteMultipart::new_with_chunk_size(upload, PART_BYTES));
+        while let Some(chunk) = body.try_next().await.map_err(unavailable)? {
+            parts.put(chunk);
+            parts
+                .wait_for_capacity(PARTS_IN_FLIGHT)
+                .await
+                .map_err(failed)?;
+        }
+        parts.wait_for_capacity(0).await.map_err(failed)?;
+        match guard.0.take() {
+            Some(parts) => parts.finish().await.map(drop).map_err(failed),
+            None => Ok(()),
+        }
+    }
+
+    async fn get(&self, path: &Path, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let error = match self.objects.get_range(path, range.clone()).await {
+            Ok(bytes) => return Ok(bytes),
+            Err(object_store::Error::NotFound { .. }) => return Err(BucketError::Missing),
+            Err(error) => error,
+        };
+        // A range past the end has no error of its own.
+        match self.objects.head(path).await {
+            Ok(object) if object.size <= range.start => Ok(Bytes::new()),
+            _ => Err(self.failed(&error)),
+        }
+    }
+
+    async fn list(&self, dir: &Path) -> Result<Vec<String>, BucketError> {
+        if let Some(root) = self.directory.as_ref().filter(|_| dir.parts().count() > 1) {
+            let dir = root.join(dir.as_ref());
+            spawn_blocking(move || tidy(&dir))
+                .await
+                .map_err(unavailable)?;
+        }
+        let listed = self.objects.list_with_delimiter(Some(dir)).await;
+        let listed = listed.map_err(|error| self.failed(&error))?;
+        let paths = listed.objects.into_iter().map(|object| object.location);
+        let paths = paths
+            .chain(listed.common_prefixes)
+            .filter(|path| path != dir);
+        Ok(paths
+            .filter_map(|path| path.filename().map(str::to_owned))
+            .collect())
+    }
+
+    async fn delete(&self, path: &Path) -> Result<(), BucketError> {
+        match self.objects.delete(path).await {
+            Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+            Err(error) => Err(self.failed(&error)),
+        }
+    }
+}
+
+/// Removes the files, named `OBJECT#NUMBER`, that killed uploads left in a partition's directory, and the directory if it is
+/// empty. Best effort. Blocks.
+fn tidy(dir: &std::path::Path) {
+    for file in fs::read_dir(dir).into_iter().flatten().flatten() {
+        let age = || file.metadata().ok()?.modified().ok()?.elapsed().ok();
+        if file.file_name().to_string_lossy().contains('#') && age() > Some(ABANDONED_AFTER) {
+            let _ = fs::remove_file(file.path());
+        }
+    }
+    let _ = fs::remove_dir(dir);
+}
+
+/// S3 keeps, and charges for, the parts of an upload that is neither completed nor aborted.
+struct AbortUnfinished(Option<WriteMultipart>);
+
+impl Drop for AbortUnfinished {
+    fn drop(&mut self) {
+        if let (Some(upload), Ok(threads)) = (self.0.take(), THREADS.as_ref()) {
+            threads.spawn(upload.abort());
+        }
+    }
+}
+
+#[async_trait]
+impl Bucket for ObjectBucket {
+    async fn put(&self, name: &str, len: u64, body: Body) -> Result<(), BucketError> {
+        self.run(name, move |client, path| async move {
+            client.put(&path, len, body).await
+        })
+        .await
+    }
+
+    async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        self.run(name, |client, path| async move {
+            client.get(&path, range).await
+        })
+        .await
+    }
+
+    async fn list(&self, dir: &str) -> Result<Vec<String>, BucketError> {
+        self.run(dir, |client, dir| async move { client.list(&dir).await })
+            .await
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        self.run(
+            name,
+            |client, path| async move { client.delete(&path).await },
+        )
+        .await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tiering::probe::{BucketProbe, Prober};
+    use futures_util::{StreamExt, stream};
+    use imprint_proto::ids::NodeId;
+
+    fn directory() -> (tempfile::TempDir, ObjectBucket) {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join(probe::DIRECTORY)).unwrap();
+        let bucket = ObjectBucket::new(dir.path().to_str().unwrap(), &Settings::default());
+        (dir, bucket)
+    }
+
+    #[tokio::test]
+    async fn a_large_object_is_stored_whole_or_not_at_all() {
+        let ((_dir, bucket), len) = (directory(), 17 << 20);
+        let chunks = || stream::iter((0..17).map(|byte| Ok(Bytes::from(vec![byte; 1 << 20]))));
+        let broken = chunks()
+            .take(12)
+            .chain(stream::iter([Err(std::io::Error::other("bad sector"))]));
+        assert!(bucket.put("p/1/broken", len, broken.boxed()).await.is_err());
+        bucket
+            .put("p/1/whole", len, chunks().boxed())
+            .await
+            .unwrap();
+        assert_eq!(bucket.list("p").await.unwrap(), ["1"]);
+        assert_eq!(bucket.list("p/1").await.unwrap(), ["whole"]);
+        let edge = PART_BYTES as u64;
+        for (range, bytes) in [
+            (edge - 1..edge + 1, &[7, 8][..]),
+            (len - 1..len + 9, &[16]),
+            (len..len + 1, &[]),
+        ] {
+            assert_eq!(bucket.get("p/1/whole", range).await.unwrap(), bytes);
+        }
+        assert_eq!(
+            bucket.get("p/1/broken", 0..1).await,
+            Err(BucketError::Missing)
+        );
+    }
+
+    #[tokio::test]
+    async fn a_node_with_a_directory_of_its_own_fails_the_proof() {
+        let ((_shared, writers), (_own, others)) = (directory(), directory());
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let [writer, other] = [&writers, &others].map(|bucket| Prober { bucket, deadline });
+        let probe = BucketProbe {
+            url: String::new(),
+            shared: "random".into(),
+            writer: 1,
+        };
+        writer.write(&probe.shared).await.unwrap();
+        assert_eq!(writer.prove(&probe, NodeId(1)).await, Ok(()));
+        let problem = other.prove(&probe, NodeId(2)).await.unwrap_err();
+        assert!(problem.ends_with("the same store"), "{problem}");
+    }
+}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // member is a member of a group in the consumer protocol. The README describes its arguments and events.
@@ -35,29 +34,18 @@ func member(seeds kgo.Opt, topic, group, name, path string) {
 		}
 	}
 	client, err := kgo.NewClient(seeds, kgo.ConsumerGroup(group), kgo.ConsumeTopics(topic),
+		// Heartbeats go to a dead coordinator until a metadata refresh drops it, with Kafka too.
+		kgo.MetadataMinAge(time.Second), kgo.MetadataMaxAge(2*time.Second),
 		kgo.WithLogger(kgo.BasicLogger(os.Stderr, kgo.LogLevelInfo, nil)), kgo.ServerSideBalancer(), kgo.BlockRebalanceOnPoll(),
 		kgo.OnPartitionsAssigned(on("assigned")), kgo.OnPartitionsRevoked(on("revoked")), kgo.OnPartitionsLost(on("lost")))
 	check(err)
 	defer client.Close()
 	running, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	go followCoordinator(running, client, group)
 	for running.Err() == nil {
 		fetches := client.PollFetches(running)
 		fetches.EachError(func(_ string, _ int32, err error) { log.Print(err) })
 		fetches.EachRecord(func(record *kgo.Record) { report("read", record.Partition, record.Offset) })
 		client.AllowRebalance()
-	}
-}
-
-// followCoordinator keeps asking for the group's offsets. franz-go's heartbeats dial a dead coordinator until another request
-// fails there, and a member with nothing to commit sends none.
-func followCoordinator(ctx context.Context, client *kgo.Client, group string) {
-	for range time.Tick(time.Second) {
-		request := kmsg.NewPtrOffsetFetchRequest()
-		request.Group = group
-		if _, err := request.RequestWith(ctx, client); err != nil {
-			log.Print(err)
-		}
 	}
 }

@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from with_confluent_kafka import check
 
-# librdkafka does not retry an OffsetFetch after these, and leaves its partitions unread until they are assigned again.
+# librdkafka does not retry an OffsetFetch after these, and leaves its partitions unread, with Kafka too.
 NO_OFFSETS = (KafkaError.NOT_COORDINATOR, KafkaError._TRANSPORT)
 
 

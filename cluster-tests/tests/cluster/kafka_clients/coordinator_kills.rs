@@ -166,6 +166,8 @@ async fn consume_across(kills: usize) {
         // librdkafka gives up on a heartbeat after one interval.
         ("IMPRINT_KAFKA_CONSUMER_HEARTBEAT_INTERVAL", "1s"),
         ("IMPRINT_KAFKA_CONSUMER_SESSION_TIMEOUT", &session),
+        // A member whose leave is lost stays for one session, and each new coordinator starts that anew.
+        ("IMPRINT_BALANCE_LEADERS", "false"),
     ])
     .await;
     cluster.wait_version(imprint_node::version::LATEST).await;
